@@ -74,7 +74,7 @@ fn closest(c: &mut Criterion) {
     let mut dice = Dice(1);
     let mut table = RoutingTable::new(NodeId::default(), TableConfig::new(20, 0));
     while table.len() < 266 {
-        let _ = table.answered(Instant::ZERO, &Contact::new(dice.key().to_node_id(), 0u32), None);
+        let _ = table.on_response(Instant::ZERO, &Contact::new(dice.key().to_node_id(), 0u32), None);
     }
     let targets: Vec<Key> = (0..1024).map(|_| dice.key()).collect();
     let (mut scratch, mut turn) = (ClosestScratch::default(), 0);
@@ -97,7 +97,7 @@ fn full_table(c: &mut Criterion) {
         .map(|n| Contact::new(dice.key().to_node_id(), n))
         .collect();
     for contact in &contacts {
-        let _ = table.answered(Instant::ZERO, contact, None);
+        let _ = table.on_response(Instant::ZERO, contact, None);
     }
     let mut scratch = ClosestScratch::default();
     c.bench_function("closest 20 of a full table", |b| {
@@ -112,7 +112,7 @@ fn full_table(c: &mut Criterion) {
         b.iter(|| {
             turn = (turn + 1) % contacts.len();
             let now = Instant::from_micros(turn as u64);
-            let _ = black_box(table.answered(now, &contacts[turn], None));
+            let _ = black_box(table.on_response(now, &contacts[turn], None));
         });
     });
 }

@@ -100,7 +100,7 @@ impl Node {
                 let mut verdicts = Vec::new();
                 for record in entries.into_iter().flat_map(|entry| entry.record) {
                     let held = self.records.get(&record.slot()).map(Record::as_raw);
-                    verdicts.push(record::judge(held, &record, None));
+                    verdicts.push(record::put_status(held, &record, None));
                     if verdicts.ends_with(&[Verdict::Stored]) {
                         self.records.insert(record.slot(), record);
                     }

@@ -163,11 +163,11 @@ impl Clocks {
         match (self.warned, offset.unsigned_abs()) {
             (false, off) if off > WARNING_OFFSET => {
                 self.warned = true;
-                Some(Event::ClockOff { offset })
+                Some(Event::ClockSkewed { offset })
             }
             (true, off) if off <= RECOVERY_OFFSET => {
                 self.warned = false;
-                Some(Event::ClockRight)
+                Some(Event::ClockRecovered)
             }
             _ => None,
         }
@@ -351,10 +351,10 @@ mod tests {
         let mut check = |offset| clocks.check::<u32>(offset);
         assert_eq!(check(None), None);
         assert_eq!(check(Some(-60)), None);
-        assert_eq!(check(Some(-61)), Some(Event::ClockOff { offset: -61 }));
+        assert_eq!(check(Some(-61)), Some(Event::ClockSkewed { offset: -61 }));
         assert_eq!(check(Some(-5_000)), None);
         assert_eq!(check(Some(31)), None);
-        assert_eq!(check(Some(30)), Some(Event::ClockRight));
+        assert_eq!(check(Some(30)), Some(Event::ClockRecovered));
         assert_eq!(check(Some(31)), None);
     }
 }

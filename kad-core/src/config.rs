@@ -14,7 +14,7 @@ pub struct Config {
     /// Requests that a lookup has in flight while it makes progress. Default 3 (paper, section 2.3).
     pub alpha: usize,
     /// Whether this node starts in client mode, in which it does not enter routing tables and stores nothing for
-    /// others. Default false. [`Input::Role`](crate::Input::Role) changes it.
+    /// others. Default false. [`Input::SetMode`](crate::Input::SetMode) changes it.
     pub client_mode: bool,
     /// Whether this node stores records for others. Default true. Without it, the node still answers
     /// lookups and keeps its own records. It answers a STORE with [`Verdict::StoresNothing`](crate::Verdict), and the
@@ -27,17 +27,17 @@ pub struct Config {
     /// looks up a random key of the far half at this interval, to estimate the size of the network.
     ///
     /// Contacts that were idle for this time have been pinged. Dead ones were pinged twice and have left the table.
-    pub refresh: Duration,
+    pub refresh_interval: Duration,
     /// Interval at which this node compares its records with those of other holders, and fetches missing ones. Default
     /// 1 h: half of the nodes of IPFS stay for less than 2 h, and a record has 20 holders.
     ///
     /// The first comparison runs 1/12 of the interval after the start, so nodes that leave earlier fetch nothing. After
     /// 4 intervals, and then every 12, the node checks the records for which it is no longer responsible, and sends
     /// them to responsible nodes that lack them. That only matters if all holders changed while a node was offline.
-    pub repair: Duration,
+    pub repair_interval: Duration,
     /// Interval at which the node republishes its own records, or half of their lifetime if that is shorter. Default 24
     /// h (paper, section 2.5).
-    pub republish: Duration,
+    pub republish_interval: Duration,
     /// Most concurrent queries of the application. Further ones end with [`QueryError::TooMany`](crate::QueryError).
     /// Default 256.
     pub max_queries: usize,
@@ -69,7 +69,7 @@ pub struct Tuning {
     /// Write rate limit: interval between new versions of one signed record that peers may store here, after a burst of
     /// 16. Further ones get [`Verdict::RateLimited`](crate::Verdict). Default 1 s. [`Duration::ZERO`] turns the limit
     /// off.
-    pub rewrite_every: Duration,
+    pub rewrite_interval: Duration,
 }
 
 /// A query that transfers records ends after this time without progress, and a lookup this long after its start. Both
@@ -103,9 +103,9 @@ impl Config {
             client_mode: false,
             stores: true,
             table: TableConfig::new(k, u32::from(parameters.puzzle_bits)),
-            refresh: hour,
-            repair: hour,
-            republish: 24 * hour,
+            refresh_interval: hour,
+            repair_interval: hour,
+            republish_interval: 24 * hour,
             max_queries: 256,
             tuning: Tuning {
                 paths: 1,
@@ -114,7 +114,7 @@ impl Config {
                 timeouts: RequestTimeouts::default(),
                 failed_peer_timeout: Duration::from_secs(120),
                 max_pending_requests: 1024,
-                rewrite_every: Duration::from_secs(1),
+                rewrite_interval: Duration::from_secs(1),
             },
         }
     }
@@ -138,28 +138,31 @@ impl Config {
     /// The time from the start to the first comparison of records. With the default, a node with 1,000 large records is
     /// complete after 10 min.
     pub(crate) fn first_repair(&self) -> Duration {
-        self.repair / 12
+        self.repair_interval / 12
     }
 
     /// The interval at which records are checked for which this node is no longer responsible.
     pub(crate) fn stray_check(&self) -> Duration {
-        self.repair.saturating_mul(4)
+        self.repair_interval.saturating_mul(4)
     }
 
     /// The same after a check in which the responsible nodes had the record. Repeating it at the first interval caused
     /// a fifth of all bytes of repair (`kad-sim run durability`).
     pub(crate) fn stray_recheck(&self) -> Duration {
-        self.repair.saturating_mul(12)
+        self.repair_interval.saturating_mul(12)
     }
 
     /// The interval at which expired records are removed.
     pub(crate) fn expire(&self) -> Duration {
-        self.repair.min(EXPIRY_INTERVAL)
+        self.repair_interval.min(EXPIRY_INTERVAL)
     }
 
     /// The latest possible due time of a record that is stored now; see [`Due::or_from`](crate::Due::or_from).
     pub(crate) fn latest_due(&self, now: UnixTime) -> UnixTime {
-        now + self.republish.max(self.stray_recheck()).max(RENEWED_LIFETIME)
+        now + self
+            .republish_interval
+            .max(self.stray_recheck())
+            .max(RENEWED_LIFETIME)
     }
 }
 

@@ -210,10 +210,10 @@ impl<A: Address> Checked<A> {
                 );
             }
             Input::Timeout
-            | Input::Role { .. }
-            | Input::Proven { .. }
-            | Input::Stays { .. }
-            | Input::Gone { .. }
+            | Input::SetMode { .. }
+            | Input::AddressVerified { .. }
+            | Input::DuplicateKey { .. }
+            | Input::AddressLost { .. }
             | Input::Progress { .. } => {}
         }
     }

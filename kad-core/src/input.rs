@@ -33,7 +33,7 @@ pub enum Input<A> {
     /// The proven address of the peer that received an [`Output::Request`](crate::Output::Request), if it differs from
     /// the one in the output: an address may name several hosts, of which one has answered. Comes before the response.
     /// The routing table keeps this address. Unknown and ended ids are ignored.
-    Proven {
+    AddressVerified {
         /// The request.
         id: RequestId,
         /// The address of the peer.
@@ -57,7 +57,7 @@ pub enum Input<A> {
     /// address. The table keeps that address, and ignores the other one for
     /// [`Tuning::failed_peer_timeout`](crate::Tuning::failed_peer_timeout). So a second node with a copy of the key
     /// does not replace the first. Optional.
-    Stays {
+    DuplicateKey {
         /// The contact at its former address.
         contact: Contact<A>,
         /// The address to ignore.
@@ -65,7 +65,7 @@ pub enum Input<A> {
     },
     /// A contact that has moved ([`Event::ContactMoved`](crate::Event::ContactMoved)) no longer answers at its former
     /// address. Optional.
-    Gone {
+    AddressLost {
         /// The contact at its former address.
         contact: Contact<A>,
     },
@@ -94,7 +94,7 @@ pub enum Input<A> {
     },
     /// Switches the node to client or server mode. The mode at the start is
     /// [`Config::client_mode`](crate::Config::client_mode). The driver marks requests with the new mode from now on.
-    Role {
+    SetMode {
         /// Whether the node is in client mode.
         client_mode: bool,
     },
@@ -137,7 +137,7 @@ pub enum Command<A> {
         pin: bool,
         /// Acknowledgements for the query to end; `usize::MAX` waits for all.
         /// [`Config::write_quorum`](crate::Config::write_quorum) is the usual choice.
-        enough: usize,
+        quorum: usize,
     },
     /// Stores many records, with one lookup for each region of the key space that has any of them. Ends in
     /// [`Event::StoredMany`](crate::Event::StoredMany) when all requests have ended. Records with the same
@@ -160,7 +160,7 @@ pub enum Command<A> {
         contact: Contact<A>,
     },
     /// Sends one FIND_NODE to one peer, for crawls. Ends in [`Event::Contacts`](crate::Event::Contacts).
-    Ask {
+    QueryPeer {
         /// The peer. A node never asks itself.
         contact: Contact<A>,
         /// The key.
@@ -186,7 +186,7 @@ impl<A> Command<A> {
             record,
             expected: None,
             pin: false,
-            enough: usize::MAX,
+            quorum: usize::MAX,
         }
     }
 }
@@ -205,9 +205,9 @@ pub enum Read {
     /// After responses of this many holders. The newest version wins, and is sent to holders of older ones.
     Quorum(usize),
     /// When this many providers are known, and holders in three address groups have answered or none is left to ask.
-    Gather(usize),
+    Providers(usize),
     /// When all of the k nearest nodes have been asked. They send digests only. Counts replicas.
-    Census,
+    CountReplicas,
 }
 
 /// The result of a [`StoreOp`](crate::StoreOp).

@@ -109,7 +109,7 @@ impl<A: Address> Kademlia<A> {
             replication: Replication::new(&config, &mut rng, now.monotonic),
             maintenance: Maintenance::new(&config, &mut rng, now.monotonic),
             samples: Samples::new(),
-            write_limits: WriteLimits::new(admission::REWRITE_BURST, config.tuning.rewrite_every),
+            write_limits: WriteLimits::new(admission::REWRITE_BURST, config.tuning.rewrite_interval),
             clocks: Clocks::new(now.monotonic),
             stats: Stats::default(),
             rng,
@@ -161,14 +161,14 @@ impl<A: Address> Kademlia<A> {
                 self.on_sender(&from, authenticated, client_mode);
                 self.on_request(from, authenticated, client_mode, reply_to, request);
             }
-            Input::Proven { id, address } => self.on_proven(Handle::from_u64(id.0), address),
+            Input::AddressVerified { id, address } => self.on_proven(Handle::from_u64(id.0), address),
             Input::Progress { id, sent } => self.on_progress(Handle::from_u64(id.0), sent),
             Input::Response { id, response, rtt } => self.on_response(Handle::from_u64(id.0), response, rtt),
             Input::Failure { id, failure } => self.end_request(Handle::from_u64(id.0), failure.into()),
             Input::Store { id, reply } => self.on_store_reply(Handle::from_u64(id.0), reply),
-            Input::Stays { contact, not_at } => self.on_duplicate_key(&contact, not_at),
-            Input::Gone { contact } => self.on_address_lost(&contact),
-            Input::Role { client_mode } => self.set_mode(client_mode),
+            Input::DuplicateKey { contact, not_at } => self.on_duplicate_key(&contact, not_at),
+            Input::AddressLost { contact } => self.on_address_lost(&contact),
+            Input::SetMode { client_mode } => self.set_mode(client_mode),
             Input::Timeout => self.on_timeout(),
         }
     }

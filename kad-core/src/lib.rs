@@ -107,7 +107,7 @@
 //! | queries, with read repairs and writes that continue in the background | twice [`Config::max_queries`] | the repair is skipped, the write is cancelled |
 //! | requests of a lookup in flight | [`Config::alpha`] a path; k near the target and when no response brings progress | the others wait |
 //! | requests of peers that wait for the store | [`Tuning::max_pending_requests`] | [`Rejection::Busy`] |
-//! | versions of a record stored for others | 16 and one each [`Tuning::rewrite_every`] | [`Verdict::RateLimited`] |
+//! | versions of a record stored for others | 16 and one each [`Tuning::rewrite_interval`] | [`Verdict::RateLimited`] |
 //!
 //! # Features
 //!
@@ -179,7 +179,7 @@ pub use self::record::{
     Announcement, Content, Kind, MAX_RECORD, MAX_SALT, MAX_VALUE, MutableVersion, RawRecord, Record,
     RecordError, ReplicaClass, Rules, Slot, Verdict,
 };
-pub use self::shares::{Shares, first_to_leave, has_share};
+pub use self::shares::{Shares, eviction_victim, is_within_share};
 pub use self::source::Source;
 pub use self::stats::{Refused, Stats};
 pub use self::summary::{Difference, Fingerprint, Prefix, Segment};

@@ -15,14 +15,14 @@
 //!             └───── on_failure(id) / on_slow(id) ◄────────────────┘
 //! ```
 
-mod namers;
 mod paths;
+mod referrers;
 mod shortlist;
 
 use alloc::vec::Vec;
 
-pub(crate) use self::namers::Namers;
 use self::paths::PathCheck;
+pub(crate) use self::referrers::Referrers;
 use self::shortlist::{Candidate, Hint, Shortlist, State};
 use crate::{Address, Contact, Distance, Duration, Key, NodeId};
 
@@ -148,7 +148,8 @@ impl<A: Address> Lookup<A> {
     fn add_seed(&mut self, seed: Seed<A>, path: u8) {
         let rtt = micros(seed.rtt.unwrap_or(self.config.median_rtt));
         let hint = Hint { rtt, depth: 1 };
-        self.shortlist.insert(seed.contact, Namers::default(), path, hint);
+        self.shortlist
+            .insert(seed.contact, Referrers::default(), path, hint);
     }
 
     /// The key that is looked up.
@@ -286,7 +287,7 @@ impl<A: Address> Lookup<A> {
         let Some((path, namer_hint)) = self.end_request(from.id, State::Answered) else {
             return;
         };
-        let namer = Namers::peer(&from.address);
+        let namer = Referrers::peer(&from.address);
         let before = self.shortlist.nearest_on(path);
         let depth = namer_hint.depth.saturating_add(1);
         // A peer lists the contacts that it reaches fastest first. The estimate from here is half of its own round
@@ -324,13 +325,13 @@ impl<A: Address> Lookup<A> {
     }
 
     /// The peers that returned the address at which a peer is asked; empty once it has answered there.
-    pub(crate) fn namers(&self, id: NodeId) -> Namers {
+    pub(crate) fn referrers(&self, id: NodeId) -> Referrers {
         let unproven = self
             .shortlist
             .get(id)
             .filter(|candidate| candidate.state != State::Answered);
         let address = unproven.and_then(Candidate::address);
-        address.map_or_else(Namers::default, |&(_, namers)| namers)
+        address.map_or_else(Referrers::default, |&(_, referrers)| referrers)
     }
 
     /// The peer must not be dialled at the address that others returned. It is asked once further peers return it.
@@ -365,11 +366,11 @@ impl<A: Address> Lookup<A> {
     /// Whether at least as many peers have answered as are late. Fewer than four late peers do not count.
     pub(crate) fn is_mostly_answered(&self) -> bool {
         let late = self.shortlist.count(&[State::Late, State::Abandoned]);
-        late < A_FEW || late <= self.shortlist.count(&[State::Answered])
+        late < MIN_LATE_PEERS || late <= self.shortlist.count(&[State::Answered])
     }
 
     /// The response is late: another peer is asked as well, but the response still counts.
-    pub fn on_slow(&mut self, id: NodeId) {
+    pub fn on_late(&mut self, id: NodeId) {
         if let Some(candidate) = self.shortlist.get_mut(id)
             && candidate.state == State::Waiting
         {
@@ -387,7 +388,7 @@ impl<A: Address> Lookup<A> {
     }
 
     /// The lookup continues as if the peer were dead. A response still counts.
-    pub fn on_overdue(&mut self, id: NodeId) {
+    pub fn on_abandoned(&mut self, id: NodeId) {
         self.end_request(id, State::Abandoned);
     }
 
@@ -478,7 +479,7 @@ fn micros(duration: Duration) -> u32 {
 const BITS_PER_HOP: u64 = 5;
 
 /// With fewer late peers, half of them is no evidence about the others.
-pub(crate) const A_FEW: usize = 4;
+pub(crate) const MIN_LATE_PEERS: usize = 4;
 
 /// The most disjoint paths: d = 8 is the largest number that S/Kademlia measured.
 pub const MAX_PATHS: usize = 8;

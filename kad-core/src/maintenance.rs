@@ -13,7 +13,7 @@ use crate::{Address, Config, Duration, ID_BITS, Instant};
 
 /// Time from the start to a second lookup of this node's id, because nodes that join at the same moment may miss each
 /// other. After that, the node refreshes buckets that are not full, at intervals that quadruple up to a quarter of
-/// [`Config::refresh`]: a young network grows while its first nodes have nothing to look up.
+/// [`Config::refresh_interval`]: a young network grows while its first nodes have nothing to look up.
 const FIRST_REFRESH_DELAY: Duration = Duration::from_secs(5);
 
 /// The schedule of the routing table's maintenance.
@@ -34,12 +34,12 @@ pub(crate) struct Maintenance {
 impl Maintenance {
     pub(crate) fn new(config: &Config, rng: &mut Rng, now: Instant) -> Self {
         Self {
-            next_refresh: now + rng.shortened(FIRST_REFRESH_DELAY.min(config.refresh)),
+            next_refresh: now + rng.shortened(FIRST_REFRESH_DELAY.min(config.refresh_interval)),
             checks: 0,
             looked_up: Vec::new(),
             stale_buckets: BTreeSet::new(),
             is_refreshing: false,
-            pings: PingSchedule::new(config.refresh, now),
+            pings: PingSchedule::new(config.refresh_interval, now),
         }
     }
 
@@ -51,7 +51,7 @@ impl Maintenance {
     /// Schedules the checks of a young node for one that has become a server.
     pub(crate) fn restart(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
         self.checks = 0;
-        self.next_refresh = now.after(rng.shortened(FIRST_REFRESH_DELAY.min(config.refresh)));
+        self.next_refresh = now.after(rng.shortened(FIRST_REFRESH_DELAY.min(config.refresh_interval)));
     }
 
     /// Checks the buckets if that is due, and returns whether it was. A bucket is stale if it had no lookup for the
@@ -67,18 +67,18 @@ impl Maintenance {
             return false;
         }
         let backoff = |checks: u8| FIRST_REFRESH_DELAY.saturating_mul(4u32.saturating_pow(checks.into()));
-        let is_young = backoff(self.checks) < config.refresh;
+        let is_young = backoff(self.checks) < config.refresh_interval;
         // The first check is for the neighbourhood only.
         let is_first = self.checks == 0;
         self.checks = self.checks.saturating_add(u8::from(is_young));
         // At least four checks in each interval, so that no bucket waits much longer than that.
-        let pause = backoff(self.checks).min(config.refresh / 4);
+        let pause = backoff(self.checks).min(config.refresh_interval / 4);
         self.next_refresh = now.after(rng.shortened(pause));
         let sparse = first_sparse_bucket(table, config.k);
         for bucket in 0..sparse.map_or(0, |sparse| sparse + 1).min(ID_BITS) {
             let looked_up = self.looked_up.get(bucket as usize).copied();
-            let is_old = looked_up.unwrap_or_default() + config.refresh <= now;
-            if is_old || is_young && table.has_room(bucket) && (!is_first || Some(bucket) == sparse) {
+            let is_old = looked_up.unwrap_or_default() + config.refresh_interval <= now;
+            if is_old || is_young && table.has_capacity(bucket) && (!is_first || Some(bucket) == sparse) {
                 self.stale_buckets.insert(bucket);
             }
         }
@@ -104,7 +104,7 @@ impl Maintenance {
 /// the nodes of all of them. If there are more nodes, it finds k, and a nearer bucket becomes the first. `None` for an
 /// empty table.
 pub(crate) fn first_sparse_bucket<A: Address>(table: &RoutingTable<A>, k: usize) -> Option<u32> {
-    let deepest = table.deepest()?;
+    let deepest = table.closest_bucket()?;
     let mut contacts = 0;
     let sparse = (0..=deepest).rev().take_while(|&bucket| {
         contacts += table.bucket_len(bucket);

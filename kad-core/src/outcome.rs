@@ -41,7 +41,7 @@ pub struct Located<A> {
 /// The records under a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found<A> {
-    /// At most one record, except for providers; none for [`Read::Census`](crate::Read::Census).
+    /// At most one record, except for providers; none for [`Read::CountReplicas`](crate::Read::CountReplicas).
     pub records: Vec<Record>,
     /// The nodes that reported a replica.
     pub holders: Vec<Holder<A>>,
@@ -82,7 +82,7 @@ pub struct Pong<A> {
     /// The address of this node as the peer observes it.
     pub observed: A,
     /// The time until the response, including that to connect.
-    pub took: Duration,
+    pub rtt: Duration,
 }
 
 /// The response of one peer to FIND_NODE.
@@ -91,7 +91,7 @@ pub struct Contacts<A> {
     /// The contacts in the response, unchecked; at most [`MAX_CLOSER`](crate::MAX_CLOSER).
     pub closer: Vec<Contact<A>>,
     /// The round-trip time from the driver, which excludes that to connect; without one, the time since the request.
-    pub took: Duration,
+    pub rtt: Duration,
 }
 
 /// What a leaving node has sent to others.
@@ -108,7 +108,7 @@ pub struct Placement<A> {
     pub stored: Stored<A>,
     /// Whether the record was not sent, and needs a [`Command::Store`](crate::Command::Store) of its own: its nearest
     /// nodes look like a Sybil cluster, or the query ran out of time.
-    pub alone: bool,
+    pub needs_lookup: bool,
 }
 
 /// A node that reported a replica.
@@ -161,7 +161,7 @@ pub struct QueryStats {
     /// Requests that failed.
     pub failures: u32,
     /// From the start to the end of the query.
-    pub took: Duration,
+    pub elapsed: Duration,
     /// From the start of the query to the response of the nearest node. The lookup continues after that, until it knows
     /// that no node is nearer. Zero without a response or a lookup.
     pub nearest_after: Duration,

@@ -146,7 +146,7 @@ pub enum Event<A> {
     Bootstrapped(Finished<outcome::Bootstrapped>),
     /// A [`Command::Ping`](crate::Command::Ping) has ended.
     Pong(Finished<outcome::Pong<A>>),
-    /// A [`Command::Ask`](crate::Command::Ask) has ended.
+    /// A [`Command::QueryPeer`](crate::Command::QueryPeer) has ended.
     Contacts(Finished<outcome::Contacts<A>>),
     /// A [`Command::HandOff`](crate::Command::HandOff) has ended.
     HandedOff(Finished<outcome::HandedOff>),
@@ -157,7 +157,7 @@ pub enum Event<A> {
     },
     /// A contact of the table has used another address. It has answered there, and the table has that address now; or
     /// it has sent a request in client mode from there. The driver may check the former address, and report the result
-    /// with [`Input::Stays`](crate::Input::Stays) or [`Input::Gone`](crate::Input::Gone).
+    /// with [`Input::DuplicateKey`](crate::Input::DuplicateKey) or [`Input::AddressLost`](crate::Input::AddressLost).
     ContactMoved {
         /// The contact at its former address.
         from: Contact<A>,
@@ -177,13 +177,13 @@ pub enum Event<A> {
     /// the total cost.
     Placed(Finished<outcome::Stored<A>>),
     /// The wall clock of this node differs from those of most contacts, so it or its peers may refuse valid records.
-    /// Emitted once until [`ClockRight`](Self::ClockRight).
-    ClockOff {
+    /// Emitted once until [`ClockRecovered`](Self::ClockRecovered).
+    ClockSkewed {
         /// As [`Stats::clock_offset`](crate::Stats::clock_offset).
         offset: i64,
     },
     /// The wall clock agrees with those of the contacts again.
-    ClockRight,
+    ClockRecovered,
     /// A signed record of this node expires soon and needs a new version.
     RepublishDue(Record),
 }

@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::lookup::Namers;
+use crate::lookup::Referrers;
 use crate::{Address, Contact, Instant, NodeId};
 
 /// Notes kept at most; beyond, the one that expires first is dropped. Half of the contacts of a large table, as
@@ -18,7 +18,7 @@ pub(crate) enum Liveness {
     /// notice themselves.
     Down {
         /// The peers that named its address.
-        named_by: Namers,
+        named_by: Referrers,
     },
 }
 
@@ -88,7 +88,7 @@ impl<A: Address> PeerNotes<A, Liveness> {
     }
 
     /// The addresses at which peers are down, each with the peers that named it.
-    pub(crate) fn down(&self, now: Instant) -> impl Iterator<Item = (&A, Namers)> {
+    pub(crate) fn down(&self, now: Instant) -> impl Iterator<Item = (&A, Referrers)> {
         self.iter(now).filter_map(|(address, liveness)| match *liveness {
             Liveness::Down { named_by } => Some((address, named_by)),
             Liveness::Suspect => None,

@@ -15,7 +15,7 @@ pub(crate) use self::find_value::FindValueTask;
 pub(crate) use self::single::SingleRequest;
 pub(crate) use self::store::{StoreReason, StoreTask};
 use self::transfer_times::TransferTimes;
-use crate::lookup::{Lookup, Namers};
+use crate::lookup::{Lookup, Referrers};
 use crate::replication::{AntiEntropy, Direction, IncomingOffer, Publish};
 use crate::requests::{OFFER_TIMEOUT, PendingRequest};
 use crate::slab::Handle;
@@ -166,11 +166,11 @@ impl<A: Address> Query<A> {
     }
 
     /// The query continues without the response, which is still used if it comes.
-    pub(crate) fn on_overdue(&mut self, id: NodeId) {
-        let has_not_stored = self.task.as_dyn_mut().on_overdue(id);
+    pub(crate) fn on_abandoned(&mut self, id: NodeId) {
+        let has_not_stored = self.task.as_dyn_mut().on_abandoned(id);
         match &mut self.lookup {
             Some(lookup) if has_not_stored && lookup.has_answered(id) => lookup.exclude(id),
-            Some(lookup) => lookup.on_overdue(id),
+            Some(lookup) => lookup.on_abandoned(id),
             None => {}
         }
     }
@@ -193,10 +193,10 @@ impl<A: Address> Query<A> {
     }
 
     /// The peers that named the address of a contact; `None` if the contact has proven it by answering the lookup.
-    pub(crate) fn namers(&self, id: NodeId) -> Option<Namers> {
+    pub(crate) fn referrers(&self, id: NodeId) -> Option<Referrers> {
         match &self.lookup {
-            Some(lookup) => (!lookup.has_answered(id)).then(|| lookup.namers(id)),
-            None => Some(Namers::default()),
+            Some(lookup) => (!lookup.has_answered(id)).then(|| lookup.referrers(id)),
+            None => Some(Referrers::default()),
         }
     }
 
@@ -258,7 +258,7 @@ impl<A: Address> Query<A> {
         let end = QueryEnd {
             query: self.id?,
             stats: QueryStats {
-                took: now.since(self.started),
+                elapsed: now.since(self.started),
                 hops: self.hops().unwrap_or_default(),
                 ..self.stats
             },

@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 pub use self::error::RecordError;
 pub use self::layout::{MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_SALT, RawRecord};
-pub use self::precedence::{Verdict, judge, precedence};
+pub use self::precedence::{Verdict, precedence, put_status};
 use crate::crypto::{self, Domain, Keypair, PublicKey};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 
@@ -273,7 +273,7 @@ impl Record {
 
     /// The same immutable value with a new expiry. Signed records contain theirs and are returned unchanged.
     #[must_use]
-    pub fn renewed(&self, expiry: UnixTime) -> Self {
+    pub fn with_expiry(&self, expiry: UnixTime) -> Self {
         let raw = self.raw.with_expiry(expiry);
         Self { raw, key: self.key }
     }

@@ -98,7 +98,7 @@ impl Replication {
     }
 
     pub(crate) fn poll_repair(&mut self, config: &Config, rng: &mut Rng, now: Instant) -> bool {
-        poll(&mut self.next_repair, config.repair, rng, now)
+        poll(&mut self.next_repair, config.repair_interval, rng, now)
     }
 
     pub(crate) fn poll_scan(&mut self, config: &Config, rng: &mut Rng, now: Instant) -> bool {
@@ -133,10 +133,13 @@ impl Replication {
         let lifetime = records.map(|record| record.expiry().secs_since(now.unix)).min();
         let half = lifetime.map_or(Duration::MAX, |secs| Duration::from_secs(secs / 2));
         let wait = match when {
-            NextRepublish::Normal => half.min(config.republish),
+            NextRepublish::Normal => half.min(config.republish_interval),
             // Halves of the remaining lifetime would become ever shorter.
-            NextRepublish::Expiring => half.clamp(config.republish / EXPIRING_DIVISOR, config.republish),
-            NextRepublish::Refused => half.min(config.republish / EXPIRING_DIVISOR),
+            NextRepublish::Expiring => half.clamp(
+                config.republish_interval / EXPIRING_DIVISOR,
+                config.republish_interval,
+            ),
+            NextRepublish::Refused => half.min(config.republish_interval / EXPIRING_DIVISOR),
             NextRepublish::Retry => half.min(RETRY_DELAY),
         };
         let wait = rng.shortened(wait.max(MIN_REPUBLISH_DELAY));
@@ -160,6 +163,6 @@ fn poll(next: &mut Instant, interval: Duration, rng: &mut Rng, now: Instant) -> 
 
 /// A minute, or less if the configured intervals are short.
 fn scan_interval(config: &Config) -> Duration {
-    let limit = config.repair.min(config.republish / 4);
+    let limit = config.repair_interval.min(config.republish_interval / 4);
     Duration::from_secs(60).min(limit)
 }

@@ -6,10 +6,11 @@ mod timeouts;
 use alloc::vec::Vec;
 
 pub(crate) use self::timeouts::{Deadlines, TimeoutEstimator};
-use crate::lookup::Namers;
+use crate::lookup::Referrers;
 use crate::slab::{Handle, Slab};
 use crate::{
-    Address, Contact, Duration, Failure, Instant, NodeId, QueryError, Request, Response, Source, has_share,
+    Address, Contact, Duration, Failure, Instant, NodeId, QueryError, Request, Response, Source,
+    is_within_share,
 };
 
 /// The uplink of this node has stalled if no request that waits for it gets through for this time. A request of the
@@ -47,7 +48,7 @@ impl<A: Address> Requests<A> {
 
     pub(crate) fn may_probe_unknown(&self, peer: &Contact<A>) -> bool {
         self.probed().all(|probed| probed.id != peer.id)
-            && has_share(self.probed().map(Source::of), Source::of(peer), MAX_PROBES)
+            && is_within_share(self.probed().map(Source::of), Source::of(peer), MAX_PROBES)
     }
 
     pub(crate) fn may_abandon_more(&self) -> bool {
@@ -76,7 +77,7 @@ pub(crate) struct PendingRequest<A> {
     /// The query that needs the response; `None` for a PING that checks whether the peer is alive.
     pub(crate) query: Option<Handle>,
     /// The peers that named its address, unless that was proven.
-    pub(crate) namers: Namers,
+    pub(crate) referrers: Referrers,
     pub(crate) kind: RequestKind,
     /// When the core output it.
     pub(crate) created: Instant,

@@ -106,7 +106,7 @@ impl Shares {
 /// The member to evict from a full list. `all` has its members and the new one, each with its sender and a rank, such
 /// as its idle time. Within the group with the largest share, and among groups with equal shares, the greatest rank is
 /// evicted.
-pub fn first_to_leave<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clone) -> Option<T> {
+pub fn eviction_victim<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clone) -> Option<T> {
     // A list that is searched once needs no ranking.
     let mut shares = Shares::default();
     for (_, source, _) in all.clone() {
@@ -127,7 +127,7 @@ pub fn first_to_leave<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clo
 /// A sender may hold as many as are free, and its widest address group twice as many (dynamic thresholds, Choudhury and
 /// Hahne 1998). The last quarter is for groups that hold none. So one sender gets half at most, and using up all permits
 /// takes more than `capacity / 4` groups.
-pub fn has_share(held: impl Iterator<Item = Source>, newcomer: Source, capacity: usize) -> bool {
+pub fn is_within_share(held: impl Iterator<Item = Source>, newcomer: Source, capacity: usize) -> bool {
     let (mut free, mut of_group, mut of_sender) = (capacity, 0, 0);
     for source in held {
         free = free.saturating_sub(1);
@@ -186,7 +186,7 @@ mod tests {
             // Of groups that hold the same, the one that is chosen may differ.
             let largest = shares.largest().map(|source| shares.of(source)[0]);
             prop_assert_eq!(largest, most.map(|most| most[0]));
-            let oldest = first_to_leave(all.iter().enumerate().map(|(n, ip)| (n, Source::of_host(*ip), all.len() - n)));
+            let oldest = eviction_victim(all.iter().enumerate().map(|(n, ip)| (n, Source::of_host(*ip), all.len() - n)));
             let oracle = (0..all.len()).filter(|n| Some(held(all[*n])) == most).min();
             prop_assert_eq!(oldest, oracle);
             all.iter().for_each(|ip| shares.take(Source::of_host(*ip), 3));

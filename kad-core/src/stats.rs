@@ -58,15 +58,15 @@ pub struct Stats {
     /// Of these, contacts that a faster one replaced.
     pub proximity_swaps: u64,
     /// Of these, contacts that were replaced to fill a gap in their bucket.
-    pub spread_swaps: u64,
+    pub gap_swaps: u64,
     /// Own records that were republished one by one, as their nearest nodes looked like a Sybil cluster.
     pub replications: u64,
     /// Regions of the key space in which own records were republished.
-    pub sweeps: u64,
+    pub regions_republished: u64,
     /// Own records that were republished in these.
-    pub records_swept: u64,
+    pub records_republished: u64,
     /// Delay of the most overdue record in the last of these.
-    pub late_by: Duration,
+    pub republish_lag: Duration,
     /// Comparisons of records with other holders.
     pub repairs: u64,
     /// Missing records that the node fetched in these.
@@ -108,7 +108,7 @@ pub struct Refused {
     /// The node is not near the key.
     pub not_near: u64,
     /// Above the write rate limit.
-    pub too_often: u64,
+    pub rate_limited: u64,
     /// The node stores nothing for others.
     pub stores_nothing: u64,
 }
@@ -131,7 +131,7 @@ impl Refused {
             ("full", self.full),
             ("failed", self.failed),
             ("not_near", self.not_near),
-            ("too_often", self.too_often),
+            ("too_often", self.rate_limited),
             ("stores_nothing", self.stores_nothing),
         ]
     }
@@ -157,7 +157,7 @@ impl Refused {
             Verdict::Full => &mut self.full,
             Verdict::Failed => &mut self.failed,
             Verdict::NotNear => &mut self.not_near,
-            Verdict::RateLimited => &mut self.too_often,
+            Verdict::RateLimited => &mut self.rate_limited,
             Verdict::StoresNothing => &mut self.stores_nothing,
         };
         *reason += 1;

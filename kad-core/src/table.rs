@@ -4,7 +4,7 @@
 //! of the key space. All contacts are in one array, bucket after bucket from far to near, and within a bucket the least
 //! recently seen first. Replacements are in a second array of the same order.
 //!
-//! A contact enters only after it has answered this node ([`RoutingTable::answered`]). A full bucket keeps its live
+//! A contact enters only after it has answered this node ([`RoutingTable::on_response`]). A full bucket keeps its live
 //! contacts, because nodes with a long uptime tend to stay online (paper, figure 1), and because an attacker could
 //! otherwise replace them. There are three exceptions: the contacts nearest to this node's id always enter
 //! (`table/neighbourhood.rs`), and a share of a far bucket is open to contacts from a part of the key space that the
@@ -94,7 +94,7 @@ pub enum RemoveResult<A> {
     /// It was removed.
     Removed {
         /// The replacement that entered instead: PING it. If there is none, there may be a
-        /// [candidate](RoutingTable::candidate).
+        /// [candidate](RoutingTable::next_replacement).
         promoted: Option<Contact<A>>,
     },
 }
@@ -155,20 +155,20 @@ impl<A: Address> RoutingTable<A> {
 
     /// Whether a bucket is below its capacity.
     #[must_use]
-    pub fn has_room(&self, bucket: u32) -> bool {
+    pub fn has_capacity(&self, bucket: u32) -> bool {
         self.bucket_len(bucket) < self.bucket_capacity(bucket) && !self.live.is_full()
     }
 
     /// The index of the nearest bucket that has a contact.
     #[must_use]
-    pub fn deepest(&self) -> Option<u32> {
+    pub fn closest_bucket(&self) -> Option<u32> {
         self.live.deepest()
     }
 
     /// Whether to PING a peer that sent a request: it is not known at this address and would enter the table or become
     /// a replacement.
     #[must_use]
-    pub fn wants(&self, contact: &Contact<A>) -> bool {
+    pub fn would_accept(&self, contact: &Contact<A>) -> bool {
         let Some(index) = self.index(contact.id) else {
             return false;
         };
@@ -176,7 +176,7 @@ impl<A: Address> RoutingTable<A> {
             return entry.contact.address != contact.address && self.reject_reason(index, contact).is_none();
         }
         let is_cache_full = self.replacements.bucket(index).len() >= self.config.replacements;
-        let fits = self.has_room(index)
+        let fits = self.has_capacity(index)
             || self.is_neighbour(index, contact.id)
             || self.replaced_by_gap_filler(index, contact.id).is_some()
             || (!is_cache_full && self.replacements.get(index, contact.id).is_none());
@@ -185,7 +185,12 @@ impl<A: Address> RoutingTable<A> {
 
     /// A contact has answered at this address, which replaces the known one unless the limit of its address group is
     /// reached.
-    pub fn answered(&mut self, now: Instant, contact: &Contact<A>, rtt: Option<Duration>) -> InsertResult<A> {
+    pub fn on_response(
+        &mut self,
+        now: Instant,
+        contact: &Contact<A>,
+        rtt: Option<Duration>,
+    ) -> InsertResult<A> {
         let Some(index) = self.index(contact.id) else {
             return InsertResult::Refused(RejectReason::Own);
         };
@@ -210,7 +215,7 @@ impl<A: Address> RoutingTable<A> {
             }
             None => TableEntry::new(now, contact, rtt),
         };
-        if self.has_room(index) {
+        if self.has_capacity(index) {
             return self.push(index, entry);
         }
         if self.is_neighbour(index, contact.id) {
@@ -238,7 +243,7 @@ impl<A: Address> RoutingTable<A> {
     /// A request to a contact has failed. The contact is removed after the configured number of consecutive failures. A
     /// failure at another address than the known one does not count: that address is wrong or out of date. `fresh` is
     /// as in [`remove`](Self::remove).
-    pub fn failed(&mut self, fresh: Instant, contact: &Contact<A>) -> RemoveResult<A> {
+    pub fn on_failure(&mut self, fresh: Instant, contact: &Contact<A>) -> RemoveResult<A> {
         let id = contact.id;
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
@@ -263,7 +268,7 @@ impl<A: Address> RoutingTable<A> {
 
     /// Removes a contact at once: it has left or is in client mode. A replacement that has answered at `fresh` or later
     /// enters instead: the nearest if it is a neighbour now, else the latest seen. Older ones have to answer first:
-    /// see [`candidate`](Self::candidate).
+    /// see [`next_replacement`](Self::next_replacement).
     pub fn remove(&mut self, fresh: Instant, id: NodeId) -> RemoveResult<A> {
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
@@ -284,7 +289,7 @@ impl<A: Address> RoutingTable<A> {
 
     /// The replacement that would enter the bucket of this id if it answered now.
     #[must_use]
-    pub fn candidate(&self, id: NodeId) -> Option<&Contact<A>> {
+    pub fn next_replacement(&self, id: NodeId) -> Option<&Contact<A>> {
         Some(&self.best_replacement(self.index(id)?, Instant::ZERO)?.contact)
     }
 
@@ -301,7 +306,7 @@ impl<A: Address> RoutingTable<A> {
         let nearest = eligible().min_by_key(|entry| self.distance(entry.contact.id));
         nearest
             .filter(|entry| self.is_neighbour(index, entry.contact.id))
-            .or_else(|| eligible().next_back().filter(|_| self.has_room(index)))
+            .or_else(|| eligible().next_back().filter(|_| self.has_capacity(index)))
     }
 
     /// Adds a contact that has just answered.

@@ -29,7 +29,7 @@ pub(crate) trait QueryTask<A: Address> {
     }
 
     /// The query continues without a response, which is still used if it comes. Returns the same as `on_failure`.
-    fn on_overdue(&mut self, id: NodeId) -> bool {
+    fn on_abandoned(&mut self, id: NodeId) -> bool {
         self.on_failure(id)
     }
 

@@ -28,11 +28,11 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 pub use self::address::{
-    EncodeAddress, MAX_ADDRESS_BYTES, MAX_SOCKETS, SMALLEST_SOCKET, Scope, read_socket, read_sockets,
+    EncodeAddress, MAX_ADDRESS_BYTES, MAX_SOCKETS, MIN_SOCKET_BYTES, Scope, read_socket, read_sockets,
     write_socket, write_sockets,
 };
 use self::body::BodyWriter;
-pub use self::contacts::{SMALLEST_CONTACT, read_contact, write_contact};
+pub use self::contacts::{MIN_CONTACT_BYTES, read_contact, write_contact};
 pub use self::datagrams::{DATAGRAM_OVERHEAD, Datagrams};
 pub use self::error::{DecodeError, EncodeError};
 use self::records::Context;

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kad_core::record::{MAX_PROVIDER_PAYLOAD, judge, precedence};
+use kad_core::record::{MAX_PROVIDER_PAYLOAD, precedence, put_status};
 use kad_core::{
     Announcement, Content, Duration, Key, Keypair, Kind, MAX_RECORD, MAX_SALT, MAX_VALUE, MutableVersion,
     NetworkId, Parameters, RawRecord, Record, RecordError, ReplicaClass, Rules, UnixTime, Verdict,
@@ -274,20 +274,20 @@ fn every_error_says_what_it_is() {
 #[test]
 fn a_renewed_record_differs_in_its_expiry_only() {
     let record = immutable(b"value");
-    let renewed = record.renewed(NOW + WEEK);
+    let renewed = record.with_expiry(NOW + WEEK);
     assert_eq!(
         (renewed.key(), renewed.as_bytes()),
         (record.key(), record.as_bytes())
     );
     assert_eq!(renewed.expiry(), NOW + WEEK);
     let signed = mutable(1, Some(b"value"));
-    assert_eq!(signed.renewed(NOW + WEEK), signed);
+    assert_eq!(signed.with_expiry(NOW + WEEK), signed);
 }
 
 #[test]
 fn the_table_of_verdicts() {
     let (old, new, gone) = (mutable(1, Some(b"a")), mutable(2, Some(b"a")), mutable(2, None));
-    let (short, long) = (immutable(b"v"), immutable(b"v").renewed(NOW + WEEK));
+    let (short, long) = (immutable(b"v"), immutable(b"v").with_expiry(NOW + WEEK));
     let stale = |current| Verdict::Stale { current };
     let conflict = |current| Verdict::Conflict { current };
     for (held, incoming, expected, verdict) in [
@@ -308,7 +308,7 @@ fn the_table_of_verdicts() {
         (Some(&long), &long, None, Verdict::Unchanged),
     ] {
         assert_eq!(
-            judge(held.map(Record::as_raw), incoming, expected),
+            put_status(held.map(Record::as_raw), incoming, expected),
             verdict,
             "{held:?} {incoming:?} {expected:?}"
         );

@@ -59,7 +59,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Progress is reported for frames above this size in bytes, as over QUIC.
 const LARGE_FRAME: usize = 2_400;
 
-/// The callback of [`Transport::request_reporting`].
+/// The callback of [`Transport::request_with_progress`].
 type Progress<'a> = &'a (dyn Fn(bool) + Sync);
 
 /// Delay and loss of the network.
@@ -171,14 +171,14 @@ impl Network {
 
     /// Partitions the network: between these addresses and all others everything is lost until [`heal`](Self::heal).
     /// A second call replaces the first.
-    pub fn part(&self, partition: impl IntoIterator<Item = SocketAddr>) {
+    pub fn partition(&self, partition: impl IntoIterator<Item = SocketAddr>) {
         let partition = partition.into_iter().collect();
         self.0.inner.lock().partition = partition;
     }
 
-    /// Reverts [`part`](Self::part). Exchanges that were in flight between the parts stay lost.
+    /// Reverts [`partition`](Self::partition). Exchanges that were in flight between the parts stay lost.
     pub fn heal(&self) {
-        self.part([]);
+        self.partition([]);
     }
 
     fn find(&self, address: SocketAddr) -> Option<Arc<Member>> {
@@ -356,7 +356,11 @@ impl MemoryTransport {
                 self.member
                     .count(|stats| stats.bytes_received += frame.len() as u64);
                 let took = started.elapsed();
-                Ok(Answer { frame, warm, took })
+                Ok(Answer {
+                    frame,
+                    reused: warm,
+                    rtt: took,
+                })
             }
             Err(_) if peer.state() == State::Closed => Err(MemoryError::Unreachable),
             Err(_) => Err(MemoryError::Busy),
@@ -442,10 +446,10 @@ impl Transport for MemoryTransport {
     }
 
     async fn request(&self, to: &Contact<SocketAddr>, frame: Bytes) -> Result<Answer, MemoryError> {
-        self.request_reporting(to, frame, &|_| ()).await
+        self.request_with_progress(to, frame, &|_| ()).await
     }
 
-    async fn request_reporting(
+    async fn request_with_progress(
         &self,
         to: &Contact<SocketAddr>,
         frame: Bytes,

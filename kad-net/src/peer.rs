@@ -59,7 +59,7 @@ use self::connect::Connector;
 
 use self::reachability::circuits::CircuitTable;
 use self::reachability::service::Service;
-use self::reachability::{Reach, ReachConfig};
+use self::reachability::{NatConfig, ReachabilityHandle};
 use self::session::SessionTable;
 use self::session::header::ConnectionId;
 use self::sideband::Sideband;
@@ -84,7 +84,7 @@ pub(crate) struct PeerNetwork {
     pub(crate) transport: Arc<TransportState>,
     path_config: ClientConfig,
     pub(crate) sideband: Arc<Sideband>,
-    pub(crate) reach: Reach,
+    pub(crate) reach: ReachabilityHandle,
     circuits: CircuitTable,
     pub(crate) sessions: Arc<SessionTable>,
     pub(crate) connector: Connector,
@@ -98,8 +98,8 @@ impl PeerNetwork {
     /// Starts the tasks for connections by id. `bound` are the local addresses of the sockets.
     pub(crate) fn start(
         transport: &Arc<TransportState>,
-        hooks: &Hooks,
-        config: ReachConfig,
+        hooks: &PeerExtension,
+        config: NatConfig,
         keypair: &Keypair,
         bound: Vec<SocketAddr>,
         requests: mpsc::Receiver<Request>,
@@ -116,7 +116,7 @@ impl PeerNetwork {
             transport: transport.clone(),
             path_config,
             sideband: hooks.sideband.clone(),
-            reach: Reach::new(config.first_role()),
+            reach: ReachabilityHandle::new(config.first_role()),
             circuits,
             connector: Connector::new(&config),
             endpoints: Mutex::new(vec![server.clone(), relayed]),
@@ -163,7 +163,7 @@ impl PeerNetwork {
     }
 
     /// Closes all sessions. Returns the virtual endpoints, which notify the peers.
-    pub(crate) fn shut(&self) -> Vec<Endpoint> {
+    pub(crate) fn shutdown(&self) -> Vec<Endpoint> {
         self.sessions.close();
         let endpoints = std::mem::take(&mut *self.endpoints.lock());
         for endpoint in &endpoints {
@@ -174,12 +174,12 @@ impl PeerNetwork {
 }
 
 /// Connects the DHT transport to this module.
-pub(crate) struct Hooks {
+pub(crate) struct PeerExtension {
     pub(crate) sideband: Arc<Sideband>,
     network: OnceLock<Weak<PeerNetwork>>,
 }
 
-impl Hooks {
+impl PeerExtension {
     pub(crate) fn new(sockets: Arc<SocketCounters>, clock: Clock) -> Self {
         Self {
             sideband: Arc::new(Sideband::new(sockets, clock)),
@@ -192,7 +192,7 @@ impl Hooks {
     }
 }
 
-impl Extension for Hooks {
+impl Extension for PeerExtension {
     fn socket_opened(&self, send_now: &Arc<SendNow>, quic: &Arc<dyn AsyncUdpSocket>) {
         self.sideband.socket_opened(send_now, quic);
     }
@@ -239,7 +239,7 @@ impl Extension for Hooks {
             self.sideband.report_connection(from, is_unsolicited);
             self.sideband.mark_contacted(from.ip());
         }
-        if tls::is_of_applications(&connection) {
+        if tls::is_application(&connection) {
             let path = connect::inbound_path(&network, from);
             session::accept::accept_path(&network, connection, peer, path);
             return None;

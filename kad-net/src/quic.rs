@@ -63,7 +63,7 @@ pub use self::state::QuicReply;
 pub use self::tls::NetworkSecret;
 pub use crate::peer::connect::AddressHints;
 pub use crate::peer::krpc_socket::KrpcSocket;
-pub use crate::peer::reachability::{NetworkReport, Reach, ReachConfig};
+pub use crate::peer::reachability::{NatConfig, NetworkReport, ReachabilityHandle};
 pub use crate::peer::session::connection::Connection;
 pub use crate::peer::session::connection::error::{ConnectError, ConnectionError, DatagramError};
 pub use crate::peer::session::connection::protocol::{InvalidProtocol, MAX_PROTOCOL, Protocol};
@@ -78,11 +78,11 @@ use self::endpoint::Setup;
 use self::pool::Pool;
 use self::socket::{DemuxSocket, Socket};
 use self::state::{Queues, Request, TransportState};
-use self::tasks::Tasks;
+use self::tasks::TaskTracker;
 use crate::mutex::Mutex;
 use crate::nat::reachability::Role;
 use crate::nat::relay::RelayStats;
-use crate::peer::{self, Hooks, PeerNetwork};
+use crate::peer::{self, PeerExtension, PeerNetwork};
 use crate::semaphore::FairSemaphore;
 use crate::transport::{Answer, Inbound, MAX_FRAME, Transport, TransportStats, WireAddress as _};
 use crate::wire::Scope;
@@ -105,7 +105,7 @@ pub struct QuicConfig {
     /// Resource limits.
     pub limits: QuicLimits,
     /// Reachability and relaying.
-    pub reach: ReachConfig,
+    pub nat: NatConfig,
 }
 
 impl QuicConfig {
@@ -119,7 +119,7 @@ impl QuicConfig {
             listen,
             socket: None,
             limits: QuicLimits::default(),
-            reach: ReachConfig::default(),
+            nat: NatConfig::default(),
         }
     }
 }
@@ -151,7 +151,7 @@ pub struct QuicStats {
     /// Handshakes that had to validate their address with a Retry.
     pub retries: u64,
     /// Requests of peers about NAT traversal.
-    pub reach_requests: u64,
+    pub nat_requests: u64,
     /// Traffic relayed for others.
     pub relay: RelayStats,
 }
@@ -172,9 +172,13 @@ impl QuicTransport {
         let (keypair, limits) = (&config.keypair, config.limits);
         let id = keypair.node_id();
         let setup = Setup::new(keypair, config.network, config.secret, &limits)?;
-        let (sockets, clock, tasks) = (Arc::new(SocketCounters::default()), Clock::new(), Tasks::new());
+        let (sockets, clock, tasks) = (
+            Arc::new(SocketCounters::default()),
+            Clock::new(),
+            TaskTracker::new(),
+        );
         let token = tasks.token().expect("the tracker is new, so it is not closed");
-        let hooks = Arc::new(Hooks::new(sockets.clone(), clock));
+        let hooks = Arc::new(PeerExtension::new(sockets.clone(), clock));
         let (mut bound, mut endpoints) = (Vec::new(), Vec::new());
         for socket in opened {
             let address = socket.address;
@@ -203,14 +207,14 @@ impl QuicTransport {
             extension: hooks.clone(),
             endpoints: Mutex::new(endpoints.clone()),
             queues: Mutex::new(Some(Queues { dht, nat })),
-            reached: Default::default(),
+            address_book: Default::default(),
             counters: Default::default(),
             duplicates: Default::default(),
             connections: Default::default(),
             pending_requests: Default::default(),
             handshakes: Default::default(),
         });
-        let peers = PeerNetwork::start(&state, &hooks, config.reach, keypair, bound, nat_requests, &token);
+        let peers = PeerNetwork::start(&state, &hooks, config.nat, keypair, bound, nat_requests, &token);
         let peers = peers.map_err(|e| BindError::from_io(first, e))?;
         for endpoint in endpoints {
             tokio::spawn(accept::listen(state.clone(), endpoint, token.clone()));
@@ -292,8 +296,8 @@ impl QuicTransport {
 
     /// Drops all datagrams from now on, in both directions, as if the machine had lost power. For tests; it cannot be
     /// undone.
-    pub fn silence(&self) {
-        self.state.sockets.silence();
+    pub fn blackhole(&self) {
+        self.state.sockets.blackhole();
     }
 
     /// Shares the UDP port with a client of BitTorrent's Mainline DHT. `None` after the first call.
@@ -304,7 +308,7 @@ impl QuicTransport {
 
     /// The reachability of this node.
     #[must_use]
-    pub fn reach(&self) -> &Reach {
+    pub fn reachability(&self) -> &ReachabilityHandle {
         &self.peers.reach
     }
 
@@ -318,7 +322,7 @@ impl QuicTransport {
             slow_streams: counters.slow_streams.load(Relaxed),
             refused_streams: self.peers.sessions.refused_streams.load(Relaxed),
             retries: counters.retries.load(Relaxed),
-            reach_requests: counters.reach_requests.load(Relaxed),
+            nat_requests: counters.reach_requests.load(Relaxed),
             relay: self.peers.relay_stats(),
         }
     }
@@ -326,7 +330,7 @@ impl QuicTransport {
     /// Closes everything. The endpoints still have to notify the peers.
     fn shutdown(&self) -> Vec<Endpoint> {
         self.state.tasks.close();
-        let relayed = self.peers.shut();
+        let relayed = self.peers.shutdown();
         relayed.into_iter().chain(self.state.shutdown()).collect()
     }
 }
@@ -360,10 +364,10 @@ impl Transport for QuicTransport {
     }
 
     async fn request(&self, to: &Contact<QuicAddress>, frame: Bytes) -> Result<Answer, QuicError> {
-        self.request_reporting(to, frame, &|_| ()).await
+        self.request_with_progress(to, frame, &|_| ()).await
     }
 
-    async fn request_reporting(
+    async fn request_with_progress(
         &self,
         to: &Contact<QuicAddress>,
         frame: Bytes,
@@ -376,7 +380,13 @@ impl Transport for QuicTransport {
         loop {
             let (link, warm) = dial::get_or_dial(state, to).await?;
             match rpc::request_with_progress(state, &link, rpc::STREAM_RPC, frame.clone(), progress).await {
-                Ok((frame, took)) => return Ok(Answer { frame, warm, took }),
+                Ok((frame, took)) => {
+                    return Ok(Answer {
+                        frame,
+                        reused: warm,
+                        rtt: took,
+                    });
+                }
                 Err(_) if state.tasks.is_closed() => return Err(QuicError::Closed),
                 // The peer has restarted or closed the connection meanwhile. A new connection cannot be stale.
                 Err(e) if e.is_retryable && warm && may_retry => state.pool.remove(link.link()),
@@ -388,12 +398,12 @@ impl Transport for QuicTransport {
 
     /// The addresses at which this node has reached the peer. `None` in client mode, where no contacts are passed on,
     /// and in private networks.
-    fn proven(&self, to: &Contact<QuicAddress>) -> Option<QuicAddress> {
+    fn confirmed_address(&self, to: &Contact<QuicAddress>) -> Option<QuicAddress> {
         let is_server = self.peers.reach.network_report().borrow().role == Role::Server;
         if !is_server || self.peers.connector.scope() == Scope::Any {
             return None;
         }
-        let link = self.state.pool.open(&to.id)?;
+        let link = self.state.pool.get(&to.id)?;
         // An inbound connection may come from another port than the server's.
         let at = match to.address.sockets() {
             [one] if !link.dialled => *one,
@@ -405,7 +415,7 @@ impl Transport for QuicTransport {
 
     /// Adds the address in the other family. In an idle network, a routing table would get it up to an hour later, and
     /// IPv6-only nodes could not reach the contact until then.
-    fn complete(&self, contact: &mut Contact<QuicAddress>) {
+    fn add_confirmed_addresses(&self, contact: &mut Contact<QuicAddress>) {
         if self.peers.connector.scope() == Scope::Global {
             contact.address = self.state.with_other_family(&contact.id, contact.address.clone());
         }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use crate::mutex::Mutex;
-use kad_core::{Source, has_share};
+use kad_core::{Source, is_within_share};
 
 /// Permits for work that cannot be evicted: handshakes, paths, forwarded ports.
-/// [`has_share`] decides which hosts get one.
+/// [`is_within_share`] decides which hosts get one.
 #[derive(Debug)]
 pub struct FairSemaphore {
     capacity: usize,
@@ -28,7 +28,7 @@ impl FairSemaphore {
     pub fn take(self: &Arc<Self>, source: Source) -> Option<Permit> {
         let mut holders = self.holders.lock();
         if !source.is_unknown() {
-            if !has_share(holders.iter().copied(), source, self.capacity) {
+            if !is_within_share(holders.iter().copied(), source, self.capacity) {
                 return None;
             }
             holders.push(source);

@@ -48,7 +48,7 @@ impl WireAddress for SocketAddr {
 /// - [`Inbound::from`] is authenticated in the same way; its address is the observed one.
 /// - Futures are cancel-safe: dropping one never leaves a partial request that the peer could take for a complete
 ///   one.
-/// - [`Answer::took`] starts when the connection is open, and restarts after a second dial.
+/// - [`Answer::rtt`] starts when the connection is open, and restarts after a second dial.
 /// - A pooled connection that fails before the first byte of the answer is dialled again once. There are no other
 ///   retries.
 /// - A frame has at most [`MAX_FRAME`] bytes in both directions; a larger one is refused without being read.
@@ -101,7 +101,7 @@ pub trait Transport: Send + Sync + 'static {
     ///
     /// # Cancel safety
     /// As for [`request`](Self::request).
-    fn request_reporting(
+    fn request_with_progress(
         &self,
         to: &Contact<Self::Address>,
         frame: Bytes,
@@ -113,14 +113,14 @@ pub trait Transport: Send + Sync + 'static {
 
     /// The verified address of a peer that has just answered, if it differs from the requested one. An address may
     /// list several hosts, of which one answered. `None` if nothing better is known.
-    fn proven(&self, to: &Contact<Self::Address>) -> Option<Self::Address> {
+    fn confirmed_address(&self, to: &Contact<Self::Address>) -> Option<Self::Address> {
         let _ = to;
         None
     }
 
     /// Adds to a contact, which is about to be returned to a peer, the addresses that the transport has verified since
     /// its last answer. The default adds none.
-    fn complete(&self, contact: &mut Contact<Self::Address>) {
+    fn add_confirmed_addresses(&self, contact: &mut Contact<Self::Address>) {
         let _ = contact;
     }
 
@@ -143,10 +143,10 @@ pub struct Answer {
     /// The answer frame.
     pub frame: Bytes,
     /// Whether the connection was already open when the request was made.
-    pub warm: bool,
+    pub reused: bool,
     /// Time from the moment at which the request could be sent on an open connection to the last byte of the answer.
     /// It consists of a round trip and the processing time of the peer, without any dial.
-    pub took: Duration,
+    pub rtt: Duration,
 }
 
 /// A request of a peer.

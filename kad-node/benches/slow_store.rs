@@ -91,7 +91,7 @@ async fn get_all(reader: &Node, keys: &[Key]) -> u32 {
 async fn pings(server: &Node, pinger: &Node) -> Result<Vec<Duration>, kad_node::NodeError> {
     let mut times = Vec::with_capacity(PINGS);
     for _ in 0..PINGS {
-        times.push(pinger.ping(server.local().clone()).await?.took);
+        times.push(pinger.ping(server.local().clone()).await?.rtt);
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     times.sort_unstable();

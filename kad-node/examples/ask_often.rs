@@ -54,7 +54,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         // Targets from the whole id space, so that answers come from different buckets.
         let target = Key::from_bytes(*blake3::hash(&number.to_be_bytes()).as_bytes());
         let began = Instant::now();
-        match node.ask(contact.clone(), target).await {
+        match node.ask_closest(contact.clone(), target).await {
             Ok(_) => took.push(began.elapsed()),
             Err(_) => failed += 1,
         }

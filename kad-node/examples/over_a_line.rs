@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use kad_core::Key;
-use kad_node::files::FileOptions;
+use kad_node::files::PutFileOptions;
 use kad_node::{Mdns, Node, Peer, PutOptions, RoleChoice};
 use serde_json::{Value, json};
 
@@ -67,14 +67,14 @@ async fn lookups(node: &Node, file: &[u8]) -> Result<Value, Box<dyn Error>> {
     let began = Instant::now();
     let mut stored = None;
     let busy = look_up_until(node, async {
-        let options = FileOptions::default().put(PutOptions::default().settle(true));
+        let options = PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
         stored = Some(node.files().put(file, options, |_| {}).await);
     })
     .await;
     let took = began.elapsed().as_secs_f64();
     let after = node.stats().await?.core;
     let stored = match stored {
-        Some(Ok(stored)) => json!({ "copies": stored.copies_min, "copies_mean": stored.copies_mean }),
+        Some(Ok(stored)) => json!({ "copies": stored.min_replicas, "copies_mean": stored.mean_replicas }),
         Some(Err(error)) => json!({ "error": error.to_string() }),
         None => Value::Null,
     };

@@ -17,10 +17,10 @@ use kad_core::{Config, Keypair, NetworkId, Parameters};
 use kad_net::Transport;
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{
-    DatagramSocket, NetworkSecret, QuicAddress, QuicConfig, QuicLimits, QuicTransport, ReachConfig,
+    DatagramSocket, NatConfig, NetworkSecret, QuicAddress, QuicConfig, QuicLimits, QuicTransport,
 };
 use kad_net::wire::Scope;
-use kad_store::store::Judge;
+use kad_store::store::PutRule;
 use kad_store::{Backend, Limits};
 
 pub use self::local_network::Mdns;
@@ -30,7 +30,7 @@ use crate::connectivity::join::CHECK_TIMEOUT;
 use crate::connectivity::role::Reachability;
 use crate::connectivity::saved_contacts;
 use crate::storage::data_directory::DataDirectory;
-use crate::storage::policy::Registered;
+use crate::storage::policy::OptionalValidator;
 use crate::{DenyList, Node, Peer, RoleChoice, SpawnError, TableMode, Validator, identity};
 
 /// The name of the default network.
@@ -65,15 +65,15 @@ pub struct Builder {
     data: Option<PathBuf>,
     role: RoleChoice,
     peer_record: bool,
-    reach: bool,
+    nat: bool,
     relay: bool,
     stores: bool,
-    validator: Registered,
-    deny: Option<DenyList>,
+    validator: OptionalValidator,
+    deny_list: Option<DenyList>,
     scope: Option<Scope>,
     limits: Limits,
     store: Opaque<Arc<dyn Backend>>,
-    judge: Opaque<Judge>,
+    put_rule: Opaque<PutRule>,
     quic: QuicLimits,
     config: Option<Config>,
     table: TableMode,
@@ -97,15 +97,15 @@ impl Default for Builder {
             data: None,
             role: RoleChoice::Auto,
             peer_record: true,
-            reach: true,
+            nat: true,
             relay: true,
             stores: true,
-            validator: Registered::default(),
-            deny: None,
+            validator: OptionalValidator::default(),
+            deny_list: None,
             scope: None,
             limits: Limits::default(),
             store: Opaque(None),
-            judge: Opaque(None),
+            put_rule: Opaque(None),
             quic: QuicLimits::default(),
             config: None,
             table: TableMode::default(),
@@ -210,7 +210,7 @@ impl Builder {
     /// for others in server mode. Default true. Short-lived clients can turn it off; they then publish no peer record.
     #[must_use]
     pub fn reach(mut self, reach: bool) -> Self {
-        self.reach = reach;
+        self.nat = reach;
         self
     }
 
@@ -234,15 +234,15 @@ impl Builder {
     /// Decides which records this node accepts from others and publishes. Default: all valid ones.
     #[must_use]
     pub fn validator(mut self, validator: impl Validator) -> Self {
-        self.validator = Registered(Some(Arc::new(validator)));
+        self.validator = OptionalValidator(Some(Arc::new(validator)));
         self
     }
 
     /// Keys and publishers whose records this node refuses; stored ones are removed before it starts. Default none.
-    /// [`Node::deny`] replaces the list.
+    /// [`Node::set_deny_list`] replaces the list.
     #[must_use]
     pub fn deny(mut self, list: DenyList) -> Self {
-        self.deny = Some(list);
+        self.deny_list = Some(list);
         self
     }
 
@@ -255,7 +255,7 @@ impl Builder {
         self
     }
 
-    /// The limits of the store. `Limits::around` is always the node's own id.
+    /// The limits of the store. `Limits::local_id` is always the node's own id.
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
@@ -273,8 +273,8 @@ impl Builder {
     /// Another rule for which records the store accepts, for tests with nodes that violate the protocol.
     #[doc(hidden)]
     #[must_use]
-    pub fn judge(mut self, judge: Judge) -> Self {
-        self.judge = Opaque(Some(judge));
+    pub fn judge(mut self, judge: PutRule) -> Self {
+        self.put_rule = Opaque(Some(judge));
         self
     }
 
@@ -387,7 +387,7 @@ impl Builder {
             secret: self.network_secret.clone(),
             socket: self.socket.clone(),
             limits: self.quic.clone(),
-            reach: self.reach_config(scope, has_contacts),
+            nat: self.reach_config(scope, has_contacts),
             ..QuicConfig::new(keypair.clone(), network, self.listen.clone())
         };
         let transport = Arc::new(match QuicTransport::bind(config.clone()) {
@@ -400,8 +400,8 @@ impl Builder {
             bound => bound?,
         });
         let reachability = self
-            .reach
-            .then(|| Reachability::follow(transport.reach().network_report()));
+            .nat
+            .then(|| Reachability::follow(transport.reachability().network_report()));
         self.assemble(keypair, transport.clone(), files, reachability, Some(transport))
             .await
     }
@@ -443,17 +443,17 @@ impl Builder {
     }
 
     /// The reachability settings of the QUIC transport. `has_contacts` says whether the last run has saved any.
-    fn reach_config(&self, scope: Scope, has_contacts: bool) -> ReachConfig {
+    fn reach_config(&self, scope: Scope, has_contacts: bool) -> NatConfig {
         let mut reachability = ReachabilityConfig::default();
         reachability.role = self.role;
-        ReachConfig {
+        NatConfig {
             scope,
             reachability,
-            relay: (self.reach && self.relay).then(RelayConfig::default),
+            relay: (self.nat && self.relay).then(RelayConfig::default),
             // With the Mainline DHT, a node is the first only after it has found no other there.
-            alone: self.peers.is_empty() && !has_contacts && self.mainline.entry_points().is_empty(),
-            quiet: !self.reach,
-            ..ReachConfig::default()
+            is_first_node: self.peers.is_empty() && !has_contacts && self.mainline.entry_points().is_empty(),
+            is_passive: !self.nat,
+            ..NatConfig::default()
         }
     }
 }

@@ -4,7 +4,7 @@
 //! (`table_dump.rs`). `crawler.rs` chooses the next request without sending it, `bucket_counts.rs` counts the contents
 //! of the routing tables, and `report.rs` computes the result.
 //!
-//! Each request is a [`Command::Ask`](kad_core::Command::Ask) and subject to the dial limits of lookups. In global
+//! Each request is a [`Command::QueryPeer`](kad_core::Command::QueryPeer) and subject to the dial limits of lookups. In global
 //! scope, only a few unverified nodes of an address group are dialled at a time, so a crawl of many nodes at one
 //! address is slow. If many contacts that only one node has named do not answer, its other contacts are not asked, as
 //! it may direct crawlers at a victim. Nodes that were not asked are counted as [`unknown`](Crawl::unknown).
@@ -23,7 +23,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::{Contact, Key, QueryError};
 
 pub(crate) use self::crawler::Crawler;
-pub use self::report::{BucketCensus, Crawl, GroupSizes, Groups, Latency, MAX_GROUPS};
+pub use self::report::{AddressGroupStats, BucketStats, CrawlReport, GroupSizes, Latency, MAX_GROUPS};
 use crate::{Node, NodeError, PeerContacts};
 
 /// The default of [`CrawlOptions::max_nodes`]: more nodes than any public network has, which take about 200 MB.
@@ -41,7 +41,7 @@ pub const MAX_PARALLEL: usize = 128;
 pub struct CrawlOptions {
     /// Parallel requests, 1 to [`MAX_PARALLEL`]; other numbers are clamped. Default [`DEFAULT_PARALLEL`].
     pub parallel: usize,
-    /// Nodes that are tracked. Further ones are not asked, but counted in [`Crawl::left_out`]. Default
+    /// Nodes that are tracked. Further ones are not asked, but counted in [`Crawl::skipped`]. Default
     /// [`DEFAULT_MAX_NODES`].
     pub max_nodes: usize,
 }
@@ -74,9 +74,9 @@ impl CrawlOptions {
 #[non_exhaustive]
 pub struct CrawlProgress {
     /// Known nodes.
-    pub heard: usize,
+    pub discovered: usize,
     /// Known nodes that have answered, or are considered dead.
-    pub settled: usize,
+    pub resolved: usize,
     /// Requests sent.
     pub requests: u64,
 }
@@ -92,7 +92,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Cancel safety
     /// Dropping the future cancels the requests in flight, and discards the result.
-    pub async fn crawl(&self, options: CrawlOptions) -> Result<Crawl, NodeError> {
+    pub async fn crawl(&self, options: CrawlOptions) -> Result<CrawlReport, NodeError> {
         self.crawl_until(options, std::future::pending(), |_| {}).await
     }
 
@@ -109,7 +109,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         options: CrawlOptions,
         stop: impl Future<Output = ()> + Send,
         progress: impl FnMut(CrawlProgress) + Send,
-    ) -> Result<Crawl, NodeError> {
+    ) -> Result<CrawlReport, NodeError> {
         let started = Instant::now();
         let contacts = self.contacts().await?;
         if contacts.is_empty() {
@@ -117,7 +117,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
         let contacts = contacts.into_iter().map(|(_, contact)| contact);
         let mut crawler = Crawler::new(self.id(), options.max_nodes, contacts);
-        let ask = |contact, target| self.ask(contact, target);
+        let ask = |contact, target| self.ask_closest(contact, target);
         let stopped = tokio::select! {
             biased;
             () = stop => true,
@@ -155,7 +155,7 @@ where
             return Ok(());
         };
         match ended {
-            Ok(answer) => crawler.on_contacts(dump, answer.contacts, answer.took),
+            Ok(answer) => crawler.on_contacts(dump, answer.contacts, answer.rtt),
             Err(NodeError::Query(why)) => crawler.on_failed(dump, why),
             Err(stopped) => return Err(stopped),
         }

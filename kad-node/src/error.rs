@@ -80,28 +80,28 @@ pub enum NodeError {
     #[error(transparent)]
     Record(#[from] RecordError),
     /// Too few nodes acknowledged the record. Those that did store it until it expires.
-    #[error("only {acknowledged} of the {wanted} nodes that were needed acknowledged")]
+    #[error("only {acknowledged} of the {quorum} nodes that were needed acknowledged")]
     QuorumNotMet {
         /// Number of acknowledgements.
         acknowledged: usize,
         /// Number of acknowledgements that were needed.
-        wanted: usize,
+        quorum: usize,
     },
     /// This node could not pin the record. Other nodes may have stored it.
     #[error("the local store could not pin it: the disk failed, or the store is overloaded; try again")]
     NotPinned,
     /// The lifetime of a pinned record is too short to renew it in time. No node has stored it.
-    #[error("a pinned record must live for at least {} s to be renewed in time; give a longer ttl", .least.as_secs())]
-    TooShort {
+    #[error("a pinned record must live for at least {} s to be renewed in time; give a longer ttl", .min.as_secs())]
+    LifetimeTooShort {
         /// The shortest lifetime that can be renewed.
-        least: std::time::Duration,
+        min: std::time::Duration,
     },
     /// This node could not pin the record, because its own records have reached `Limits::max_own_records` or
     /// `max_own_bytes`. Other nodes may have stored it.
     #[error(
         "the local store is full; unpin a file with 'kad-node pin rm', or raise own_records and own_bytes"
     )]
-    NoRoom,
+    StoreFull,
     /// Holders have a newer version, or another one than expected. Usually another writer was faster.
     #[error("the record has version {current}, which conflicts with this write; read it again")]
     Conflict {
@@ -121,16 +121,16 @@ pub enum NodeError {
     },
     /// Too few nodes stored the record, as most of the others are full or have a failing disk. Those that did store it
     /// until it expires.
-    #[error("{acknowledged} nodes stored it and {refused} could not: {why}")]
+    #[error("{acknowledged} nodes stored it and {refused} could not: {reason}")]
     HoldersFailed {
         /// Number of acknowledgements.
         acknowledged: usize,
         /// Number of refusals.
         refused: usize,
         /// The reason.
-        why: &'static str,
+        reason: &'static str,
     },
-    /// The deny-list or the validator of this node refuses the record or its key. No request was sent.
+    /// The deny list or the validator of this node refuses the record or its key. No request was sent.
     #[error("this node refuses it: {0}")]
     Denied(#[from] Refusal),
     /// The store could not be read or written.

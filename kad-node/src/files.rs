@@ -4,7 +4,7 @@
 //! hash of its root, so readers verify every byte, whichever node sends it. A file that fits into one chunk is a plain
 //! value, and any immutable value can be fetched as a file.
 //!
-//! Files are stored and fetched as streams, several chunks at a time. Memory holds [`FileOptions::parallel`] chunks,
+//! Files are stored and fetched as streams, several chunks at a time. Memory holds [`PutFileOptions::parallel`] chunks,
 //! one index node per level and a few stripes of an erasure-coded file, whatever the size of the file. Pipes work as
 //! well as files.
 //!
@@ -32,8 +32,8 @@
 //! ```
 //!
 //! Any node with the key can read a file, and holders can read their chunks, unless the file is encrypted
-//! ([`FileOptions::encrypt`]). Then readers also need the secret, which is part of the file's [`Reference`] and never
-//! enters the network. An erasure-coded file ([`FileOptions::code`]) survives the loss of chunks. Both can be combined:
+//! ([`PutFileOptions::encrypt`]). Then readers also need the secret, which is part of the file's [`Reference`] and never
+//! enters the network. An erasure-coded file ([`PutFileOptions::code`]) survives the loss of chunks. Both can be combined:
 //!
 //! ```no_run
 //! # async fn example(node: kad_node::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -51,8 +51,8 @@
 //! ```
 //!
 //! Chunks expire after their time to live like all records, unless a node republishes them: the one that stored them
-//! ([`FileOptions::pin`]), or any other that pins the file ([`Files::pin`]).
-//! [`FetchOptions::repair`] and [`Files::repair`] restore missing replicas on request.
+//! ([`PutFileOptions::pin`]), or any other that pins the file ([`Files::pin`]).
+//! [`GetFileOptions::repair`] and [`Files::repair`] restore missing replicas on request.
 
 mod chunk_store;
 mod code;
@@ -80,10 +80,10 @@ use kad_core::{Contact, Key, UnixTime};
 use kad_net::WireAddress;
 use kad_net::quic::QuicAddress;
 
-pub use self::code::{Code, CodeError, MAX_DATA, MAX_PARITY};
+pub use self::code::{ErasureCode, ErasureCodeError, MAX_DATA, MAX_PARITY};
 pub use self::encryption::Secret;
 pub use self::error::{GetFileError, PutFileError};
-pub use self::options::{DEFAULT_CODE, DEFAULT_COPIES, FetchOptions, FileOptions, Repair};
+pub use self::options::{DEFAULT_CODE, DEFAULT_MIN_REPLICAS, GetFileOptions, PutFileOptions, RepairOptions};
 pub use self::reference::{Reference, ReferenceError};
 use crate::node::{Node, Value};
 
@@ -96,7 +96,7 @@ pub const DEFAULT_PARALLEL: usize = 8;
 pub const MAX_PARALLEL: usize = 64;
 
 /// Attempts for one chunk before the whole file fails, so that short outages do no harm.
-pub const ATTEMPTS: u32 = 3;
+pub const CHUNK_ATTEMPTS: u32 = 3;
 
 /// The delay before the second attempt; it doubles for each further one. A lookup that failed because of dead contacts
 /// has replaced them after about this time.
@@ -142,7 +142,7 @@ pub struct Progress {
     /// Chunks that carried these bytes.
     pub chunks: u64,
     /// Requests sent to other nodes.
-    pub rpcs: u64,
+    pub requests: u64,
     /// Size of the whole file in bytes, known only while it is fetched. For an encrypted file this is an upper bound
     /// until the last chunk is decrypted.
     pub total: Option<u64>,
@@ -165,9 +165,9 @@ pub struct StoredFile<A> {
     /// Number of index nodes; 0 if there is a single chunk, unless it is encrypted.
     pub indexes: u64,
     /// Fewest acknowledged replicas of a record.
-    pub copies_min: usize,
+    pub min_replicas: usize,
     /// Mean number of acknowledged replicas of a record.
-    pub copies_mean: f64,
+    pub mean_replicas: f64,
     /// Bytes of all its records. This node uploads each about once, whatever the number of replicas.
     pub record_bytes: u64,
     /// Bytes stored across the network: those of each record at each node that acknowledged it.
@@ -175,9 +175,9 @@ pub struct StoredFile<A> {
     /// When the first of its records expires.
     pub expires: UnixTime,
     /// Requests sent to other nodes, without those of failed attempts.
-    pub rpcs: u64,
+    pub requests: u64,
     /// The nodes that acknowledged the root.
-    pub holders_of_root: Vec<Contact<A>>,
+    pub root_holders: Vec<Contact<A>>,
 }
 
 impl<A> StoredFile<A> {
@@ -206,16 +206,13 @@ pub struct FetchedFile {
     pub indexes: u64,
     /// Data chunks that were not found and were restored from parity.
     pub restored: u64,
-    /// What was repaired and pinned; all zeros after a get without [`FetchOptions::repair`].
-    pub repair: Repaired,
+    /// What was repaired and pinned; all zeros after a get without [`GetFileOptions::repair`].
+    pub repair: RepairStats,
     /// When the first of the fetched records expires.
     pub expires: UnixTime,
     /// Requests sent to other nodes to fetch it, without those of failed attempts.
-    pub rpcs: u64,
+    pub requests: u64,
 }
-
-/// Result of [`Files::repair`] and [`Files::pin`].
-pub type RepairedFile = FetchedFile;
 
 /// During a download, this type also sums up the parts of a file.
 impl FetchedFile {
@@ -227,14 +224,14 @@ impl FetchedFile {
             parity: 0,
             indexes: 0,
             restored: 0,
-            repair: Repaired::default(),
+            repair: RepairStats::default(),
             expires: UnixTime::from_secs(u64::MAX),
-            rpcs: 0,
+            requests: 0,
         }
     }
 
     fn add_lookup(&mut self, value: &Value) {
-        self.rpcs += u64::from(value.effort.requests);
+        self.requests += u64::from(value.stats.requests);
         self.expires = self.expires.min(value.expires);
     }
 
@@ -246,14 +243,14 @@ impl FetchedFile {
         self.restored += part.restored;
         self.repair.add(part.repair);
         self.expires = self.expires.min(part.expires);
-        self.rpcs += part.rpcs;
+        self.requests += part.requests;
     }
 }
 
 /// Result of a repair.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Repaired {
+pub struct RepairStats {
     /// Records whose replicas were counted: chunks, parity chunks and index nodes.
     pub checked: u64,
     /// Records that had too few replicas and were stored again.
@@ -263,16 +260,16 @@ pub struct Repaired {
     /// Records whose replicas could not be counted, or that could not be stored, in any attempt.
     pub failed: u64,
     /// Failed records that this node could not pin because its own records had reached their limits.
-    pub no_room: u64,
+    pub over_limit: u64,
 }
 
-impl Repaired {
+impl RepairStats {
     fn add(&mut self, other: Self) {
         self.checked += other.checked;
         self.stored += other.stored;
         self.pinned += other.pinned;
         self.failed += other.failed;
-        self.no_room += other.no_room;
+        self.over_limit += other.over_limit;
     }
 }
 

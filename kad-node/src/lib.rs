@@ -88,12 +88,12 @@ mod storage;
 pub use self::builder::{Builder, DEFAULT_NETWORK, Mdns};
 pub use self::connectivity::role::{Role, RoleChoice};
 pub use self::crawl::full_table::{FullTable, TableMode};
-pub use self::crawl::{Crawl, CrawlOptions};
+pub use self::crawl::{CrawlOptions, CrawlReport};
 pub use self::engine::membership::JoinState;
 pub use self::error::{JoinError, NodeError, SpawnError};
 pub use self::node::{
-    Change, Closest, ConnectError, DEFAULT_LIFETIME, Destination, KeyOutcome, ManyReport, Mutable,
-    MutableOptions, Node, NodeAddresses, NodeStats, PeerContacts, Pong, Provider, ProxyError, PutOptions,
+    BatchReport, Change, Closest, ConnectError, DEFAULT_LIFETIME, Destination, KeyOutcome, MutableOptions,
+    MutableValue, Node, NodeAddresses, NodeStats, PeerContacts, Pong, Provider, ProxyError, PutOptions,
     ShutdownReport, Stored, Value, Watch, WatchOptions, topic_key,
 };
 pub use self::peer::Peer;

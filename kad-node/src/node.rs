@@ -29,14 +29,14 @@ use kad_store::Reader;
 use tokio::sync::watch::Receiver;
 use tokio::sync::{broadcast, oneshot};
 
-pub(crate) use self::connect::Applications;
+pub(crate) use self::connect::PeerConnector;
 pub use self::connect::{ConnectError, Destination};
 pub use self::locate::NodeAddresses;
-pub use self::many::{KeyOutcome, ManyReport};
+pub use self::many::{BatchReport, KeyOutcome};
 pub use self::mutable::MutableOptions;
 pub use self::proxy::ProxyError;
 pub use self::records::topic_key;
-pub use self::results::{Closest, Mutable, PeerContacts, Pong, Provider, Stored, Value};
+pub use self::results::{Closest, MutableValue, PeerContacts, Pong, Provider, Stored, Value};
 pub(crate) use self::version_cache::VersionCache;
 pub use self::watch::{Change, Watch, WatchOptions};
 pub use self::write::PutOptions;
@@ -78,15 +78,15 @@ pub(crate) struct Inner<A> {
     /// Number of replicas of a record.
     pub(crate) k: usize,
     /// Holders that a read of a mutable record waits for.
-    pub(crate) quorum: usize,
+    pub(crate) read_quorum: usize,
     pub(crate) role: Receiver<Role>,
     /// `None` if the transport does not detect how the node can be reached.
-    pub(crate) presence: Option<Receiver<Reachability<A>>>,
+    pub(crate) reachability: Option<Receiver<Reachability<A>>>,
     /// Whether the peer record was published. This and `withdraw_record` are `None` if the node publishes none.
     pub(crate) published: Option<Receiver<bool>>,
     pub(crate) withdraw_record: Option<WithdrawRecord>,
     /// The newest versions of mutable records that this node has read or written.
-    pub(crate) seen: Mutex<VersionCache>,
+    pub(crate) version_cache: Mutex<VersionCache>,
     pub(crate) stores: bool,
     pub(crate) policy: Arc<Policy>,
     /// The addresses that this node accepts from others.
@@ -98,14 +98,14 @@ pub(crate) struct Inner<A> {
     pub(crate) reader: Reader,
     pub(crate) repair_bytes: Arc<AtomicU64>,
     pub(crate) transport: TransportAccess<A>,
-    pub(crate) running: Mutex<Option<Running>>,
+    pub(crate) running: Mutex<Option<ShutdownFn>>,
 }
 
 /// Withdraws the peer record of this node, within a second.
 pub(crate) type WithdrawRecord = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Shuts the node down in order. The first caller takes it.
-pub(crate) type Running = Box<dyn FnOnce() -> BoxFuture<'static, ShutdownReport> + Send>;
+pub(crate) type ShutdownFn = Box<dyn FnOnce() -> BoxFuture<'static, ShutdownReport> + Send>;
 
 /// Finds the contact at an address; the error is a sentence for the user.
 pub(crate) type Identify<A> =
@@ -129,7 +129,7 @@ pub(crate) struct TransportAccess<A> {
     pub(crate) stats: Box<dyn Fn() -> TransportStats + Send + Sync>,
     pub(crate) silence: Option<Box<dyn Fn() + Send + Sync>>,
     /// Connections of applications; only QUIC has them.
-    pub(crate) applications: Option<Applications>,
+    pub(crate) applications: Option<PeerConnector>,
 }
 
 /// The state of a node after its shutdown.
@@ -192,13 +192,13 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// with a transport that does not detect them.
     #[must_use]
     pub fn reachability(&self) -> Option<PeerRecord<A>> {
-        let presence = self.inner.presence.as_ref()?;
+        let presence = self.inner.reachability.as_ref()?;
         Some(presence.borrow().peer_record.clone())
     }
 
     /// Whether the node stores records for others now.
     #[must_use]
-    pub fn stores(&self) -> bool {
+    pub fn is_storing(&self) -> bool {
         self.inner.stores && !self.is_client()
     }
 
@@ -209,7 +209,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Store`] if the store could not be read or written: the list applies, but some records were not
     /// removed.
-    pub async fn deny(&self, list: DenyList) -> Result<u64, NodeError> {
+    pub async fn set_deny_list(&self, list: DenyList) -> Result<u64, NodeError> {
         self.inner.policy.deny(list);
         let node = &self.inner;
         let (reader, storage, policy) = (node.reader.clone(), node.storage.clone(), node.policy.clone());
@@ -276,8 +276,8 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     /// Waits until the node has stopped: by [`shutdown`](Self::shutdown), or after an internal failure, which the log
     /// explains. A long-running program should then start another node, or exit.
-    pub async fn ended(&self) {
-        self.inner.engine.ended().await;
+    pub async fn stopped(&self) {
+        self.inner.engine.stopped().await;
     }
 
     /// The reason why the store accepts no records now, for instance a full disk; `None` while it works.
@@ -312,9 +312,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
     pub async fn closest(&self, target: Key) -> Result<Closest<A>, NodeError> {
-        let (outcome::Closest(contacts), effort) =
-            self.inner.engine.ask(Command::FindNode { target }).await?;
-        Ok(Closest { contacts, effort })
+        let (outcome::Closest(contacts), stats) = self.inner.engine.ask(Command::FindNode { target }).await?;
+        Ok(Closest { contacts, stats })
     }
 
     /// Pings a node. The answer has its clock and the address from which it sees this node.
@@ -331,8 +330,12 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`]: with [`QueryError::Unanswered`](kad_core::QueryError) if it does not answer, with
     /// `Refused` if it refuses, with `NotAsked` if the dial limit of its address group prevented the request.
-    pub async fn ask(&self, contact: Contact<A>, target: Key) -> Result<PeerContacts<A>, NodeError> {
-        let (answer, _) = self.inner.engine.ask(Command::Ask { contact, target }).await?;
+    pub async fn ask_closest(&self, contact: Contact<A>, target: Key) -> Result<PeerContacts<A>, NodeError> {
+        let (answer, _) = self
+            .inner
+            .engine
+            .ask(Command::QueryPeer { contact, target })
+            .await?;
         Ok(PeerContacts::of(answer))
     }
 
@@ -399,7 +402,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
         // A shutdown that is cancelled before the driver gets the command can be repeated. A driver that has already
         // stopped is no error.
-        let _ = self.inner.engine.order(DriverCommand::Shutdown).await;
+        let _ = self.inner.engine.send(DriverCommand::Shutdown).await;
         let stop = self.inner.running.lock().ok().and_then(|mut stop| stop.take());
         Ok(stop.ok_or(NodeError::Stopped)?().await)
     }
@@ -407,7 +410,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Drops all packets from now on, in both directions, as if the machine had been unplugged. Returns false if the
     /// transport cannot do that. For tests.
     #[must_use]
-    pub fn silence(&self) -> bool {
+    pub fn blackhole(&self) -> bool {
         let silence = self.inner.transport.silence.as_ref();
         silence.inspect(|silence| silence()).is_some()
     }
@@ -428,7 +431,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let read = move |machine: &Kademlia<A>| drop(answer.send(read(machine)));
         self.inner
             .engine
-            .order(DriverCommand::Look(Box::new(read)))
+            .send(DriverCommand::Inspect(Box::new(read)))
             .await?;
         result.await.map_err(|_| NodeError::Stopped)
     }

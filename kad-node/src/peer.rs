@@ -19,7 +19,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Returns the addresses that mDNS has found for a node; none if it is unknown.
-pub(crate) type NeighbourAddresses = Box<dyn Fn(&NodeId) -> Vec<SocketAddr> + Send + Sync>;
+pub(crate) type MdnsAddresses = Box<dyn Fn(&NodeId) -> Vec<SocketAddr> + Send + Sync>;
 
 /// A bootstrap node, by host name or address. If the id is given, another node at this address is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]

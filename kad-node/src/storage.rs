@@ -66,7 +66,7 @@ impl Storage {
     }
 
     /// Reports a failed read, and lets the store's thread check the store.
-    pub(crate) fn note_unreadable(&self, error: &StoreError) {
+    pub(crate) fn on_read_error(&self, error: &StoreError) {
         self.health.on_error(error);
         // If the queue is full, the waiting writes check the store as well.
         let _ = self.send(Write::Check);

@@ -1,7 +1,7 @@
 //! Answers the operations of the core ([`StoreOp`]), for any driver: [`execute`] carries out all of them.
 //!
 //! Each record is verified again, because disks fail. Answers leave out expired and damaged records; the callback
-//! `damaged` receives the latter. [Discard](crate::Store::discard) the [unreadable](Damage::Unreadable) ones, so that
+//! `damaged` receives the latter. [Discard](crate::Store::remove_damaged) the [unreadable](Damage::Unreadable) ones, so that
 //! the node fetches them from others.
 
 use std::collections::BTreeSet;
@@ -65,7 +65,7 @@ pub fn execute(
                 return Ok(reply);
             }
             for slot in &unreadable {
-                store.discard(slot)?;
+                store.remove_damaged(slot)?;
             }
             reply
         }
@@ -194,7 +194,7 @@ impl Verifier<'_> {
                 let (due, own) = (stored.due, stored.own);
                 let record = self.verify(stored)?;
                 let renewed = self.now + own.unwrap_or_default().min(self.rules.max_lifetime);
-                let (record, own) = (record.renewed(record.expiry().max(renewed)), own.is_some());
+                let (record, own) = (record.with_expiry(record.expiry().max(renewed)), own.is_some());
                 Some(DueRecord { record, due, own })
             }));
             scan.after = page.next;
@@ -241,7 +241,10 @@ impl Verifier<'_> {
     }
 
     fn verify(&mut self, stored: StoredRecord) -> Option<Record> {
-        let (slot, raw) = (stored.slot, stored.dated(self.rules.max_lifetime, self.now));
+        let (slot, raw) = (
+            stored.slot,
+            stored.with_valid_expiry(self.rules.max_lifetime, self.now),
+        );
         match Record::verify(raw, self.rules, self.now) {
             Ok(record) if record.slot() == slot => return Some(record),
             Ok(_) => (self.damaged)(&slot, Damage::Misplaced),

@@ -58,7 +58,7 @@ impl StoredRecord {
     /// past, as own values never expire, or further ahead than `max_lifetime` if the clock was wrong. In both cases it
     /// becomes an hour from now, which lasts until the value is republished.
     #[must_use]
-    pub fn dated(self, max_lifetime: Duration, now: UnixTime) -> RawRecord {
+    pub fn with_valid_expiry(self, max_lifetime: Duration, now: UnixTime) -> RawRecord {
         let Self { slot, raw, own, .. } = self;
         let has_ended = is_pinned(slot.kind, own) && raw.expiry() <= now;
         let is_ahead = slot.kind == Kind::Immutable && raw.expiry() > now + max_lifetime;
@@ -123,7 +123,7 @@ pub struct Limits {
     pub max_own_bytes: u64,
     /// The id of this node: a full store evicts the records farthest from it. Default `None`: a full store evicts
     /// nothing and refuses new records.
-    pub around: Option<NodeId>,
+    pub local_id: Option<NodeId>,
 }
 
 impl Default for Limits {
@@ -136,7 +136,7 @@ impl Default for Limits {
             max_providers_per_key: 256,
             max_own_records: 1_000_000,
             max_own_bytes: 1 << 30,
-            around: None,
+            local_id: None,
         }
     }
 }

@@ -43,7 +43,7 @@ pub struct Scan {
 pub struct Page {
     /// The records, in the order of their slots. May be empty even if there are more pages.
     pub records: Vec<StoredRecord>,
-    /// The slots of damaged records: remove them with [`Store::discard`](crate::Store::discard).
+    /// The slots of damaged records: remove them with [`Store::remove_damaged`](crate::Store::remove_damaged).
     pub damaged: Vec<Slot>,
     /// [`Scan::after`] for the next page; `None` after the last page.
     pub next: Option<Slot>,

@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
-use kad_core::record::judge;
+use kad_core::record::put_status;
 use kad_core::{RawRecord, Record, Slot, Source, UnixTime, Verdict};
 
 pub use self::eviction::{MAX_EVICTED, MAX_EXAMINED, MAX_EXAMINED_PER_PUT};
@@ -53,7 +53,7 @@ const CHECK_BYTES: usize = 1_000_000;
 pub struct Store {
     tables: Tables,
     shared: Arc<Shared>,
-    judge: Judge,
+    judge: PutRule,
     limits: Limits,
     /// Includes the changes since the last flush.
     totals: Totals,
@@ -72,7 +72,7 @@ pub struct Store {
 /// A replacement for [`judge`], for tests with nodes that break the rules. It receives the stored record, the new one
 /// and the expected version.
 #[doc(hidden)]
-pub type Judge = Arc<dyn Fn(Option<&RawRecord>, &Record, Option<u64>) -> Verdict + Send + Sync>;
+pub type PutRule = Arc<dyn Fn(Option<&RawRecord>, &Record, Option<u64>) -> Verdict + Send + Sync>;
 
 /// A slot that was changed since the last flush.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl Store {
     /// Errors of the backend.
     pub fn open(backend: impl Backend, limits: Limits) -> Result<Self, StoreError> {
         let tables = Tables(Arc::new(backend));
-        let (mut index, mut totals) = (Index::default(), Totals::new(limits.around));
+        let (mut index, mut totals) = (Index::default(), Totals::new(limits.local_id));
         for item in tables.entries_in(&Scan::all(0), usize::MAX) {
             let (slot, entry) = item?;
             index.insert(slot.key, entry.replicas, entry.mark);
@@ -111,7 +111,7 @@ impl Store {
         Ok(Self {
             tables,
             shared: Arc::new(shared),
-            judge: Arc::new(judge),
+            judge: Arc::new(put_status),
             limits,
             totals,
             eviction_stats: EvictionStats::default(),
@@ -131,7 +131,7 @@ impl Store {
     /// Replaces [`judge`] by another rule.
     #[doc(hidden)]
     #[must_use]
-    pub fn judged_by(mut self, judge: Judge) -> Self {
+    pub fn with_put_rule(mut self, judge: PutRule) -> Self {
         self.judge = judge;
         self
     }
@@ -156,7 +156,7 @@ impl Store {
     /// - A key with the maximum number of providers evicts a withdrawal, or else a provider of the sender that has the
     ///   most there; if that is the new record, it is refused.
     /// - A full store evicts up to [`MAX_EVICTED`] records from the address group with the largest share, those
-    ///   farthest from [`Limits::around`] first. If the group of the new record has the largest share, only farther
+    ///   farthest from [`Limits::local_id`] first. If the group of the new record has the largest share, only farther
     ///   records are evicted. If that does not suffice, the new record is refused, and nothing is evicted.
     /// - A record that replaces a larger one, or one of the same size, is always accepted.
     ///
@@ -238,7 +238,7 @@ impl Store {
     ///
     /// # Errors
     /// As for [`put`](Self::put).
-    pub fn discard(&mut self, slot: &Slot) -> Result<bool, StoreError> {
+    pub fn remove_damaged(&mut self, slot: &Slot) -> Result<bool, StoreError> {
         match self.content_of(slot)? {
             Some(SlotContent { raw: None, .. }) => self.remove(slot),
             _ => Ok(false),

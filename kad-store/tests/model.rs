@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use kad_core::record::judge;
+use kad_core::record::put_status;
 use kad_core::{
     Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, NodeId, Parameters, Record, Rules,
     Slot, Source, UnixTime, Verdict,
@@ -25,7 +25,7 @@ const fn limits(around: Option<NodeId>) -> Limits {
         max_providers_per_key: 3,
         max_own_records: 5,
         max_own_bytes: 2500,
-        around,
+        local_id: around,
     }
 }
 
@@ -146,7 +146,7 @@ impl Model {
     fn put(&mut self, put: Put<'_>) -> Verdict {
         let slot = put.record.slot();
         let held = self.now.get(&slot).cloned();
-        let verdict = judge(held.as_ref().map(|held| &held.raw), put.record, put.expected);
+        let verdict = put_status(held.as_ref().map(|held| &held.raw), put.record, put.expected);
         let own = put.own.max(held.as_ref().and_then(|held| held.own));
         let due = match &held {
             Some(held) if held.own.is_some() && put.own.is_none() => held.due.min(put.due),
@@ -237,7 +237,7 @@ impl Model {
         }
         while let Some(is_short_of_records) = self.shortage(after, is_new) {
             match limits
-                .around
+                .local_id
                 .and_then(|around| self.victim(after, &new, around, is_short_of_records))
             {
                 Some(victim) => drop(after.remove(&victim)),

@@ -184,7 +184,7 @@ fn a_cut_or_damaged_file_is_an_error_and_no_panic() {
                 let _ = (
                     reader.get(&record(number, 1000).slot()),
                     store.put(put(&record(number + 100, 1000))),
-                    store.discard(&record(number, 1000).slot()),
+                    store.remove_damaged(&record(number, 1000).slot()),
                 );
             }
             let _ = (store.expire(NOW + Duration::from_secs(7200), 50), store.flush());
@@ -291,9 +291,12 @@ fn a_record_with_one_flipped_bit_is_discarded_with_all_that_the_store_tells_of_i
             Err(StoreError::Corrupt { .. })
         ));
         let before = store.usage();
-        assert!(!store.discard(&well.slot()).unwrap(), "what is whole stays");
-        assert!(store.discard(&sick.slot()).unwrap());
-        assert!(!store.discard(&sick.slot()).unwrap(), "it is gone");
+        assert!(
+            !store.remove_damaged(&well.slot()).unwrap(),
+            "what is whole stays"
+        );
+        assert!(store.remove_damaged(&sick.slot()).unwrap());
+        assert!(!store.remove_damaged(&sick.slot()).unwrap(), "it is gone");
         store.flush().unwrap();
         assert_eq!(told(&reader), (0, false));
         assert!(reader.get(&sick.slot()).unwrap().is_none());
@@ -319,9 +322,9 @@ fn a_record_that_was_stored_again_meanwhile_is_not_discarded() {
     let mut store = open(&path).unwrap();
     assert!(store.reader().get(&record.slot()).is_err());
     store.put(put(&record)).unwrap();
-    assert!(!store.discard(&record.slot()).unwrap(), "not flushed yet");
+    assert!(!store.remove_damaged(&record.slot()).unwrap(), "not flushed yet");
     store.flush().unwrap();
-    assert!(!store.discard(&record.slot()).unwrap());
+    assert!(!store.remove_damaged(&record.slot()).unwrap());
     assert!(store.reader().get(&record.slot()).unwrap().is_some());
 }
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use kad_core::{Key, Keypair, Parameters};
 use kad_net::quic::QuicAddress;
-use kad_node::files::{FetchOptions, FileOptions};
+use kad_node::files::{GetFileOptions, PutFileOptions};
 use kad_node::{Node, Peer, RoleChoice};
 use serde_json::{Value, json};
 
@@ -223,7 +223,7 @@ fn content(number: u64) -> Vec<u8> {
 
 /// Stores a file. Returns its key if enough replicas were acknowledged.
 async fn put(node: &Node, number: u64) -> Option<Key> {
-    let options = FileOptions::default().quorum(QUORUM);
+    let options = PutFileOptions::default().quorum(QUORUM);
     let stored = node.files().put(&content(number)[..], options, |_| ()).await;
     stored.ok().map(|stored| stored.key)
 }
@@ -232,7 +232,7 @@ async fn reads_back(node: &Node, number: u64, key: Key) -> bool {
     let mut bytes = Vec::new();
     let got = node
         .files()
-        .get(key, &mut bytes, FetchOptions::default(), |_| ())
+        .get(key, &mut bytes, GetFileOptions::default(), |_| ())
         .await;
     got.is_ok() && bytes == content(number)
 }

@@ -85,7 +85,7 @@ impl Network {
         let node = self.client().await;
         let mut keys = Vec::new();
         for n in 0..VALUES {
-            let options = PutOptions::default().settle(true);
+            let options = PutOptions::default().wait_for_all(true);
             keys.push(node.put(format!("value {n}"), options).await.unwrap().key);
         }
         node.shutdown().await.unwrap();
@@ -115,7 +115,7 @@ impl Network {
         let node = self.client().await;
         let mut lacking = 0;
         for &key in keys {
-            let holders = node.census(key, Kind::Immutable).await.unwrap();
+            let holders = node.holders(key, Kind::Immutable).await.unwrap();
             let holders: BTreeSet<_> = holders
                 .iter()
                 .filter_map(|holder| holder.contact.as_ref())

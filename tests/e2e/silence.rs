@@ -91,7 +91,7 @@ async fn datagrams_after(silenced: bool, end: End) -> u64 {
     );
 
     // All tasks run on this thread, so none of them is sending now.
-    assert!(!silenced || killed.silence());
+    assert!(!silenced || killed.blackhole());
     let before = proxy.sent_by_now().await;
     if silenced {
         // Both nodes still try to send.

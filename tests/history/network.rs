@@ -7,7 +7,7 @@ use futures::future::join_all;
 use kad_core::{Config, Distance, Duration, Keypair, Parameters};
 use kad_net::memory::{Conditions, Network};
 use kad_node::Node;
-use kad_store::store::Judge;
+use kad_store::store::PutRule;
 
 use crate::check::History;
 use crate::client::{Client, key_of};
@@ -32,7 +32,7 @@ pub(crate) fn address(number: usize) -> SocketAddr {
 
 impl World {
     /// The given number of nodes. A node that breaks the rules has its own judge.
-    pub(crate) async fn new(seed: u8, count: usize, judge: impl Fn() -> Option<Judge>) -> Self {
+    pub(crate) async fn new(seed: u8, count: usize, judge: impl Fn() -> Option<PutRule>) -> Self {
         let mut world = Self {
             network: Network::new(seed.into(), Conditions::default()),
             nodes: Vec::new(),
@@ -46,7 +46,7 @@ impl World {
     }
 
     /// One more node, which joins through the first.
-    pub(crate) async fn add(&mut self, seed: u8, judge: Option<Judge>) {
+    pub(crate) async fn add(&mut self, seed: u8, judge: Option<PutRule>) {
         let number = self.nodes.len();
         let mut secret = [seed; 32];
         secret[..8].copy_from_slice(&number.to_be_bytes());
@@ -60,7 +60,7 @@ impl World {
         // Those that are parted and come back are asked again soon.
         config.tuning.failed_peer_timeout = Duration::from_secs(1);
         // Racers write as fast as they can.
-        config.tuning.rewrite_every = Duration::ZERO;
+        config.tuning.rewrite_interval = Duration::ZERO;
         // There are no disks and no distances here, so the silent are dead sooner.
         config.tuning.timeouts.initial = Duration::from_millis(500);
         config.tuning.timeouts.store_floor = Duration::from_secs(1);

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
-use kad_core::record::judge;
+use kad_core::record::put_status;
 use kad_core::{Kind, Verdict};
-use kad_store::store::Judge;
+use kad_store::store::PutRule;
 
 use crate::check::{Promise, Violation, check};
 use crate::network::World;
@@ -23,15 +23,15 @@ enum Kept {
     Undeleted,
 }
 
-fn broken(pinned: Kept) -> Judge {
+fn broken(pinned: Kept) -> PutRule {
     Arc::new(move |held, record, expected| match pinned {
-        _ if record.kind() != Kind::Mutable => judge(held, record, expected),
+        _ if record.kind() != Kind::Mutable => put_status(held, record, expected),
         Kept::First if held.is_none() => Verdict::Stored,
         Kept::Last => Verdict::Stored,
         // Acknowledged, and not stored.
         Kept::First | Kept::Nothing => Verdict::Unchanged,
         Kept::Undeleted if record.is_tombstone() => Verdict::Unchanged,
-        Kept::Undeleted => judge(held, record, expected),
+        Kept::Undeleted => put_status(held, record, expected),
     })
 }
 

@@ -73,7 +73,7 @@ async fn writers_that_race_on_both_sides_of_a_partition_end_in_one_value_everywh
     let world = World::new(21, NODES, || None).await;
     let (left, right) = (world.client(1), world.client(NODES - 1));
     assert_eq!(left.write(1, "before").await, Told::Acknowledged);
-    world.network.part((NODES / 2..NODES).map(address));
+    world.network.partition((NODES / 2..NODES).map(address));
     join(
         async {
             left.write(2, "left").await;
@@ -136,13 +136,13 @@ async fn a_client_that_moves_to_nodes_with_an_older_version_keeps_and_spreads_th
     let moving = here.clone().max_by_key(|&node| world.distance(node)).unwrap();
     let (writer, reader, far) = (world.client(1), world.client(moving), world.client(NODES - 1));
     assert_eq!(writer.write(1, "known to all").await, Told::Acknowledged);
-    world.network.part(there.clone().map(address));
+    world.network.partition(there.clone().map(address));
     writer.write(2, "known here").await;
     let seq = |found: Option<Version>| found.map(|found| found.seq);
     assert_eq!(seq(reader.read().await.unwrap()), Some(2));
     assert_eq!(seq(far.read().await.unwrap()), Some(1));
     // The reader changes sides.
-    world.network.part(there.chain([moving]).map(address));
+    world.network.partition(there.chain([moving]).map(address));
     world.meet(moving, NODES - 1).await;
     assert_eq!(seq(reader.read().await.unwrap()), Some(2));
     // The reader brings it, without waiting for that itself.

@@ -18,7 +18,8 @@ use crate::replication::{IncomingOffer, OfferedValue};
 use crate::summary::MAX_COMPARED;
 use crate::{
     Address, Contact, Fingerprint, Key, Kind, MAX_OFFER_HOLDERS, MAX_RECORDS, NetworkSize, Offered, Record,
-    Rejection, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreReply, Verdict, has_share,
+    Rejection, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreReply, Verdict,
+    is_within_share,
 };
 
 /// A node is not near a key if 8 times k nodes are expected to be nearer.
@@ -195,7 +196,7 @@ impl<A: Address> Kademlia<A> {
             })
         };
         senders().filter(|sender| sender.id == from.id).count() < MAX_OFFERS_PER_PEER
-            && has_share(senders().map(Source::of), Source::of(from), MAX_OFFERS)
+            && is_within_share(senders().map(Source::of), Source::of(from), MAX_OFFERS)
     }
 
     /// Answers an OFFER with the verdicts known by now.

@@ -6,7 +6,7 @@
 //! Either makes a peer remove it, so tables are right after one exchange in either direction.
 
 use super::Kademlia;
-use crate::lookup::Namers;
+use crate::lookup::Referrers;
 use crate::peers::Liveness;
 use crate::table::{Entry, InsertResult, RemoveResult, ReplaceReason};
 use crate::{Address, Contact, Duration, Event, Instant, NodeId, Request};
@@ -23,7 +23,7 @@ impl<A: Address> Kademlia<A> {
         self.liveness.mark_alive(from, self.now.monotonic);
         if client_mode {
             self.on_client_request(from);
-        } else if self.table.wants(from) && !self.is_duplicate(from) {
+        } else if self.table.would_accept(from) && !self.is_duplicate(from) {
             self.requests.set_client_mode(from.id, false);
             self.probe(from.clone());
         }
@@ -69,7 +69,7 @@ impl<A: Address> Kademlia<A> {
         }
         self.liveness.mark_alive(contact, self.now.monotonic);
         let (was_empty, moved) = (self.table.is_empty(), self.move_event(contact));
-        match self.table.answered(self.now.monotonic, contact, rtt) {
+        match self.table.on_response(self.now.monotonic, contact, rtt) {
             InsertResult::Updated => {
                 if let Some(event) = moved {
                     self.emit(event);
@@ -81,7 +81,7 @@ impl<A: Address> Kademlia<A> {
             }
             InsertResult::Replaced { out, reason } => {
                 self.stats.proximity_swaps += u64::from(reason == ReplaceReason::Faster);
-                self.stats.spread_swaps += u64::from(reason == ReplaceReason::FillsGap);
+                self.stats.gap_swaps += u64::from(reason == ReplaceReason::FillsGap);
                 self.report_removed(out);
                 self.report_added(contact.clone());
             }
@@ -92,10 +92,10 @@ impl<A: Address> Kademlia<A> {
 
     /// A peer could not be reached. The second attempt follows at once, so that dead contacts do not wait for the next
     /// lookup that passes.
-    pub(super) fn peer_failed(&mut self, contact: &Contact<A>, named_by: Namers) {
+    pub(super) fn peer_failed(&mut self, contact: &Contact<A>, named_by: Referrers) {
         let until = self.now.monotonic + self.config.tuning.failed_peer_timeout;
         self.liveness.insert(contact, Liveness::Down { named_by }, until);
-        match self.table.failed(self.stale_before(), contact) {
+        match self.table.on_failure(self.stale_before(), contact) {
             RemoveResult::Kept => self.probe(contact.clone()),
             RemoveResult::Removed { promoted } => self.on_removed(contact.id, promoted),
             RemoveResult::Unknown => self.probe_replacement(contact.id),
@@ -121,7 +121,7 @@ impl<A: Address> Kademlia<A> {
         let duplicate = Contact::new(contact.id, other_address);
         if self.is_in_table(&duplicate) {
             // The contact was in the table before, so it fits.
-            let _ = self.table.answered(self.now.monotonic, contact, None);
+            let _ = self.table.on_response(self.now.monotonic, contact, None);
         } else if self.table.get(contact.id).is_none() {
             // The other node was asked instead, and is in client mode.
             self.add_contact(contact, None);
@@ -160,7 +160,7 @@ impl<A: Address> Kademlia<A> {
     /// Pings the best replacement for the bucket of an id, unless the bucket is full. It answered too long ago to be
     /// added without a PING.
     fn probe_replacement(&mut self, id: NodeId) {
-        if let Some(candidate) = self.table.candidate(id).cloned() {
+        if let Some(candidate) = self.table.next_replacement(id).cloned() {
             self.probe(candidate);
         }
     }
@@ -183,7 +183,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Whether a peer is missing in the table only because it has not answered yet.
     pub(super) fn is_unverified(&self, peer: &Contact<A>) -> bool {
-        self.table.get(peer.id).is_none() && self.table.wants(peer)
+        self.table.get(peer.id).is_none() && self.table.would_accept(peer)
     }
 
     /// Whether a peer is a second node with the key of a live contact, which it must not replace.
@@ -195,6 +195,6 @@ impl<A: Address> Kademlia<A> {
 
     /// One refresh interval ago. Contacts that last answered before may be dead.
     pub(super) fn stale_before(&self) -> Instant {
-        self.now.monotonic.before(self.config.refresh)
+        self.now.monotonic.before(self.config.refresh_interval)
     }
 }

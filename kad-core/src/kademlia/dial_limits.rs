@@ -12,7 +12,7 @@
 use core::num::NonZeroU64;
 
 use super::Kademlia;
-use crate::lookup::Namers;
+use crate::lookup::Referrers;
 use crate::{Address, AddressGroups, Contact};
 
 /// Contacts of one host that are dialled at a time for one naming peer: people run a few nodes on one machine.
@@ -43,7 +43,7 @@ pub(super) enum Dial {
 impl<A: Address> Kademlia<A> {
     /// Whether a contact may be dialled: it has proven its address, or one of the peers that named it has not reached a
     /// limit.
-    pub(super) fn may_dial(&self, contact: &Contact<A>, namers: Namers) -> Dial {
+    pub(super) fn may_dial(&self, contact: &Contact<A>, referrers: Referrers) -> Dial {
         if self.is_in_table(contact) {
             return Dial::Now;
         }
@@ -52,7 +52,12 @@ impl<A: Address> Kademlia<A> {
             let hosts = hosts.iter().flatten();
             hosts.map(|groups| self.may_dial_host(groups, namer)).max()
         };
-        namers.each().map(for_namer).min().flatten().unwrap_or(Dial::Now)
+        referrers
+            .each()
+            .map(for_namer)
+            .min()
+            .flatten()
+            .unwrap_or(Dial::Now)
     }
 
     /// The same for one host and one naming peer; `None` is this node itself.
@@ -61,15 +66,18 @@ impl<A: Address> Kademlia<A> {
             let mut others = address.all_groups().into_iter().flatten();
             others.any(|other| group(&other) == group(groups))
         };
-        let is_named = |namers: Namers| namer.map_or(namers.is_empty(), |namer| namers.includes(namer));
+        let is_named =
+            |referrers: Referrers| namer.map_or(referrers.is_empty(), |namer| referrers.includes(namer));
         let failures = |group| {
             let down = self.liveness.down(self.now.monotonic);
-            down.filter(|&(address, namers)| namer.is_some() && is_named(namers) && is_at(address, group))
-                .count()
+            down.filter(|&(address, referrers)| {
+                namer.is_some() && is_named(referrers) && is_at(address, group)
+            })
+            .count()
         };
         let dials = |group, of_any_namer: bool| {
             let dials = self.requests.values().filter(|request| {
-                (of_any_namer || is_named(request.namers))
+                (of_any_namer || is_named(request.referrers))
                     && is_at(&request.contact.address, group)
                     && !self.is_in_table(&request.contact)
             });
@@ -269,7 +277,7 @@ mod tests {
         });
         let asked = asked.expect("it is asked");
         let proven = Both(liar.address.0, liar.address.0);
-        let input = Input::Proven {
+        let input = Input::AddressVerified {
             id: asked,
             address: proven.clone(),
         };
@@ -285,7 +293,7 @@ mod tests {
         machine.handle(now(3), answer, &mut out);
         assert_eq!(machine.table().get(liar.id).unwrap().contact.address, proven);
         // Of a request that is over nothing is proven.
-        let late = Input::Proven {
+        let late = Input::AddressVerified {
             id: asked,
             address: liar.address,
         };

@@ -75,7 +75,7 @@ impl<A: Address> Kademlia<A> {
     ) -> Lookup<A> {
         let local = self.local_id();
         if let Some(sparse) = first_sparse_bucket(&self.table, self.config.k)
-            && let Some(deepest) = self.table.deepest()
+            && let Some(deepest) = self.table.closest_bucket()
         {
             let bucket = local.distance(target).leading_zeros();
             self.maintenance

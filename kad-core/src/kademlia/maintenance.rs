@@ -38,7 +38,7 @@ impl<A: Address> Kademlia<A> {
             .maintenance
             .poll_refresh(&self.config, &mut self.rng, now, &self.table)
         {
-            if self.samples.needs_sample(now, self.config.refresh) {
+            if self.samples.needs_sample(now, self.config.refresh_interval) {
                 // Lookups of the far half are always samples. In a busy node no bucket is due for a refresh.
                 self.maintenance.stale_buckets.insert(0);
             }
@@ -118,7 +118,7 @@ impl<A: Address> Kademlia<A> {
         let mut last_seen: Vec<_> = candidates().map(|entry| entry.last_seen).collect();
         last_seen.sort_unstable();
         let (now, contacts) = (self.now.monotonic, self.table.len());
-        let count = pings.plan(self.config.refresh, now, contacts, &last_seen);
+        let count = pings.plan(self.config.refresh_interval, now, contacts, &last_seen);
         if let Some(&last) = last_seen[..count].last() {
             // Some contacts with the same last response may have to wait.
             let older = candidates().filter(|entry| entry.last_seen < last);

@@ -49,7 +49,7 @@ impl<A: Address> Kademlia<A> {
                 record,
                 expected,
                 pin,
-                enough,
+                quorum: enough,
             } => {
                 let lookup = self.write_lookup(record.key(), record.replicas().of(k));
                 let policy = self.policy(usize::MAX, OFFER_THRESHOLD);
@@ -70,7 +70,7 @@ impl<A: Address> Kademlia<A> {
                 (Task::Bootstrap(Bootstrap::default()), Some(lookup))
             }
             Command::Ping { contact } => (Task::Single(SingleRequest::ping(contact)), None),
-            Command::Ask { contact, target } => {
+            Command::QueryPeer { contact, target } => {
                 let task = SingleRequest::find_node(self.local_id(), contact, target);
                 (Task::Single(task), None)
             }
@@ -87,7 +87,7 @@ impl<A: Address> Kademlia<A> {
         }
         let mut config = self.lookup_config(self.config.k, self.config.alpha);
         match read {
-            Read::Census => request.want = Want::Digest,
+            Read::CountReplicas => request.want = Want::Digest,
             // A value from several holders at once wastes bandwidth, but one more request finds a fast holder.
             _ => config.parallelism_near = self.config.alpha + 1,
         }
@@ -150,8 +150,8 @@ impl<A: Address> Kademlia<A> {
 
     /// Sends a request of a running query, unless the contact may not be dialled.
     fn ask_peer(&mut self, handle: Handle, contact: Contact<A>, request: Request) {
-        let namers = self.queries[handle].namers(contact.id);
-        let dial = namers.map_or(Dial::Now, |namers| self.may_dial(&contact, namers));
+        let referrers = self.queries[handle].referrers(contact.id);
+        let dial = referrers.map_or(Dial::Now, |referrers| self.may_dial(&contact, referrers));
         let query = &mut self.queries[handle];
         if dial == Dial::Now {
             self.send(contact, request, Some(handle));
@@ -329,7 +329,7 @@ fn too_many<A>(query: QueryId, command: &Command<A>) -> Event<A> {
         Command::StoreMany { .. } => Event::StoredMany(refused(query)),
         Command::Bootstrap { .. } => Event::Bootstrapped(refused(query)),
         Command::Ping { .. } => Event::Pong(refused(query)),
-        Command::Ask { .. } => Event::Contacts(refused(query)),
+        Command::QueryPeer { .. } => Event::Contacts(refused(query)),
         Command::HandOff => Event::HandedOff(refused(query)),
     }
 }

@@ -108,7 +108,7 @@ impl<A: Address> Kademlia<A> {
             within: region,
             after: None,
             own: true,
-            by: now + self.config.republish.min(lifetime) / EARLY_DIVISOR,
+            by: now + self.config.republish_interval.min(lifetime) / EARLY_DIVISOR,
             or_from: self.config.latest_due(now),
             limit: MAX_RECORDS,
         };
@@ -129,9 +129,9 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn on_republished(&mut self, done: &Republish) {
-        self.stats.sweeps += 1;
-        self.stats.records_swept += done.records;
-        self.stats.late_by = done.late_by;
+        self.stats.regions_republished += 1;
+        self.stats.records_republished += done.records;
+        self.stats.republish_lag = done.late_by;
         for record in &done.expiring {
             self.emit(Event::RepublishDue(record.clone()));
         }

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::lookup::Namers;
+use crate::lookup::Referrers;
 use crate::requests::{PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator};
 use crate::slab::Handle;
 use crate::task::InvalidResponse;
@@ -25,14 +25,14 @@ impl<A: Address> Kademlia<A> {
         if was_suspect {
             deadlines = deadlines.for_suspect();
         }
-        let namers = match lookup {
-            Some(lookup) if !self.is_in_table(&contact) => lookup.namers(contact.id),
-            _ => Namers::default(),
+        let referrers = match lookup {
+            Some(lookup) if !self.is_in_table(&contact) => lookup.referrers(contact.id),
+            _ => Referrers::default(),
         };
         let handle = self.requests.insert(PendingRequest {
             contact: contact.clone(),
             query,
-            namers,
+            referrers,
             kind,
             created: now,
             sent: now,
@@ -157,7 +157,7 @@ impl<A: Address> Kademlia<A> {
         let id = request.contact.id;
         match end {
             RequestEnd::Unreachable | RequestEnd::TimedOut => {
-                self.peer_failed(&request.contact, request.namers);
+                self.peer_failed(&request.contact, request.referrers);
             }
             RequestEnd::Refused | RequestEnd::Invalid => self.peer_refused(id),
             // Clients do not belong in a routing table. If two nodes use one key, the other one may have answered.

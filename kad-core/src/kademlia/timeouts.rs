@@ -149,7 +149,7 @@ impl<A: Address> Kademlia<A> {
         {
             self.stats.hedges += 1;
             if let Some(lookup) = &mut query.lookup {
-                lookup.on_slow(request.contact.id);
+                lookup.on_late(request.contact.id);
             }
             self.advance(handle);
         }
@@ -197,7 +197,7 @@ impl<A: Address> Kademlia<A> {
         if let Some(query) = self.queries.get_mut(query_handle) {
             query.requests.retain(|&other| other != handle);
             query.stats.failures += 1;
-            query.on_overdue(id);
+            query.on_abandoned(id);
             self.advance(query_handle);
         }
     }

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::Namers;
+use super::Referrers;
 use crate::{Address, Contact, Distance, Key, NodeId};
 
 /// Addresses tried for one id: peers may return a wrong or an old address, and three of them rarely all do. More would
@@ -36,7 +36,7 @@ pub(super) struct Candidate<A> {
     /// From the target; the id is `target XOR distance`.
     pub(super) distance: Distance,
     /// In the order in which peers returned them. Failed ones stay, so that they are not tried again.
-    addresses: [Option<(A, Namers)>; MAX_ADDRESSES],
+    addresses: [Option<(A, Referrers)>; MAX_ADDRESSES],
     /// The index of the address in use.
     in_use: u8,
     pub(super) path: u8,
@@ -66,8 +66,8 @@ impl<A: PartialEq> Candidate<A> {
     }
 
     /// Adds an address after the known ones, up to [`MAX_ADDRESSES`]. Each address group of peers may add one.
-    fn add_address(&mut self, address: A, namers: Namers) {
-        let has_namer = |others: &Namers| namers.each().flatten().any(|namer| others.includes(namer));
+    fn add_address(&mut self, address: A, referrers: Referrers) {
+        let has_namer = |others: &Referrers| referrers.each().flatten().any(|namer| others.includes(namer));
         let has_added = self
             .addresses
             .iter()
@@ -75,14 +75,14 @@ impl<A: PartialEq> Candidate<A> {
             .any(|(_, others)| has_namer(others));
         let mut known = self.addresses.iter_mut().flatten();
         if let Some((_, others)) = known.find(|(known, _)| *known == address) {
-            others.add(namers);
+            others.add(referrers);
         } else if !has_added && let Some(free) = self.addresses.iter_mut().find(|entry| entry.is_none()) {
-            *free = Some((address, namers));
+            *free = Some((address, referrers));
         }
     }
 
     /// The address in use, and the peers that returned it.
-    pub(super) fn address(&self) -> Option<&(A, Namers)> {
+    pub(super) fn address(&self) -> Option<&(A, Referrers)> {
         self.addresses.get(usize::from(self.in_use))?.as_ref()
     }
 }
@@ -183,7 +183,7 @@ impl<A: Address> Shortlist<A> {
     }
 
     /// Adds a contact, or an address of a known one. A full list drops its farthest untried candidate.
-    pub(super) fn insert(&mut self, contact: Contact<A>, namers: Namers, path: u8, hint: Hint) {
+    pub(super) fn insert(&mut self, contact: Contact<A>, referrers: Referrers, path: u8, hint: Hint) {
         if contact.id == self.local {
             return;
         }
@@ -192,12 +192,12 @@ impl<A: Address> Shortlist<A> {
                 let candidate = &mut self.candidates[index];
                 if candidate.state == State::Failed && candidate.address().is_none() {
                     // All known addresses have failed, perhaps for lack of a route in their family.
-                    candidate.add_address(contact.address, namers);
+                    candidate.add_address(contact.address, referrers);
                     if candidate.address().is_some() {
                         candidate.state = State::New;
                     }
                 } else if candidate.state != State::Answered && candidate.state != State::Failed {
-                    candidate.add_address(contact.address, namers);
+                    candidate.add_address(contact.address, referrers);
                     candidate.hint.rtt = candidate.hint.rtt.min(hint.rtt);
                 }
             }
@@ -210,7 +210,7 @@ impl<A: Address> Shortlist<A> {
                 }
                 let candidate = Candidate {
                     distance: contact.id.distance(self.target),
-                    addresses: [Some((contact.address, namers)), None, None],
+                    addresses: [Some((contact.address, referrers)), None, None],
                     in_use: 0,
                     path,
                     state: State::New,

@@ -128,8 +128,8 @@ fn progress_narrows_to_alpha_again() {
 fn a_slow_request_is_hedged_and_its_response_still_counts() {
     let mut lookup = lookup(3, 1, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
-    lookup.on_slow(node(2).id);
-    lookup.on_slow(node(2).id);
+    lookup.on_late(node(2).id);
+    lookup.on_late(node(2).id);
     // The slow peer frees its in-flight slot, and another peer is asked in case it is dead.
     assert_eq!(asked(&mut lookup), [4]);
     lookup.on_failure(node(1).id);
@@ -145,7 +145,7 @@ fn a_slow_request_is_hedged_and_its_response_still_counts() {
 fn a_slow_peer_counts_among_the_nearest_but_not_among_those_in_time() {
     let mut lookup = lookup(3, 1, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
-    lookup.on_slow(node(2).id);
+    lookup.on_late(node(2).id);
     let nearest = |lookup: &Lookup<u32>, n| {
         let id = node(n).id;
         (lookup.is_among_nearest(id), lookup.is_among_nearest_in_time(id))
@@ -153,7 +153,7 @@ fn a_slow_peer_counts_among_the_nearest_but_not_among_those_in_time() {
     assert_eq!(nearest(&lookup, 3), (true, true));
     assert_eq!(nearest(&lookup, 4), (false, true));
     assert_eq!(nearest(&lookup, 5), (false, false));
-    lookup.on_overdue(node(2).id);
+    lookup.on_abandoned(node(2).id);
     assert_eq!(nearest(&lookup, 4), (true, true));
     answer(&mut lookup, 2, 0..0);
     assert_eq!(nearest(&lookup, 4), (false, false));
@@ -217,7 +217,7 @@ fn into_the_region_all_are_asked_at_once() {
 fn another_peer_is_asked_when_one_is_slow() {
     let mut lookup = lookup(20, 1, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
-    lookup.on_slow(node(1).id);
+    lookup.on_late(node(1).id);
     assert_eq!(asked(&mut lookup), [4]);
 }
 
@@ -373,7 +373,7 @@ fn unsolicited_responses_change_nothing() {
     let mut lookup = lookup(2, 1, nodes(1..4));
     answer(&mut lookup, 3, 0..50);
     lookup.on_failure(node(2).id);
-    lookup.on_slow(node(1).id);
+    lookup.on_late(node(1).id);
     assert_eq!(lookup.known(), 3);
     assert_eq!(asked(&mut lookup), [1, 2]);
 }
@@ -489,7 +489,7 @@ impl World {
             }
             let roll = usize::from(self.rolls[step % self.rolls.len()]);
             if roll % 7 == 0 {
-                lookup.on_slow(in_flight[roll % in_flight.len()]);
+                lookup.on_late(in_flight[roll % in_flight.len()]);
             }
             let id = in_flight.swap_remove(roll % in_flight.len());
             match self

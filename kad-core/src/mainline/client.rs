@@ -143,7 +143,7 @@ impl Client {
             k: LOOKUP_RESULTS,
             ..Parameters::default()
         });
-        (config.client_mode, config.stores, config.refresh) = (true, false, REFRESH_INTERVAL);
+        (config.client_mode, config.stores, config.refresh_interval) = (true, false, REFRESH_INTERVAL);
         let random = Key::from_bytes(*blake3::keyed_hash(&secret, b"id").as_bytes());
         let (id, seed) = (Id::of_key(random), random.to_limbs()[3]);
         Self {

@@ -36,7 +36,7 @@ impl Bootstrap {
             bucket
                 + u32::from(table.bucket_capacity(bucket) <= k || self.unproductive >= UNPRODUCTIVE_LOOKUPS)
         });
-        let bucket = (first..sparse).find(|&bucket| table.has_room(bucket))?;
+        let bucket = (first..sparse).find(|&bucket| table.has_capacity(bucket))?;
         if self.bucket.replace(bucket) != Some(bucket) {
             self.unproductive = 0;
         }

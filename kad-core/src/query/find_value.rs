@@ -100,14 +100,14 @@ impl<A: Address> FindValueTask<A> {
     fn wants_late_answers(&self) -> bool {
         match self.read {
             Read::First | Read::Quorum(_) => self.records.is_empty(),
-            Read::Gather(_) | Read::Census => !self.has_enough_providers(),
+            Read::Providers(_) | Read::CountReplicas => !self.has_enough_providers(),
         }
     }
 
     fn has_enough_providers(&self) -> bool {
         // Providers that withdrew do not count.
         let live = self.records.iter().filter(|record| !record.is_tombstone());
-        matches!(self.read, Read::Gather(wanted) if live.count() >= wanted || self.records.len() >= MAX_PROVIDERS)
+        matches!(self.read, Read::Providers(wanted) if live.count() >= wanted || self.records.len() >= MAX_PROVIDERS)
     }
 
     fn has_enough_holders(&self, lookup: &Lookup<A>) -> bool {
@@ -121,12 +121,12 @@ impl<A: Address> FindValueTask<A> {
                     .filter_map(|holder| peer_id(holder).or(self.me));
                 nearest.filter(|id| lookup.is_among_nearest(*id)).count() >= holders
             }
-            Read::Gather(_) => {
+            Read::Providers(_) => {
                 let source = |holder: &Holder<A>| holder.contact.as_ref().map(Source::of);
                 self.has_enough_providers()
                     && self.holders.iter().map(source).collect::<BTreeSet<_>>().len() >= PROVIDER_SOURCES
             }
-            Read::Census => false,
+            Read::CountReplicas => false,
         }
     }
 
@@ -274,7 +274,9 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             // No other peer is left to ask, so that late answers are worth waiting for.
             Step::Done if self.wants_late_answers() && self.is_answer_overdue(lookup) => QueryAction::Wait,
             Step::Done if self.region.is_probing() => self.ask_part(lookup, idle),
-            Step::Done if idle && self.read != Read::Census && self.region.has_clustered_results(lookup) => {
+            Step::Done
+                if idle && self.read != Read::CountReplicas && self.region.has_clustered_results(lookup) =>
+            {
                 self.asked.extend(lookup.results().map(|contact| contact.id));
                 QueryAction::probe_next_part(&mut self.region)
             }
@@ -301,7 +303,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
     }
 
     /// A page may still come.
-    fn on_overdue(&mut self, _: NodeId) -> bool {
+    fn on_abandoned(&mut self, _: NodeId) -> bool {
         false
     }
 

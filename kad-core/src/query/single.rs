@@ -52,13 +52,17 @@ impl<A: Address> QueryTask<A> for SingleRequest<A> {
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         Some(match self.response.clone() {
             Some(Response::Pong { unix, observed }) => {
-                let took = end.stats.took;
-                Event::Pong(end.with(Some(outcome::Pong { unix, observed, took })))
+                let took = end.stats.elapsed;
+                Event::Pong(end.with(Some(outcome::Pong {
+                    unix,
+                    observed,
+                    rtt: took,
+                })))
             }
             Some(Response::Nodes { mut closer, .. }) => {
                 closer.truncate(MAX_CLOSER);
                 let took = end.rtt;
-                Event::Contacts(end.with(Some(outcome::Contacts { closer, took })))
+                Event::Contacts(end.with(Some(outcome::Contacts { closer, rtt: took })))
             }
             _ if self.request == Request::Ping => Event::Pong(end.with(None)),
             _ => Event::Contacts(end.with(None)),

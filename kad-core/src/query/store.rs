@@ -9,7 +9,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use crate::density::Region;
-use crate::lookup::{A_FEW, Lookup, Step};
+use crate::lookup::{Lookup, MIN_LATE_PEERS, Step};
 use crate::record::{Kind, Record};
 use crate::replication::PlacementPolicy;
 use crate::replication::replicas::{self, Next, Replicas};
@@ -263,8 +263,8 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         self.replicas.on_failure(id)
     }
 
-    fn on_overdue(&mut self, id: NodeId) -> bool {
-        self.replicas.on_overdue(id);
+    fn on_abandoned(&mut self, id: NodeId) -> bool {
+        self.replicas.on_abandoned(id);
         true
     }
 
@@ -275,7 +275,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
 
     /// A few responses do not show whether the others are late.
     fn is_mostly_answered(&self) -> bool {
-        self.replicas.len() < A_FEW || 2 * self.replicas.answered() >= self.replicas.len()
+        self.replicas.len() < MIN_LATE_PEERS || 2 * self.replicas.answered() >= self.replicas.len()
     }
 
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {

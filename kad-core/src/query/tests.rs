@@ -272,7 +272,7 @@ proptest! {
         let (read, found) = world.get(Read::First, Some(World::network_size()));
         prop_assert_eq!((found, read.parts), (0, 4));
         prop_assert!(read.requests <= 16 * K, "{} requests", read.requests);
-        let (census, _) = world.get(Read::Census, Some(World::network_size()));
+        let (census, _) = world.get(Read::CountReplicas, Some(World::network_size()));
         prop_assert_eq!(census.parts, 0, "a census asks the nearest and no others");
     }
 }

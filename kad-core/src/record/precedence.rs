@@ -24,7 +24,7 @@ pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
 /// A compare-and-swap fails only where a later version than the `expected` one is held. An earlier version does not
 /// indicate another writer: the holder has missed a write, or has joined since.
 #[must_use]
-pub fn judge(stored: Option<&RawRecord>, incoming: &Record, expected: Option<u64>) -> Verdict {
+pub fn put_status(stored: Option<&RawRecord>, incoming: &Record, expected: Option<u64>) -> Verdict {
     let current = stored.map_or(0, RawRecord::seq);
     if expected.is_some_and(|expected| expected < current) {
         return Verdict::Conflict { current };

@@ -186,7 +186,9 @@ impl<A> OfferedValue<A> {
     }
 
     fn on_result(&mut self, record: Option<Record>) {
-        self.state = record.map_or(State::Missing, |record| State::Found(record.renewed(self.expiry)));
+        self.state = record.map_or(State::Missing, |record| {
+            State::Found(record.with_expiry(self.expiry))
+        });
     }
 }
 

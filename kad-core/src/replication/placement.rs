@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use super::replicas::{self, Next, Replicas};
 use crate::density::Region;
-use crate::lookup::{A_FEW, Lookup};
+use crate::lookup::{Lookup, MIN_LATE_PEERS};
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::task::NextRepublish;
 use crate::{Address, Contact, Kind, NetworkSize, NodeId, Prefix, Record, RecordError, Request, Verdict};
@@ -336,7 +336,7 @@ impl<A: Address> RegionPlacement<A> {
         let count = |wanted: fn(&&Recipient<A>) -> bool| self.nodes.iter().filter(wanted).count();
         let answered = count(|node| node.has_answered);
         let pending = count(|node| node.sent.is_some() && !node.has_answered);
-        answered + pending < A_FEW || pending <= answered
+        answered + pending < MIN_LATE_PEERS || pending <= answered
     }
 
     /// A node has answered a STORE or OFFER, maybe after it was abandoned.

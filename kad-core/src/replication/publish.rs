@@ -405,7 +405,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
             stored: placed
                 .replicas
                 .outcome(is_local(placed), placed.stored.filter(|_| pin)),
-            alone: matches!(placed.progress, Progress::Unassigned | Progress::NeedsLookup),
+            needs_lookup: matches!(placed.progress, Progress::Unassigned | Progress::NeedsLookup),
         };
         let placements = records.iter().map(placement).collect();
         let has_result = records.is_empty()

@@ -234,7 +234,7 @@ impl<A: Address> Replicas<A> {
     }
 
     /// The query continues without the response of a node, which still counts if it comes.
-    pub(crate) fn on_overdue(&mut self, node: NodeId) {
+    pub(crate) fn on_abandoned(&mut self, node: NodeId) {
         if let Some(replica) = self.get_mut(node) {
             replica.is_in_flight = false;
         }

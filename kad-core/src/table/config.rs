@@ -21,7 +21,7 @@ pub struct TableConfig {
     pub proximity_share: u8,
     /// Whether contacts from regions of a far bucket without contacts replace others: see `table/gap_filling.rs`.
     /// Default true: it saves a fifth of the hops.
-    pub spread: bool,
+    pub fill_gaps: bool,
     /// Size of the replacement cache of a bucket (paper, section 4.1).
     /// Default 4: a bucket rarely loses more between two refreshes.
     pub replacements: usize,
@@ -78,7 +78,7 @@ impl TableConfig {
             wide: Vec::new(),
             neighbourhood: k,
             proximity_share: 50,
-            spread: true,
+            fill_gaps: true,
             replacements: 4,
             failures: 2,
             groups: GroupLimits::default(),
@@ -224,7 +224,7 @@ mod tests {
             let mut table = RoutingTable::new(contact(&mut rng).id, config);
             for _ in 0..members {
                 assert_eq!(
-                    table.answered(Instant::ZERO, &contact(&mut rng), None),
+                    table.on_response(Instant::ZERO, &contact(&mut rng), None),
                     InsertResult::Added
                 );
             }
@@ -236,14 +236,14 @@ mod tests {
         let mut rng = Rng::new(5);
         let mut config = TableConfig::new(20, 0).full(512);
         // Neighbours and contacts from empty regions enter full buckets by separate rules.
-        (config.neighbourhood, config.spread) = (0, false);
+        (config.neighbourhood, config.fill_gaps) = (0, false);
         let mut table = RoutingTable::new(contact(&mut rng).id, config.clone());
         let mut all = Vec::new();
         for _ in 0..6000 {
             let newcomer = contact(&mut rng);
             let index = table.local().distance(newcomer.id.to_key()).leading_zeros();
-            let has_capacity = table.has_room(index);
-            let admitted = table.answered(Instant::ZERO, &newcomer, None);
+            let has_capacity = table.has_capacity(index);
+            let admitted = table.on_response(Instant::ZERO, &newcomer, None);
             assert_eq!(admitted == InsertResult::Added, has_capacity);
             assert_eq!(!has_capacity, matches!(admitted, InsertResult::Waiting { .. }));
             all.push((index, newcomer.id));

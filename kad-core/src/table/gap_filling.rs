@@ -28,7 +28,7 @@ const MAX_REGION_BITS: u32 = 6;
 impl<A: Address> RoutingTable<A> {
     /// The position in its full bucket of the contact that a new one from an empty region replaces.
     pub(super) fn replaced_by_gap_filler(&self, index: u32, newcomer: NodeId) -> Option<usize> {
-        if !self.config.spread || !self.is_far(index) {
+        if !self.config.fill_gaps || !self.is_far(index) {
             return None;
         }
         let counts = self.counts(index);
@@ -47,7 +47,7 @@ impl<A: Address> RoutingTable<A> {
 
     /// Whether a region would lose its only contact if a new one replaced this contact.
     pub(super) fn leaves_a_gap(&self, index: u32, entry: &TableEntry<A>, newcomer: NodeId) -> bool {
-        if !self.config.spread {
+        if !self.config.fill_gaps {
             return false;
         }
         let region = self.region(index, entry.contact.id);

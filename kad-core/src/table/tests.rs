@@ -43,7 +43,7 @@ fn table_of(k: usize) -> RoutingTable<TestAddress> {
 fn full(k: u64) -> RoutingTable<TestAddress> {
     let mut table = table_of(k as usize);
     for n in 0..k {
-        assert_eq!(table.answered(at(n), &far(n), None), InsertResult::Added);
+        assert_eq!(table.on_response(at(n), &far(n), None), InsertResult::Added);
     }
     table
 }
@@ -59,13 +59,13 @@ fn ids(table: &RoutingTable<TestAddress>) -> Vec<u64> {
 fn a_failure_at_an_unverified_address_counts_against_no_contact() {
     let mut table = full(2);
     assert_eq!(
-        table.answered(at(9), &far(2), None),
+        table.on_response(at(9), &far(2), None),
         InsertResult::Waiting { probe: Some(far(0)) }
     );
     for n in [0, 2] {
         let lie = Contact::new(far(n).id, TestAddress(99));
-        assert_eq!(table.failed(Instant::ZERO, &lie), RemoveResult::Unknown);
-        assert_eq!(table.failed(Instant::ZERO, &lie), RemoveResult::Unknown);
+        assert_eq!(table.on_failure(Instant::ZERO, &lie), RemoveResult::Unknown);
+        assert_eq!(table.on_failure(Instant::ZERO, &lie), RemoveResult::Unknown);
     }
     let promoted = Some(far(2));
     assert_eq!(
@@ -94,13 +94,13 @@ fn a_bucket_takes_two_of_a_narrow_group_and_five_of_a_wide_one() {
         (7, 2, 1, true),
     ] {
         let contact = in_group(n, wide, narrow);
-        assert_eq!(table.wants(&contact), takes, "contact {n}");
+        assert_eq!(table.would_accept(&contact), takes, "contact {n}");
         let expected = if takes {
             InsertResult::Added
         } else {
             refused.clone()
         };
-        assert_eq!(table.answered(at(n), &contact, None), expected, "contact {n}");
+        assert_eq!(table.on_response(at(n), &contact, None), expected, "contact {n}");
     }
 }
 
@@ -109,14 +109,14 @@ fn a_contact_that_moves_into_a_full_group_stays_where_it_was() {
     let mut table = table_of(20);
     for (n, narrow) in [(0, 1), (1, 1), (2, 2)] {
         assert_eq!(
-            table.answered(at(n), &in_group(n, 1, narrow), None),
+            table.on_response(at(n), &in_group(n, 1, narrow), None),
             InsertResult::Added
         );
     }
     let moved = in_group(2, 1, 1);
-    assert!(!table.wants(&moved));
+    assert!(!table.would_accept(&moved));
     assert_eq!(
-        table.answered(at(9), &moved, None),
+        table.on_response(at(9), &moved, None),
         InsertResult::Refused(RejectReason::Diversity)
     );
     assert_eq!(
@@ -125,11 +125,11 @@ fn a_contact_that_moves_into_a_full_group_stays_where_it_was() {
     );
     // Within its own group it may move.
     assert_eq!(
-        table.answered(at(9), &in_group(0, 1, 1), None),
+        table.on_response(at(9), &in_group(0, 1, 1), None),
         InsertResult::Updated
     );
     assert_eq!(
-        table.answered(at(9), &in_group(2, 1, 3), None),
+        table.on_response(at(9), &in_group(2, 1, 3), None),
         InsertResult::Updated
     );
 }
@@ -140,7 +140,7 @@ fn a_full_bucket_keeps_its_old_live_contacts() {
     for newcomer in 3..50 {
         let probe = Some(far(0));
         assert_eq!(
-            table.answered(at(newcomer), &far(newcomer), None),
+            table.on_response(at(newcomer), &far(newcomer), None),
             InsertResult::Waiting { probe }
         );
     }
@@ -153,12 +153,12 @@ fn two_consecutive_failures_remove_a_contact_and_promote_the_freshest_replacemen
     // A table of three is all neighbourhood, where the nearest counts more than the freshest.
     table.config.neighbourhood = 0;
     for waiting in 3..6 {
-        let _ = table.answered(at(waiting), &far(waiting), None);
+        let _ = table.on_response(at(waiting), &far(waiting), None);
     }
-    assert_eq!(table.failed(Instant::ZERO, &far(1)), RemoveResult::Kept);
+    assert_eq!(table.on_failure(Instant::ZERO, &far(1)), RemoveResult::Kept);
     let promoted = Some(far(5));
     assert_eq!(
-        table.failed(Instant::ZERO, &far(1)),
+        table.on_failure(Instant::ZERO, &far(1)),
         RemoveResult::Removed { promoted }
     );
     assert_eq!(ids(&table), [0, 2, 5]);
@@ -168,7 +168,7 @@ fn two_consecutive_failures_remove_a_contact_and_promote_the_freshest_replacemen
 fn no_number_of_failures_is_beyond_counting() {
     let mut table = full(2);
     table.config.failures = u8::MAX;
-    let failed = (1..200).find(|_| table.failed(Instant::ZERO, &far(0)) != RemoveResult::Kept);
+    let failed = (1..200).find(|_| table.on_failure(Instant::ZERO, &far(0)) != RemoveResult::Kept);
     assert_eq!(failed, Some(127));
 }
 
@@ -176,8 +176,8 @@ fn no_number_of_failures_is_beyond_counting() {
 fn an_answer_clears_the_failures() {
     let mut table = full(2);
     for _ in 0..5 {
-        assert_eq!(table.failed(Instant::ZERO, &far(0)), RemoveResult::Kept);
-        assert_eq!(table.answered(at(9), &far(0), None), InsertResult::Updated);
+        assert_eq!(table.on_failure(Instant::ZERO, &far(0)), RemoveResult::Kept);
+        assert_eq!(table.on_response(at(9), &far(0), None), InsertResult::Updated);
     }
     assert_eq!(table.len(), 2);
 }
@@ -185,11 +185,11 @@ fn an_answer_clears_the_failures() {
 #[test]
 fn a_contact_that_answers_becomes_the_most_recently_seen() {
     let mut table = full(3);
-    let _ = table.answered(at(5), &far(0), None);
+    let _ = table.on_response(at(5), &far(0), None);
     assert_eq!(ids(&table), [1, 2, 0]);
     let probe = Some(far(1));
     assert_eq!(
-        table.answered(at(6), &far(7), None),
+        table.on_response(at(6), &far(7), None),
         InsertResult::Waiting { probe }
     );
 }
@@ -197,9 +197,9 @@ fn a_contact_that_answers_becomes_the_most_recently_seen() {
 #[test]
 fn a_contact_seen_this_very_moment_is_not_probed() {
     let mut table = table_of(1);
-    let _ = table.answered(at(5), &far(0), None);
+    let _ = table.on_response(at(5), &far(0), None);
     assert_eq!(
-        table.answered(at(5), &far(1), None),
+        table.on_response(at(5), &far(1), None),
         InsertResult::Waiting { probe: None }
     );
 }
@@ -208,12 +208,12 @@ fn a_contact_seen_this_very_moment_is_not_probed() {
 fn the_own_id_is_refused() {
     let mut table = table_of(3);
     let own = Contact::new(LOCAL, TestAddress(1));
-    assert!(!table.wants(&own));
+    assert!(!table.would_accept(&own));
     assert_eq!(
-        table.answered(at(1), &own, None),
+        table.on_response(at(1), &own, None),
         InsertResult::Refused(RejectReason::Own)
     );
-    assert_eq!(table.failed(Instant::ZERO, &own), RemoveResult::Unknown);
+    assert_eq!(table.on_failure(Instant::ZERO, &own), RemoveResult::Unknown);
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn an_id_without_its_work_is_refused() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(20, 4));
     for n in 0..100 {
         let worked = far(n).id.puzzle_bits() >= 4;
-        let admitted = table.answered(at(n), &far(n), None);
+        let admitted = table.on_response(at(n), &far(n), None);
         assert_eq!(admitted == InsertResult::Refused(RejectReason::Puzzle), !worked);
     }
     assert!(!table.is_empty() && table.len() < 30);
@@ -234,8 +234,11 @@ fn wide_buckets_take_more() {
         for bucket in 0..3 {
             let contact = Contact::new(NodeId::from_limbs([1 << (63 - bucket), 0, 0, n]), TestAddress(1));
             let room = table.bucket_len(bucket) < [5, 3, 2][bucket as usize];
-            assert_eq!(table.has_room(bucket), room);
-            assert_eq!(table.answered(at(n), &contact, None) == InsertResult::Added, room);
+            assert_eq!(table.has_capacity(bucket), room);
+            assert_eq!(
+                table.on_response(at(n), &contact, None) == InsertResult::Added,
+                room
+            );
         }
     }
     let lens = [0, 1, 2].map(|bucket| (table.bucket_len(bucket), table.bucket_capacity(bucket)));
@@ -251,35 +254,35 @@ fn a_table_takes_65535_contacts_and_no_more_whatever_its_buckets_would() {
         let mut limbs = [0, 0, 0, u64::from(low)];
         limbs[bucket as usize / 64] |= 1 << (63 - bucket % 64);
         let contact = Contact::new(NodeId::from_limbs(limbs), TestAddress(1));
-        if full.is_none() && !table.has_room(bucket) {
+        if full.is_none() && !table.has_capacity(bucket) {
             full = Some(table.len());
         }
-        let _ = table.answered(at(n.into()), &contact, None);
+        let _ = table.on_response(at(n.into()), &contact, None);
     }
     assert_eq!((full, table.len()), (Some(65_535), 65_535));
     // Not even a neighbour enters: its bucket has no contact that can be evicted.
     let near = Contact::new(NodeId::from_limbs([0, 0, 0, 1 << 34]), TestAddress(1));
     assert!(matches!(
-        table.answered(at(1 << 20), &near, None),
+        table.on_response(at(1 << 20), &near, None),
         InsertResult::Waiting { .. }
     ));
     let _ = table.remove(Instant::ZERO, far(0).id);
-    assert_eq!(table.answered(at(1 << 20), &near, None), InsertResult::Added);
+    assert_eq!(table.on_response(at(1 << 20), &near, None), InsertResult::Added);
 }
 
 #[test]
 fn round_trips_are_smoothed_and_forgotten_with_the_address() {
     let mut table = table_of(2);
     let ms = Duration::from_millis;
-    let _ = table.answered(at(1), &far(0), Some(ms(80)));
+    let _ = table.on_response(at(1), &far(0), Some(ms(80)));
     let entry = table.get(far(0).id).unwrap();
     assert_eq!((entry.rtt, entry.deviation), (Some(ms(80)), ms(40)));
-    let _ = table.answered(at(2), &far(0), Some(ms(160)));
+    let _ = table.on_response(at(2), &far(0), Some(ms(160)));
     let entry = table.get(far(0).id).unwrap();
     assert_eq!((entry.rtt, entry.deviation), (Some(ms(90)), ms(50)));
-    let _ = table.answered(at(3), &far(0), Some(Duration::MAX));
+    let _ = table.on_response(at(3), &far(0), Some(Duration::MAX));
     assert!(table.get(far(0).id).unwrap().deviation < Duration::from_secs(17));
-    let _ = table.answered(at(4), &Contact::new(far(0).id, TestAddress(77)), None);
+    let _ = table.on_response(at(4), &Contact::new(far(0).id, TestAddress(77)), None);
     assert_eq!(table.get(far(0).id).unwrap().rtt, None);
 }
 
@@ -288,18 +291,18 @@ fn a_stale_replacement_must_answer_before_it_is_promoted() {
     let mut table = full(3);
     table.config.neighbourhood = 0;
     for waiting in 3..6 {
-        let _ = table.answered(at(waiting), &far(waiting), None);
+        let _ = table.on_response(at(waiting), &far(waiting), None);
     }
     // The freshest replacement was seen at 5.
     let promoted = None;
     assert_eq!(table.remove(at(6), far(0).id), RemoveResult::Removed { promoted });
     assert_eq!(ids(&table), [1, 2]);
-    assert_eq!(table.candidate(far(0).id), Some(&far(5)));
+    assert_eq!(table.next_replacement(far(0).id), Some(&far(5)));
     // It does not answer, so the next one is asked, and does.
-    assert_eq!(table.failed(at(6), &far(5)), RemoveResult::Unknown);
-    assert_eq!(table.candidate(far(0).id), Some(&far(4)));
-    assert_eq!(table.answered(at(7), &far(4), None), InsertResult::Added);
-    assert_eq!(table.candidate(far(0).id), None);
+    assert_eq!(table.on_failure(at(6), &far(5)), RemoveResult::Unknown);
+    assert_eq!(table.next_replacement(far(0).id), Some(&far(4)));
+    assert_eq!(table.on_response(at(7), &far(4), None), InsertResult::Added);
+    assert_eq!(table.next_replacement(far(0).id), None);
     // A recently seen replacement needs no check.
     let promoted = Some(far(3));
     assert_eq!(table.remove(at(3), far(1).id), RemoveResult::Removed { promoted });

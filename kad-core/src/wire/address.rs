@@ -23,7 +23,7 @@ pub const MAX_ADDRESS_BYTES: usize = 128;
 pub const MAX_SOCKETS: usize = 4;
 
 /// Smallest size of an encoded socket.
-pub const SMALLEST_SOCKET: usize = 1 + 4 + 1;
+pub const MIN_SOCKET_BYTES: usize = 1 + 4 + 1;
 
 /// First port above the system ports (RFC 6335), on which nodes do not run.
 const FIRST_USER_PORT: u16 = 1024;
@@ -155,7 +155,7 @@ pub fn write_sockets(body: &mut BodyWriter, sockets: &[SocketAddr]) -> Result<()
 /// # Errors
 /// If the bytes are not a list of at most [`MAX_SOCKETS`] sockets.
 pub fn read_sockets(body: &mut BodyReader<'_>, scope: Scope) -> Result<Vec<SocketAddr>, DecodeError> {
-    let count = body.count("sockets", MAX_SOCKETS, SMALLEST_SOCKET)?;
+    let count = body.count("sockets", MAX_SOCKETS, MIN_SOCKET_BYTES)?;
     let mut sockets = body.elements(count, read_socket)?;
     sockets.retain(|&socket| scope == Scope::Any || is_global(socket));
     Ok(sockets)

@@ -12,7 +12,7 @@ use super::{Codec, DecodeError, EncodeAddress, EncodeError, Scope, address};
 use crate::{Contact, ID_BYTES, MAX_CLOSER, NodeId};
 
 /// Smallest size of an encoded contact: an id, and an address of one byte.
-pub const SMALLEST_CONTACT: usize = ID_BYTES + 1;
+pub const MIN_CONTACT_BYTES: usize = ID_BYTES + 1;
 
 /// Writes one contact.
 ///
@@ -51,7 +51,7 @@ pub(super) fn read<A: EncodeAddress>(
     codec: &Codec,
     body: &mut BodyReader<'_>,
 ) -> Result<Vec<Contact<A>>, DecodeError> {
-    let count = body.count("contacts", MAX_CLOSER, SMALLEST_CONTACT)?;
+    let count = body.count("contacts", MAX_CLOSER, MIN_CONTACT_BYTES)?;
     let mut contacts = Vec::with_capacity(count);
     for _ in 0..count {
         contacts.extend(read_contact(body, codec.scope)?);

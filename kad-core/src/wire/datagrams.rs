@@ -32,7 +32,7 @@ pub struct Datagrams<A> {
     codec: Codec,
     keypair: Keypair,
     session: u64,
-    /// Whether the node is in client mode; set it before [`Input::Role`] changes that of the core.
+    /// Whether the node is in client mode; set it before [`Input::SetMode`] changes that of the core.
     pub client_mode: bool,
     /// The core ends each of these by a response or a cancellation.
     requests: BTreeMap<RequestId, (NodeId, Request, Instant)>,

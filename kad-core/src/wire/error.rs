@@ -68,7 +68,7 @@ pub enum DecodeError {
     BadAddress,
     /// A response to another kind of request.
     #[error("the response {0:#04x} does not belong to the request")]
-    UnexpectedAnswer(u8),
+    UnexpectedResponse(u8),
     /// A record in the response is invalid, or has another key than requested.
     #[error("a record in the response is invalid: {0}")]
     Record(RecordError),

@@ -11,7 +11,7 @@ use super::{Codec, DecodeError, EncodeError};
 use crate::{Duration, Kind, MAX_RECORD_BYTES, RawRecord, Record, RecordError, UnixTime};
 
 /// Smallest size of an encoded record: two empty fields.
-pub(super) const SMALLEST_RECORD: usize = 2;
+pub(super) const MIN_RECORD_BYTES: usize = 2;
 
 /// Writes the records of one frame, at most [`MAX_RECORD_BYTES`] together.
 pub(super) struct RecordWriter {

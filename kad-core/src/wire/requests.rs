@@ -1,7 +1,7 @@
 //! Bodies of DHT requests.
 
 use super::body::{BodyReader, BodyWriter};
-use super::records::{Context, RecordWriter, SMALLEST_RECORD};
+use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
 use super::{DecodeError, EncodeError, kind, summaries};
 use crate::summary::MAX_COMPARED;
 use crate::{
@@ -61,7 +61,7 @@ pub(super) fn read(
         },
         kind::FIND_VALUE => Request::FindValue(read_find_value(body)?),
         kind::STORE => {
-            let count = body.count("records", MAX_RECORDS, SMALLEST_RECORD + 1)?;
+            let count = body.count("records", MAX_RECORDS, MIN_RECORD_BYTES + 1)?;
             let entries = body.elements(count, |body| {
                 let (record, expected) = (cx.read_record(body)?, body.value()?);
                 Ok(StoreEntry { record, expected })

@@ -1,7 +1,7 @@
 //! Bodies of DHT responses, and checks that they match the request.
 
 use super::body::{BodyReader, BodyWriter};
-use super::records::{Context, RecordWriter, SMALLEST_RECORD};
+use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
 use super::{DecodeError, EncodeAddress, EncodeError, Scope, address, contacts, kind, summaries};
 use crate::{
     FindValue, Found, ID_BYTES, Kind, MAX_PEER_RECORD_BYTES, MAX_RECORDS, NodeId, RawRecord, Record,
@@ -204,7 +204,7 @@ pub(super) fn read<A: EncodeAddress>(
             Ok(Response::Compared { differences })
         }
         (kind::FETCHED, Request::Fetch { segment, marks }) => {
-            let count = body.count("records", marks.len().min(MAX_RECORDS), SMALLEST_RECORD)?;
+            let count = body.count("records", marks.len().min(MAX_RECORDS), MIN_RECORD_BYTES)?;
             // Records that do not verify, for example because clocks differ, are skipped.
             let verified = body
                 .elements(count, |body| cx.read_record(body))?
@@ -218,7 +218,7 @@ pub(super) fn read<A: EncodeAddress>(
             let number = body.value::<u8>()?;
             Ok(Response::Rejected(from_number(&REJECTIONS, number.into())))
         }
-        (known @ kind::PONG..=kind::FETCHED, _) => Err(DecodeError::UnexpectedAnswer(known)),
+        (known @ kind::PONG..=kind::FETCHED, _) => Err(DecodeError::UnexpectedResponse(known)),
         (unknown, _) => Err(DecodeError::UnknownKind(unknown)),
     }
 }
@@ -245,7 +245,7 @@ fn read_values<A: EncodeAddress>(
         Kind::Provider => MAX_RECORDS,
         Kind::Immutable | Kind::Mutable => 1,
     };
-    let count = body.count("records", max, 1 + SMALLEST_RECORD)?;
+    let count = body.count("records", max, 1 + MIN_RECORD_BYTES)?;
     let mut last = None;
     let found = body.elements(count, |body| match (body.value::<u8>()?, request.want) {
         (FOUND_RECORD, Want::Record) => {

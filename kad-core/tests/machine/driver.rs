@@ -119,8 +119,8 @@ impl Choices<'_> {
                 read: [
                     Read::First,
                     Read::Quorum(2),
-                    Read::Gather(3),
-                    Read::Census,
+                    Read::Providers(3),
+                    Read::CountReplicas,
                     Read::Quorum(0),
                 ][self.below(5)],
             },
@@ -128,12 +128,12 @@ impl Choices<'_> {
                 record: self.record(),
                 expected: [None, Some(0)][self.below(2)],
                 pin: self.below(2) == 0,
-                enough: [1, 15, usize::MAX][self.below(3)],
+                quorum: [1, 15, usize::MAX][self.below(3)],
             },
             4 => Command::Bootstrap {
                 contacts: self.contacts(),
             },
-            5 => Command::Ask {
+            5 => Command::QueryPeer {
                 contact: self.contact(),
                 target: self.key(),
             },
@@ -334,9 +334,9 @@ impl Choices<'_> {
             Duration::MAX,
             Duration::ZERO,
         ];
-        config.refresh = spans[self.below(4)];
-        config.repair = spans[self.below(4)];
-        config.republish = spans[self.below(4)];
+        config.refresh_interval = spans[self.below(4)];
+        config.repair_interval = spans[self.below(4)];
+        config.republish_interval = spans[self.below(4)];
         config
     }
 }
@@ -408,7 +408,7 @@ impl Driven {
                         id,
                         failure: choices.failure(),
                     },
-                    1 => Input::Proven {
+                    1 => Input::AddressVerified {
                         id,
                         address: choices.contact().address,
                     },
@@ -436,7 +436,7 @@ impl Driven {
                 self.now.unix = UnixTime::from_secs(far);
                 return;
             }
-            11 => Input::Role {
+            11 => Input::SetMode {
                 client_mode: choices.below(2) == 0,
             },
             _ => {

@@ -129,7 +129,7 @@ fn pings(outputs: &[Output<u32>]) -> usize {
 
 #[test]
 fn no_contact_is_silent_for_a_refresh_however_wide_the_buckets_are() {
-    let refresh = Config::default().refresh;
+    let refresh = Config::default().refresh_interval;
     // All contacts were seen at almost the same time, and no other requests go to them.
     let mut driven = with_contacts(400);
     let (mut longest, mut most) = (Duration::ZERO, 0);
@@ -148,7 +148,7 @@ fn no_contact_is_silent_for_a_refresh_however_wide_the_buckets_are() {
 
 #[test]
 fn contacts_that_cannot_be_asked_delay_no_others_and_are_retried() {
-    let refresh = Config::default().refresh;
+    let refresh = Config::default().refresh_interval;
     let mut driven = with_contacts(200);
     let is_mute = |n: u32| n.is_multiple_of(5);
     let mut asked = 0;
@@ -175,7 +175,7 @@ fn contacts_that_cannot_be_asked_delay_no_others_and_are_retried() {
 
 #[test]
 fn contacts_that_only_refuse_are_gone_after_a_refresh_and_a_quarter() {
-    let refresh = Config::default().refresh;
+    let refresh = Config::default().refresh_interval;
     let mut driven = with_contacts(200);
     let refuses = |n: u32| n.is_multiple_of(5);
     while driven.now.monotonic < Instant::ZERO + refresh + refresh / 3 {
@@ -198,7 +198,7 @@ fn contacts_that_only_refuse_are_gone_after_a_refresh_and_a_quarter() {
 
 #[test]
 fn a_silent_contact_is_asked_twice_and_is_gone_after_a_refresh() {
-    let refresh = Config::default().refresh;
+    let refresh = Config::default().refresh_interval;
     let mut driven = with_contacts(30);
     let dead = member(7);
     let mut questions = 0;
@@ -216,7 +216,7 @@ fn a_silent_contact_is_asked_twice_and_is_gone_after_a_refresh() {
 
 #[test]
 fn a_contact_that_sends_from_another_address_is_still_pinged_at_its_known_one() {
-    let refresh = Config::default().refresh;
+    let refresh = Config::default().refresh_interval;
     let mut driven = with_contacts(30);
     let silent = member(7);
     let elsewhere = Contact::new(silent.id, 9007);
@@ -266,7 +266,7 @@ fn a_client_with_the_key_of_a_contact_removes_nothing_from_the_table() {
         assert_eq!(is_looked_for, round == 0);
         if is_looked_for {
             let (contact, not_at) = (original, copy.address);
-            let _ = driven.feed(Input::Stays { contact, not_at });
+            let _ = driven.feed(Input::DuplicateKey { contact, not_at });
         }
         let known = driven.machine.machine().table().get(original.id);
         assert_eq!(known.map(|entry| *entry.contact), Some(original), "round {round}");
@@ -285,7 +285,7 @@ fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
         reply_to,
         request,
     });
-    let _ = driven.feed(Input::Gone { contact });
+    let _ = driven.feed(Input::AddressLost { contact });
     assert!(driven.machine.machine().table().get(contact.id).is_none());
 }
 

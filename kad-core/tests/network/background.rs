@@ -167,9 +167,9 @@ fn an_announcement_is_renewed_for_as_long_as_it_was_made_and_ends_soon_after_its
         }
         let stats = world.nodes[5].machine.machine().stats();
         assert!(
-            stats.records_swept <= 25,
+            stats.records_republished <= 25,
             "{secs} s: renewed {} times in ten lifetimes",
-            stats.records_swept
+            stats.records_republished
         );
         world.kill(5);
         world.run_for(lifetime);
@@ -191,10 +191,10 @@ fn a_node_that_is_slower_than_a_tenth_of_the_others_does_not_hold_up_a_bulk_writ
     world.nodes[slow as usize].remote = Duration::from_secs(3);
     let command = Command::StoreMany { records, pin: false };
     let writer = (0..60).find(|&node| node != slow).expect("sixty nodes");
-    let (Ok(outcome::StoredMany { placements }), effort) = world.ask(writer, command) else {
+    let (Ok(outcome::StoredMany { placements }), stats) = world.ask(writer, command) else {
         panic!("nothing was stored");
     };
-    for placement in placements.iter().filter(|placement| !placement.alone) {
+    for placement in placements.iter().filter(|placement| !placement.needs_lookup) {
         let others = placement
             .stored
             .holders
@@ -202,8 +202,8 @@ fn a_node_that_is_slower_than_a_tenth_of_the_others_does_not_hold_up_a_bulk_writ
             .filter(|holder| holder.address != slow);
         assert!(others.count() + usize::from(placement.stored.local) >= 19);
     }
-    eprintln!("{effort:?}");
-    assert!(effort.took < Duration::from_secs(15), "{effort:?}");
+    eprintln!("{stats:?}");
+    assert!(stats.elapsed < Duration::from_secs(15), "{stats:?}");
 }
 
 #[test]
@@ -212,13 +212,13 @@ fn a_bulk_write_over_a_stalled_line_reaches_all_of_the_nearest() {
         let mut world = Simulation::stalled(seed, 60, |_| vec![0, 1, 2]);
         let value = |number: u8| immutable(&[number], world.unix(), DAY);
         let records = (0..20).map(value).collect();
-        let (outcome, effort) = world.ask(9, Command::StoreMany { records, pin: false });
+        let (outcome, stats) = world.ask(9, Command::StoreMany { records, pin: false });
         let Ok(outcome::StoredMany { placements }) = outcome else {
             panic!("nothing was stored");
         };
-        for placement in placements.iter().filter(|placement| !placement.alone) {
+        for placement in placements.iter().filter(|placement| !placement.needs_lookup) {
             let holders = placement.stored.holders.len() + usize::from(placement.stored.local);
-            assert!(holders >= 20, "{holders} holders, seed {seed}, {effort:?}");
+            assert!(holders >= 20, "{holders} holders, seed {seed}, {stats:?}");
         }
     }
 }

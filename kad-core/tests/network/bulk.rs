@@ -39,12 +39,12 @@ fn put_many(
         for places in places.chunks(MAX_BULK) {
             let records = places.iter().map(|&index| records[index].clone()).collect();
             let command = Command::StoreMany { records, pin };
-            let (Ok(outcome::StoredMany { placements }), effort) = world.ask(node, command) else {
+            let (Ok(outcome::StoredMany { placements }), stats) = world.ask(node, command) else {
                 panic!("nothing was stored");
             };
             assert_eq!(placements.len(), places.len());
             all.extend(places.iter().copied().zip(placements));
-            efforts.push(effort);
+            efforts.push(stats);
         }
     }
     (all.into_values().collect(), efforts)
@@ -62,7 +62,7 @@ fn many_records_take_a_tenth_of_the_requests_and_lie_as_well_as_those_stored_one
     world.run_for(Duration::from_secs(60));
     let records = values(&world, 1200);
     let (placements, efforts) = put_many(&mut world, 7, &records, false);
-    let together: u32 = efforts.iter().map(|effort| effort.requests).sum();
+    let together: u32 = efforts.iter().map(|stats| stats.requests).sum();
 
     let mut alone = Simulation::joined(601, 150, &Config::default());
     alone.run_for(Duration::from_secs(60));
@@ -80,15 +80,18 @@ fn many_records_take_a_tenth_of_the_requests_and_lie_as_well_as_those_stored_one
     );
 
     let both = records.iter().zip(&placements).take(100);
-    let sent = both.filter(|(_, placement)| !placement.alone);
+    let sent = both.filter(|(_, placement)| !placement.needs_lookup);
     let copies = sent.map(|(record, _)| (well_placed(&world, record), well_placed(&alone, record)));
     for (here, there) in copies {
         assert!(there == 20 && here >= 19, "{here} of {there} copies");
     }
     // By chance the nearest to a few keys look like a Sybil cluster.
-    let alone = placements.iter().filter(|placement| placement.alone).count();
+    let alone = placements
+        .iter()
+        .filter(|placement| placement.needs_lookup)
+        .count();
     assert!(alone <= 12, "{alone} want lookups of their own");
-    let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.alone;
+    let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.needs_lookup;
     for (record, placement) in records.iter().zip(&placements).filter(sent) {
         let reported = placement.stored.holders.len() + usize::from(placement.stored.local);
         assert_eq!((reported, placement.stored.refused.len()), (20, 0));
@@ -142,11 +145,11 @@ fn holders_that_die_while_they_are_sent_records_are_made_up_for_without_waiting_
     }
     let dying: Vec<u32> = world.living().filter(|node| node % 8 == 3).collect();
     dying.into_iter().for_each(|node| world.kill(node));
-    let (Ok(outcome::StoredMany { placements }), effort) = world.wait(query) else {
+    let (Ok(outcome::StoredMany { placements }), stats) = world.wait(query) else {
         panic!("nothing was stored");
     };
-    assert!(effort.took < Duration::from_secs(2), "{effort:?}");
-    let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.alone;
+    assert!(stats.elapsed < Duration::from_secs(2), "{stats:?}");
+    let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.needs_lookup;
     for (record, placement) in records.iter().zip(&placements).filter(sent) {
         let reported = placement.stored.holders.len() + usize::from(placement.stored.local);
         assert_eq!(reported, 20, "copies of {record:?}");
@@ -175,7 +178,7 @@ fn a_node_that_cannot_pin_reports_it_for_single_and_bulk_writes() {
             record: records[0].clone(),
             expected: None,
             pin,
-            enough: 5,
+            quorum: 5,
         };
         let Ok(outcome::Stored { holders, pinned, .. }) = world.ask(7, command).0 else {
             panic!("nothing was stored");
@@ -279,9 +282,9 @@ fn records_pinned_in_bulk_are_republished_and_soon_if_too_few_accepted_them() {
     for node in 0..40 {
         world.nodes[node as usize].store.broken = false;
     }
-    let before = world.nodes[7].machine.machine().stats().records_swept;
+    let before = world.nodes[7].machine.machine().stats().records_republished;
     world.run_for(Duration::from_secs(1200));
-    let republished = world.nodes[7].machine.machine().stats().records_swept - before;
+    let republished = world.nodes[7].machine.machine().stats().records_republished - before;
     assert!(republished >= 150, "{republished} were stored again");
     assert_eq!(soon(&world), 0);
 }
@@ -295,12 +298,12 @@ fn records_of_all_regions_in_one_command_are_stored_region_by_region() {
         records: records.clone(),
         pin: false,
     };
-    let (Ok(outcome::StoredMany { placements }), effort) = world.ask(7, command) else {
+    let (Ok(outcome::StoredMany { placements }), stats) = world.ask(7, command) else {
         panic!("nothing was stored");
     };
-    let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.alone;
+    let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.needs_lookup;
     let placed: Vec<_> = records.iter().zip(&placements).filter(sent).collect();
-    assert!(placed.len() >= 99 && effort.requests < 800, "{effort:?}");
+    assert!(placed.len() >= 99 && stats.requests < 800, "{stats:?}");
     for (record, _) in placed {
         let copies = well_placed(&world, record);
         assert!(copies >= 19, "{copies} copies");
@@ -319,8 +322,8 @@ fn in_a_network_that_has_grown_since_all_holders_are_found_nevertheless() {
     assert!(reported < Some(300), "{reported:?}");
     let records = values(&world, 300);
     let (placements, efforts) = put_many(&mut world, 3, &records, false);
-    let requests: u32 = efforts.iter().map(|effort| effort.requests).sum();
-    let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.alone;
+    let requests: u32 = efforts.iter().map(|stats| stats.requests).sum();
+    let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.needs_lookup;
     let placed: Vec<_> = records.iter().zip(&placements).filter(sent).collect();
     let copies: usize = placed.iter().map(|(record, _)| well_placed(&world, record)).sum();
     // To this node, some look like a Sybil cluster.
@@ -360,7 +363,10 @@ fn republishing_in_a_network_that_has_grown_since_reaches_all_holders() {
     let copies: usize = records.iter().map(|record| well_placed(&world, record)).sum();
     let stats = world.nodes[3].machine.machine().stats();
     assert!(copies >= 60 * 19, "{copies} copies, {stats:?}");
-    assert!(stats.sweeps < 60, "each was looked up by itself: {stats:?}");
+    assert!(
+        stats.regions_republished < 60,
+        "each was looked up by itself: {stats:?}"
+    );
 }
 
 #[test]
@@ -410,7 +416,7 @@ fn repetitions(seed: u64, odd: &[u32], config: &Config, full: bool) -> u64 {
     let records = values(&world, 20);
     put_many(&mut world, 7, &records, true);
     world.run_for(DAY);
-    let republished = world.nodes[7].machine.machine().stats().records_swept;
+    let republished = world.nodes[7].machine.machine().stats().records_republished;
     assert!(republished >= 20, "{republished} were stored again");
     republished / 20
 }

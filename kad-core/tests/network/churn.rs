@@ -12,7 +12,7 @@ fn found_of_nearest(world: &mut Simulation, requester: u32) -> (usize, Duration)
     let target = world.rng.key();
     let nearest = world.nearest(target).into_iter();
     let truth: Vec<u32> = nearest.filter(|&node| node != requester).take(20).collect();
-    let (outcome, effort) = world.ask(requester, Command::FindNode { target });
+    let (outcome, stats) = world.ask(requester, Command::FindNode { target });
     let Ok(outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}");
     };
@@ -20,7 +20,7 @@ fn found_of_nearest(world: &mut Simulation, requester: u32) -> (usize, Duration)
     assert_eq!(found[..10], truth[..10]);
     let right = truth.iter().filter(|node| found.contains(node)).count();
     assert!(right >= 15, "only {right} of the 20 nearest were found");
-    (right, effort.took)
+    (right, stats.elapsed)
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn offset(world: &Simulation, node: u32) -> Option<i64> {
 /// What a node has reported about its clock since the last call.
 fn clock_events(world: &mut Simulation, node: u32) -> Vec<Event<u32>> {
     let events = std::mem::take(&mut world.nodes[node as usize].events);
-    let is_of_clock = |event: &Event<u32>| matches!(event, Event::ClockOff { .. } | Event::ClockRight);
+    let is_of_clock = |event: &Event<u32>| matches!(event, Event::ClockSkewed { .. } | Event::ClockRecovered);
     events.into_iter().filter(is_of_clock).collect()
 }
 
@@ -34,7 +34,7 @@ fn only_the_node_whose_clock_is_15_minutes_off_reports_an_offset() {
         let mut world = with_wrong_clock(seed, ahead);
         let events = clock_events(&mut world, 5);
         assert!(
-            matches!(events[..], [Event::ClockOff { offset }] if (offset + ahead).abs() <= 1),
+            matches!(events[..], [Event::ClockSkewed { offset }] if (offset + ahead).abs() <= 1),
             "{events:?}"
         );
         for node in 0..40 {
@@ -46,7 +46,7 @@ fn only_the_node_whose_clock_is_15_minutes_off_reports_an_offset() {
         // The clock is corrected.
         world.nodes[5].clock_offset = 0;
         world.run_for(Duration::from_secs(600));
-        assert_eq!(clock_events(&mut world, 5), [Event::ClockRight]);
+        assert_eq!(clock_events(&mut world, 5), [Event::ClockRecovered]);
         // Clock readings are sent in whole seconds, so the median is accurate to one second, as above.
         let offset = offset(&world, 5).expect("it knows enough others");
         assert!(offset.abs() <= 1, "{offset} s");
@@ -150,10 +150,10 @@ fn a_clock_that_jumps_back_is_noticed_within_a_minute_or_so_and_one_that_jumps_a
         let clock_events = clock_events(&mut world, 3);
         match off {
             true => assert!(
-                matches!(clock_events[..], [Event::ClockOff { .. }]),
+                matches!(clock_events[..], [Event::ClockSkewed { .. }]),
                 "{ahead}: {clock_events:?}"
             ),
-            false => assert_eq!(clock_events, [Event::ClockRight], "{ahead}"),
+            false => assert_eq!(clock_events, [Event::ClockRecovered], "{ahead}"),
         }
     }
 }

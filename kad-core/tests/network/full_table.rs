@@ -29,7 +29,7 @@ fn world(seed: u64) -> (Simulation, u32, u32) {
     };
     for member in (0..MEMBERS).chain([ordinary]) {
         let (contact, target) = (world.contact(member), world.rng.key());
-        let (outcome, _) = world.ask(full, Command::Ask { contact, target });
+        let (outcome, _) = world.ask(full, Command::QueryPeer { contact, target });
         assert!(matches!(outcome, Ok(outcome::Contacts { .. })), "{outcome:?}");
     }
     (world, full, ordinary)
@@ -43,14 +43,14 @@ fn lookup(world: &mut Simulation, node: u32) -> (QueryStats, usize, usize) {
     let truth: Vec<u32> = nearest.take(20).collect();
     let table = world.nodes[node as usize].machine.machine().table();
     let known: Vec<u32> = table.contacts().map(|entry| entry.contact.address).collect();
-    let (outcome, effort) = world.ask(node, Command::FindNode { target });
+    let (outcome, stats) = world.ask(node, Command::FindNode { target });
     let Ok(outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}")
     };
     let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
     let right = truth.iter().filter(|index| found.contains(index)).count();
     let one_hop = found.iter().filter(|index| known.contains(index)).count();
-    (effort, right, one_hop)
+    (stats, right, one_hop)
 }
 
 #[test]
@@ -66,12 +66,12 @@ fn lookups_of_a_full_table_take_one_hop_and_k_requests() {
     let (mut world, full, ordinary) = world(302);
     let (mut requests, mut elsewhere) = (0, 0);
     for _ in 0..100 {
-        let (effort, right, one_hop) = lookup(&mut world, full);
+        let (stats, right, one_hop) = lookup(&mut world, full);
         assert_eq!((right, one_hop), (20, 20));
         // Requests to slow peers are hedged, so other peers may be asked instead.
-        assert!((20..=24).contains(&effort.requests), "{effort:?}");
-        assert!(effort.took <= Duration::from_millis(240), "{effort:?}");
-        requests += effort.requests;
+        assert!((20..=24).contains(&stats.requests), "{stats:?}");
+        assert!(stats.elapsed <= Duration::from_millis(240), "{stats:?}");
+        requests += stats.requests;
         elsewhere += 20 - lookup(&mut world, ordinary).2;
     }
     eprintln!("{requests} requests of 100 lookups; an ordinary node learned of {elsewhere} of 2000 results");
@@ -86,13 +86,13 @@ fn lookups_of_a_full_table_survive_the_death_of_a_third() {
     dead.iter().for_each(|&node| world.kill(node));
     let (mut right, mut requests) = (0, 0);
     for _ in 0..60 {
-        let (effort, found, one_hop) = lookup(&mut world, full);
+        let (stats, found, one_hop) = lookup(&mut world, full);
         assert_eq!(one_hop, 20, "all that live were known");
         assert!(
-            found >= 15 && effort.took < Duration::from_secs(10),
-            "{found} {effort:?}"
+            found >= 15 && stats.elapsed < Duration::from_secs(10),
+            "{found} {stats:?}"
         );
-        (right, requests) = (right + found, requests + effort.requests);
+        (right, requests) = (right + found, requests + stats.requests);
     }
     eprintln!("{right} of 1200 found with {requests} requests after the death of a third");
     assert!(right >= 1188, "{right}");

@@ -51,7 +51,7 @@ fn run(seed: u64, nodes: usize, churn: u64) {
                 }
                 _ => {
                     let (node, client_mode) = (random_node(&mut world), world.rng.below(2) == 0);
-                    world.feed(node, Input::Role { client_mode });
+                    world.feed(node, Input::SetMode { client_mode });
                 }
             }
         }
@@ -69,7 +69,7 @@ fn run(seed: u64, nodes: usize, churn: u64) {
         world.run_for(MINUTE);
         let longest = longest_idle_time(&world);
         assert!(
-            longest < config.refresh,
+            longest < config.refresh_interval,
             "seed {seed}, {nodes} nodes, minute {minute}: {longest:?}"
         );
     }
@@ -97,7 +97,7 @@ fn those_that_died_are_in_no_table_any_more_after_a_refresh() {
         world.run_for(Duration::from_secs(2000));
         let dead: Vec<u32> = (0..nodes as u32).filter(|node| node % 5 == 1).collect();
         dead.iter().for_each(|&node| world.kill(node));
-        world.run_for(config.refresh);
+        world.run_for(config.refresh_interval);
         for node in world.living() {
             let table = world.nodes[node as usize].machine.machine().table();
             let held = table

@@ -36,13 +36,13 @@ fn a_lookup_is_exact(world: &mut Simulation, requester: u32, target: Key) {
         .filter(|&node| node != requester)
         .take(k)
         .collect();
-    let (outcome, effort) = world.ask(requester, Command::FindNode { target });
+    let (outcome, stats) = world.ask(requester, Command::FindNode { target });
     let Ok(outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}");
     };
     let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
     assert_eq!(found, truth, "node {requester} looks for {target:?}");
-    assert!(!effort.timed_out);
+    assert!(!stats.timed_out);
 }
 
 #[test]
@@ -120,11 +120,11 @@ fn a_node_without_contacts_says_so() {
     let id = world.rng.key().to_node_id();
     let alone = world.add(id, &Arc::new(Config::default()));
     let target = world.rng.key();
-    let (closest, effort) = world.ask::<outcome::Closest<_>>(alone, Command::FindNode { target });
-    assert_eq!((closest, effort.requests), (Err(QueryError::NoContacts), 0));
-    let (joined, effort) =
+    let (closest, stats) = world.ask::<outcome::Closest<_>>(alone, Command::FindNode { target });
+    assert_eq!((closest, stats.requests), (Err(QueryError::NoContacts), 0));
+    let (joined, stats) =
         world.ask::<outcome::Bootstrapped>(alone, Command::Bootstrap { contacts: Vec::new() });
-    assert_eq!((joined, effort.requests), (Err(QueryError::NoContacts), 0));
+    assert_eq!((joined, stats.requests), (Err(QueryError::NoContacts), 0));
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn a_contact_that_becomes_a_client_is_dropped_at_once() {
     let knows = |world: &Simulation, id| world.nodes[0].machine.machine().table().get(id).is_some();
     let id = world.id(3);
     assert!(knows(&world, id));
-    world.feed(3, Input::Role { client_mode: true });
+    world.feed(3, Input::SetMode { client_mode: true });
     let contact = world.contact(0);
     let _ = world.ask::<outcome::Pong<_>>(3, Command::Ping { contact });
     assert!(!knows(&world, id));
@@ -235,18 +235,18 @@ fn a_lookup_reports_when_the_nearest_had_answered() {
         for &node in slow {
             world.nodes[node as usize].remote = late;
         }
-        let (outcome, effort) = world.ask(requester, Command::FindNode { target });
+        let (outcome, stats) = world.ask(requester, Command::FindNode { target });
         let Ok(outcome::Closest(closest)) = outcome else {
             panic!("{outcome:?}");
         };
-        assert!(!effort.nearest_after.is_zero() && effort.nearest_after <= effort.took);
+        assert!(!stats.nearest_after.is_zero() && stats.nearest_after <= stats.elapsed);
         // Otherwise its request was abandoned.
         let reached = closest[0].address == nearest[0];
         if round % 2 == 0 && reached {
             waited += 1;
-            assert!(effort.nearest_after >= late, "{effort:?}");
+            assert!(stats.nearest_after >= late, "{stats:?}");
         } else if round % 2 == 1 {
-            assert!(reached && effort.nearest_after < effort.took, "{effort:?}");
+            assert!(reached && stats.nearest_after < stats.elapsed, "{stats:?}");
         }
         for &node in slow {
             world.nodes[node as usize].remote = Duration::ZERO;
@@ -254,8 +254,8 @@ fn a_lookup_reports_when_the_nearest_had_answered() {
     }
     assert!(waited >= 10, "the nearest was waited for in {waited} rounds");
     let contact = world.contact(0);
-    let (_, effort) = world.ask::<outcome::Pong<_>>(1, Command::Ping { contact });
-    assert!(effort.nearest_after.is_zero(), "nothing was looked up");
+    let (_, stats) = world.ask::<outcome::Pong<_>>(1, Command::Ping { contact });
+    assert!(stats.nearest_after.is_zero(), "nothing was looked up");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::simulation::Simulation;
 const K: usize = 20;
 
 fn set_mode(world: &mut Simulation, node: u32, client_mode: bool) {
-    world.feed(node, Input::Role { client_mode });
+    world.feed(node, Input::SetMode { client_mode });
 }
 
 fn knows(world: &Simulation, node: u32, id: NodeId) -> bool {
@@ -193,7 +193,7 @@ fn a_node_that_becomes_a_client_hands_off_what_it_alone_holds_and_keeps_its_own(
     }
     assert_eq!(world.nodes[7].store.len(), before);
     world.run_for(Duration::from_secs(13 * 3600));
-    assert!(world.nodes[7].machine.machine().stats().sweeps > 0);
+    assert!(world.nodes[7].machine.machine().stats().regions_republished > 0);
 }
 
 #[test]
@@ -336,10 +336,10 @@ fn setting_the_same_mode_again_changes_nothing() {
     let mut alone = SingleNode::new();
     alone.feed(Input::Timeout);
     assert!(matches!(alone.out.pop(), Some(Output::Deadline(_))));
-    alone.feed(Input::Role { client_mode: false });
+    alone.feed(Input::SetMode { client_mode: false });
     assert!(alone.out.is_empty() && !alone.machine.is_client());
-    alone.feed(Input::Role { client_mode: true });
-    alone.feed(Input::Role { client_mode: true });
+    alone.feed(Input::SetMode { client_mode: true });
+    alone.feed(Input::SetMode { client_mode: true });
     assert!(
         alone.out.is_empty() && alone.machine.is_client(),
         "it has no contacts"

@@ -41,7 +41,7 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
             record: record.clone(),
             expected: None,
             pin: false,
-            enough: usize::MAX,
+            quorum: usize::MAX,
         };
         let Ok(outcome::Stored { refused, .. }) = world.ask(node, command).0 else {
             panic!("it was not stored")
@@ -92,7 +92,7 @@ fn republishing_replaces_nodes_that_store_nothing_by_the_next_nearest() {
             record: record.clone(),
             expected: None,
             pin: true,
-            enough: usize::MAX,
+            quorum: usize::MAX,
         };
         let _ = world.ask::<outcome::Stored<_>>(0, command);
     }
@@ -101,7 +101,7 @@ fn republishing_replaces_nodes_that_store_nothing_by_the_next_nearest() {
         world.nodes[node].store = crate::store::TestStore::default();
     }
     world.run_for(Duration::from_secs(13 * 3600));
-    assert!(world.nodes[0].machine.machine().stats().sweeps > 0);
+    assert!(world.nodes[0].machine.machine().stats().regions_republished > 0);
     let mut copies = 0;
     for record in &records {
         let holders = holders(&world, record.key(), &stores_nothing);

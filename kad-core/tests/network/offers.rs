@@ -51,16 +51,22 @@ fn many_large_values_are_sent_about_once_each() {
             records: records.clone(),
             pin: false,
         };
-        let (Ok(outcome::StoredMany { placements }), effort) = world.ask(7, command) else {
+        let (Ok(outcome::StoredMany { placements }), stats) = world.ask(7, command) else {
             panic!("nothing was stored");
         };
         let sent = (world.nodes[7].uplink.sent - before) as f64 / bytes(&records);
-        eprintln!("seed {seed}: {sent:.2} times their size in {:?}", effort.took);
+        eprintln!("seed {seed}: {sent:.2} times their size in {:?}", stats.elapsed);
         assert!(sent <= 1.5, "sent {sent} times their size, seed {seed}");
         for (record, placement) in records.iter().zip(placements) {
             let holders = placement.stored.holders.len() + usize::from(placement.stored.local);
-            assert!(placement.alone || holders >= 20, "{holders} holders, seed {seed}");
-            assert!(placement.alone || replicas(&world, record) >= 19, "seed {seed}");
+            assert!(
+                placement.needs_lookup || holders >= 20,
+                "{holders} holders, seed {seed}"
+            );
+            assert!(
+                placement.needs_lookup || replicas(&world, record) >= 19,
+                "seed {seed}"
+            );
         }
         // They may be asked for once more, by the same publisher or another: this costs next to nothing.
         let before = world.nodes[8].uplink.sent;

@@ -230,7 +230,7 @@ fn a_single_request_is_answered_over_a_stalled_line() {
     let mut world = Simulation::stalled(827, 60, |_| Vec::new());
     for node in 10..30 {
         let (contact, target) = (world.contact(node), world.rng.key());
-        let (outcome, _) = world.ask(9, Command::Ask { contact, target });
+        let (outcome, _) = world.ask(9, Command::QueryPeer { contact, target });
         assert!(matches!(outcome, Ok(outcome::Contacts { .. })), "{outcome:?}");
     }
 }

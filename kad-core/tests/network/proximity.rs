@@ -14,7 +14,7 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
         ..Parameters::default()
     });
     config.table.proximity_share = share;
-    config.table.spread = false; // Spreading competes for the slots and protects the only contact of a region.
+    config.table.fill_gaps = false; // Spreading competes for the slots and protects the only contact of a region.
     let config = Arc::new(config);
     let mut world = Simulation::new(301);
     for node in 0..200 {
@@ -41,9 +41,9 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
     let mut took = Duration::ZERO;
     for requester in 0..200 {
         let target = world.rng.key();
-        let (outcome, effort) = world.ask(requester, Command::FindNode { target });
+        let (outcome, stats) = world.ask(requester, Command::FindNode { target });
         assert!(matches!(outcome, Ok(outcome::Closest(closest)) if closest.len() == 8));
-        took += effort.took;
+        took += stats.elapsed;
     }
     eprintln!(
         "share {share}: {fast} of {all} far contacts are fast, {swaps} swaps, 200 lookups took {took:?}"

@@ -50,7 +50,7 @@ pub(crate) fn put(world: &mut Simulation, node: u32, record: &Record, pin: bool)
         record: record.clone(),
         expected: None,
         pin,
-        enough: usize::MAX,
+        quorum: usize::MAX,
     };
     match world.ask(node, command).0 {
         Ok(outcome::Stored {
@@ -126,7 +126,7 @@ fn every_node_can_read_what_was_put() {
             find(&mut world, node, &second, Read::Quorum(6)),
             from_ref(&second)
         );
-        let mut found = find(&mut world, node, &providers[0], Read::Gather(100));
+        let mut found = find(&mut world, node, &providers[0], Read::Providers(100));
         found.sort_by_key(|record| record.slot());
         let mut expected = providers.clone();
         expected.sort_by_key(|record| record.slot());
@@ -148,7 +148,7 @@ fn more_providers_than_fit_in_an_answer_are_read_page_by_page() {
         );
     }
     let any = announcement(0, &file, now);
-    assert_eq!(find(&mut world, 4, &any, Read::Gather(1000)).len(), 100);
+    assert_eq!(find(&mut world, 4, &any, Read::Providers(1000)).len(), 100);
 }
 
 /// How many providers of a file a read finds if only one node holds them, and that node answers 400 ms late.
@@ -171,7 +171,7 @@ fn found_at_a_late_holder(seed: u64, providers: u8) -> usize {
     }
     holder.remote = Duration::from_millis(400);
     let any = announcement(0, &file, now);
-    find(&mut world, nearest[40], &any, Read::Gather(1000)).len()
+    find(&mut world, nearest[40], &any, Read::Providers(1000)).len()
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn of_many_providers_each_is_found_about_as_often() {
     let any = announcement(0, &file, now);
     let mut found = std::collections::BTreeMap::new();
     for reading in 0..200 {
-        let records = find(&mut world, reading % 30, &any, Read::Gather(10));
+        let records = find(&mut world, reading % 30, &any, Read::Providers(10));
         assert!(records.len() < 200, "a page or two are enough");
         for record in records {
             *found.entry(record.slot().provider).or_insert(0) += 1;
@@ -224,7 +224,7 @@ fn a_census_counts_the_copies_and_brings_none() {
     let command = Command::FindValue {
         key: record.key(),
         kind: Kind::Mutable,
-        read: Read::Census,
+        read: Read::CountReplicas,
     };
     let Ok(outcome::Found { records, holders }) = world.ask(33, command).0 else {
         panic!("nothing found");
@@ -279,7 +279,7 @@ fn a_write_that_expects_an_earlier_version_is_a_conflict() {
         record: version(1, 3, b"new", now),
         expected: Some(0),
         pin: false,
-        enough: usize::MAX,
+        quorum: usize::MAX,
     };
     let Ok(outcome::Stored { holders, refused, .. }) = world.ask(9, command).0 else {
         panic!("no node answered");
@@ -381,11 +381,11 @@ fn a_signed_record_that_is_not_renewed_is_not_republished_ever_more_often_and_ta
     world.run_for(DAY);
     let stats = world.nodes[5].machine.machine().stats();
     // It is stored again after 12, 18, 21 and nearly 24 hours, the others once each at the end of the day.
-    assert!((3..=6 + 20).contains(&stats.records_swept), "{stats:?}");
-    let swept = stats.records_swept;
+    assert!((3..=6 + 20).contains(&stats.records_republished), "{stats:?}");
+    let swept = stats.records_republished;
     world.run_for(DAY);
     let stats = world.nodes[5].machine.machine().stats();
-    assert!(stats.records_swept - swept <= 2 * 20, "{stats:?}");
+    assert!(stats.records_republished - swept <= 2 * 20, "{stats:?}");
 }
 
 #[test]
@@ -427,7 +427,7 @@ fn a_node_asks_the_application_before_replacing_a_pinned_version() {
     assert_eq!(held.map(|held| (held.record.seq(), held.own)), Some((1, true)));
     let stats = world.nodes[far as usize].machine.machine().stats();
     // Too few take it, so it is tried again every ten minutes or so.
-    assert!((1..=16).contains(&stats.sweeps), "{stats:?}");
+    assert!((1..=16).contains(&stats.regions_republished), "{stats:?}");
 }
 
 #[test]
@@ -459,7 +459,7 @@ fn a_node_whose_disk_is_broken_does_not_flood_the_regions_of_its_records() {
     world.run_for(Duration::from_secs(14 * 3600));
     let stats = world.nodes[5].machine.machine().stats();
     // Once due, after half of their lifetime, they are tried again with every scan, once a minute.
-    assert!((1..=4 * 60).contains(&stats.sweeps), "{stats:?}");
+    assert!((1..=4 * 60).contains(&stats.regions_republished), "{stats:?}");
 }
 
 #[test]
@@ -497,7 +497,7 @@ fn a_withdrawn_provider_is_not_returned_and_ends_no_search() {
     }
     for node in 0..60 {
         assert_eq!(
-            find(&mut world, node, &live, Read::Gather(1)),
+            find(&mut world, node, &live, Read::Providers(1)),
             std::slice::from_ref(&live),
             "asked by {node}"
         );

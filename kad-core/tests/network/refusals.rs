@@ -243,13 +243,13 @@ fn a_record_takes_a_burst_of_versions_and_then_one_a_second() {
         let record = immutable(b"a value", start, DAY + Duration::from_secs(extra));
         assert_eq!(sent(&mut world, 0, &[record]), [Verdict::Stored]);
     }
-    assert_eq!(world.nodes[0].machine.machine().stats().refused.too_often, 5);
+    assert_eq!(world.nodes[0].machine.machine().stats().refused.rate_limited, 5);
 }
 
 #[test]
 fn records_from_repair_are_not_rate_limited() {
     let mut config = Config::default();
-    config.tuning.rewrite_every = DAY;
+    config.tuning.rewrite_interval = DAY;
     let mut world = Simulation::joined(613, 2, &config);
     let now = world.unix();
     let new = version(9, 17, b"value", now);
@@ -283,7 +283,7 @@ fn a_rate_limited_writer_learns_which_peers_refused() {
             record: version(9, seq, b"value", now),
             expected: None,
             pin: false,
-            enough: usize::MAX,
+            quorum: usize::MAX,
         };
         match world.ask(3, command).0 {
             Ok(outcome::Stored { refused: who, .. }) => refused.push(who),

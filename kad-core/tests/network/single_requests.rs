@@ -18,11 +18,11 @@ fn contacts_of(
     contact: Contact<u32>,
     target: Key,
 ) -> Vec<Contact<u32>> {
-    let (outcome, effort) = world.ask(requester, Command::Ask { contact, target });
-    let Ok(outcome::Contacts { closer, took }) = outcome else {
+    let (outcome, stats) = world.ask(requester, Command::QueryPeer { contact, target });
+    let Ok(outcome::Contacts { closer, rtt: took }) = outcome else {
         panic!("{outcome:?}");
     };
-    assert_eq!((effort.requests, effort.failures), (1, 0));
+    assert_eq!((stats.requests, stats.failures), (1, 0));
     assert!(took > Duration::ZERO && took <= 2 * world.longest_way, "{took:?}");
     closer
 }
@@ -48,7 +48,7 @@ fn only_the_given_contact_is_asked_and_it_returns_the_nearest_of_its_table() {
         let table = world.nodes[requester as usize].machine.machine().table();
         let bucket = contact.id.distance(world.id(requester).to_key()).leading_zeros();
         let entry = table.get(contact.id);
-        assert!(entry.is_some() || !table.has_room(bucket));
+        assert!(entry.is_some() || !table.has_capacity(bucket));
         assert!(entry.is_none_or(|entry| entry.rtt.is_some()));
     }
 }
@@ -97,14 +97,14 @@ fn a_request_to_a_dead_peer_ends_unanswered_and_one_to_the_node_itself_is_not_se
     let unknown = Contact::new(world.rng.key().to_node_id(), 6);
     for contact in [world.contact(4), world.contact(5), unknown] {
         let target = world.rng.key();
-        let (outcome, effort) = world.ask::<outcome::Contacts<_>>(1, Command::Ask { contact, target });
+        let (outcome, stats) = world.ask::<outcome::Contacts<_>>(1, Command::QueryPeer { contact, target });
         assert_eq!(outcome, Err(QueryError::Unanswered));
-        assert_eq!((effort.requests, effort.failures), (1, 1));
+        assert_eq!((stats.requests, stats.failures), (1, 1));
     }
     let (contact, target) = (world.contact(1), world.rng.key());
-    let (outcome, effort) = world.ask::<outcome::Contacts<_>>(1, Command::Ask { contact, target });
+    let (outcome, stats) = world.ask::<outcome::Contacts<_>>(1, Command::QueryPeer { contact, target });
     assert_eq!(outcome, Err(QueryError::NotAsked));
-    assert_eq!(effort.requests, 0);
+    assert_eq!(stats.requests, 0);
 }
 
 /// A machine that asks contacts of one address, whose responses the test supplies.
@@ -127,8 +127,11 @@ impl Requester {
         let address = SocketAddr::from((host, 4000 + self.asked as u16));
         let contact = Contact::new(NodeId::from_limbs([self.asked, 0, 0, 1]), address);
         let target = Key::default();
-        self.machine
-            .query(Now::default(), Command::Ask { contact, target }, &mut self.out);
+        self.machine.query(
+            Now::default(),
+            Command::QueryPeer { contact, target },
+            &mut self.out,
+        );
         self.out.iter().find_map(|output| match output {
             Output::Request { id, .. } => Some(*id),
             _ => None,
@@ -212,6 +215,6 @@ fn requests_to_one_host_are_limited_like_all_dials_to_unverified_addresses() {
         rtt,
     }));
     let (closer, took) = (Vec::new(), Duration::from_millis(3));
-    assert_eq!(result, Some(Ok(outcome::Contacts { closer, took })));
+    assert_eq!(result, Some(Ok(outcome::Contacts { closer, rtt: took })));
     assert!(requester.ask(victim).is_some());
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::record::judge;
+use kad_core::record::put_status;
 use kad_core::{
     Announcement, Difference, DueRecord, Duration, FindValue, Fingerprint, Found, Keypair, MAX_RECORD_BYTES,
     MAX_RECORDS, NodeId, Record, Segment, Slot, Source, StoreOp, StoreReply, UnixTime, Verdict, Want,
@@ -141,7 +141,7 @@ impl TestStore {
     /// An own value with a lifetime of a day, or an announcement of the owner with the lifetime that it had at first.
     fn renewed(&self, Held { record, own, .. }: &Held, now: UnixTime) -> Record {
         if *own && record.issued().is_none() {
-            return record.renewed(record.expiry().max(now + Duration::from_secs(86_400)));
+            return record.with_expiry(record.expiry().max(now + Duration::from_secs(86_400)));
         }
         let (Some(owner), Some(issued)) = (&self.owner, record.issued()) else {
             return record.clone();
@@ -196,7 +196,7 @@ impl TestStore {
         if self.full && held.is_none() && !own {
             return Verdict::Full;
         }
-        let verdict = judge(held.as_ref().map(|held| held.record.as_raw()), &record, expected);
+        let verdict = put_status(held.as_ref().map(|held| held.record.as_raw()), &record, expected);
         // A put of others does not put off an own record.
         let due = match &held {
             Some(held) if held.own && !own => held.due.min(due),

@@ -34,13 +34,13 @@ fn a_node_that_joins_fills_its_wide_buckets_at_once() {
         let id = world.rng.key().to_node_id();
         let newcomer = world.add(id, &Arc::new(wide()));
         let contacts = vec![world.contact(7)];
-        let (_, effort) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
+        let (_, stats) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
         for (held, size) in lens(&world, newcomer).into_iter().zip(SIZES) {
             assert!(held >= usize::from(size) * 7 / 8, "seed {seed}: {held} of {size}");
         }
         full += usize::from(lens(&world, newcomer) == SIZES.map(usize::from));
         // Each of some 25 lookups asks eight.
-        assert!(effort.requests < 400, "{} requests", effort.requests);
+        assert!(stats.requests < 400, "{} requests", stats.requests);
     }
     assert!(full >= 8, "{full} of 10 are full");
 }
@@ -51,11 +51,11 @@ fn buckets_wider_than_the_network_cost_a_few_lookups_more() {
     let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(wide()));
     let contacts = vec![world.contact(7)];
-    let (_, effort) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
+    let (_, stats) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
     // It stops a little early: three lookups in a row found no more than two new nodes.
     let known = world.nodes[newcomer as usize].machine.machine().table().len();
     assert!(known >= 20, "{known} of 30");
-    assert!(effort.requests < 200, "{} requests", effort.requests);
+    assert!(stats.requests < 200, "{} requests", stats.requests);
 }
 
 #[test]

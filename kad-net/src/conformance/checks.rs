@@ -213,8 +213,8 @@ impl<F: Factory> Fixture<'_, F> {
         let client = async {
             let first = echoed(&self.a, &to, numbered(1, 10)).await?;
             let second = echoed(&self.a, &to, numbered(2, 10)).await?;
-            ensure(!first.warm, "the first request reports an open connection")?;
-            ensure(second.warm, "the second request reports a new connection")
+            ensure(!first.reused, "the first request reports an open connection")?;
+            ensure(second.reused, "the second request reports a new connection")
         };
         self.with_echo("a request", client).await
     }
@@ -258,7 +258,7 @@ impl<F: Factory> Fixture<'_, F> {
         };
         let both = async { tokio::try_join!(client, server) };
         let ((answer, total), delay) = self.with_timeout("an exchange", both).await??;
-        let (rtt, warm) = (answer.took, answer.warm);
+        let (rtt, warm) = (answer.rtt, answer.reused);
         ensure(
             (delay..=total).contains(&rtt),
             format_args!("the round trip is {rtt:?} (reused: {warm}), not between {delay:?} and {total:?}"),

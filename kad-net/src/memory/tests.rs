@@ -46,7 +46,7 @@ async fn a_round_trip_takes_two_delays() {
         let answer = ask(&alice, &bob).await.unwrap();
         let taken = started.elapsed();
         assert!((60..=101).contains(&taken.as_millis()), "{taken:?}");
-        assert_eq!(answer.took, taken);
+        assert_eq!(answer.rtt, taken);
     }
 }
 
@@ -64,8 +64,8 @@ async fn the_first_handshake_is_not_part_of_the_round_trip_time() {
             "{:?}",
             started.elapsed()
         );
-        assert!(answer.took.as_millis().abs_diff(60) <= 2, "{answer:?}");
-        assert_eq!(answer.warm, warm);
+        assert!(answer.rtt.as_millis().abs_diff(60) <= 2, "{answer:?}");
+        assert_eq!(answer.reused, warm);
     }
     // The answering node is connected as well.
     let started = Instant::now();
@@ -151,18 +151,18 @@ async fn partitions_exchange_nothing_until_the_network_heals() {
     let network = Network::new(1, Conditions::default());
     let (alice, bob) = pair(&network);
     let carol = network.join(id(3), address(3));
-    network.part([address(2), address(3)]);
+    network.partition([address(2), address(3)]);
     assert_eq!(ask(&alice, &bob).await, Err(MemoryError::Unreachable));
     assert_eq!(ask(&bob, &alice).await, Err(MemoryError::Unreachable));
     assert!(ask(&carol, &bob).await.is_ok(), "both are in the same partition");
-    network.part([address(3)]);
+    network.partition([address(3)]);
     assert!(ask(&alice, &bob).await.is_ok(), "the latest partition counts");
 
     let to = bob.local();
     let mut request = pin!(alice.request(&to, Bytes::new()));
     assert!(poll!(request.as_mut()).is_pending());
     let inbound = bob.accept().await.unwrap();
-    network.part([address(1)]);
+    network.partition([address(1)]);
     inbound.reply.send(Bytes::new()).await;
     assert_eq!(request.await, Err(MemoryError::Unreachable), "the answer is lost");
     network.heal();
@@ -203,10 +203,10 @@ async fn a_closing_peer_fails_pending_requests_at_once() {
 async fn a_restarted_node_needs_a_new_connection() {
     let network = Network::new(1, Conditions::default());
     let (alice, bob) = pair(&network);
-    assert!(!ask(&alice, &bob).await.unwrap().warm);
-    assert!(ask(&alice, &bob).await.unwrap().warm);
+    assert!(!ask(&alice, &bob).await.unwrap().reused);
+    assert!(ask(&alice, &bob).await.unwrap().reused);
     let again = network.join(id(2), address(2));
-    assert!(!ask(&alice, &again).await.unwrap().warm);
+    assert!(!ask(&alice, &again).await.unwrap().reused);
     drop(bob);
     assert!(
         ask(&alice, &again).await.is_ok(),

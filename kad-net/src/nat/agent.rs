@@ -31,7 +31,7 @@ use super::reachability::{CheckRequest, ProbeProgress, Reachability, Reachabilit
 use super::relay::Relay;
 use super::reservations::Reservations;
 use crate::wire::Scope;
-use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
+use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
 
 /// The configuration of an [`Agent`].
 #[derive(Debug, Clone)]
@@ -41,11 +41,11 @@ pub struct AgentConfig {
     /// The checks, and the choice between server and client mode.
     pub reachability: ReachabilityConfig,
     /// Whether this is the first node of a network, which starts in server mode.
-    pub alone: bool,
+    pub is_first_node: bool,
     /// Whether the node makes no checks and no reservations, as a short-lived client.
-    pub quiet: bool,
+    pub is_passive: bool,
     /// Interval of keep-alives for NAT mappings and reservations.
-    pub refresh: Duration,
+    pub refresh_interval: Duration,
     /// Time without traffic after which connections close.
     pub idle_timeout: Duration,
 }
@@ -74,8 +74,8 @@ pub struct Connection {
 pub enum Event {
     /// The addresses from the operating system and the router.
     LocalNetwork(LocalNetwork),
-    /// All open connections, one for each peer. Due once per second while [`Agent::asks`], and after a new dial while
-    /// [`Agent::is_eager`].
+    /// All open connections, one for each peer. Due once per second while [`Agent::queries_peers`], and after a new dial while
+    /// [`Agent::needs_servers`].
     Connections {
         /// The connections, in the order in which equal peers are asked.
         open: Vec<Connection>,
@@ -87,9 +87,9 @@ pub enum Event {
         /// The peer that was asked.
         peer: NodeId,
         /// The request.
-        request: ReachRequest,
+        request: NatRequest,
         /// The answer, which is no refusal.
-        answer: Result<ReachAnswer, NoAnswer>,
+        answer: Result<NatResponse, NoAnswer>,
     },
     /// The connection over which a relay granted its reservation is closed.
     RelayGone {
@@ -102,7 +102,7 @@ pub enum Event {
         peer: NodeId,
     },
     /// A probe has arrived.
-    Probed {
+    ProbeReceived {
         /// Its source address.
         from: SocketAddr,
         /// The nonce that it carried.
@@ -111,14 +111,14 @@ pub enum Event {
         is_unsolicited: bool,
     },
     /// A peer has connected to this node, directly and without hole punching.
-    Called {
+    InboundConnection {
         /// Its source address.
         from: SocketAddr,
         /// Whether this node had sent nothing to that host for at least ten minutes before.
         is_unsolicited: bool,
     },
     /// The node has found no other member, so it is the first of its network.
-    Alone,
+    FirstNode,
     /// A path is unresponsive, perhaps because the address of this node has changed: relays need a refresh.
     PathSuspected,
     /// The time returned by [`Agent::poll_timeout`] has come.
@@ -129,20 +129,20 @@ pub enum Event {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoAnswer {
     /// The peer refused, or does not support the request.
-    Refused(ReachRefusal),
+    Refused(NatRefusal),
     /// There was no valid answer in time, or no connection.
-    Silent,
+    NoResponse,
 }
 
 /// Outputs of [`Agent`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Send a request over the open connection to this peer. [`Event::Answered`] is due, also without a connection.
-    Ask {
+    Request {
         /// The peer.
         peer: NodeId,
         /// The request.
-        request: ReachRequest,
+        request: NatRequest,
     },
     /// Send RESERVE over a connection in the address family of `at`, and dial `at` if there is none. The connection
     /// stays open while [`Agent::has_reservation_at`]. [`Event::Answered`] is due.
@@ -169,7 +169,7 @@ pub enum Action {
     /// The addresses of this node have changed, so that existing paths may be dead.
     NetworkChanged,
     /// The node has left its private network: from now on only global addresses count.
-    WentPublic,
+    EnteredGlobalScope,
     /// The node has changed its mode.
     Role(Role),
 }
@@ -178,23 +178,23 @@ pub enum Action {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
     /// It can be sent at once.
-    Ready(ReachAnswer),
+    Ready(NatResponse),
     /// Send DIAL_BACK to this target first, and then [`delegated`]. [`Event::Answered`] is due for the target.
     AskTarget {
         /// The target.
         target: NodeId,
         /// The request to it.
-        request: ReachRequest,
+        request: NatRequest,
     },
 }
 
 /// The answer to CHECK after the target has answered.
 #[must_use]
-pub const fn delegated(target: &Result<ReachAnswer, NoAnswer>) -> ReachAnswer {
+pub const fn delegated(target: &Result<NatResponse, NoAnswer>) -> NatResponse {
     match target {
-        Ok(ReachAnswer::Done) => ReachAnswer::Done,
-        Err(NoAnswer::Refused(ReachRefusal::Busy)) => ReachAnswer::Refused(ReachRefusal::Busy),
-        _ => ReachAnswer::Refused(ReachRefusal::NoTarget),
+        Ok(NatResponse::Done) => NatResponse::Done,
+        Err(NoAnswer::Refused(NatRefusal::Busy)) => NatResponse::Refused(NatRefusal::Busy),
+        _ => NatResponse::Refused(NatRefusal::NoTarget),
     }
 }
 
@@ -229,7 +229,7 @@ impl Agent {
         let scope = config.scope;
         let mut agent = Self {
             observations: Observations::new(scope),
-            reachability: Reachability::new(config.reachability.clone(), scope, config.alone, seed),
+            reachability: Reachability::new(config.reachability.clone(), scope, config.is_first_node, seed),
             dial_back: DialBack::new(scope, seed),
             reservations: Reservations::new(scope, seed),
             config,
@@ -264,18 +264,18 @@ impl Agent {
                 answer,
             } => self.on_answer(now, peer, &request, answer, out),
             Event::RelayGone { relay } => self.drop_reservation(now, relay, out),
-            Event::Probed {
+            Event::ProbeReceived {
                 from,
                 nonce,
                 is_unsolicited,
             } => {
                 self.reachability.on_probe(now, from.ip(), nonce, is_unsolicited);
             }
-            Event::Called { from, is_unsolicited } => {
+            Event::InboundConnection { from, is_unsolicited } => {
                 self.reachability
                     .on_inbound_connection(now, from.ip(), is_unsolicited);
             }
-            Event::Alone => self.reachability.assume_reachable(),
+            Event::FirstNode => self.reachability.assume_reachable(),
             Event::PathSuspected => self.refresh_now(now),
             Event::ClientGone { .. } => {}
             Event::Timeout => self.on_timeout(now, out),
@@ -313,15 +313,15 @@ impl Agent {
 
     /// Whether this node sends HELLO to its peers. A server in a private network does not, as it needs no proof.
     #[must_use]
-    pub fn asks(&self) -> bool {
-        !self.config.quiet && (!self.reachability.needs_no_proof() || self.role() == Role::Client)
+    pub fn queries_peers(&self) -> bool {
+        !self.config.is_passive && (!self.reachability.needs_no_proof() || self.role() == Role::Client)
     }
 
     /// Whether a check of reachability needs more servers. Then newly dialled ones are asked at once, as joining waits
     /// for the result.
     #[must_use]
-    pub fn is_eager(&self) -> bool {
-        self.is_undecided() && self.asks() && self.servers() < peers::WANTED_PEERS
+    pub fn needs_servers(&self) -> bool {
+        self.is_undecided() && self.queries_peers() && self.servers() < peers::WANTED_PEERS
     }
 
     /// Whether the choice of the mode waits for checks.
@@ -345,56 +345,56 @@ impl Agent {
         now: Instant,
         relay: Option<&mut Relay>,
         from: &Connection,
-        request: &ReachRequest,
+        request: &NatRequest,
         bytes: usize,
         out: &mut Vec<Action>,
     ) -> Response {
         let is_server = self.role() == Role::Server;
         let answer = match *request {
-            ReachRequest::Check { address, nonce } if is_server => {
+            NatRequest::Check { address, nonce } if is_server => {
                 match self.dial_back.check(now, from.peer, from.at.ip(), address, bytes) {
                     Ok(target) => {
-                        let request = ReachRequest::DialBack { address, nonce };
+                        let request = NatRequest::DialBack { address, nonce };
                         return Response::AskTarget { target, request };
                     }
                     Err(why) => Err(why),
                 }
             }
-            ReachRequest::DialBack { address: to, nonce } if is_server => {
+            NatRequest::DialBack { address: to, nonce } if is_server => {
                 let accepted = self
                     .dial_back
                     .dial_back(now, from.peer, Probe { to, nonce }, bytes);
-                accepted.map(|()| ReachAnswer::Done)
+                accepted.map(|()| NatResponse::Done)
             }
             _ => match relay {
                 Some(relay) => self.answer_as_relay(now, relay, from, request, out),
                 None => self.answer_without_relay(from, request),
             },
         };
-        Response::Ready(answer.unwrap_or_else(ReachAnswer::Refused))
+        Response::Ready(answer.unwrap_or_else(NatResponse::Refused))
     }
 
     fn answer_without_relay(
         &self,
         from: &Connection,
-        request: &ReachRequest,
-    ) -> Result<ReachAnswer, ReachRefusal> {
+        request: &NatRequest,
+    ) -> Result<NatResponse, NatRefusal> {
         match request {
-            ReachRequest::Hello => Ok(self.answer_hello(from, false)),
-            ReachRequest::Release | ReachRequest::Close { .. } => Ok(ReachAnswer::Done),
-            ReachRequest::Keep | ReachRequest::Open { .. } => Err(ReachRefusal::NoReservation),
-            ReachRequest::Meet { .. } => Err(ReachRefusal::NoSession),
-            _ => Err(ReachRefusal::Unsupported),
+            NatRequest::Hello => Ok(self.answer_hello(from, false)),
+            NatRequest::Release | NatRequest::Close { .. } => Ok(NatResponse::Done),
+            NatRequest::Refresh | NatRequest::Open { .. } => Err(NatRefusal::NoReservation),
+            NatRequest::SyncRequest { .. } => Err(NatRefusal::NoSession),
+            _ => Err(NatRefusal::Unsupported),
         }
     }
 
-    fn answer_hello(&self, from: &Connection, relays: bool) -> ReachAnswer {
+    fn answer_hello(&self, from: &Connection, relays: bool) -> NatResponse {
         let is_server = self.role() == Role::Server;
-        ReachAnswer::Hello {
+        NatResponse::Hello {
             observed: from.at,
             is_server,
             relays,
-            also: self.address_in_other_family(from.at).filter(|_| is_server),
+            other_address: self.address_in_other_family(from.at).filter(|_| is_server),
         }
     }
 
@@ -411,8 +411,8 @@ impl Agent {
             nonce,
         } in self.reachability.on_timeout(now)
         {
-            let request = ReachRequest::Check { address, nonce };
-            out.push(Action::Ask {
+            let request = NatRequest::Check { address, nonce };
+            out.push(Action::Request {
                 peer: helper,
                 request,
             });
@@ -431,24 +431,24 @@ impl Agent {
         &mut self,
         now: Instant,
         peer: NodeId,
-        request: &ReachRequest,
-        answer: Result<ReachAnswer, NoAnswer>,
+        request: &NatRequest,
+        answer: Result<NatResponse, NoAnswer>,
         out: &mut Vec<Action>,
     ) {
         match *request {
-            ReachRequest::Hello => self.on_hello(now, peer, answer, out),
-            ReachRequest::Check { nonce, .. } => {
+            NatRequest::Hello => self.on_hello(now, peer, answer, out),
+            NatRequest::Check { nonce, .. } => {
                 self.reachability
-                    .on_answer(now, nonce, answer == Ok(ReachAnswer::Done));
+                    .on_answer(now, nonce, answer == Ok(NatResponse::Done));
             }
-            ReachRequest::DialBack { .. }
-                if delegated(&answer) == ReachAnswer::Refused(ReachRefusal::NoTarget) =>
+            NatRequest::DialBack { .. }
+                if delegated(&answer) == NatResponse::Refused(NatRefusal::NoTarget) =>
             {
                 self.ask_again_soon(now, peer);
                 self.remove_server(peer);
             }
-            ReachRequest::Reserve => self.on_reserve_answer(now, peer, answer, out),
-            ReachRequest::Keep => self.on_refresh_answer(now, peer, answer, out),
+            NatRequest::Reserve => self.on_reserve_answer(now, peer, answer, out),
+            NatRequest::Refresh => self.on_refresh_answer(now, peer, answer, out),
             _ => {}
         }
     }
@@ -463,7 +463,7 @@ impl Agent {
     }
 
     fn needs_relays(&self) -> bool {
-        self.role() == Role::Client && !self.config.quiet
+        self.role() == Role::Client && !self.config.is_passive
     }
 }
 

@@ -38,7 +38,7 @@ pub struct Candidate {
 
 /// This node and a peer, as the relay between them sees them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Meeting {
+pub struct PeerPair {
     /// The address scope of the network.
     pub scope: Scope,
     /// Observed address of this node.
@@ -47,7 +47,7 @@ pub struct Meeting {
     pub peer_host: IpAddr,
 }
 
-impl Meeting {
+impl PeerPair {
     /// Sorts the candidates of a peer: LAN, verified IPv6, verified IPv4, mapped, observed, relayed. Returns at most
     /// [`MAX_CANDIDATES`], without duplicates.
     ///
@@ -88,7 +88,7 @@ impl Meeting {
 
     /// Whether both peers share a local network: one IPv4 address or one IPv6 /64.
     #[must_use]
-    pub fn is_together(&self) -> bool {
+    pub fn is_same_network(&self) -> bool {
         host(self.own_host) == host(self.peer_host)
     }
 
@@ -101,7 +101,7 @@ impl Meeting {
         let address = candidate.address;
         if self.scope == Scope::Global && is_local(address.ip()) {
             // Ports below 1024 are refused, so that no peer can make this node dial the services of its router.
-            return candidate.kind == CandidateKind::Lan && self.is_together() && address.port() >= 1024;
+            return candidate.kind == CandidateKind::Lan && self.is_same_network() && address.port() >= 1024;
         }
         self.scope.admits(address)
     }
@@ -122,8 +122,8 @@ mod tests {
     use super::CandidateKind::{Lan, Mapped, Observed, Relayed, Verified};
     use super::*;
 
-    fn meeting(own: &str, peer: &str) -> Meeting {
-        Meeting {
+    fn meeting(own: &str, peer: &str) -> PeerPair {
+        PeerPair {
             scope: Scope::Global,
             own_host: own.parse().unwrap(),
             peer_host: peer.parse().unwrap(),

@@ -22,7 +22,7 @@ const PERIOD: Duration = Duration::from_secs(600);
 
 /// The hosts of the current and the last period.
 #[derive(Debug, Default)]
-pub struct Contacted {
+pub struct ContactedHosts {
     started_at: Instant,
     current: BTreeSet<IpAddr>,
     last: BTreeSet<IpAddr>,
@@ -31,9 +31,9 @@ pub struct Contacted {
     overflow_until: Instant,
 }
 
-impl Contacted {
+impl ContactedHosts {
     /// Records a host that is about to be contacted or has proven its address.
-    pub fn note(&mut self, now: Instant, ip: IpAddr) {
+    pub fn insert(&mut self, now: Instant, ip: IpAddr) {
         if now.since(self.started_at) >= PERIOD {
             self.last = mem::take(&mut self.current);
             self.last_until = self.started_at + PERIOD * 2;
@@ -47,9 +47,9 @@ impl Contacted {
     }
 
     /// Records a packet to an address that may be forged. It only renews a host that is listed.
-    pub fn note_again(&mut self, now: Instant, ip: IpAddr) {
+    pub fn renew(&mut self, now: Instant, ip: IpAddr) {
         if self.lists(now, &host(ip)) {
-            self.note(now, ip);
+            self.insert(now, ip);
         }
     }
 
@@ -86,10 +86,10 @@ mod tests {
             asked in 0u32..5,
             later in 0u64..1500,
         ) {
-            let (mut contacted, mut secs, mut last) = (Contacted::default(), 0, None);
+            let (mut contacted, mut secs, mut last) = (ContactedHosts::default(), 0, None);
             for (wait, n) in notes {
                 secs += wait;
-                contacted.note(at(secs), ip(n));
+                contacted.insert(at(secs), ip(n));
                 if n == asked {
                     last = Some(secs);
                 }
@@ -106,9 +106,9 @@ mod tests {
 
     #[test]
     fn a_full_list_treats_every_host_as_contacted_until_it_knows_them_all_again() {
-        let mut contacted = Contacted::default();
+        let mut contacted = ContactedHosts::default();
         for n in 0..=MAX_CONTACTED as u32 {
-            contacted.note(at(1), ip(n));
+            contacted.insert(at(1), ip(n));
         }
         let other = ip(1 << 20);
         assert!(contacted.contains(at(1), ip(MAX_CONTACTED as u32)));
@@ -119,13 +119,13 @@ mod tests {
 
     #[test]
     fn answers_to_forged_addresses_make_no_host_a_contacted_one() {
-        let mut contacted = Contacted::default();
-        contacted.note(at(1), ip(0));
+        let mut contacted = ContactedHosts::default();
+        contacted.insert(at(1), ip(0));
         for n in 0..=MAX_CONTACTED as u32 {
-            contacted.note_again(at(500), ip(n));
+            contacted.renew(at(500), ip(n));
         }
         assert!(!contacted.contains(at(500), ip(1)));
-        contacted.note_again(at(900), ip(0));
+        contacted.renew(at(900), ip(0));
         assert!(
             contacted.contains(at(1400), ip(0)),
             "a connection that lasts keeps its host contacted"
@@ -134,8 +134,8 @@ mod tests {
 
     #[test]
     fn another_address_of_the_same_host_counts_as_contacted() {
-        let mut contacted = Contacted::default();
-        contacted.note(at(1), "2001:db8::1".parse().unwrap());
+        let mut contacted = ContactedHosts::default();
+        contacted.insert(at(1), "2001:db8::1".parse().unwrap());
         assert!(contacted.contains(at(2), "2001:db8::2".parse().unwrap()));
     }
 }

@@ -11,15 +11,15 @@
 use kad_core::{Duration, Instant, NodeId};
 
 use super::rate_limit::RateLimiter;
-use crate::wire::reach::ReachRefusal;
+use crate::wire::reach::NatRefusal;
 
-/// Introductions within [`ONCE_IN`]; more are refused. Fewer than the relay's sessions.
+/// Introductions within [`PAIR_INTERVAL`]; more are refused. Fewer than the relay's sessions.
 const MAX_INTRODUCTIONS: usize = 120;
 
 /// Least time between two introductions of one pair, longer than the 30 s for which routers remember an early packet.
-pub const ONCE_IN: Duration = Duration::from_secs(35);
+pub const PAIR_INTERVAL: Duration = Duration::from_secs(35);
 
-/// Introductions of one node within [`ONCE_IN`]: ten simultaneous connections and a few retries.
+/// Introductions of one node within [`PAIR_INTERVAL`]: ten simultaneous connections and a few retries.
 const MAX_INTRODUCTIONS_OF_PEER: usize = 12;
 
 /// Longest wait before the first punch, which covers round trips that differ by up to 1 s.
@@ -34,7 +34,7 @@ pub(super) struct Coordinator {
 impl Coordinator {
     pub(super) const fn new() -> Self {
         Self {
-            pairs: RateLimiter::new(ONCE_IN, MAX_INTRODUCTIONS),
+            pairs: RateLimiter::new(PAIR_INTERVAL, MAX_INTRODUCTIONS),
         }
     }
 
@@ -45,9 +45,9 @@ impl Coordinator {
         now: Instant,
         (one, one_rtt): (NodeId, Duration),
         (other, other_rtt): (NodeId, Duration),
-    ) -> Result<[Duration; 2], ReachRefusal> {
+    ) -> Result<[Duration; 2], NatRefusal> {
         if one == other {
-            return Err(ReachRefusal::Same);
+            return Err(NatRefusal::Same);
         }
         let pair = [one.min(other), one.max(other)];
         let is_allowed = |id| {
@@ -55,7 +55,7 @@ impl Coordinator {
                 .allows(now, MAX_INTRODUCTIONS_OF_PEER, |it| it.contains(id))
         };
         if !self.pairs.allows(now, 1, |it| *it == pair) || !pair.iter().all(is_allowed) {
-            return Err(ReachRefusal::Busy);
+            return Err(NatRefusal::Busy);
         }
         self.pairs.take(now, pair);
         let longest = one_rtt.max(other_rtt);
@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(meetings, [0, 35, 70, 105, 140, 175]);
         assert_eq!(
             coordinator.introduce(at(500), victim, victim),
-            Err(ReachRefusal::Same)
+            Err(NatRefusal::Same)
         );
     }
 

@@ -22,7 +22,7 @@ use super::keyed_rng::KeyedRng;
 use super::prefix::{Family, host, subnet};
 use super::rate_limit::{RateLimiter, TargetLimiter};
 use crate::wire::Scope;
-use crate::wire::reach::ReachRefusal;
+use crate::wire::reach::NatRefusal;
 
 /// Size of a probe: its type and the nonce.
 const PROBE_BYTES: usize = 1 + 16;
@@ -160,21 +160,21 @@ impl DialBack {
         observed: IpAddr,
         address: SocketAddr,
         bytes: usize,
-    ) -> Result<NodeId, ReachRefusal> {
+    ) -> Result<NodeId, NatRefusal> {
         if bytes < CHECK_BYTES {
-            return Err(ReachRefusal::TooSmall);
+            return Err(NatRefusal::TooSmall);
         }
         if observed.to_canonical() != address.ip().to_canonical() || !self.scope.admits(address) {
-            return Err(ReachRefusal::BadAddress);
+            return Err(NatRefusal::BadAddress);
         }
         if !self
             .delegations
             .allows(now, MAX_PER_PEER, |it| it.client == client)
         {
-            return Err(ReachRefusal::Busy);
+            return Err(NatRefusal::Busy);
         }
         let target = self.choose_target(now, client, address);
-        let target = target.ok_or(ReachRefusal::NoTarget)?;
+        let target = target.ok_or(NatRefusal::NoTarget)?;
         self.delegations.take(
             now,
             Delegation {
@@ -225,16 +225,16 @@ impl DialBack {
         helper: NodeId,
         probe: Probe,
         bytes: usize,
-    ) -> Result<(), ReachRefusal> {
+    ) -> Result<(), NatRefusal> {
         if bytes < DIAL_BACK_BYTES {
-            return Err(ReachRefusal::TooSmall);
+            return Err(NatRefusal::TooSmall);
         }
         if !self.scope.admits(probe.to) {
-            return Err(ReachRefusal::BadAddress);
+            return Err(NatRefusal::BadAddress);
         }
         let is_allowed = self.helpers.allows(now, MAX_PER_PEER, |id| *id == helper);
         if !is_allowed || !self.probed.take(now, probe.to.ip(), self.scope) {
-            return Err(ReachRefusal::Busy);
+            return Err(NatRefusal::Busy);
         }
         self.helpers.take(now, helper);
         self.due.extend(PROBE_DELAYS.map(|delay| (now + delay, probe)));

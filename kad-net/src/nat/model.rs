@@ -18,7 +18,7 @@ use kad_core::Instant;
 
 use self::expiry::Flows;
 use self::poisoning::UnsolicitedSenders;
-use super::observation::NatClass;
+use super::observation::NatMapping;
 
 /// Types of NAT and firewall, named as in the tests that run on Linux routers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -91,11 +91,11 @@ impl Kind {
 
     /// The class that observations yield.
     #[must_use]
-    pub const fn class(self) -> NatClass {
+    pub const fn class(self) -> NatMapping {
         match self.mapping() {
-            Mapping::EndpointDependent => NatClass::EndpointDependent,
-            _ if matches!(self, Self::Block) => NatClass::Unknown,
-            Mapping::None | Mapping::EndpointIndependent => NatClass::EndpointIndependent,
+            Mapping::EndpointDependent => NatMapping::EndpointDependent,
+            _ if matches!(self, Self::Block) => NatMapping::Unknown,
+            Mapping::None | Mapping::EndpointIndependent => NatMapping::EndpointIndependent,
         }
     }
 }

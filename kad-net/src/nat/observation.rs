@@ -30,7 +30,7 @@ const VOTE_LIFETIME: Duration = Duration::from_secs(30 * 60);
 
 /// Mapping behaviour of the NAT in front of a socket (RFC 4787, section 4.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum NatClass {
+pub enum NatMapping {
     /// Too few votes, or they contradict each other.
     #[default]
     Unknown,
@@ -61,7 +61,7 @@ struct Vote {
 struct Tally {
     votes: Vec<Vote>,
     candidates: Vec<SocketAddr>,
-    class: NatClass,
+    class: NatMapping,
     /// The host on which a quorum agreed last.
     host: Option<IpAddr>,
 }
@@ -133,10 +133,10 @@ impl Observations {
         candidates.copied().collect()
     }
 
-    pub(super) fn class(&self, family: Family) -> NatClass {
+    pub(super) fn class(&self, family: Family) -> NatMapping {
         self.tallies
             .get(&family)
-            .map_or(NatClass::Unknown, |tally| tally.class)
+            .map_or(NatMapping::Unknown, |tally| tally.class)
     }
 
     /// The number of votes of this family that are younger than `window`.
@@ -175,11 +175,11 @@ impl Tally {
         let most = ranked.first().map_or(0, |(_, (votes, ..))| *votes);
         let ports: BTreeSet<u16> = self.votes.iter().map(|vote| vote.seen.port()).collect();
         let class = match self.votes.len() {
-            ..VOTES_TO_CLASSIFY => NatClass::Unknown,
+            ..VOTES_TO_CLASSIFY => NatMapping::Unknown,
             // One lying observer in four does not change the class.
-            all if 4 * most >= 3 * all => NatClass::EndpointIndependent,
-            all if ports.len() == all => NatClass::EndpointDependent,
-            _ => NatClass::Unknown,
+            all if 4 * most >= 3 * all => NatMapping::EndpointIndependent,
+            all if ports.len() == all => NatMapping::EndpointDependent,
+            _ => NatMapping::Unknown,
         };
         let agreed = ranked.into_iter().filter(|(_, (votes, ..))| *votes >= QUORUM);
         let candidates: Vec<_> = agreed.map(|(seen, _)| seen).take(MAX_CANDIDATES).collect();

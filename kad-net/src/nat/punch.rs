@@ -30,7 +30,7 @@ use kad_core::{Duration, Instant, NodeId};
 pub use self::events::{Action, Dialler, Event};
 use self::round::Round;
 use super::candidates::MAX_TARGETS;
-use super::observation::NatClass;
+use super::observation::NatMapping;
 use super::prefix::canonical;
 
 /// Punches that answer the first one received; the path is open in that direction.
@@ -70,17 +70,17 @@ pub const DIAL_RTT: Duration = Duration::from_millis(100);
 
 /// Parameters of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Setup {
+pub struct PunchConfig {
     /// The id of this node.
     pub local: NodeId,
     /// The id of the peer.
     pub peer: NodeId,
     /// Whether this node asks the coordinator for rounds. The initiator of the connection does.
-    pub asks: bool,
+    pub is_initiator: bool,
     /// The class of this node's NAT.
-    pub own_class: NatClass,
+    pub own_class: NatMapping,
     /// The class of the peer's NAT, as the peer reports it.
-    pub peer_class: NatClass,
+    pub peer_class: NatMapping,
     /// Addresses to punch ([`Meeting::targets`](super::candidates::Meeting::targets)), of which the first
     /// [`MAX_TARGETS`] are used.
     pub targets: Vec<SocketAddr>,
@@ -119,8 +119,8 @@ enum State {
 
 /// Hole punching with one peer.
 #[derive(Debug)]
-pub struct Punch {
-    setup: Setup,
+pub struct HolePunch {
+    setup: PunchConfig,
     state: State,
     /// Failed rounds since the last connection or change of addresses.
     failed_rounds: u32,
@@ -130,20 +130,20 @@ pub struct Punch {
     last_sent: Option<Instant>,
 }
 
-impl Punch {
+impl HolePunch {
     /// The asking side must have requested the first round already.
     ///
     /// # Errors
     /// If hole punching cannot succeed, so that only the relay remains.
-    pub fn new(mut setup: Setup, now: Instant) -> Result<Self, PunchImpossible> {
-        if [setup.own_class, setup.peer_class] == [NatClass::EndpointDependent; 2] {
+    pub fn new(mut setup: PunchConfig, now: Instant) -> Result<Self, PunchImpossible> {
+        if [setup.own_class, setup.peer_class] == [NatMapping::EndpointDependent; 2] {
             return Err(PunchImpossible::BothEndpointDependent);
         }
         if setup.targets.is_empty() {
             return Err(PunchImpossible::NoTarget);
         }
         setup.targets.truncate(MAX_TARGETS);
-        let until = setup.asks.then(|| now + GO_TIMEOUT);
+        let until = setup.is_initiator.then(|| now + GO_TIMEOUT);
         Ok(Self {
             setup,
             state: State::Waiting { until },
@@ -156,10 +156,10 @@ impl Punch {
     /// Handles one event and appends the resulting actions to `out`, at most eight.
     pub fn handle(&mut self, now: Instant, event: Event, out: &mut Vec<Action>) {
         match event {
-            Event::Go { wait } => self.on_go(now, wait),
+            Event::Sync { wait } => self.on_go(now, wait),
             Event::Busy => self.on_busy(now),
-            Event::Heard { from } => self.on_punch(now, from, out),
-            Event::Arriving => {
+            Event::PunchReceived { from } => self.on_punch(now, from, out),
+            Event::HandshakeReceived => {
                 if let State::Punching(round) = &mut self.state {
                     round.is_peer_dialling = true;
                 }
@@ -182,7 +182,7 @@ impl Punch {
             State::Waiting { until } => until,
             State::Armed { at } => Some(at),
             State::Punching(round) => Some(round.next()),
-            State::Silent { until } => self.setup.asks.then_some(until),
+            State::Silent { until } => self.setup.is_initiator.then_some(until),
             State::Direct(_) => None,
         }
     }
@@ -205,9 +205,9 @@ impl Punch {
     /// The side whose connection stays if both dialled.
     fn preferred(&self) -> Dialler {
         if self.setup.local < self.setup.peer {
-            Dialler::Us
+            Dialler::Local
         } else {
-            Dialler::Peer
+            Dialler::Remote
         }
     }
 
@@ -215,7 +215,7 @@ impl Punch {
         let ready = match self.state {
             State::Waiting { .. } => true,
             // The asking side leaves this state before it asks.
-            State::Silent { until } => !self.setup.asks && now + GAP_TOLERANCE >= until,
+            State::Silent { until } => !self.setup.is_initiator && now + GAP_TOLERANCE >= until,
             State::Armed { .. } | State::Punching(_) | State::Direct(_) => false,
         };
         if ready {
@@ -255,7 +255,7 @@ impl Punch {
             round.received = Some((from, now));
             out.extend([Action::Punch { to: from }; REPLY_PUNCHES]);
             self.last_sent = Some(now);
-            if self.preferred() == Dialler::Us {
+            if self.preferred() == Dialler::Local {
                 round.dialled = true;
                 out.push(Action::Dial { to: from });
             }
@@ -292,8 +292,8 @@ impl Punch {
             }
             State::Punching(round) if round.ends() <= now => self.fail_round(now, out),
             State::Punching(round) => self.continue_round(now, round, out),
-            State::Silent { until } if until <= now && self.setup.asks => {
-                out.push(Action::Ask);
+            State::Silent { until } if until <= now && self.setup.is_initiator => {
+                out.push(Action::RequestSync);
                 self.state = State::Waiting {
                     until: Some(now + GO_TIMEOUT),
                 };
@@ -323,7 +323,7 @@ impl Punch {
 
     fn fail_round(&mut self, now: Instant, out: &mut Vec<Action>) {
         self.stop_dial(out);
-        out.push(Action::Missed);
+        out.push(Action::RoundFailed);
         self.failed_rounds += 1;
         self.refusals = 0;
         // A stopped handshake may have sent packets until now.

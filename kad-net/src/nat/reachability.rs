@@ -5,7 +5,7 @@
 //! port (RFC 4787, section 5), and an address that only they can reach is useless to others.
 //!
 //! - **Reachable**: three probes from different subnets, through helpers in at least two. The node becomes a server
-//!   after [`ReachabilityConfig::hold`]. An unsolicited connection counts like a probe. If all servers are in one or
+//!   after [`ReachabilityConfig::server_delay`]. An unsolicited connection counts like a probe. If all servers are in one or
 //!   two subnets, hosts are counted instead (`grouping.rs`).
 //! - **Unreachable**: three consecutive checks without a probe, through helpers in at least two subnets. So no single
 //!   helper can decide the result, either way.
@@ -90,9 +90,9 @@ pub(crate) struct Reachability {
 
 impl Reachability {
     /// The node starts as a server if the operator says so, if it is `alone`, or if addresses are
-    /// [not global](Scope::Any) and [`presume`](ReachabilityConfig::presume) is set.
+    /// [not global](Scope::Any) and [`presume`](ReachabilityConfig::assume_reachable) is set.
     pub(crate) fn new(config: ReachabilityConfig, scope: Scope, alone: bool, seed: &[u8; 32]) -> Self {
-        let assumed_reachable = alone || scope == Scope::Any && config.presume;
+        let assumed_reachable = alone || scope == Scope::Any && config.assume_reachable;
         let role = match config.role {
             RoleChoice::Server => Role::Server,
             RoleChoice::Auto if assumed_reachable => Role::Server,
@@ -125,7 +125,7 @@ impl Reachability {
         self.assumed_reachable &= !self.is_decided();
         let role = match since {
             _ if self.assumed_reachable => Role::Server,
-            Some(since) if now.since(since) >= self.config.hold => Role::Server,
+            Some(since) if now.since(since) >= self.config.server_delay => Role::Server,
             // A server stays one while any address is reachable.
             Some(_) => self.role,
             None => Role::Client,
@@ -146,7 +146,7 @@ impl Reachability {
 
     /// Whether this node is in a private network, and configured to assume reachability there.
     pub(super) fn needs_no_proof(&self) -> bool {
-        self.scope == Scope::Any && self.config.presume
+        self.scope == Scope::Any && self.config.assume_reachable
     }
 
     /// The best progress of all addresses.
@@ -271,7 +271,9 @@ impl Reachability {
         let may_change = self.role == Role::Client && self.config.role == RoleChoice::Auto;
         let since = self.reachable_since().filter(|_| may_change);
         let checks = self.addresses.iter().map(AddressCheck::due);
-        checks.chain(since.map(|since| since + self.config.hold)).min()
+        checks
+            .chain(since.map(|since| since + self.config.server_delay))
+            .min()
     }
 
     /// Ends the checks that have timed out, and returns those that are due.

@@ -8,7 +8,7 @@
 //! exists and it comes from one of the two ends, and otherwise dropped without an answer. The address of an end changes
 //! only with the connection of the peer. Reservations, sessions, bytes and rates are limited. Datagrams over a limit
 //! are dropped, never queued. When all reservations or all sessions are taken, the address group with the most loses
-//! one to a newcomer whose group has fewer ([`first_to_leave`]).
+//! one to a newcomer whose group has fewer ([`eviction_victim`]).
 
 mod config;
 
@@ -16,14 +16,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use kad_core::{Duration, Instant, NodeId, Source, TokenBucket, first_to_leave, has_share};
+use kad_core::{Duration, Instant, NodeId, Source, TokenBucket, eviction_victim, is_within_share};
 
 pub use self::config::RelayConfig;
 use super::keyed_rng::KeyedRng;
 use super::prefix::canonical;
 use super::rate_limit::RateLimiter;
-use crate::wire::reach::ReachRefusal;
-pub use crate::wire::reach::SessionId;
+pub use crate::wire::reach::CircuitId;
+use crate::wire::reach::NatRefusal;
 
 /// Upper limit of reservations for any configuration, as each keeps a connection open.
 const MAX_RESERVATIONS: usize = 1024;
@@ -97,7 +97,7 @@ pub(super) enum CloseReason {
 /// A session whose ends have to be notified that it is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ClosedSession {
-    pub(super) session: SessionId,
+    pub(super) session: CircuitId,
     pub(super) peers: [NodeId; 2],
     pub(super) why: CloseReason,
 }
@@ -130,7 +130,7 @@ pub struct Relay {
     config: RelayConfig,
     rng: KeyedRng,
     reservations: BTreeMap<NodeId, Reservation>,
-    sessions: BTreeMap<SessionId, Session>,
+    sessions: BTreeMap<CircuitId, Session>,
     /// The agent takes them after each request.
     closed: Vec<ClosedSession>,
     /// The peers of recent sessions, and the host that opened each.
@@ -162,7 +162,7 @@ impl Relay {
     pub fn forward(
         &mut self,
         now: Instant,
-        session: SessionId,
+        session: CircuitId,
         from: SocketAddr,
         bytes: usize,
     ) -> Result<SocketAddr, DropReason> {
@@ -187,7 +187,7 @@ impl Relay {
 
     /// Whether a peer has a reservation or a session, so that its connection has to stay open.
     #[must_use]
-    pub fn knows(&self, peer: NodeId) -> bool {
+    pub fn has_client(&self, peer: NodeId) -> bool {
         self.has_reservation(peer) || self.sessions.values().any(|it| it.peers.contains(&peer))
     }
 
@@ -216,7 +216,7 @@ impl Relay {
     }
 
     /// The peer that opened a session, and the one with the reservation.
-    pub(super) fn peers_of(&self, session: SessionId) -> Option<[NodeId; 2]> {
+    pub(super) fn peers_of(&self, session: CircuitId) -> Option<[NodeId; 2]> {
         Some(self.sessions.get(&session)?.peers)
     }
 
@@ -233,7 +233,7 @@ impl Relay {
         peer: NodeId,
         address: SocketAddr,
         is_relayed: bool,
-    ) -> Result<Duration, ReachRefusal> {
+    ) -> Result<Duration, NatRefusal> {
         self.admit(now, peer, address, is_relayed)
             .and_then(|address| self.add_reservation(now, peer, address))
             .inspect_err(|_| self.stats.refused += 1)
@@ -247,7 +247,7 @@ impl Relay {
         address: SocketAddr,
         is_relayed: bool,
         to: NodeId,
-    ) -> Result<SessionId, ReachRefusal> {
+    ) -> Result<CircuitId, NatRefusal> {
         self.admit(now, peer, address, is_relayed)
             .and_then(|address| self.add_session(now, [peer, to], address))
             .inspect_err(|_| self.stats.refused += 1)
@@ -260,7 +260,7 @@ impl Relay {
     }
 
     /// Closes a session if `peer` is one of its ends.
-    pub(super) fn close(&mut self, now: Instant, session: SessionId, peer: NodeId) {
+    pub(super) fn close(&mut self, now: Instant, session: CircuitId, peer: NodeId) {
         self.expire(now);
         self.close_if(|id, it| (id == session && it.peers.contains(&peer)).then_some(CloseReason::Closed));
     }
@@ -301,7 +301,7 @@ impl Relay {
     fn route(
         &mut self,
         now: Instant,
-        id: SessionId,
+        id: CircuitId,
         from: SocketAddr,
         bytes: usize,
     ) -> Result<SocketAddr, DropReason> {
@@ -340,10 +340,10 @@ impl Relay {
         peer: NodeId,
         address: SocketAddr,
         is_relayed: bool,
-    ) -> Result<SocketAddr, ReachRefusal> {
+    ) -> Result<SocketAddr, NatRefusal> {
         if is_relayed {
             self.expire(now);
-            return Err(ReachRefusal::Relayed);
+            return Err(NatRefusal::Relayed);
         }
         self.update_address(now, peer, address);
         Ok(canonical(address))
@@ -354,7 +354,7 @@ impl Relay {
         now: Instant,
         peer: NodeId,
         address: SocketAddr,
-    ) -> Result<Duration, ReachRefusal> {
+    ) -> Result<Duration, NatRefusal> {
         let others = self.reservations.iter().filter(|(id, _)| **id != peer);
         if others.clone().count() >= self.config.reservations.min(MAX_RESERVATIONS) {
             let evicted = choose_eviction(others.map(|(id, it)| (*id, it.address, it.until)), address)?;
@@ -371,21 +371,21 @@ impl Relay {
         now: Instant,
         peers: [NodeId; 2],
         address: SocketAddr,
-    ) -> Result<SessionId, ReachRefusal> {
+    ) -> Result<CircuitId, NatRefusal> {
         let [peer, to] = peers;
-        let other = self.address_of(to).ok_or(ReachRefusal::NoReservation)?;
+        let other = self.address_of(to).ok_or(NatRefusal::NoReservation)?;
         if peer == to || address == other {
-            return Err(ReachRefusal::Same);
+            return Err(NatRefusal::Same);
         }
         let host = Source::of_host(address.ip());
         if !self.is_within_rates(now, peers, host) {
-            return Err(ReachRefusal::Busy);
+            return Err(NatRefusal::Busy);
         }
         self.free_session_slot(peers, address)?;
         // An id in use is drawn about once in 2^56 times.
-        let mut id = SessionId(self.rng.next_u64());
+        let mut id = CircuitId(self.rng.next_u64());
         while self.sessions.contains_key(&id) {
-            id = SessionId(self.rng.next_u64());
+            id = CircuitId(self.rng.next_u64());
         }
         let session = Session {
             peers,
@@ -405,22 +405,18 @@ impl Relay {
         let recent = || self.opened.grants(now);
         let to_target = recent().filter(|(peers, _)| peers[1] == to);
         recent().filter(|(peers, _)| peers[0] == peer).count() < MAX_OPENED_BY_PEER
-            && has_share(to_target.map(|(_, host)| *host), host, MAX_OPENED_TO_PEER)
-            && has_share(recent().map(|(_, host)| *host), host, MAX_OPENED)
+            && is_within_share(to_target.map(|(_, host)| *host), host, MAX_OPENED_TO_PEER)
+            && is_within_share(recent().map(|(_, host)| *host), host, MAX_OPENED)
     }
 
     /// Checks the limits on concurrent sessions, and evicts a session if the target or this relay is full.
-    fn free_session_slot(
-        &mut self,
-        [peer, to]: [NodeId; 2],
-        address: SocketAddr,
-    ) -> Result<(), ReachRefusal> {
+    fn free_session_slot(&mut self, [peer, to]: [NodeId; 2], address: SocketAddr) -> Result<(), NatRefusal> {
         let pairs = || self.sessions.values().map(|session| session.peers);
         // Openers and targets have separate limits, so that sessions to a peer do not keep it from opening its own.
         if pairs().filter(|pair| *pair == [peer, to]).count() >= self.config.sessions_per_pair
             || pairs().filter(|pair| pair[0] == peer).count() >= self.config.sessions_per_opener
         {
-            return Err(ReachRefusal::Full);
+            return Err(NatRefusal::Full);
         }
         let is_target_full = pairs().filter(|pair| pair[1] == to).count() >= self.config.sessions_per_target;
         if is_target_full || self.sessions.len() >= self.config.sessions.min(MAX_SESSIONS) {
@@ -435,7 +431,7 @@ impl Relay {
         Ok(())
     }
 
-    fn close_if(&mut self, reason: impl Fn(SessionId, &Session) -> Option<CloseReason>) {
+    fn close_if(&mut self, reason: impl Fn(CircuitId, &Session) -> Option<CloseReason>) {
         self.sessions.retain(|&session, it| {
             let (peers, why) = (it.peers, reason(session, it));
             self.closed
@@ -460,11 +456,11 @@ impl Session {
 fn choose_eviction<T: Clone>(
     entries: impl Iterator<Item = (T, SocketAddr, Instant)> + Clone,
     newcomer: SocketAddr,
-) -> Result<T, ReachRefusal> {
+) -> Result<T, NatRefusal> {
     let entries = entries.map(|(id, address, time)| (Some(id), Source::of_host(address.ip()), Reverse(time)));
     let newcomer = (None, Source::of_host(newcomer.ip()), Reverse(Instant::ZERO));
-    let evicted = first_to_leave(entries.chain([newcomer])).flatten();
-    evicted.ok_or(ReachRefusal::Full)
+    let evicted = eviction_victim(entries.chain([newcomer])).flatten();
+    evicted.ok_or(NatRefusal::Full)
 }
 
 /// A limit in bytes per second, with a burst of one second.

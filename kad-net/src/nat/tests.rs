@@ -7,10 +7,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use kad_core::{Duration, Instant, NodeId};
 
-use super::contacted::Contacted;
+use super::contacted::ContactedHosts;
 use super::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES, DialBack, Probe};
 use super::model::{KINDS, Kind, Nat};
-use super::observation::{Family, NatClass, Observations};
+use super::observation::{Family, NatMapping, Observations};
 use super::reachability::{CheckRequest, Reachability, ReachabilityConfig, Role};
 use crate::wire::Scope;
 
@@ -33,7 +33,7 @@ struct World {
     nat: Nat,
     observations: Observations,
     reachability: Reachability,
-    contacted: Contacted,
+    contacted: ContactedHosts,
     servers: BTreeMap<u8, DialBack>,
     keep_alive: Instant,
     /// Probes that arrived from contacted hosts.
@@ -56,7 +56,7 @@ impl World {
             nat: Nat::new(kind, Ipv4Addr::new(8, 8, 8, 8)),
             observations: Observations::new(Scope::Global),
             reachability: Reachability::new(ReachabilityConfig::default(), Scope::Global, false, &[9; 32]),
-            contacted: Contacted::default(),
+            contacted: ContactedHosts::default(),
             servers,
             keep_alive: Instant::ZERO,
             solicited_probes: 0,
@@ -106,7 +106,7 @@ impl World {
         self.keep_alive = self.now + KEEP_ALIVE;
         for n in 0..CONNECTED {
             let (helper, ip) = (id(n), server(n).ip());
-            self.contacted.note(self.now, ip);
+            self.contacted.insert(self.now, ip);
             let Some(seen) = self.nat.send(self.now, server(n)) else {
                 continue;
             };
@@ -167,9 +167,9 @@ fn each_type_of_nat_is_classified() {
         let mut world = World::new(kind);
         world.run(Duration::from_secs(1));
         let expected = match kind {
-            Kind::Sym => NatClass::EndpointDependent,
-            Kind::Block => NatClass::Unknown,
-            _ => NatClass::EndpointIndependent,
+            Kind::Sym => NatMapping::EndpointDependent,
+            Kind::Block => NatMapping::Unknown,
+            _ => NatMapping::EndpointIndependent,
         };
         assert_eq!(world.observations.class(Family::V4), expected, "{kind:?}");
     }

@@ -40,8 +40,8 @@ pub(crate) use self::search::update;
 use self::limits::{PunchBackoff, attempt_limiter, dial_limiter};
 use self::search::Search;
 use super::PeerNetwork;
-use super::reachability::ReachConfig;
-use super::session::accept::ReachHandler;
+use super::reachability::NatConfig;
+use super::session::accept::NatHandler;
 use super::session::connection::Connection;
 use super::session::connection::error::ConnectError;
 use super::session::connection::protocol::Protocol;
@@ -60,7 +60,7 @@ const MAX_EXCHANGES: usize = 64;
 pub struct AddressHints {
     /// Local addresses at which the peer was discovered, for example over mDNS. They are dialled whatever its record
     /// says. Only the first four private addresses count.
-    pub heard: Vec<SocketAddr>,
+    pub local: Vec<SocketAddr>,
     /// Hosts at which other nodes see the peer. If this node is seen at one of them too, both are behind one NAT, and
     /// private addresses in the peer record are dialled.
     pub hosts: Vec<IpAddr>,
@@ -82,7 +82,7 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    pub(crate) fn new(config: &ReachConfig) -> Self {
+    pub(crate) fn new(config: &NatConfig) -> Self {
         Self {
             public: AtomicBool::new(config.scope == Scope::Global),
             searches: Mutex::default(),
@@ -122,7 +122,7 @@ impl Connector {
 }
 
 /// Answers the candidate exchanges of peers, as long as the network exists.
-pub(crate) fn candidates_handler(network: Weak<PeerNetwork>) -> ReachHandler {
+pub(crate) fn candidates_handler(network: Weak<PeerNetwork>) -> NatHandler {
     Box::new(move |stream| {
         if let Some(network) = network.upgrade() {
             relayed::on_candidates_request(&network, stream);

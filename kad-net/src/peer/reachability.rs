@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{Notify, watch};
 
-pub use self::config::ReachConfig;
+pub use self::config::NatConfig;
 pub use self::report::NetworkReport;
 
 use crate::mutex::Mutex;
@@ -32,18 +32,18 @@ use crate::wire::Scope;
 const MAX_LOCAL_ADDRESSES: usize = 16;
 
 /// The reachability of a node.
-pub struct Reach {
+pub struct ReachabilityHandle {
     network_report: watch::Sender<NetworkReport>,
     local_network: Mutex<LocalNetwork>,
     /// Wakes the service after a change of addresses or connections.
     wakeup: Notify,
     /// Whether each newly dialled node is queried at once.
     is_eager: AtomicBool,
-    /// Set by `presume_reachable`, until the service has seen it.
+    /// Set by `assume_reachable`, until the service has seen it.
     presumes_reachable: AtomicBool,
 }
 
-impl Reach {
+impl ReachabilityHandle {
     pub(crate) fn new(role: Role) -> Self {
         Self {
             network_report: watch::Sender::new(NetworkReport::new(role)),
@@ -77,9 +77,9 @@ impl Reach {
         });
     }
 
-    /// Makes this node the first of its network, as [`ReachConfig::alone`] does at the start: it is a server until
+    /// Makes this node the first of its network, as [`NatConfig::is_first_node`] does at the start: it is a server until
     /// checks show that it is unreachable, or its network changes. Has no effect with a fixed role.
-    pub fn presume_reachable(&self) {
+    pub fn assume_reachable(&self) {
         self.presumes_reachable.store(true, Ordering::Relaxed);
         self.wakeup.notify_one();
     }
@@ -103,7 +103,7 @@ impl Reach {
     }
 }
 
-impl std::fmt::Debug for Reach {
+impl std::fmt::Debug for ReachabilityHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Reach")
             .field("network_report", &*self.network_report.borrow())

@@ -248,7 +248,7 @@ impl PeerSession {
                     continue;
                 }
                 // The peer may have accepted it, and has to learn that it is closed.
-                self.close_connection(state, ConnectionError::ClosedHere);
+                self.close_connection(state, ConnectionError::LocallyClosed);
                 return Err(ConnectError::Unreachable {
                     reason: "the peer did not answer the request for a connection".to_owned(),
                 });
@@ -278,7 +278,7 @@ impl PeerSession {
                     continue;
                 }
             };
-            self.close_connection(state, ConnectionError::ClosedHere);
+            self.close_connection(state, ConnectionError::LocallyClosed);
             return Err(error);
         }
     }

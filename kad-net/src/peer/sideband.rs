@@ -42,8 +42,8 @@ use self::packet::{FIXED_BIT, MAX_PACKET};
 use self::punches::PunchTable;
 use self::routes::RouteTable;
 use crate::mutex::Mutex;
-use crate::nat::contacted::Contacted;
-use crate::nat::relay::{MAX_DATAGRAM, Relay, SessionId};
+use crate::nat::contacted::ContactedHosts;
+use crate::nat::relay::{CircuitId, MAX_DATAGRAM, Relay};
 use crate::quic::address::{canonical, is_virtual};
 use crate::quic::clock::Clock;
 use crate::quic::counters::{Count, SocketCounters};
@@ -80,7 +80,7 @@ pub(crate) struct Sideband {
     quic_sockets: [OnceLock<Weak<dyn AsyncUdpSocket>>; 2],
     pub(crate) inboxes: Inboxes,
     /// Hosts that this node has dialled, or that have proven their address.
-    contacted: Mutex<Contacted>,
+    contacted: Mutex<ContactedHosts>,
     relay: OnceLock<Mutex<Relay>>,
     pub(crate) routes: Arc<RouteTable>,
     pub(crate) punches: Arc<PunchTable>,
@@ -217,13 +217,13 @@ impl Sideband {
     /// This node contacts a host, or a peer has proven its address there.
     pub(crate) fn mark_contacted(&self, host: IpAddr) {
         let now = self.now();
-        self.contacted.lock().note(now, host);
+        self.contacted.lock().insert(now, host);
     }
 
     /// Another packet leaves for a host; it counts only if the host was contacted before.
     pub(crate) fn refresh_contacted(&self, host: IpAddr) {
         let now = self.now();
-        self.contacted.lock().note_again(now, host);
+        self.contacted.lock().renew(now, host);
     }
 
     /// Received probes. Only the first call returns them.
@@ -287,7 +287,7 @@ impl Sideband {
     }
 
     /// Forwards a datagram unchanged to the other end of the circuit, if the relay server allows it.
-    fn forward(&self, session: SessionId, from: SocketAddr, size: usize, whole: &[u8]) {
+    fn forward(&self, session: CircuitId, from: SocketAddr, size: usize, whole: &[u8]) {
         let now = self.now();
         let verdict = self
             .relay()
@@ -314,8 +314,8 @@ impl Sideband {
     /// Sends one datagram, and drops it if that is not possible now. Marks the host as contacted.
     pub(crate) fn transmit(&self, to: SocketAddr, bytes: &[u8]) {
         let to = canonical(to);
-        if self.counters.is_silent() {
-            self.counters.count(Count::Swallowed);
+        if self.counters.is_blackholed() {
+            self.counters.count(Count::Blackholed);
             return;
         }
         let socket = self.sockets[usize::from(to.is_ipv6())]

@@ -11,7 +11,7 @@ use quinn::{Connection, Endpoint, Incoming};
 use super::error::code;
 use super::extension::InboundConnection;
 use super::gauge::GaugeGuard;
-use super::pool::Link;
+use super::pool::PooledConnection;
 use super::state::TransportState;
 use super::tasks::TaskToken;
 use super::{rpc, tls};
@@ -103,7 +103,7 @@ async fn connected(state: Arc<TransportState>, inbound: InboundConnection) {
     let Some(connection) = state.extension.connected(inbound) else {
         return;
     };
-    let link = Link::new(peer, connection, from, false, state.source(from.ip()));
+    let link = PooledConnection::new(peer, connection, from, false, state.source(from.ip()));
     let open = state.connections.try_increment(state.max_connections());
     let Some(open) = open.filter(|_| state.pool.admit(&link).is_some()) else {
         state.counters.refused.fetch_add(1, Relaxed);
@@ -115,7 +115,7 @@ async fn connected(state: Arc<TransportState>, inbound: InboundConnection) {
 }
 
 /// Accepts requests of one peer until its connection ends or has drained.
-pub(super) async fn serve(state: Arc<TransportState>, link: Arc<Link>, _open: GaugeGuard) {
+pub(super) async fn serve(state: Arc<TransportState>, link: Arc<PooledConnection>, _open: GaugeGuard) {
     loop {
         let linger = async {
             link.draining_started().await;
@@ -143,7 +143,7 @@ pub(super) async fn serve(state: Arc<TransportState>, link: Arc<Link>, _open: Ga
         let Ok((send, recv)) = accepted else {
             break;
         };
-        let guard = link.in_use();
+        let guard = link.guard();
         if guard.is_closed() {
             break;
         }

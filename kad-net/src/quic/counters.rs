@@ -17,7 +17,7 @@ pub(crate) struct SocketCounters {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Count {
     /// Dropped by a silenced transport.
-    Swallowed,
+    Blackholed,
     /// The operating system reported an error.
     Error,
     /// It could not be sent.
@@ -41,11 +41,11 @@ impl Count {
 }
 
 impl SocketCounters {
-    pub(crate) fn silence(&self) {
+    pub(crate) fn blackhole(&self) {
         self.silent.store(true, Relaxed);
     }
 
-    pub(crate) fn is_silent(&self) -> bool {
+    pub(crate) fn is_blackholed(&self) -> bool {
         self.silent.load(Relaxed)
     }
 
@@ -74,7 +74,7 @@ impl SocketCounters {
             sent_bytes: self.sent_bytes.load(Relaxed),
             received: self.received.load(Relaxed),
             received_bytes: self.received_bytes.load(Relaxed),
-            swallowed: count(Count::Swallowed),
+            blackholed: count(Count::Blackholed),
             errors: count(Count::Error),
             lost: count(Count::Lost),
             punches: count(Count::Punch),
@@ -100,7 +100,7 @@ pub struct SocketStats {
     /// Bytes received, without UDP and IP headers.
     pub received_bytes: u64,
     /// Datagrams that a silenced transport dropped, in both directions.
-    pub swallowed: u64,
+    pub blackholed: u64,
     /// Errors of the operating system that were ignored.
     pub errors: u64,
     /// Hole-punching packets, probes and relayed datagrams that could not be sent: the socket buffer was full, or there

@@ -14,7 +14,7 @@ use super::accept;
 use super::address::{QuicAddress, canonical};
 use super::dual_stack;
 use super::error::{QuicError, code};
-use super::pool::{InUse, Link, PoolEntry};
+use super::pool::{ConnectionGuard, PoolEntry, PooledConnection};
 use super::state::TransportState;
 use super::tls;
 use crate::nat::prefix::Family;
@@ -28,9 +28,9 @@ const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 pub(crate) async fn get_or_dial(
     state: &Arc<TransportState>,
     to: &Contact<QuicAddress>,
-) -> Result<(InUse, bool), QuicError> {
+) -> Result<(ConnectionGuard, bool), QuicError> {
     if to.id == state.local {
-        return Err(QuicError::Ourselves);
+        return Err(QuicError::SelfDial);
     }
     let mut receiver = match state.pool.lookup(to)? {
         PoolEntry::Open(open) => return Ok((open, true)),
@@ -49,7 +49,7 @@ pub(crate) async fn get_or_dial(
         }
     };
     match receiver.wait_for(Option::is_some).await.as_deref() {
-        Ok(Some(Ok(link))) => Ok((InUse::clone(link), false)),
+        Ok(Some(Ok(link))) => Ok((ConnectionGuard::clone(link), false)),
         Ok(Some(Err(error))) => Err(error.clone()),
         // The transport was closed before the dial had a result.
         _ => Err(QuicError::Closed),
@@ -67,14 +67,14 @@ impl Drop for PendingDial {
 
 /// Returns a connection in an address family of `to`, as the peer will report the observed address in that family. A
 /// connection in the other family is replaced and drains.
-pub(crate) async fn link_at(
+pub(crate) async fn get_or_dial_in_family(
     state: &Arc<TransportState>,
     to: &Contact<QuicAddress>,
-) -> Result<InUse, QuicError> {
-    let same_family = |link: &InUse| to.address.socket_of(Family::of(link.at.ip())).is_some();
-    match state.pool.open(&to.id).filter(same_family) {
+) -> Result<ConnectionGuard, QuicError> {
+    let same_family = |link: &ConnectionGuard| to.address.socket_of(Family::of(link.at.ip())).is_some();
+    match state.pool.get(&to.id).filter(same_family) {
         Some(open) => Ok(open),
-        None if to.id == state.local => Err(QuicError::Ourselves),
+        None if to.id == state.local => Err(QuicError::SelfDial),
         None => dial(state, &to.address, Some(to.id)).await,
     }
 }
@@ -84,17 +84,17 @@ pub(crate) async fn dial(
     state: &Arc<TransportState>,
     address: &QuicAddress,
     expected: Option<NodeId>,
-) -> Result<InUse, QuicError> {
+) -> Result<ConnectionGuard, QuicError> {
     let (connection, peer) = connect(state, &state.setup.client, address, expected).await?;
     // A QUIC server does not migrate, so the peer has this address.
     let at = canonical(connection.remote_address());
     let now = state.clock.now();
-    state.reached.insert(now, peer, at);
+    state.address_book.insert(now, peer, at);
     // The other address is passed on to peers only after a dial has confirmed it.
     if let Some(other) = address.socket_of(Family::of(at.ip()).other()) {
-        state.reached.claim(now, peer, other);
+        state.address_book.claim(now, peer, other);
     }
-    let link = Link::new(peer, connection, at, true, Source::UNKNOWN);
+    let link = PooledConnection::new(peer, connection, at, true, Source::UNKNOWN);
     if state.tasks.is_closed() {
         return Err(QuicError::Closed);
     }
@@ -121,12 +121,12 @@ pub(crate) async fn connect(
         let endpoint = state.endpoint_for(socket.ip());
         let result = handshake(state, endpoint, config, socket, expected).await;
         if let (Err(_), Some(peer)) = (&result, expected) {
-            state.reached.remove(peer, socket);
+            state.address_book.remove(peer, socket);
         }
         result
     };
     let racing = async {
-        let first = expected.map_or(Family::V6, |peer| dual_stack::first_for(state.local, peer));
+        let first = expected.map_or(Family::V6, |peer| dual_stack::preferred_family(state.local, peer));
         let mut order = address.dial_order(first);
         // An address family without a route counts as one without a socket.
         order.retain(|socket| !state.is_unroutable(socket.ip()));
@@ -214,7 +214,7 @@ pub(crate) async fn handshake(
     let error = match expected {
         _ if found == state.local => {
             state.duplicates.check(&connection, found, &state.tasks);
-            QuicError::Ourselves
+            QuicError::SelfDial
         }
         Some(expected) if found != expected => QuicError::WrongIdentity { expected, found },
         _ => return Ok((connection, found)),

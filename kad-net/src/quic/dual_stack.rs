@@ -52,7 +52,7 @@ pub(crate) fn is_unroutable(to: IpAddr) -> bool {
 
 /// The address family in which a dual-stack peer is dialled first. Both ends choose the same one, so that they share
 /// one connection.
-pub(crate) fn first_for(local: NodeId, peer: NodeId) -> Family {
+pub(crate) fn preferred_family(local: NodeId, peer: NodeId) -> Family {
     match (local.to_bytes()[31] ^ peer.to_bytes()[31]) & 1 {
         0 => Family::V4,
         _ => Family::V6,
@@ -94,20 +94,20 @@ impl AddressBook {
     }
 
     /// The address at which a peer was reached in this family.
-    pub(crate) fn place(&self, now: Instant, peer: &NodeId, family: Family) -> Option<SocketAddr> {
+    pub(crate) fn get(&self, now: Instant, peer: &NodeId, family: Family) -> Option<SocketAddr> {
         let (at, since) = self.0.lock().peers.get(peer)?[family as usize]?;
         (now.since(since) < ADDRESS_LIFETIME).then_some(at)
     }
 
     /// `known` together with the peer's address in the other family, if it was reached there.
     pub(crate) fn address(&self, now: Instant, peer: &NodeId, known: SocketAddr) -> Option<QuicAddress> {
-        let other = self.place(now, peer, Family::of(known.ip()).other())?;
+        let other = self.get(now, peer, Family::of(known.ip()).other())?;
         QuicAddress::new(&[known, other])
     }
 
     /// Queues an unconfirmed address for a dial, unless the peer was already reached in that family.
     pub(crate) fn claim(&self, now: Instant, peer: NodeId, at: SocketAddr) {
-        if self.place(now, &peer, Family::of(at.ip())).is_some() {
+        if self.get(now, &peer, Family::of(at.ip())).is_some() {
             return;
         }
         let claims = &mut self.0.lock().claims;
@@ -174,8 +174,8 @@ mod tests {
         }
         assert_eq!(reached.0.lock().peers.len(), MAX_PEERS);
         let newest = 2 * MAX_PEERS as u64 - 1;
-        assert_eq!(reached.place(at(newest), &peer(newest), Family::V6), Some(v6));
-        assert_eq!(reached.place(at(newest), &peer(0), Family::V6), None);
+        assert_eq!(reached.get(at(newest), &peer(newest), Family::V6), Some(v6));
+        assert_eq!(reached.get(at(newest), &peer(0), Family::V6), None);
     }
 
     #[test]
@@ -196,8 +196,8 @@ mod tests {
     #[test]
     fn both_ends_begin_with_the_same_family_and_each_is_the_first_for_half_of_the_peers() {
         let id = |n: u8| kad_core::Keypair::from_secret(&[n; 32]).node_id();
-        let first: Vec<Family> = (2..130).map(|n| first_for(id(1), id(n))).collect();
-        assert!((2..130).all(|n| first_for(id(n), id(1)) == first[usize::from(n) - 2]));
+        let first: Vec<Family> = (2..130).map(|n| preferred_family(id(1), id(n))).collect();
+        assert!((2..130).all(|n| preferred_family(id(n), id(1)) == first[usize::from(n) - 2]));
         let v6 = first.iter().filter(|family| **family == Family::V6).count();
         assert!((32..=96).contains(&v6), "{v6} of 128");
     }

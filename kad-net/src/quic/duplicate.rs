@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kad_core::NodeId;
 
-use super::tasks::Tasks;
+use super::tasks::TaskTracker;
 use crate::mutex::Mutex;
 
 /// Handshakes with this node's key that are checked at once; further ones are not.
@@ -33,7 +33,12 @@ pub(crate) struct Duplicates {
 impl Duplicates {
     /// Records one end of a handshake in which the peer has proven this node's key. Warns once if the other end is not
     /// in this process.
-    pub(crate) fn check(self: &Arc<Self>, connection: &quinn::Connection, local: NodeId, tasks: &Tasks) {
+    pub(crate) fn check(
+        self: &Arc<Self>,
+        connection: &quinn::Connection,
+        local: NodeId,
+        tasks: &TaskTracker,
+    ) {
         let mut session = [0; 32];
         let exported = connection.export_keying_material(&mut session, LABEL, b"");
         if exported.is_err() || self.is_reported.load(Relaxed) || !self.is_first_end(session) {

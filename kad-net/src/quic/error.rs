@@ -42,7 +42,7 @@ pub enum QuicError {
     OtherNetwork,
     /// The address or id is that of this node.
     #[error("this is our own address")]
-    Ourselves,
+    SelfDial,
     /// All connections of the pool are in use.
     #[error("all connections of this node are in use")]
     PoolFull,
@@ -75,7 +75,7 @@ impl TransportError for QuicError {
     fn failure(&self) -> Failure {
         match self {
             Self::Busy => Failure::Busy,
-            Self::Closed | Self::FrameTooLarge { .. } | Self::NoSocket | Self::Ourselves | Self::PoolFull => {
+            Self::Closed | Self::FrameTooLarge { .. } | Self::NoSocket | Self::SelfDial | Self::PoolFull => {
                 Failure::Local
             }
             Self::Lost { .. } | Self::Unreachable { .. } => Failure::Unreachable,
@@ -221,7 +221,7 @@ pub enum BindError {
     },
     /// Two addresses of one address family.
     #[error("{first} and {second} are of the same address family; one of each can be listened on")]
-    TwoOfAFamily {
+    DuplicateFamily {
         /// The first.
         first: SocketAddr,
         /// The second.

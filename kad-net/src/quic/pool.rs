@@ -5,7 +5,7 @@
 //! one drains: it finishes its requests and closes.
 //!
 //! A full pool still accepts every peer: it evicts a connection of the address group that has the most
-//! ([`first_to_leave`]). So a joining node gets its first answers, and no address group can lock others out. A quarter
+//! ([`eviction_victim`]). So a joining node gets its first answers, and no address group can lock others out. A quarter
 //! of the pool is reserved for outbound connections.
 
 use std::cmp::Reverse;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kad_core::{Contact, NodeId, Source, first_to_leave};
+use kad_core::{Contact, NodeId, Source, eviction_victim};
 use tokio::sync::{SetOnce, watch};
 
 use super::address::{QuicAddress, canonical};
@@ -44,10 +44,10 @@ const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOSED: usize = usize::MAX / 2 + 1;
 
 /// The result of a dial. It keeps the connection in use until all waiting requests have it.
-pub(crate) type DialResult = Option<Result<Arc<InUse>, QuicError>>;
+pub(crate) type DialResult = Option<Result<Arc<ConnectionGuard>, QuicError>>;
 
 /// One open connection to an authenticated peer.
-pub(crate) struct Link {
+pub(crate) struct PooledConnection {
     pub(crate) peer: NodeId,
     pub(crate) connection: quinn::Connection,
     /// The address of the handshake, which is validated. The current one may be spoofed.
@@ -57,7 +57,7 @@ pub(crate) struct Link {
     /// The host of an inbound connection if that is known, else the peer.
     source: Source,
     opened: Instant,
-    /// Requests in progress in both directions: the number of [`InUse`] guards.
+    /// Requests in progress in both directions: the number of [`ConnectionGuard`] guards.
     users: AtomicUsize,
     /// Inbound requests that are still incomplete.
     pub(super) incomplete_requests: Gauge,
@@ -72,7 +72,7 @@ pub(crate) struct Link {
     last_cancel: Mutex<Option<(Instant, u64)>>,
 }
 
-impl Link {
+impl PooledConnection {
     pub(crate) fn new(
         peer: NodeId,
         connection: quinn::Connection,
@@ -101,14 +101,14 @@ impl Link {
     }
 
     /// Marks one request as in progress until the guard is dropped.
-    pub(crate) fn in_use(self: &Arc<Self>) -> InUse {
+    pub(crate) fn guard(self: &Arc<Self>) -> ConnectionGuard {
         self.users.fetch_add(1, Ordering::AcqRel);
-        InUse(self.clone())
+        ConnectionGuard(self.clone())
     }
 
     /// Whether packets of the peer come from another address than during the handshake. quinn migrates before that
     /// address is validated and does not report the validation, so the peer has to connect again.
-    pub(crate) fn has_moved(&self) -> bool {
+    pub(crate) fn has_migrated(&self) -> bool {
         canonical(self.connection.remote_address()) != self.at
     }
 
@@ -156,34 +156,34 @@ impl Link {
 }
 
 /// Keeps a connection from being closed as idle.
-pub(crate) struct InUse(Arc<Link>);
+pub(crate) struct ConnectionGuard(Arc<PooledConnection>);
 
-impl InUse {
+impl ConnectionGuard {
     /// Whether it was closed as idle before this request.
     pub(crate) fn is_closed(&self) -> bool {
         self.0.users.load(Ordering::Acquire) >= CLOSED
     }
 
-    pub(crate) fn link(&self) -> &Arc<Link> {
+    pub(crate) fn link(&self) -> &Arc<PooledConnection> {
         &self.0
     }
 }
 
-impl Deref for InUse {
-    type Target = Link;
+impl Deref for ConnectionGuard {
+    type Target = PooledConnection;
 
-    fn deref(&self) -> &Link {
+    fn deref(&self) -> &PooledConnection {
         &self.0
     }
 }
 
-impl Clone for InUse {
+impl Clone for ConnectionGuard {
     fn clone(&self) -> Self {
-        self.0.in_use()
+        self.0.guard()
     }
 }
 
-impl Drop for InUse {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.users.fetch_sub(1, Ordering::AcqRel);
     }
@@ -191,7 +191,7 @@ impl Drop for InUse {
 
 /// How a request gets its connection.
 pub(super) enum PoolEntry {
-    Open(InUse),
+    Open(ConnectionGuard),
     /// A dial is in progress.
     Dialling(watch::Receiver<DialResult>),
     /// The caller has to dial and to send the result.
@@ -209,9 +209,9 @@ pub(crate) struct Pool {
 #[derive(Default)]
 struct Inner {
     closed: bool,
-    links: HashMap<NodeId, Arc<Link>>,
+    links: HashMap<NodeId, Arc<PooledConnection>>,
     /// Draining connections, at most half as many as the pool holds. Full: the oldest one is closed.
-    draining: VecDeque<Arc<Link>>,
+    draining: VecDeque<Arc<PooledConnection>>,
     /// Dials in progress; the dialling task removes them.
     dials: HashMap<(NodeId, QuicAddress), watch::Receiver<DialResult>>,
 }
@@ -227,7 +227,7 @@ impl Pool {
     }
 
     /// The open connection to a peer.
-    pub(crate) fn open(&self, peer: &NodeId) -> Option<InUse> {
+    pub(crate) fn get(&self, peer: &NodeId) -> Option<ConnectionGuard> {
         let inner = self.inner.lock();
         inner.links.get(peer).map(|link| self.touch(link))
     }
@@ -264,11 +264,16 @@ impl Pool {
     ///
     /// Inbound connections are always admitted, but a quarter of the pool is reserved for outbound ones. These reclaim
     /// it from inbound ones; beyond it, they do not evict busy connections of groups with no more than others.
-    fn eviction_candidate(&self, inner: &Inner, source: Source, dialled: bool) -> Option<Arc<Link>> {
+    fn eviction_candidate(
+        &self,
+        inner: &Inner,
+        source: Source,
+        dialled: bool,
+    ) -> Option<Arc<PooledConnection>> {
         let outbound = inner.links.values().filter(|link| link.dialled).count();
         let reserved = self.capacity / OUTBOUND_RESERVE_DIVISOR;
         let protects_outbound = outbound + usize::from(dialled) <= reserved;
-        let age = |link: &Link| Reverse(link.last_used.load(Ordering::Relaxed));
+        let age = |link: &PooledConnection| Reverse(link.last_used.load(Ordering::Relaxed));
         // Within the largest group, idle connections are evicted first, and of these the least recently used one.
         let candidates = inner
             .links
@@ -277,11 +282,11 @@ impl Pool {
             .map(|link| (Some(link), link.source, (!link.has_pending_request(), age(link))));
         let yields = dialled && !protects_outbound;
         let new = (None, source, (false, Reverse(if yields { 0 } else { u64::MAX })));
-        first_to_leave(candidates.chain([new])).flatten().cloned()
+        eviction_victim(candidates.chain([new])).flatten().cloned()
     }
 
     /// Lets a removed connection finish its requests.
-    fn drain(&self, inner: &mut Inner, link: &Arc<Link>) {
+    fn drain(&self, inner: &mut Inner, link: &Arc<PooledConnection>) {
         let _ = link.is_draining.set(());
         inner.draining.push_back(link.clone());
         if inner.draining.len() > (self.capacity / 2).max(1)
@@ -293,7 +298,7 @@ impl Pool {
 
     /// Adds a connection, and returns the one to use for its peer: the new one, or an older one that is kept instead.
     /// `None` if the pool is closed, or if the connection is outbound and none can be evicted for it.
-    pub(super) fn admit(&self, new: &Arc<Link>) -> Option<InUse> {
+    pub(super) fn admit(&self, new: &Arc<PooledConnection>) -> Option<ConnectionGuard> {
         let mut inner = self.inner.lock();
         if inner.closed {
             return None;
@@ -317,7 +322,7 @@ impl Pool {
     }
 
     /// Removes a closed connection.
-    pub(crate) fn remove(&self, link: &Arc<Link>) {
+    pub(crate) fn remove(&self, link: &Arc<PooledConnection>) {
         let mut inner = self.inner.lock();
         if let Entry::Occupied(entry) = inner.links.entry(link.peer)
             && Arc::ptr_eq(entry.get(), link)
@@ -328,12 +333,12 @@ impl Pool {
     }
 
     /// The connections that are open.
-    pub(crate) fn links(&self) -> Vec<Arc<Link>> {
+    pub(crate) fn connections(&self) -> Vec<Arc<PooledConnection>> {
         self.inner.lock().links.values().cloned().collect()
     }
 
     /// Removes a connection that new requests must not use, and lets it finish its requests.
-    pub(crate) fn discard(&self, link: &Arc<Link>) {
+    pub(crate) fn discard(&self, link: &Arc<PooledConnection>) {
         if !link.is_draining.initialized() {
             self.remove(link);
             self.drain(&mut self.inner.lock(), link);
@@ -349,17 +354,17 @@ impl Pool {
     }
 
     /// Marks a connection as used now, by this node or by a complete request of the peer.
-    pub(crate) fn mark_used(&self, link: &Link) {
+    pub(crate) fn mark_used(&self, link: &PooledConnection) {
         link.last_used
             .store(self.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    fn touch(&self, link: &Arc<Link>) -> InUse {
+    fn touch(&self, link: &Arc<PooledConnection>) -> ConnectionGuard {
         self.mark_used(link);
-        link.in_use()
+        link.guard()
     }
 
-    fn keeps_old(&self, old: &Link, new: &Link) -> bool {
+    fn keeps_old(&self, old: &PooledConnection, new: &PooledConnection) -> bool {
         let is_simultaneous = old.dialled != new.dialled && old.opened.elapsed() <= SIMULTANEOUS_OPEN_WINDOW;
         is_simultaneous && old.dialled == (self.local < old.peer)
     }

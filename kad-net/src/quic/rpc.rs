@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::address::QuicAddress;
 use super::error::{QuicError, code};
 use super::frame::{FrameSender, ReadFrameError, read_frame};
-use super::pool::InUse;
+use super::pool::ConnectionGuard;
 use super::state::{QuicReply, TransportState};
 use super::uplink::{Queue, SendError};
 use crate::transport::{Inbound, MAX_FRAME, Reply};
@@ -21,7 +21,7 @@ use crate::transport::{Inbound, MAX_FRAME, Reply};
 pub(crate) const STREAM_RPC: u8 = 0x01;
 
 /// The first byte of a stream with a request about NAT traversal.
-pub(crate) const STREAM_REACH: u8 = 0x02;
+pub(crate) const STREAM_NAT: u8 = 0x02;
 
 /// How long a large request may wait for the peer's stream limit, as it blocks the uplink meanwhile.
 const OPEN_STREAM_TIMEOUT: Duration = Duration::from_millis(250);
@@ -54,19 +54,19 @@ impl From<QuicError> for RequestError {
 
 /// Sends a request over an open connection. Returns the answer and the round-trip time, which excludes the wait for the
 /// uplink and for the peer's stream limit.
-pub(crate) async fn ask(
+pub(crate) async fn request(
     state: &TransportState,
-    link: &InUse,
+    link: &ConnectionGuard,
     kind: u8,
     frame: Bytes,
 ) -> Result<(Bytes, Duration), RequestError> {
     request_with_progress(state, link, kind, frame, &|_| ()).await
 }
 
-/// [`ask`] with the progress reports of [`Transport::request_reporting`](crate::Transport::request_reporting).
+/// [`ask`] with the progress reports of [`Transport::request_with_progress`](crate::Transport::request_with_progress).
 pub(super) async fn request_with_progress(
     state: &TransportState,
-    link: &InUse,
+    link: &ConnectionGuard,
     kind: u8,
     frame: Bytes,
     progress: &(dyn Fn(bool) + Sync),
@@ -137,7 +137,7 @@ pub(super) async fn request_with_progress(
 /// Resets the stream of a cancelled request, and discards its connection if that is unresponsive.
 struct CancelOnDrop<'a> {
     state: &'a TransportState,
-    link: &'a InUse,
+    link: &'a ConnectionGuard,
     sender: FrameSender,
     is_finished: bool,
 }
@@ -146,7 +146,7 @@ impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if !self.is_finished {
             self.sender.abandon();
-            if !self.state.sockets.is_silent() && self.link.is_unresponsive_after_cancel() {
+            if !self.state.sockets.is_blackholed() && self.link.is_unresponsive_after_cancel() {
                 self.state.pool.discard(self.link.link());
             }
         }
@@ -154,15 +154,20 @@ impl Drop for CancelOnDrop<'_> {
 }
 
 /// Reads a request of a peer within the stream deadline and queues it, or refuses it with an error code.
-pub(super) async fn receive(state: Arc<TransportState>, link: InUse, send: SendStream, mut recv: RecvStream) {
+pub(super) async fn receive(
+    state: Arc<TransportState>,
+    link: ConnectionGuard,
+    send: SendStream,
+    mut recv: RecvStream,
+) {
     let mut sender = FrameSender::new(send);
     let (counters, incomplete) = (&state.counters, link.incomplete_requests.increment());
     let mut bytes = Vec::new();
     // One byte more than a frame, for the type of the stream.
     let read = read_frame(&mut recv, &mut bytes, 1 + MAX_FRAME, &|_| ());
     let code = match timeout(state.limits.stream_deadline, read).await {
-        Ok(Ok(())) if matches!(bytes.first(), Some(&(STREAM_RPC | STREAM_REACH))) => {
-            let is_nat = bytes[0] == STREAM_REACH;
+        Ok(Ok(())) if matches!(bytes.first(), Some(&(STREAM_RPC | STREAM_NAT))) => {
+            let is_nat = bytes[0] == STREAM_NAT;
             if let Some(permit) = state.request_permit(&link, is_nat) {
                 drop(incomplete);
                 sender.reset_code = code::BUSY;
@@ -205,7 +210,7 @@ fn deliver(is_nat: bool, frame: Bytes, reply: QuicReply) {
         counters.reach_requests.fetch_add(1, Relaxed);
     } else {
         // Other nodes learn this address, so a peer that has migrated should connect again.
-        if link.has_moved() {
+        if link.has_migrated() {
             state.pool.discard(link);
         }
         state.extension.contacting(link.at.ip());

@@ -38,7 +38,7 @@ impl Socket {
                 .iter()
                 .find(|first| first.is_ipv4() == second.is_ipv4())
             {
-                return Err(BindError::TwoOfAFamily { first, second });
+                return Err(BindError::DuplicateFamily { first, second });
             }
         }
         let open = |&address| Self::open(address).map_err(|e| BindError::from_io(address, e));
@@ -133,8 +133,8 @@ impl AsyncUdpSocket for DemuxSocket {
             Some(size) if size > 0 => transmit.contents.len().div_ceil(size),
             _ => 1,
         } as u64;
-        if counters.is_silent() {
-            counters.add(Count::Swallowed, datagrams);
+        if counters.is_blackholed() {
+            counters.add(Count::Blackholed, datagrams);
             return Ok(());
         }
         if is_virtual(transmit.destination.ip()) {
@@ -165,8 +165,8 @@ impl AsyncUdpSocket for DemuxSocket {
             };
             let batch = || meta.iter().take(count);
             let datagrams = batch().map(|m| m.len.div_ceil(m.stride.max(1)) as u64).sum();
-            if counters.is_silent() {
-                counters.add(Count::Swallowed, datagrams);
+            if counters.is_blackholed() {
+                counters.add(Count::Blackholed, datagrams);
                 continue;
             }
             counters.received(datagrams, batch().map(|m| m.len).sum());

@@ -21,8 +21,8 @@ use super::error::code;
 use super::extension::Extension;
 use super::frame::FrameSender;
 use super::gauge::{Gauge, GaugeGuard};
-use super::pool::{InUse, Link, Pool};
-use super::tasks::Tasks;
+use super::pool::{ConnectionGuard, Pool, PooledConnection};
+use super::tasks::TaskTracker;
 use crate::mutex::Mutex;
 use crate::semaphore::FairSemaphore;
 use crate::transport::{Inbound, WireAddress as _};
@@ -56,9 +56,9 @@ pub(crate) struct TransportState {
     pub(crate) clock: Clock,
     pub(crate) extension: Arc<dyn Extension>,
     /// The confirmed addresses of peers in each address family.
-    pub(crate) reached: AddressBook,
+    pub(crate) address_book: AddressBook,
     pub(crate) counters: Counters,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: TaskTracker,
     pub(super) duplicates: Arc<Duplicates>,
     pub(super) dials: Dials,
     /// Empty once the transport is closed.
@@ -108,7 +108,7 @@ impl TransportState {
     /// Admits an inbound request; `None` if too many are pending. Half of the limit is divided evenly between the
     /// connections, so that peers that never read their answers cannot starve others. Of the other half, a connection
     /// may take a fraction of what is free (dynamic thresholds, Choudhury and Hahne 1998).
-    pub(super) fn request_permit(&self, link: &Link, is_nat: bool) -> Option<RequestPermit> {
+    pub(super) fn request_permit(&self, link: &PooledConnection, is_nat: bool) -> Option<RequestPermit> {
         let limit = self.limits.inbound_requests;
         let share = (limit / 2 / self.max_connections().max(1)).max(1);
         let free = limit.div_ceil(2).saturating_sub(self.pending_requests.get());
@@ -134,7 +134,7 @@ impl TransportState {
         let &[socket] = address.sockets() else {
             return address;
         };
-        let both = self.reached.address(self.clock.now(), peer, socket);
+        let both = self.address_book.address(self.clock.now(), peer, socket);
         both.unwrap_or(address)
     }
 
@@ -170,7 +170,7 @@ impl TransportState {
 /// Answers one request of a peer. Dropped without an answer, it refuses the request as busy.
 pub struct QuicReply {
     pub(super) sender: FrameSender,
-    pub(crate) link: InUse,
+    pub(crate) link: ConnectionGuard,
     pub(super) _permit: RequestPermit,
     pub(super) state: Arc<TransportState>,
 }

@@ -7,9 +7,9 @@ use tokio::sync::watch;
 pub(crate) struct TaskToken(watch::Receiver<bool>);
 
 /// Issues tokens and waits until all are dropped. The value of the channel is whether the transport is closed.
-pub(crate) struct Tasks(watch::Sender<bool>);
+pub(crate) struct TaskTracker(watch::Sender<bool>);
 
-impl Tasks {
+impl TaskTracker {
     pub(crate) fn new() -> Self {
         Self(watch::Sender::new(false))
     }

@@ -23,7 +23,7 @@ const NO_SOCKETS: u8 = 0;
 ///
 /// # Errors
 /// [`EncodeError::TooManyElements`].
-pub fn announce<A: EncodeAddress>(address: &A, payload: &[u8]) -> Result<Vec<u8>, EncodeError> {
+pub fn with_address<A: EncodeAddress>(address: &A, payload: &[u8]) -> Result<Vec<u8>, EncodeError> {
     let mut part = BodyWriter::part();
     address.encode(&mut part)?;
     Ok([MARKER, &part.into_part()[..], payload].concat())
@@ -42,7 +42,7 @@ pub fn without_address(payload: &[u8]) -> Vec<u8> {
 /// Splits the payload of a provider record into the address, limited to sockets in scope, and the payload of the
 /// application.
 #[must_use]
-pub fn announced<A: EncodeAddress>(signed: &Bytes, scope: Scope) -> (Option<A>, Bytes) {
+pub fn split_address<A: EncodeAddress>(signed: &Bytes, scope: Scope) -> (Option<A>, Bytes) {
     let Some(rest) = signed.strip_prefix(MARKER) else {
         return (None, signed.clone());
     };
@@ -62,13 +62,13 @@ mod tests {
     use super::*;
 
     fn back(signed: Vec<u8>, scope: Scope) -> (Option<SocketAddr>, Bytes) {
-        announced(&Bytes::from(signed), scope)
+        split_address(&Bytes::from(signed), scope)
     }
 
     #[test]
     fn the_encoding_matches_the_specification() {
         let address: SocketAddr = "192.0.2.7:4000".parse().unwrap();
-        let signed = announce(&address, b"here").unwrap();
+        let signed = with_address(&address, b"here").unwrap();
         assert_eq!(signed, b"kad-addr\x01\x00\xc0\x00\x02\x07\xfb\xa0\x0fhere");
         assert_eq!(
             back(signed, Scope::Any),
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn an_address_outside_of_the_scope_is_dropped_and_the_payload_stays() {
         let address: SocketAddr = "127.0.0.1:4000".parse().unwrap();
-        let signed = announce(&address, b"here").unwrap();
+        let signed = with_address(&address, b"here").unwrap();
         assert_eq!(back(signed, Scope::Global), (None, Bytes::from_static(b"here")));
     }
 
@@ -111,7 +111,7 @@ mod tests {
             let payload = if with_marker { [&MARKER[..], &payload].concat() } else { payload };
             let canonical = address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
             let signed = match &address {
-                Some(address) => announce(address, &payload).unwrap(),
+                Some(address) => with_address(address, &payload).unwrap(),
                 None => without_address(&payload),
             };
             prop_assert_eq!(back(signed, Scope::Any), (canonical, Bytes::from(payload)));

@@ -13,11 +13,11 @@ use kad_core::{Contact, MAX_PEER_RECORD_BYTES, Record};
 
 use super::body::{BodyReader, BodyWriter};
 use super::{
-    DecodeError, EncodeAddress, EncodeError, SMALLEST_CONTACT, SMALLEST_SOCKET, Scope, VERSION, read_contact,
-    read_socket, write_contact, write_socket,
+    DecodeError, EncodeAddress, EncodeError, MIN_CONTACT_BYTES, MIN_SOCKET_BYTES, Scope, VERSION,
+    read_contact, read_socket, write_contact, write_socket,
 };
 use crate::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
-use crate::nat::observation::NatClass;
+use crate::nat::observation::NatMapping;
 use crate::nat::reservations::MAX_RESERVED;
 
 /// Marks a peer record. An application may have stored another value under the key of the node.
@@ -27,10 +27,10 @@ const MARKER: &[u8; 8] = b"kad-card";
 const FLAG_SERVER: u8 = 1;
 
 /// NAT classes by their number on the wire. Other numbers mean an unknown class.
-const CLASSES: [NatClass; 3] = [
-    NatClass::Unknown,
-    NatClass::EndpointIndependent,
-    NatClass::EndpointDependent,
+const CLASSES: [NatMapping; 3] = [
+    NatMapping::Unknown,
+    NatMapping::EndpointIndependent,
+    NatMapping::EndpointDependent,
 ];
 
 /// Kinds of candidates by their number on the wire. Candidates of other kinds are dropped.
@@ -50,7 +50,7 @@ pub struct PeerRecord<A> {
     /// not occur, as `relays` lists the relays.
     pub candidates: Vec<Candidate>,
     /// Mapping behaviour of its NAT.
-    pub class: NatClass,
+    pub class: NatMapping,
     /// Relays at which it has reservations, nearest first; at most [`MAX_RESERVED`].
     pub relays: Vec<Contact<A>>,
     /// Whether it is in server mode.
@@ -61,7 +61,7 @@ impl<A> Default for PeerRecord<A> {
     fn default() -> Self {
         Self {
             candidates: Vec::new(),
-            class: NatClass::Unknown,
+            class: NatMapping::Unknown,
             relays: Vec::new(),
             is_server: false,
         }
@@ -71,7 +71,7 @@ impl<A> Default for PeerRecord<A> {
 impl<A> PeerRecord<A> {
     /// Whether the record has no addresses. A node publishes such a record before it stops.
     #[must_use]
-    pub const fn is_nowhere(&self) -> bool {
+    pub const fn is_unreachable(&self) -> bool {
         self.candidates.is_empty() && self.relays.is_empty()
     }
 }
@@ -114,7 +114,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
         let flags: u8 = body.value()?;
         let (class, candidates) = read_candidates(&mut body, scope)?;
         let mut relays = Vec::new();
-        for _ in 0..body.count("relays", MAX_RESERVED, SMALLEST_CONTACT)? {
+        for _ in 0..body.count("relays", MAX_RESERVED, MIN_CONTACT_BYTES)? {
             relays.extend(read_contact(&mut body, scope)?);
         }
         body.finish()?;
@@ -137,7 +137,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
 /// Writes a NAT class and at most [`MAX_CANDIDATES`] candidates, without relayed ones.
 pub(super) fn write_candidates(
     body: &mut BodyWriter,
-    class: NatClass,
+    class: NatMapping,
     candidates: &[Candidate],
 ) -> Result<(), EncodeError> {
     body.value(&number_of(class, &CLASSES).unwrap_or(0))?;
@@ -157,10 +157,10 @@ pub(super) fn write_candidates(
 pub(super) fn read_candidates(
     body: &mut BodyReader<'_>,
     scope: Scope,
-) -> Result<(NatClass, Vec<Candidate>), DecodeError> {
+) -> Result<(NatMapping, Vec<Candidate>), DecodeError> {
     let class = CLASSES.get(usize::from(body.value::<u8>()?));
     let mut candidates = Vec::new();
-    for _ in 0..body.count("candidates", MAX_CANDIDATES, 1 + SMALLEST_SOCKET)? {
+    for _ in 0..body.count("candidates", MAX_CANDIDATES, 1 + MIN_SOCKET_BYTES)? {
         let (number, address) = (body.value::<u8>()?, read_socket(body)?);
         let Some(&kind) = KINDS.get(usize::from(number)) else {
             continue;

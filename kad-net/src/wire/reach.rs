@@ -16,14 +16,14 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 use kad_core::{Duration, NodeId};
 
-pub use self::refusals::ReachRefusal;
+pub use self::refusals::NatRefusal;
 use super::body::{BodyReader, BodyWriter, open};
 use super::{DecodeError, EncodeError, MAX_EXTENSION_BYTES};
 use crate::nat::candidates::Candidate;
-use crate::nat::observation::NatClass;
+use crate::nat::observation::NatMapping;
 
 /// Largest frame in bytes: all permitted extensions, and as much again for the other fields, which take some hundred.
-pub const MAX_REACH_FRAME: usize = 2 * MAX_EXTENSION_BYTES;
+pub const MAX_NAT_FRAME: usize = 2 * MAX_EXTENSION_BYTES;
 
 /// Kinds of frames. The kind of an answer is that of its request with the top bit set.
 mod kind {
@@ -45,7 +45,7 @@ mod kind {
 
 /// A request about NAT traversal.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ReachRequest {
+pub enum NatRequest {
     /// Asks for the observed address of the sender, and for the services of the recipient.
     Hello,
     /// Asks a helper to have an address of the sender probed by an uncontacted node. Answered once that node accepts.
@@ -65,7 +65,7 @@ pub enum ReachRequest {
     /// Requests or renews a relay reservation.
     Reserve,
     /// Keeps a reservation alive; sent every 15 s.
-    Keep,
+    Refresh,
     /// Gives up a reservation.
     Release,
     /// Opens a relayed session with a peer that has a reservation here.
@@ -76,45 +76,45 @@ pub enum ReachRequest {
     /// Announces a relayed session to the node with the reservation.
     Incoming {
         /// The session.
-        session: SessionId,
+        session: CircuitId,
         /// The initiator, as the relay claims; the end-to-end handshake proves it.
         from: NodeId,
         /// The observed host of the initiator.
         from_host: IpAddr,
         /// The observed address of the recipient.
-        seen: SocketAddr,
+        observed: SocketAddr,
         /// The limits of the session.
-        limits: SessionLimits,
+        limits: CircuitLimits,
     },
     /// Ends a session; sent by either peer or by the relay.
     Close {
         /// The session.
-        session: SessionId,
+        session: CircuitId,
     },
     /// Asks the relay to coordinate hole punching.
-    Meet {
+    SyncRequest {
         /// The session of the two peers.
-        session: SessionId,
+        session: CircuitId,
     },
     /// From the relay: start hole punching.
-    Go {
+    Sync {
         /// The session of the two peers.
-        session: SessionId,
+        session: CircuitId,
         /// Delay before the first punch in whole milliseconds, at most [`LONGEST_WAIT`].
         wait: Duration,
     },
     /// Exchanges candidate addresses. Sent end to end, so that the relay cannot change them.
     Candidates {
         /// Mapping behaviour of the sender's NAT.
-        class: NatClass,
+        class: NatMapping,
         /// Candidate addresses of the sender; at most [`MAX_CANDIDATES`](crate::nat::candidates::MAX_CANDIDATES).
         candidates: Vec<Candidate>,
     },
 }
 
-/// The answer to a [`ReachRequest`].
+/// The answer to a [`NatRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ReachAnswer {
+pub enum NatResponse {
     /// To HELLO.
     Hello {
         /// Observed address of the sender of the request.
@@ -124,7 +124,7 @@ pub enum ReachAnswer {
         /// Whether it grants relay reservations.
         relays: bool,
         /// Its claimed address in the other IP family. To be dialled before it is passed on to others.
-        also: Option<SocketAddr>,
+        other_address: Option<SocketAddr>,
     },
     /// The request is done or in progress: for CHECK, DIAL_BACK, RELEASE, INCOMING, CLOSE and GO.
     Done,
@@ -133,38 +133,38 @@ pub enum ReachAnswer {
         /// Lifetime of the reservation in whole seconds.
         lifetime: Duration,
         /// The limits of each session.
-        limits: SessionLimits,
+        limits: CircuitLimits,
     },
     /// To KEEP.
-    Kept {
+    Refreshed {
         /// Observed address of the sender of the request.
         observed: SocketAddr,
     },
     /// To OPEN.
     Opened {
         /// The session.
-        session: SessionId,
+        session: CircuitId,
         /// Observed host of the peer.
         peer_host: IpAddr,
         /// Observed address of the sender of the request.
-        seen: SocketAddr,
+        observed: SocketAddr,
         /// The limits of the session.
-        limits: SessionLimits,
+        limits: CircuitLimits,
     },
     /// To MEET.
-    Meet {
+    Sync {
         /// Delay before the first punch of the sender of the request in whole milliseconds, at most [`LONGEST_WAIT`].
         wait: Duration,
     },
     /// To CANDIDATES.
     Candidates {
         /// Mapping behaviour of the answering node's NAT.
-        class: NatClass,
+        class: NatMapping,
         /// Its candidate addresses; at most [`MAX_CANDIDATES`](crate::nat::candidates::MAX_CANDIDATES).
         candidates: Vec<Candidate>,
     },
     /// To any request.
-    Refused(ReachRefusal),
+    Refused(NatRefusal),
 }
 
 /// The longest delay that a frame can express; longer ones are written as this.
@@ -172,11 +172,11 @@ pub const LONGEST_WAIT: Duration = Duration::from_millis(65_535);
 
 /// Identifies a session on the wire. Random, so that others cannot guess it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SessionId(pub u64);
+pub struct CircuitId(pub u64);
 
 /// Limits of one relayed session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct SessionLimits {
+pub struct CircuitLimits {
     /// Bytes in each direction.
     pub bytes: u64,
     /// Duration in seconds.
@@ -185,7 +185,7 @@ pub struct SessionLimits {
     pub rate: u64,
 }
 
-impl ReachRequest {
+impl NatRequest {
     /// Whether the recipient has to know the current address of the sender.
     #[must_use]
     pub const fn depends_on_address(&self) -> bool {
@@ -195,7 +195,7 @@ impl ReachRequest {
 
 /// Reads the header of a frame, and returns its kind and body.
 fn begin(frame: &Bytes) -> Result<(u8, BodyReader<'_>), DecodeError> {
-    if frame.len() > MAX_REACH_FRAME {
+    if frame.len() > MAX_NAT_FRAME {
         return Err(DecodeError::TooLarge);
     }
     let (header, body) = open(frame)?;
@@ -223,13 +223,13 @@ fn read_host(body: &mut BodyReader<'_>) -> Result<IpAddr, DecodeError> {
     })
 }
 
-fn write_session(body: &mut BodyWriter, session: SessionId) -> Result<(), EncodeError> {
+fn write_session(body: &mut BodyWriter, session: CircuitId) -> Result<(), EncodeError> {
     // Eight bytes in big-endian order, as in relayed packets.
     body.value(&session.0.to_be_bytes())
 }
 
-fn read_session(body: &mut BodyReader<'_>) -> Result<SessionId, DecodeError> {
-    body.value().map(|bytes| SessionId(u64::from_be_bytes(bytes)))
+fn read_session(body: &mut BodyReader<'_>) -> Result<CircuitId, DecodeError> {
+    body.value().map(|bytes| CircuitId(u64::from_be_bytes(bytes)))
 }
 
 fn write_wait(body: &mut BodyWriter, wait: Duration) -> Result<(), EncodeError> {

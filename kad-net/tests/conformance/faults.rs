@@ -112,8 +112,8 @@ impl<T: Transport> Transport for Planted<T> {
         if self.fault == Fault::AnswersAnything && frame.len() > MAX_FRAME {
             return Ok(Answer {
                 frame,
-                warm: true,
-                took: Duration::ZERO,
+                reused: true,
+                rtt: Duration::ZERO,
             });
         }
         let mut half = Half {
@@ -147,16 +147,16 @@ impl<T: Transport> Transport for Planted<T> {
         let had_answer = self.has_answer.swap(true, Ordering::Relaxed);
         match self.fault {
             Fault::NeverDialsAgain
-                if had_answer && !answer.warm && others == 0 && self.inner.stats().dialled > 1 =>
+                if had_answer && !answer.reused && others == 0 && self.inner.stats().dialled > 1 =>
             {
                 pending::<()>().await;
             }
             Fault::TruncatesFrames => answer.frame.truncate(16 * 1024),
             Fault::MixesUpAnswers if others > 0 => answer.frame = Bytes::from_static(b"of another"),
-            Fault::NeverReportsReuse => answer.warm = false,
-            Fault::AlwaysReportsReuse => answer.warm = true,
-            Fault::CountsTheDial => answer.took = started.elapsed(),
-            Fault::ZeroRoundTrip => answer.took = Duration::ZERO,
+            Fault::NeverReportsReuse => answer.reused = false,
+            Fault::AlwaysReportsReuse => answer.reused = true,
+            Fault::CountsTheDial => answer.rtt = started.elapsed(),
+            Fault::ZeroRoundTrip => answer.rtt = Duration::ZERO,
             _ => {}
         }
         Ok(answer)

@@ -182,7 +182,7 @@ async fn connecting_to_a_peer_that_does_not_listen_fails() {
         soon(connect_at(&a, &a.local(), protocol("test/1")))
             .await
             .unwrap_err(),
-        ConnectError::Ourselves
+        ConnectError::SelfDial
     );
     let stranger = Contact::new(key(9).node_id(), b.local().address);
     let error = soon(connect_at(&a, &stranger, protocol("test/1")))
@@ -299,7 +299,7 @@ async fn a_peer_that_was_restarted_does_not_know_the_connection() {
     let (ours, _theirs) = connected(&a, &b).await;
     let mut stream = ours.open().await.unwrap();
     // It loses power, so its peer is not notified.
-    b.silence();
+    b.blackhole();
     let mut path = ours.path();
     soon(path.wait_for(|path| path.kind.is_none())).await.unwrap();
     let b = node(2);
@@ -310,7 +310,7 @@ async fn a_peer_that_was_restarted_does_not_know_the_connection() {
         .unwrap();
     // The stream has reported it already, or this does.
     let _ = stream.write_all(b"are you there?").await;
-    assert_eq!(soon(ours.closed()).await, ConnectionError::Forgotten);
+    assert_eq!(soon(ours.closed()).await, ConnectionError::Reset);
     assert!(stream.write(b"x").await.is_err());
 }
 

@@ -35,7 +35,7 @@ impl Factory for Quic {
 
     async fn restart(&self, node: QuicTransport, keypair: Keypair) -> QuicTransport {
         let listen = node.local().address.sockets().to_vec();
-        node.silence();
+        node.blackhole();
         node.close().await;
         QuicTransport::bind(QuicConfig::new(keypair, self.network, listen)).unwrap()
     }

@@ -153,7 +153,7 @@ async fn closing_reports_undelivered_data() {
     writing.write_all(&bytes(WINDOW)).await.unwrap();
     writing.shutdown().await.unwrap();
     let _unread = soon(theirs.accept()).await.unwrap();
-    b.silence();
+    b.blackhole();
     assert!(!soon(ours.close()).await, "the peer was lost");
 }
 

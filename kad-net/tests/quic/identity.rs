@@ -22,7 +22,7 @@ async fn both_sides_learn_the_id_of_the_other() {
     inbound.reply.send("b".into()).await;
     let answer = asking.await.unwrap().unwrap();
     assert_eq!(answer.frame, "b");
-    assert!(!answer.warm);
+    assert!(!answer.reused);
     assert_eq!(soon(a.identify(&b.local().address)).await.unwrap(), b.local());
 }
 
@@ -129,10 +129,10 @@ async fn another_protocol_is_refused() {
 #[tokio::test]
 async fn own_address_is_not_dialled_into_a_loop() {
     let a = node(1);
-    assert_eq!(ask(&a, &a.local(), b"x").await.unwrap_err(), QuicError::Ourselves);
+    assert_eq!(ask(&a, &a.local(), b"x").await.unwrap_err(), QuicError::SelfDial);
     assert_eq!(
         soon(a.identify(&a.local().address)).await,
-        Err(QuicError::Ourselves)
+        Err(QuicError::SelfDial)
     );
     eventually("the connection is gone", || a.stats().connections == 0).await;
 }
@@ -175,7 +175,7 @@ async fn bind_errors_name_their_cause() {
     assert!(matches!(try_bind(vec![]), BindError::NoAddress));
     assert!(matches!(
         try_bind(vec![foreign, taken]),
-        BindError::TwoOfAFamily { .. }
+        BindError::DuplicateFamily { .. }
     ));
     assert_eq!(
         try_bind(vec![taken]).to_string(),

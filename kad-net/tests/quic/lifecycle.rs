@@ -12,8 +12,8 @@ use crate::nodes::*;
 #[tokio::test]
 async fn both_sides_ask_over_one_connection() {
     let (a, b) = (echo(1), echo(2));
-    assert!(!ask(&a, &b.local(), b"x").await.unwrap().warm);
-    assert!(ask(&b, &a.local(), b"y").await.unwrap().warm);
+    assert!(!ask(&a, &b.local(), b"x").await.unwrap().reused);
+    assert!(ask(&b, &a.local(), b"y").await.unwrap().reused);
     assert_eq!((a.stats().connections, b.stats().connections), (1, 1));
     assert_eq!((b.stats().dialled, a.stats().accepted), (0, 0));
 }
@@ -44,8 +44,8 @@ async fn simultaneous_opens_converge_to_one_connection() {
             a.stats().connections == 1 && b.stats().connections == 1
         })
         .await;
-        assert!(ask(&a, &to_b, b"x").await.unwrap().warm);
-        assert!(ask(&b, &to_a, b"y").await.unwrap().warm);
+        assert!(ask(&a, &to_b, b"x").await.unwrap().reused);
+        assert!(ask(&b, &to_a, b"y").await.unwrap().reused);
         assert!(a.stats().dialled + b.stats().dialled <= 2);
         tokio::join!(a.close(), b.close());
     }
@@ -57,13 +57,13 @@ async fn restarted_peer_is_dialled_again() {
     let to = b.local();
     ask(&a, &to, b"x").await.unwrap();
     // The peer crashes without closing its connections, and restarts with the same key on the same port.
-    b.silence();
+    b.blackhole();
     b.close().await;
     let listen = to.address.sockets().to_vec();
     let again = bind(QuicConfig { listen, ..config(2) });
     serve_echo(&again);
     let answer = ask(&a, &to, b"y").await.unwrap();
-    assert_eq!((answer.frame, answer.warm), ("y".into(), false));
+    assert_eq!((answer.frame, answer.reused), ("y".into(), false));
     assert_eq!((a.stats().dialled, again.stats().accepted), (2, 1));
 }
 
@@ -125,7 +125,7 @@ async fn silenced_node_sends_no_datagram_any_more() {
         seen.load(std::sync::atomic::Ordering::SeqCst) == a.quic_stats().socket.sent
     })
     .await;
-    a.silence();
+    a.blackhole();
     let before = a.quic_stats().socket;
     let hanging = tokio::time::timeout(
         Duration::from_millis(100),
@@ -136,7 +136,7 @@ async fn silenced_node_sends_no_datagram_any_more() {
     a.close().await;
     let after = a.quic_stats().socket;
     assert_eq!((after.sent, after.received), (before.sent, before.received));
-    assert!(after.swallowed > before.swallowed);
+    assert!(after.blackholed > before.blackholed);
     // The proxy has seen only the datagrams from before the silence.
     assert_eq!(seen.load(std::sync::atomic::Ordering::SeqCst), before.sent);
     assert_eq!(b.stats().connections, 1, "the peer was not notified");
@@ -194,7 +194,7 @@ async fn idle_connections_close() {
         a.stats().connections + b.stats().connections == 0
     })
     .await;
-    assert!(!ask(&a, &b.local(), b"y").await.unwrap().warm);
+    assert!(!ask(&a, &b.local(), b"y").await.unwrap().reused);
 }
 
 #[tokio::test]

@@ -22,12 +22,12 @@ async fn full_pool_closes_the_connection_that_was_idle_longest() {
     for peer in &peers[..2] {
         ask(&a, &peer.local(), b"x").await.unwrap();
     }
-    assert!(ask(&a, &peers[0].local(), b"x").await.unwrap().warm);
+    assert!(ask(&a, &peers[0].local(), b"x").await.unwrap().reused);
     ask(&a, &peers[2].local(), b"x").await.unwrap();
     eventually("the second one is closed", || peers[1].stats().connections == 0).await;
     eventually("two are left", || a.stats().connections == 2).await;
-    assert!(ask(&a, &peers[0].local(), b"x").await.unwrap().warm);
-    assert!(ask(&a, &peers[2].local(), b"x").await.unwrap().warm);
+    assert!(ask(&a, &peers[0].local(), b"x").await.unwrap().reused);
+    assert!(ask(&a, &peers[2].local(), b"x").await.unwrap().reused);
 }
 
 #[tokio::test]

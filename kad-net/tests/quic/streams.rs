@@ -88,7 +88,7 @@ async fn reply_dropped_means_busy() {
     let refused = refused.unwrap_err();
     assert_eq!((refused.failure(), refused), (Failure::Busy, QuicError::Busy));
     let answered = answered.unwrap();
-    assert_eq!((answered.frame, answered.warm), (Bytes::new(), true));
+    assert_eq!((answered.frame, answered.reused), (Bytes::new(), true));
 }
 
 #[tokio::test]

@@ -8,11 +8,9 @@ use bytes::Bytes;
 use kad_core::NodeId;
 use kad_net::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
 use kad_net::nat::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES};
-use kad_net::nat::observation::NatClass;
-use kad_net::nat::relay::{RelayConfig, SessionId};
-use kad_net::wire::reach::{
-    LONGEST_WAIT, MAX_REACH_FRAME, ReachAnswer, ReachRefusal, ReachRequest, SessionLimits,
-};
+use kad_net::nat::observation::NatMapping;
+use kad_net::nat::relay::{CircuitId, RelayConfig};
+use kad_net::wire::reach::{CircuitLimits, LONGEST_WAIT, MAX_NAT_FRAME, NatRefusal, NatRequest, NatResponse};
 use kad_net::wire::{DecodeError, MAX_EXTENSION_BYTES, Scope};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -24,12 +22,12 @@ fn host() -> impl Strategy<Value = IpAddr> {
     socket(Family::Both).prop_map(|socket| socket.ip())
 }
 
-fn session() -> impl Strategy<Value = SessionId> {
-    any::<u64>().prop_map(SessionId)
+fn session() -> impl Strategy<Value = CircuitId> {
+    any::<u64>().prop_map(CircuitId)
 }
 
-fn limits() -> impl Strategy<Value = SessionLimits> {
-    (any::<u64>(), any::<u64>(), any::<u64>()).prop_map(|(bytes, seconds, rate)| SessionLimits {
+fn limits() -> impl Strategy<Value = CircuitLimits> {
+    (any::<u64>(), any::<u64>(), any::<u64>()).prop_map(|(bytes, seconds, rate)| CircuitLimits {
         bytes,
         seconds,
         rate,
@@ -40,11 +38,11 @@ fn wait() -> impl Strategy<Value = Duration> {
     any::<u16>().prop_map(|millis| Duration::from_millis(millis.into()))
 }
 
-fn class() -> impl Strategy<Value = NatClass> {
+fn class() -> impl Strategy<Value = NatMapping> {
     prop_oneof![
-        Just(NatClass::Unknown),
-        Just(NatClass::EndpointIndependent),
-        Just(NatClass::EndpointDependent)
+        Just(NatMapping::Unknown),
+        Just(NatMapping::EndpointIndependent),
+        Just(NatMapping::EndpointDependent)
     ]
 }
 
@@ -61,53 +59,52 @@ fn candidates() -> impl Strategy<Value = Vec<Candidate>> {
     vec(candidate, 0..=MAX_CANDIDATES)
 }
 
-fn request() -> impl Strategy<Value = ReachRequest> {
+fn request() -> impl Strategy<Value = NatRequest> {
     let both = Family::Both;
     prop_oneof![
-        Just(ReachRequest::Hello),
-        (socket(both), any::<[u8; 16]>()).prop_map(|(address, nonce)| ReachRequest::Check { address, nonce }),
+        Just(NatRequest::Hello),
+        (socket(both), any::<[u8; 16]>()).prop_map(|(address, nonce)| NatRequest::Check { address, nonce }),
         (socket(both), any::<[u8; 16]>())
-            .prop_map(|(address, nonce)| ReachRequest::DialBack { address, nonce }),
-        Just(ReachRequest::Reserve),
-        Just(ReachRequest::Keep),
-        Just(ReachRequest::Release),
-        id().prop_map(|to| ReachRequest::Open { to }),
+            .prop_map(|(address, nonce)| NatRequest::DialBack { address, nonce }),
+        Just(NatRequest::Reserve),
+        Just(NatRequest::Refresh),
+        Just(NatRequest::Release),
+        id().prop_map(|to| NatRequest::Open { to }),
         (session(), id(), host(), socket(both), limits()).prop_map(
             |(session, from, from_host, seen, limits)| {
-                ReachRequest::Incoming {
+                NatRequest::Incoming {
                     session,
                     from,
                     from_host,
-                    seen,
+                    observed: seen,
                     limits,
                 }
             }
         ),
-        session().prop_map(|session| ReachRequest::Close { session }),
-        session().prop_map(|session| ReachRequest::Meet { session }),
-        (session(), wait()).prop_map(|(session, wait)| ReachRequest::Go { session, wait }),
-        (class(), candidates())
-            .prop_map(|(class, candidates)| ReachRequest::Candidates { class, candidates }),
+        session().prop_map(|session| NatRequest::Close { session }),
+        session().prop_map(|session| NatRequest::SyncRequest { session }),
+        (session(), wait()).prop_map(|(session, wait)| NatRequest::Sync { session, wait }),
+        (class(), candidates()).prop_map(|(class, candidates)| NatRequest::Candidates { class, candidates }),
     ]
 }
 
-const REFUSALS: [ReachRefusal; 12] = [
-    ReachRefusal::Unsupported,
-    ReachRefusal::Malformed,
-    ReachRefusal::Busy,
-    ReachRefusal::TooSmall,
-    ReachRefusal::BadAddress,
-    ReachRefusal::NoTarget,
-    ReachRefusal::Full,
-    ReachRefusal::Relayed,
-    ReachRefusal::NoReservation,
-    ReachRefusal::Same,
-    ReachRefusal::NoSession,
-    ReachRefusal::AddressChanged,
+const REFUSALS: [NatRefusal; 12] = [
+    NatRefusal::Unsupported,
+    NatRefusal::Malformed,
+    NatRefusal::Busy,
+    NatRefusal::TooSmall,
+    NatRefusal::BadAddress,
+    NatRefusal::NoTarget,
+    NatRefusal::Full,
+    NatRefusal::Relayed,
+    NatRefusal::NoReservation,
+    NatRefusal::Same,
+    NatRefusal::NoSession,
+    NatRefusal::AddressChanged,
 ];
 
 /// A request, and an answer that may be given to it.
-fn exchange() -> impl Strategy<Value = (ReachRequest, ReachAnswer)> {
+fn exchange() -> impl Strategy<Value = (NatRequest, NatResponse)> {
     let parts = (
         socket(Family::Both),
         any::<[bool; 4]>(),
@@ -124,27 +121,27 @@ fn exchange() -> impl Strategy<Value = (ReachRequest, ReachAnswer)> {
             (observed, flags, session, hosts, limits, (seconds, wait), (class, candidates), refusal),
         )| {
             let answer = match asked {
-                _ if flags[2] => ReachAnswer::Refused(REFUSALS[refusal]),
-                ReachRequest::Hello => ReachAnswer::Hello {
+                _ if flags[2] => NatResponse::Refused(REFUSALS[refusal]),
+                NatRequest::Hello => NatResponse::Hello {
                     observed,
                     is_server: flags[0],
                     relays: flags[1],
-                    also: flags[3].then_some(observed),
+                    other_address: flags[3].then_some(observed),
                 },
-                ReachRequest::Reserve => ReachAnswer::Reserved {
+                NatRequest::Reserve => NatResponse::Reserved {
                     lifetime: Duration::from_secs(seconds),
                     limits,
                 },
-                ReachRequest::Keep => ReachAnswer::Kept { observed },
-                ReachRequest::Open { .. } => ReachAnswer::Opened {
+                NatRequest::Refresh => NatResponse::Refreshed { observed },
+                NatRequest::Open { .. } => NatResponse::Opened {
                     session,
                     peer_host: hosts.0,
-                    seen: observed,
+                    observed,
                     limits,
                 },
-                ReachRequest::Meet { .. } => ReachAnswer::Meet { wait },
-                ReachRequest::Candidates { .. } => ReachAnswer::Candidates { class, candidates },
-                _ => ReachAnswer::Done,
+                NatRequest::SyncRequest { .. } => NatResponse::Sync { wait },
+                NatRequest::Candidates { .. } => NatResponse::Candidates { class, candidates },
+                _ => NatResponse::Done,
             };
             (asked, answer)
         },
@@ -157,31 +154,31 @@ proptest! {
     #[test]
     fn every_request_comes_back(request in request()) {
         let frame = request.encode().unwrap();
-        prop_assert!(frame.len() <= MAX_REACH_FRAME - MAX_EXTENSION_BYTES);
+        prop_assert!(frame.len() <= MAX_NAT_FRAME - MAX_EXTENSION_BYTES);
         match request {
-            ReachRequest::Check { .. } => prop_assert_eq!(frame.len(), CHECK_BYTES),
-            ReachRequest::DialBack { .. } => prop_assert_eq!(frame.len(), DIAL_BACK_BYTES),
+            NatRequest::Check { .. } => prop_assert_eq!(frame.len(), CHECK_BYTES),
+            NatRequest::DialBack { .. } => prop_assert_eq!(frame.len(), DIAL_BACK_BYTES),
             _ => {}
         }
-        prop_assert_eq!(ReachRequest::decode(&frame, Scope::Any), Ok(request));
+        prop_assert_eq!(NatRequest::decode(&frame, Scope::Any), Ok(request));
     }
 
     #[test]
     fn every_answer_comes_back((asked, answer) in exchange()) {
         let frame = answer.encode(&asked).unwrap();
-        prop_assert!(frame.len() <= MAX_REACH_FRAME - MAX_EXTENSION_BYTES);
-        prop_assert_eq!(ReachAnswer::decode(&frame, &asked, Scope::Any), Ok(answer));
+        prop_assert!(frame.len() <= MAX_NAT_FRAME - MAX_EXTENSION_BYTES);
+        prop_assert_eq!(NatResponse::decode(&frame, &asked, Scope::Any), Ok(answer));
     }
 
     #[test]
     fn an_answer_to_something_else_is_refused((asked, answer) in exchange(), other in request()) {
         let frame = answer.encode(&asked).unwrap();
         let fits = std::mem::discriminant(&asked) == std::mem::discriminant(&other);
-        let is_refusal = matches!(answer, ReachAnswer::Refused(_));
-        let read = ReachAnswer::decode(&frame, &other, Scope::Any);
+        let is_refusal = matches!(answer, NatResponse::Refused(_));
+        let read = NatResponse::decode(&frame, &other, Scope::Any);
         match fits || is_refusal {
             true => prop_assert_eq!(read, Ok(answer)),
-            false => prop_assert_eq!(read, Err(DecodeError::UnexpectedAnswer(frame[1]))),
+            false => prop_assert_eq!(read, Err(DecodeError::UnexpectedResponse(frame[1]))),
         }
     }
 }
@@ -196,14 +193,14 @@ fn arbitrary_bytes_are_read_or_refused() {
             let kind = bytes.first().copied().unwrap_or_default();
             let framed = [&[1, 0x20 | kind & 0x8f, 0], bytes].concat();
             for frame in [Bytes::copy_from_slice(bytes), framed.into()] {
-                if let Ok(request) = ReachRequest::decode(&frame, Scope::Any) {
+                if let Ok(request) = NatRequest::decode(&frame, Scope::Any) {
                     let again = request.encode().unwrap();
-                    assert_eq!(ReachRequest::decode(&again, Scope::Any), Ok(request));
+                    assert_eq!(NatRequest::decode(&again, Scope::Any), Ok(request));
                 }
                 for (_, asked) in requests() {
-                    if let Ok(answer) = ReachAnswer::decode(&frame, &asked, Scope::Any) {
+                    if let Ok(answer) = NatResponse::decode(&frame, &asked, Scope::Any) {
                         let again = answer.encode(&asked).unwrap();
-                        assert_eq!(ReachAnswer::decode(&again, &asked, Scope::Any), Ok(answer));
+                        assert_eq!(NatResponse::decode(&again, &asked, Scope::Any), Ok(answer));
                     }
                 }
             }
@@ -219,19 +216,19 @@ fn frames_that_are_cut_or_lengthened_are_refused() {
         for end in 0..frame.len() {
             let cut = frame.slice(..end);
             assert!(
-                ReachRequest::decode(&cut, Scope::Any).is_err(),
+                NatRequest::decode(&cut, Scope::Any).is_err(),
                 "{request:?} cut at {end}"
             );
         }
         let longer = Bytes::from([&frame[..], &[0]].concat());
-        let refused = ReachRequest::decode(&longer, Scope::Any);
+        let refused = NatRequest::decode(&longer, Scope::Any);
         assert_eq!(refused, Err(DecodeError::TrailingBytes), "{request:?}");
     }
 }
 
 #[test]
 fn every_reason_to_refuse_a_frame_has_a_name() {
-    let read = |frame: &[u8]| ReachRequest::decode(&Bytes::copy_from_slice(frame), Scope::Any);
+    let read = |frame: &[u8]| NatRequest::decode(&Bytes::copy_from_slice(frame), Scope::Any);
     assert_eq!(read(&[1, 0x21]), Err(DecodeError::Truncated));
     assert_eq!(read(&[2, 0x21, 0, 0]), Err(DecodeError::UnknownVersion(2)));
     assert_eq!(read(&[1, 0x21, 0x10, 0]), Err(DecodeError::UnknownFlags(0x10)));
@@ -239,7 +236,7 @@ fn every_reason_to_refuse_a_frame_has_a_name() {
     for kind in [0x00, 0x01, 0x06, 0x20, 0x2d, 0x81, 0xa1, 0xff] {
         assert_eq!(read(&[1, kind, 0, 0]), Err(DecodeError::UnknownKind(kind)));
     }
-    let large = vec![0; MAX_REACH_FRAME + 1];
+    let large = vec![0; MAX_NAT_FRAME + 1];
     assert_eq!(read(&large), Err(DecodeError::TooLarge));
     let many = [&[1, 0x2c, 0, 0, MAX_CANDIDATES as u8 + 1][..], &[0; 200]].concat();
     assert_eq!(read(&many), Err(DecodeError::TooManyElements("candidates")));
@@ -252,7 +249,7 @@ fn every_reason_to_refuse_a_frame_has_a_name() {
     assert_eq!(read(&padding), Err(DecodeError::Truncated));
 
     let answer =
-        |frame: &[u8]| ReachAnswer::decode(&Bytes::copy_from_slice(frame), &ReachRequest::Hello, Scope::Any);
+        |frame: &[u8]| NatResponse::decode(&Bytes::copy_from_slice(frame), &NatRequest::Hello, Scope::Any);
     let hello = |is_server, relays| [1, 0xa1, 0, 0, 1, 2, 3, 4, 9, is_server, relays, 0];
     assert!(answer(&hello(1, 0)).is_ok());
     assert_eq!(answer(&hello(2, 0)), Err(DecodeError::Body));
@@ -260,26 +257,26 @@ fn every_reason_to_refuse_a_frame_has_a_name() {
     // A reason that only a later version knows.
     assert_eq!(
         answer(&[1, 0xff, 0, 99, 0]),
-        Ok(ReachAnswer::Refused(ReachRefusal::Unsupported))
+        Ok(NatResponse::Refused(NatRefusal::Unsupported))
     );
 }
 
 #[test]
 fn a_refusal_says_what_is_wrong_with_a_request() {
-    let of = |error| ReachRefusal::of_error(&error);
-    assert_eq!(of(DecodeError::UnknownKind(9)), ReachRefusal::Unsupported);
-    assert_eq!(of(DecodeError::Truncated), ReachRefusal::Malformed);
+    let of = |error| NatRefusal::of_error(&error);
+    assert_eq!(of(DecodeError::UnknownKind(9)), NatRefusal::Unsupported);
+    assert_eq!(of(DecodeError::Truncated), NatRefusal::Malformed);
 }
 
 #[test]
 fn a_wait_is_never_longer_than_can_be_written() {
-    let go = ReachRequest::Go {
-        session: SessionId(1),
+    let go = NatRequest::Sync {
+        session: CircuitId(1),
         wait: Duration::from_secs(3600),
     };
-    let read = ReachRequest::decode(&go.encode().unwrap(), Scope::Any).unwrap();
-    let expected = ReachRequest::Go {
-        session: SessionId(1),
+    let read = NatRequest::decode(&go.encode().unwrap(), Scope::Any).unwrap();
+    let expected = NatRequest::Sync {
+        session: CircuitId(1),
         wait: LONGEST_WAIT,
     };
     assert_eq!(read, expected);
@@ -293,19 +290,19 @@ fn candidates_outside_of_the_scope_are_left_out() {
     };
     let lan = candidate("192.168.0.7:4000", CandidateKind::Lan);
     let far = candidate("8.8.8.8:4000", CandidateKind::Observed);
-    let asked = ReachRequest::Candidates {
-        class: NatClass::Unknown,
+    let asked = NatRequest::Candidates {
+        class: NatMapping::Unknown,
         candidates: vec![lan, candidate("10.0.0.1:4000", CandidateKind::Observed), far],
     };
-    let read = ReachRequest::decode(&asked.encode().unwrap(), Scope::Global);
-    let ReachRequest::Candidates { candidates, .. } = read.unwrap() else {
+    let read = NatRequest::decode(&asked.encode().unwrap(), Scope::Global);
+    let NatRequest::Candidates { candidates, .. } = read.unwrap() else {
         panic!("candidates");
     };
     assert_eq!(candidates, [lan, far]);
 }
 
-fn session_of_document() -> SessionId {
-    SessionId(0x0102_0304_0506_0708)
+fn session_of_document() -> CircuitId {
+    CircuitId(0x0102_0304_0506_0708)
 }
 
 fn seen() -> SocketAddr {
@@ -335,61 +332,61 @@ fn what_the_document_prints_is_what_the_codec_writes_and_reads() {
 
     let frame = |name: &str| Bytes::from(unhex(&printed[name]));
     for (name, request) in requests() {
-        let read = ReachRequest::decode(&frame(name), Scope::Any);
+        let read = NatRequest::decode(&frame(name), Scope::Any);
         assert_eq!(read, Ok(request), "{name}");
     }
     for (name, asked, answer) in answers() {
-        let read = ReachAnswer::decode(&frame(name), &asked, Scope::Any);
+        let read = NatResponse::decode(&frame(name), &asked, Scope::Any);
         assert_eq!(read, Ok(answer), "{name}");
     }
 }
 
 /// Each request of the document.
-fn requests() -> Vec<(&'static str, ReachRequest)> {
+fn requests() -> Vec<(&'static str, NatRequest)> {
     let session = session_of_document();
     vec![
-        ("hello", ReachRequest::Hello),
+        ("hello", NatRequest::Hello),
         (
             "check",
-            ReachRequest::Check {
+            NatRequest::Check {
                 address: seen(),
                 nonce: [9; 16],
             },
         ),
         (
             "dial_back",
-            ReachRequest::DialBack {
+            NatRequest::DialBack {
                 address: "[2001:db8::2]:251".parse().unwrap(),
                 nonce: [9; 16],
             },
         ),
-        ("reserve", ReachRequest::Reserve),
-        ("keep", ReachRequest::Keep),
-        ("release", ReachRequest::Release),
-        ("open", ReachRequest::Open { to: id_of(2) }),
+        ("reserve", NatRequest::Reserve),
+        ("keep", NatRequest::Refresh),
+        ("release", NatRequest::Release),
+        ("open", NatRequest::Open { to: id_of(2) }),
         (
             "incoming",
-            ReachRequest::Incoming {
+            NatRequest::Incoming {
                 session,
                 from: id_of(1),
                 from_host: seen().ip(),
-                seen: "[2001:db8::2]:4001".parse().unwrap(),
-                limits: SessionLimits::of(&RelayConfig::default()),
+                observed: "[2001:db8::2]:4001".parse().unwrap(),
+                limits: CircuitLimits::of(&RelayConfig::default()),
             },
         ),
-        ("close", ReachRequest::Close { session }),
-        ("meet", ReachRequest::Meet { session }),
+        ("close", NatRequest::Close { session }),
+        ("meet", NatRequest::SyncRequest { session }),
         (
             "go",
-            ReachRequest::Go {
+            NatRequest::Sync {
                 session,
                 wait: Duration::from_millis(300),
             },
         ),
         (
             "candidates",
-            ReachRequest::Candidates {
-                class: NatClass::EndpointIndependent,
+            NatRequest::Candidates {
+                class: NatMapping::EndpointIndependent,
                 candidates: vec![
                     Candidate {
                         address: "192.168.0.7:4000".parse().unwrap(),
@@ -406,67 +403,67 @@ fn requests() -> Vec<(&'static str, ReachRequest)> {
 }
 
 /// Each answer of the document, and the request that it answers.
-fn answers() -> Vec<(&'static str, ReachRequest, ReachAnswer)> {
-    let (session, limits) = (session_of_document(), SessionLimits::of(&RelayConfig::default()));
-    let hello = ReachAnswer::Hello {
+fn answers() -> Vec<(&'static str, NatRequest, NatResponse)> {
+    let (session, limits) = (session_of_document(), CircuitLimits::of(&RelayConfig::default()));
+    let hello = NatResponse::Hello {
         observed: seen(),
         is_server: true,
         relays: false,
-        also: None,
+        other_address: None,
     };
-    let check = ReachRequest::Check {
+    let check = NatRequest::Check {
         address: seen(),
         nonce: [9; 16],
     };
-    let opened = ReachAnswer::Opened {
+    let opened = NatResponse::Opened {
         session,
         peer_host: "2001:db8::2".parse().unwrap(),
-        seen: seen(),
+        observed: seen(),
         limits,
     };
-    let reserved = ReachAnswer::Reserved {
+    let reserved = NatResponse::Reserved {
         lifetime: Duration::from_secs(3600),
         limits,
     };
-    let meet = ReachAnswer::Meet { wait: Duration::ZERO };
-    let candidates = ReachAnswer::Candidates {
-        class: NatClass::EndpointDependent,
+    let meet = NatResponse::Sync { wait: Duration::ZERO };
+    let candidates = NatResponse::Candidates {
+        class: NatMapping::EndpointDependent,
         candidates: Vec::new(),
     };
-    let hello_of_both = ReachAnswer::Hello {
+    let hello_of_both = NatResponse::Hello {
         observed: seen(),
         is_server: true,
         relays: false,
-        also: Some("[2001:db8::2]:4000".parse().unwrap()),
+        other_address: Some("[2001:db8::2]:4000".parse().unwrap()),
     };
     vec![
-        ("hello, answered", ReachRequest::Hello, hello),
+        ("hello, answered", NatRequest::Hello, hello),
         (
             "hello, answered by a node of both families",
-            ReachRequest::Hello,
+            NatRequest::Hello,
             hello_of_both,
         ),
-        ("check, passed on", check, ReachAnswer::Done),
-        ("reserve, granted", ReachRequest::Reserve, reserved),
+        ("check, passed on", check, NatResponse::Done),
+        ("reserve, granted", NatRequest::Reserve, reserved),
         (
             "keep, answered",
-            ReachRequest::Keep,
-            ReachAnswer::Kept { observed: seen() },
+            NatRequest::Refresh,
+            NatResponse::Refreshed { observed: seen() },
         ),
-        ("open, granted", ReachRequest::Open { to: id_of(2) }, opened),
-        ("meet, answered", ReachRequest::Meet { session }, meet),
+        ("open, granted", NatRequest::Open { to: id_of(2) }, opened),
+        ("meet, answered", NatRequest::SyncRequest { session }, meet),
         (
             "candidates, answered",
-            ReachRequest::Candidates {
-                class: NatClass::Unknown,
+            NatRequest::Candidates {
+                class: NatMapping::Unknown,
                 candidates: Vec::new(),
             },
             candidates,
         ),
         (
             "refused, no place",
-            ReachRequest::Open { to: id_of(2) },
-            ReachAnswer::Refused(ReachRefusal::NoReservation),
+            NatRequest::Open { to: id_of(2) },
+            NatResponse::Refused(NatRefusal::NoReservation),
         ),
     ]
 }

@@ -27,8 +27,8 @@ use crate::engine::driver::{Driver, DriverParts};
 use crate::engine::handle::{DriverHandle, Startup};
 use crate::engine::membership::{JoinState, RecentContacts, TableState};
 use crate::engine::rpc::Rpc;
-use crate::node::{Applications, Inner, ProxyError, TransportAccess, WithdrawRecord};
-use crate::peer::{NeighbourAddresses, identify};
+use crate::node::{Inner, PeerConnector, ProxyError, TransportAccess, WithdrawRecord};
+use crate::peer::{MdnsAddresses, identify};
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::Policy;
 use crate::storage::{self, Storage};
@@ -57,7 +57,7 @@ impl Builder {
         let initial_role = initial_role(self.role, reachability.as_ref());
         let config = Arc::new(self.core_config(initial_role)?);
         let seed = getrandom::u64().map_err(|error| SpawnError::System(io::Error::other(error)))?;
-        let deny_list = self.deny.take().unwrap_or_default();
+        let deny_list = self.deny_list.take().unwrap_or_default();
         let policy = Arc::new(Policy::new(rules, self.validator.clone(), deny_list));
         let records_file = files.as_ref().map(|files| files.path("records.redb"));
         let (storage, reader) = self.start_storage(id, records_file, policy.clone()).await?;
@@ -190,16 +190,16 @@ impl Builder {
             keypair,
             network,
             rules,
-            quorum: config.read_quorum(),
+            read_quorum: config.read_quorum(),
             write_quorum: config.write_quorum(),
             k: config.k,
             role,
-            presence: reachability,
+            reachability,
             published,
             withdraw_record,
             stores: config.stores,
             policy,
-            seen: Mutex::default(),
+            version_cache: Mutex::default(),
             scope,
             events,
             join,
@@ -237,10 +237,10 @@ impl Builder {
         policy: Arc<Policy>,
     ) -> Result<(Arc<Storage>, Reader), SpawnError> {
         let limits = Limits {
-            around: Some(id),
+            local_id: Some(id),
             ..self.limits
         };
-        let (backend, judge) = (self.store.0.clone(), self.judge.0.clone());
+        let (backend, judge) = (self.store.0.clone(), self.put_rule.0.clone());
         // Opening reads an index entry of each record, which takes a second for a million of them.
         let started = tokio::task::spawn_blocking(move || {
             let mut store = match (backend, file) {
@@ -249,13 +249,13 @@ impl Builder {
                 (None, None) => Store::in_memory(limits),
             };
             if let Some(judge) = judge {
-                store = store.judged_by(judge);
+                store = store.with_put_rule(judge);
             }
             let reader = store.reader();
             let storage = Storage::start(store, policy.clone()).map_err(SpawnError::System)?;
             let removed = storage::purge(&reader, &storage, &policy)?;
             if removed > 0 {
-                tracing::info!(removed, "records on the deny-list were removed");
+                tracing::info!(removed, "records on the deny list were removed");
             }
             Ok((Arc::new(storage), reader))
         });
@@ -276,7 +276,7 @@ fn open_redb(path: PathBuf) -> Result<RedbBackend, SpawnError> {
 fn transport_access<T: Transport>(
     transport: &Arc<T>,
     quic: Option<Arc<QuicTransport>>,
-    mdns_addresses: Option<NeighbourAddresses>,
+    mdns_addresses: Option<MdnsAddresses>,
 ) -> TransportAccess<T::Address> {
     let (identifying, counting, requesting) = (transport.clone(), transport.clone(), transport.clone());
     let mdns_addresses = mdns_addresses.unwrap_or_else(|| Box::new(|_| Vec::new()));
@@ -288,7 +288,7 @@ fn transport_access<T: Transport>(
         request: Box::new(move |to, frame, progress| {
             let transport = requesting.clone();
             Box::pin(async move {
-                let answer = transport.request_reporting(to, frame, progress).await;
+                let answer = transport.request_with_progress(to, frame, progress).await;
                 answer.map_err(|error| ProxyError {
                     failure: error.failure(),
                     reason: error.to_string(),
@@ -296,7 +296,7 @@ fn transport_access<T: Transport>(
             })
         }),
         stats: Box::new(move || counting.stats()),
-        silence: quic.clone().map(|quic| Box::new(move || quic.silence()) as _),
-        applications: quic.map(|quic| Applications::new(quic, mdns_addresses)),
+        silence: quic.clone().map(|quic| Box::new(move || quic.blackhole()) as _),
+        applications: quic.map(|quic| PeerConnector::new(quic, mdns_addresses)),
     }
 }

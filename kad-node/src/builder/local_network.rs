@@ -17,7 +17,7 @@ use crate::connectivity::port_mapping::{LocalPort, PortMapping};
 use crate::connectivity::role::Role;
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::TableState;
-use crate::peer::{NeighbourAddresses, Peer};
+use crate::peer::{MdnsAddresses, Peer};
 
 /// Whether a node announces itself over mDNS, and joins through nodes that do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -26,7 +26,7 @@ pub enum Mdns {
     /// Neither announce nor listen.
     Off,
     /// Only listen, for short-lived nodes.
-    Hear,
+    ListenOnly,
     /// Both, unless the node or all of its bootstrap nodes listen on loopback.
     #[default]
     Auto,
@@ -44,7 +44,7 @@ impl Mdns {
         let is_on_one_machine = is_loopback(listen) || !peers.is_empty() && peers.iter().all(is_local);
         match self {
             Self::Off => false,
-            Self::Hear | Self::Auto => !is_on_one_machine,
+            Self::ListenOnly | Self::Auto => !is_on_one_machine,
             Self::Always => true,
         }
     }
@@ -97,7 +97,7 @@ impl LocalNetwork {
                 network: builder.network_id(),
                 listen: listen.clone(),
                 bound: bound.to_vec(),
-                announces: builder.mdns != Mdns::Hear,
+                announces: builder.mdns != Mdns::ListenOnly,
             };
             let dialer = Dialer {
                 transport: transport.clone(),
@@ -108,7 +108,7 @@ impl LocalNetwork {
         });
         #[cfg(feature = "port-mapping")]
         let mapping = match (&interfaces, builder.scope) {
-            (Some(interfaces), Some(scope)) if builder.port_mapping && builder.reach => {
+            (Some(interfaces), Some(scope)) if builder.port_mapping && builder.nat => {
                 let port = LocalPort::of(listen, bound, scope);
                 port.map(|port| PortMapping::start(port, interfaces.changes.clone()))
             }
@@ -122,9 +122,9 @@ impl LocalNetwork {
             let notify = move |event| match event {
                 LocalEvent::NetworkChanged(addresses) => {
                     quic.network_changed();
-                    quic.reach().network_changed(addresses);
+                    quic.reachability().network_changed(addresses);
                 }
-                LocalEvent::Mapped(address) => quic.reach().set_mapped(address.into_iter().collect()),
+                LocalEvent::Mapped(address) => quic.reachability().set_mapped(address.into_iter().collect()),
             };
             let (addresses, changes) = (interfaces.addresses.clone(), interfaces.changes.clone());
             tokio::spawn(report(addresses, changes, mapped, notify))
@@ -146,7 +146,7 @@ impl LocalNetwork {
     }
 
     /// Looks up the addresses that mDNS has found for a node; `None` if mDNS is off.
-    pub(super) fn mdns_addresses(&self) -> Option<NeighbourAddresses> {
+    pub(super) fn mdns_addresses(&self) -> Option<MdnsAddresses> {
         #[cfg(feature = "mdns")]
         if let Some(discovery) = &self.discovery {
             return Some(Box::new(discovery.addresses()));
@@ -232,7 +232,7 @@ mod tests {
                 "{listen:?} {bootstrap:?}"
             );
             assert_eq!(
-                Mdns::Hear.is_wanted(listen, &bootstrap),
+                Mdns::ListenOnly.is_wanted(listen, &bootstrap),
                 wanted,
                 "{listen:?} {bootstrap:?}"
             );

@@ -16,7 +16,7 @@ use crate::clock::unix_now;
 use crate::connectivity::saved_contacts;
 use crate::engine::driver::DriverCommand;
 use crate::engine::handle::{WeakDriverHandle, contacts_of};
-use crate::node::{Running, ShutdownReport};
+use crate::node::{ShutdownFn, ShutdownReport};
 use crate::storage::Storage;
 use crate::storage::data_directory::DataDirectory;
 
@@ -49,7 +49,7 @@ impl<T: Transport> Supervisor<T> {
         self,
         mut driver: JoinHandle<Kademlia<T::Address>>,
         local_network: LocalNetwork,
-    ) -> Running {
+    ) -> ShutdownFn {
         let task = tokio::spawn(async move {
             let mut next_save = Instant::now() + FIRST_SAVE_INTERVAL;
             let machine = loop {

@@ -252,7 +252,7 @@ pub(crate) struct StoreArgs {
 impl StoreArgs {
     pub(crate) fn options(&self) -> PutOptions {
         // The node stops with the command, so nothing can be left to do in the background.
-        let options = PutOptions::default().settle(true);
+        let options = PutOptions::default().wait_for_all(true);
         options.ttl(self.ttl).quorum(usize::from(self.quorum))
     }
 }

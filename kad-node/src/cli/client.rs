@@ -66,7 +66,7 @@ pub(crate) async fn run<T>(
         biased;
         failure = failure => Err(failure),
         result = work(node) => result,
-        () = node.ended() => Err(Failure::new(
+        () = node.stopped() => Err(Failure::new(
             "the node has stopped unexpectedly; run the command again with RUST_LOG=error to see why",
         )),
     };
@@ -85,7 +85,7 @@ pub(crate) fn client(builder: Builder, keypair: Keypair) -> Builder {
 pub(crate) fn dht_client(settings: &Settings) -> Result<Builder, Failure> {
     // With a bootstrap node, the command does not wait for mDNS.
     let mdns = match settings.bootstrap.is_empty() {
-        true => Mdns::Hear,
+        true => Mdns::ListenOnly,
         false => Mdns::Off,
     };
     Ok(client(settings.builder(mdns)?, client_key(None)?))

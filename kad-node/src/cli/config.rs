@@ -183,11 +183,11 @@ impl Default for IntervalsTable {
     fn default() -> Self {
         let core = Config::default();
         Self {
-            refresh: core.refresh,
-            repair: core.repair,
+            refresh: core.refresh_interval,
+            repair: core.repair_interval,
             // Service managers wait longer than this before they kill a process.
             hand_off: Duration::from_secs(5),
-            republish: core.republish,
+            republish: core.republish_interval,
             crawl: FullTable::default().crawl_interval,
         }
     }
@@ -314,7 +314,7 @@ impl Settings {
             max_own_records: limits.own_records,
             max_own_bytes: limits.own_bytes,
             // The builder sets it to the node's id.
-            around: None,
+            local_id: None,
         }
     }
 
@@ -333,9 +333,9 @@ impl Settings {
     fn core(&self) -> Config {
         let (limits, intervals) = (&self.limits, &self.intervals);
         let mut core = Config::for_network(&self.parameters);
-        core.refresh = intervals.refresh;
-        core.repair = intervals.repair;
-        core.republish = intervals.republish;
+        core.refresh_interval = intervals.refresh;
+        core.repair_interval = intervals.repair;
+        core.republish_interval = intervals.republish;
         core.max_queries = limits.queries;
         core.stores = self.stores;
         core

@@ -74,7 +74,7 @@ pub(crate) struct ConnectArgs {
 
 /// A node that connects to peers, also through NATs.
 pub(super) fn dialer(settings: &Settings, keypair: Keypair) -> Result<Builder, Failure> {
-    Ok(client(settings.builder(Mdns::Hear)?, keypair).reach(true))
+    Ok(client(settings.builder(Mdns::ListenOnly)?, keypair).reach(true))
 }
 
 /// Connects to a peer. Also returns the time that it took to find its addresses.
@@ -153,7 +153,7 @@ fn admission_hint(own: NodeId) -> String {
 fn was_refused(connection: &Connection) -> bool {
     matches!(
         connection.closed().now_or_never(),
-        Some(ConnectionError::ClosedByPeer | ConnectionError::Forgotten)
+        Some(ConnectionError::ClosedByPeer | ConnectionError::Reset)
     )
 }
 

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use kad_node::crawl::{CrawlProgress, DEFAULT_MAX_NODES, DEFAULT_PARALLEL, GroupSizes, MAX_PARALLEL};
-use kad_node::{Crawl, CrawlOptions};
+use kad_node::{CrawlOptions, CrawlReport};
 use serde_json::{Value, json};
 
 use super::arguments::ClientArgs;
@@ -55,7 +55,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         let mut signal = None;
         let stopped = async { signal = Some(signals.recv().await) };
         let bar = Progress::nodes("crawling");
-        let watch = |at: CrawlProgress| bar.set_count(at.settled, at.heard);
+        let watch = |at: CrawlProgress| bar.set_count(at.resolved, at.discovered);
         let crawl = node.crawl_until(options, stopped, watch).await?;
         drop(bar);
         let output = Output::new(report_json(&crawl), report_text(&crawl));
@@ -67,7 +67,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     .await
 }
 
-fn report_json(crawl: &Crawl) -> Value {
+fn report_json(crawl: &CrawlReport) -> Value {
     let mut latency = json!({ "nodes": crawl.latency.nodes() });
     for (name, share) in QUANTILES {
         latency[name] = json!(crawl.latency.quantile(share).map(millis));
@@ -90,17 +90,17 @@ fn report_json(crawl: &Crawl) -> Value {
     });
     json!({
         "size": crawl.size,
-        "heard": crawl.heard,
+        "heard": crawl.discovered,
         "reachable": crawl.reachable,
         "refused": crawl.refused,
         "dead": crawl.dead,
         "unknown": crawl.unknown,
-        "left_out": crawl.left_out,
+        "left_out": crawl.skipped,
         "stopped": crawl.stopped,
         "complete": crawl.is_complete(),
         "requests": crawl.requests,
         "unanswered": crawl.unanswered,
-        "took_ms": millis(crawl.took),
+        "took_ms": millis(crawl.elapsed),
         "latency_ms": latency,
         "latency_histogram": histogram,
         "groups": {
@@ -112,7 +112,7 @@ fn report_json(crawl: &Crawl) -> Value {
     })
 }
 
-fn report_text(crawl: &Crawl) -> String {
+fn report_text(crawl: &CrawlReport) -> String {
     let mut parts = vec![summary(crawl)];
     if crawl.latency.nodes() > 0 {
         parts.push(latency(crawl));
@@ -125,12 +125,12 @@ fn report_text(crawl: &Crawl) -> String {
     parts.join("\n\n")
 }
 
-fn summary(crawl: &Crawl) -> String {
+fn summary(crawl: &CrawlReport) -> String {
     let mut table = table(&[]);
-    let each = crawl.requests as f64 / crawl.heard.max(1) as f64;
+    let each = crawl.requests as f64 / crawl.discovered.max(1) as f64;
     let mut row = |name: &str, value: String| _ = table.add_row([name, &value]);
     row("size of the network", crawl.size.to_string());
-    row("nodes found", crawl.heard.to_string());
+    row("nodes found", crawl.discovered.to_string());
     row("  reachable", crawl.reachable.to_string());
     if crawl.refused > 0 {
         row("    refused to answer", crawl.refused.to_string());
@@ -141,11 +141,11 @@ fn summary(crawl: &Crawl) -> String {
     }
     row("requests", format!("{}, {each:.1} for each node", crawl.requests));
     row("  unanswered", crawl.unanswered.to_string());
-    row("duration", format!("{:.2} s", crawl.took.as_secs_f64()));
+    row("duration", format!("{:.2} s", crawl.elapsed.as_secs_f64()));
     table.trim_fmt()
 }
 
-fn latency(crawl: &Crawl) -> String {
+fn latency(crawl: &CrawlReport) -> String {
     let mut text = "round trips".to_owned();
     for (name, share) in QUANTILES {
         let time = crawl.latency.quantile(share).unwrap_or_default();
@@ -160,7 +160,7 @@ fn latency(crawl: &Crawl) -> String {
     text
 }
 
-fn buckets(crawl: &Crawl) -> String {
+fn buckets(crawl: &CrawlReport) -> String {
     let mut table = table(&["bucket", "contacts per node", "checked", "dead", "share"]);
     for bucket in &crawl.buckets {
         table.add_row([
@@ -175,7 +175,7 @@ fn buckets(crawl: &Crawl) -> String {
 }
 
 /// The address groups with the most nodes; `None` if no node has a public address.
-fn groups(crawl: &Crawl) -> Option<String> {
+fn groups(crawl: &CrawlReport) -> Option<String> {
     let groups = &crawl.groups;
     if groups.wide.distinct == 0 {
         return None;
@@ -194,15 +194,15 @@ fn groups(crawl: &Crawl) -> Option<String> {
 }
 
 /// Why the results may not cover the whole network.
-fn caveats(crawl: &Crawl) -> Vec<String> {
+fn caveats(crawl: &CrawlReport) -> Vec<String> {
     let mut all = Vec::new();
     if crawl.stopped {
         all.push("stopped early: these are the results so far".to_owned());
     }
-    if crawl.left_out > 0 {
+    if crawl.skipped > 0 {
         all.push(format!(
             "the limit on nodes was reached, and {} answers named further ones; allow more with --max-nodes",
-            crawl.left_out
+            crawl.skipped
         ));
     }
     if crawl.unknown > 0 && !crawl.stopped {

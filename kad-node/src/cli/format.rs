@@ -84,7 +84,7 @@ pub(crate) fn addresses(address: &QuicAddress) -> Vec<String> {
 pub(crate) fn stored_json(stored: &Stored<QuicAddress>) -> Value {
     let fields = json!({
         "key": stored.key.to_string(),
-        "copies": stored.copies(),
+        "copies": stored.replicas(),
         "stored_at": stored.holders.iter().map(contact_json).collect::<Vec<_>>(),
         "refused": stored.refused,
     });
@@ -92,7 +92,7 @@ pub(crate) fn stored_json(stored: &Stored<QuicAddress>) -> Value {
 }
 
 pub(crate) fn stored_text(stored: &Stored<QuicAddress>) -> String {
-    replicas(stored.expires, &stored.copies().to_string(), &stored.holders)
+    replicas(stored.expires, &stored.replicas().to_string(), &stored.holders)
 }
 
 /// When a record expires, how many replicas it has, and where.

@@ -8,7 +8,7 @@ use std::{fs, io};
 use clap::Args;
 use futures::stream::{self, StreamExt as _};
 use kad_node::Node;
-use kad_node::files::{FetchOptions, FetchedFile, GetFileError, Reference, ReferenceError};
+use kad_node::files::{FetchedFile, GetFileError, GetFileOptions, Reference, ReferenceError};
 use serde_json::json;
 use zeroize::Zeroizing;
 
@@ -68,7 +68,7 @@ async fn read_reference(argument: &str) -> Result<Reference, Failure> {
 }
 
 pub(crate) async fn get(args: GetArgs) -> CommandResult {
-    let options = FetchOptions::default().max_bytes(args.max_bytes.unwrap_or(u64::MAX));
+    let options = GetFileOptions::default().max_bytes(args.max_bytes.unwrap_or(u64::MAX));
     let (client, output) = (&args.client, args.output.as_deref());
     if let (Some(list), Some(directory)) = (&args.list, output) {
         return get_list(client, list, directory, options).await;
@@ -86,7 +86,7 @@ pub(crate) async fn get(args: GetArgs) -> CommandResult {
             "bytes": fetched.bytes,
             "chunks": fetched.chunks,
             "restored": fetched.restored,
-            "requests": fetched.rpcs,
+            "requests": fetched.requests,
             "output": output.map(|path| path.display().to_string()),
         });
         let text = written_text(output, fetched.bytes);
@@ -99,7 +99,7 @@ pub(crate) async fn get(args: GetArgs) -> CommandResult {
 async fn download(
     node: &Node,
     file: &Reference,
-    options: FetchOptions,
+    options: GetFileOptions,
     mut sink: Sink,
 ) -> Result<FetchedFile, Failure> {
     let progress = Progress::bytes("fetching", None);
@@ -113,9 +113,11 @@ async fn download(
     let bounded = options.max_bytes(options.max_bytes.min(free));
     let fetched = node.files().get(file, &mut sink.writer, bounded, report).await;
     let fetched = fetched.map_err(|error| match error {
-        GetFileError::TooLarge { bytes, .. } if bytes <= options.max_bytes => {
-            GetFileError::DiskFull { bytes, room: free }.into()
+        GetFileError::TooLarge { bytes, .. } if bytes <= options.max_bytes => GetFileError::DiskFull {
+            bytes,
+            available: free,
         }
+        .into(),
         GetFileError::Write(error) => sink.failed(&error),
         other => other.into(),
     })?;
@@ -148,7 +150,7 @@ impl<'a> OutputDirectory<'a> {
         node: &Node,
         file: &Reference,
         path: &Path,
-        options: FetchOptions,
+        options: GetFileOptions,
     ) -> Result<FetchedFile, Failure> {
         let created = self.create_parent(path);
         created.map_err(|error| Failure::usage(format!("the file cannot be written: {error}")))?;
@@ -189,7 +191,7 @@ async fn get_list(
     client: &ClientArgs,
     list: &Path,
     directory: &Path,
-    options: FetchOptions,
+    options: GetFileOptions,
 ) -> CommandResult {
     let lines = lists::read(list, lists::parse_download).await?;
     lists::check_paths(list, &lines)?;

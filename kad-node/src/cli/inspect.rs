@@ -4,7 +4,7 @@ use clap::Args;
 use kad_core::{Key, NodeId, Rejection, UnixTime};
 use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
-use kad_net::nat::observation::NatClass;
+use kad_net::nat::observation::NatMapping;
 use kad_net::quic::QuicAddress;
 use kad_node::{Mdns, NodeAddresses, Peer};
 use serde_json::json;
@@ -35,7 +35,7 @@ pub(crate) async fn find_node(args: FindNodeArgs) -> CommandResult {
         };
         // A node that shuts down publishes an empty peer record.
         let record = found.peer_record.as_ref();
-        if found.contact.is_none() && record.is_none_or(|record| record.is_nowhere()) {
+        if found.contact.is_none() && record.is_none_or(|record| record.is_unreachable()) {
             return Err(Failure::new(format!("the node {id} has shut down")));
         }
         Ok(describe_addresses(id, &found))
@@ -57,9 +57,9 @@ fn describe_addresses(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Output 
         CandidateKind::Relayed => "relayed",
     };
     let nat = record.map(|record| match record.class {
-        NatClass::Unknown => "unknown",
-        NatClass::EndpointIndependent => "endpoint-independent",
-        NatClass::EndpointDependent => "endpoint-dependent",
+        NatMapping::Unknown => "unknown",
+        NatMapping::EndpointIndependent => "endpoint-independent",
+        NatMapping::EndpointDependent => "endpoint-dependent",
     });
     let candidates = record.map_or(&[][..], |record| &record.candidates);
     let relays = record.map_or(&[][..], |record| &record.relays);
@@ -109,8 +109,8 @@ pub(crate) async fn closest(args: ClosestArgs) -> CommandResult {
         let fields = json!({
             "key": target.to_string(),
             "closest": all,
-            "requests": closest.effort.requests,
-            "took_ms": closest.effort.took.as_millis() as u64,
+            "requests": closest.stats.requests,
+            "took_ms": closest.stats.elapsed.as_millis() as u64,
         });
         Ok(Output::new(fields, text))
     })
@@ -140,7 +140,7 @@ pub(crate) async fn ping(args: PingArgs) -> CommandResult {
         let hint = "check the address, that the node runs there, and that --network and its secret are the same";
         let contact = identified.map_err(|failure| failure.with_hint(hint))?;
         let pong = node.ping(contact.clone()).await?;
-        let (stores, reason) = match node.refuses_records(contact.clone()).await? {
+        let (stores, reason) = match node.store_rejection(contact.clone()).await? {
             None => (Some(true), "yes"),
             Some(Rejection::StoresNothing | Rejection::ClientMode) => (Some(false), "no, by its configuration"),
             Some(Rejection::Busy) => (Some(false), "no: its disk is full or fails, or it is overloaded; see its log"),
@@ -149,7 +149,7 @@ pub(crate) async fn ping(args: PingArgs) -> CommandResult {
         };
         let ahead = i128::from(pong.unix.as_secs()) - i128::from(UnixTime::system().as_secs());
         let ahead = i64::try_from(ahead).unwrap_or(i64::MAX);
-        let round_trip = millis(pong.took);
+        let round_trip = millis(pong.rtt);
         let fields = json!({
             "id": contact.id.to_string(),
             "addresses": addresses(&contact.address),

@@ -100,7 +100,9 @@ pub(crate) async fn delete(args: DeleteArgs) -> CommandResult {
     let DeleteArgs { own, quorum } = args;
     let owner = own.signer.keypair()?;
     let mut options = MutableOptions::default();
-    options.put = PutOptions::default().quorum(usize::from(quorum)).settle(true);
+    options.put = PutOptions::default()
+        .quorum(usize::from(quorum))
+        .wait_for_all(true);
     options.expected = own.expected;
     with_node(&own.client, async |node| {
         let stored = node.delete_mutable(&owner, own.salt.as_bytes(), options).await?;

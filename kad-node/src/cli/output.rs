@@ -231,7 +231,7 @@ impl From<ConnectError> for Failure {
         match error {
             ConnectError::Node(error) => error.into(),
             ConnectError::Listen(_) => Self::usage(error),
-            ConnectError::Transport(quic::ConnectError::Ourselves) => Self::usage(
+            ConnectError::Transport(quic::ConnectError::SelfDial) => Self::usage(
                 "this is the id of this node itself; give that of the peer, which 'kad-node listen' prints there",
             ),
             error @ ConnectError::Transport(quic::ConnectError::NotListening { .. }) => {
@@ -254,7 +254,10 @@ impl From<NodeError> for Failure {
             NodeError::QuorumNotMet { acknowledged: 0, .. } => {
                 Self::new("no node acknowledged the record; try again")
             }
-            NodeError::QuorumNotMet { acknowledged, wanted } => Self::new(format!(
+            NodeError::QuorumNotMet {
+                acknowledged,
+                quorum: wanted,
+            } => Self::new(format!(
                 "{acknowledged} of the {wanted} nodes of the quorum acknowledged the record, and store it until it \
                  expires; try again, or lower --quorum"
             )),
@@ -328,7 +331,7 @@ impl From<GetFileError> for Failure {
             GetFileError::DiskFull { .. } => {
                 Self::usage(error).with_hint("make space there, or give another file with -o")
             }
-            GetFileError::TinyValues
+            GetFileError::MaxValueTooSmall
             | GetFileError::Target { .. }
             | GetFileError::Write(_)
             | GetFileError::Encrypted
@@ -401,7 +404,7 @@ mod tests {
         assert!(lost.message.contains("--bootstrap"));
         let few = Failure::from(NodeError::QuorumNotMet {
             acknowledged: 1,
-            wanted: 3,
+            quorum: 3,
         });
         assert_eq!(few.code, EXIT_FAILURE);
         assert!(few.message.contains("--quorum"));

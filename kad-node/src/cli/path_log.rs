@@ -46,7 +46,7 @@ fn path_json((at, path): &(Duration, PathReport)) -> Value {
         "remote": path.remote.map(|remote| remote.to_string()),
         "relay": path.relay.map(|relay| relay.to_string()),
         "rtt_ms": path.rtt.map(millis),
-        "why": &*path.why,
+        "why": &*path.reason,
     })
 }
 
@@ -174,9 +174,9 @@ fn record_path(stats: &mut Stats, path: PathReport, at: Duration) -> Option<Stri
         |last: &&mut PathReport| (last.kind, last.remote, last.relay) == (path.kind, path.remote, path.relay);
     if let Some(last) = stats.last.as_mut().filter(same) {
         // A new reason why no direct path was found is printed too.
-        let is_new = path.kind == Some(PathKind::Relayed) && last.why != path.why;
-        last.why = path.why.clone();
-        return is_new.then(|| path.why.to_string());
+        let is_new = path.kind == Some(PathKind::Relayed) && last.reason != path.reason;
+        last.reason = path.reason.clone();
+        return is_new.then(|| path.reason.to_string());
     }
     if path.kind.is_none() && stats.connected.is_none() {
         return None; // The connection has had no path yet.
@@ -221,7 +221,7 @@ mod tests {
         path.remote = Some(remote.parse().unwrap());
         path.relay = relay.map(|n| Keypair::from_secret(&[n; 32]).node_id());
         path.rtt = Some(Duration::from_millis(41));
-        path.why = "a test".into();
+        path.reason = "a test".into();
         path
     }
 
@@ -242,7 +242,7 @@ mod tests {
         );
         assert_eq!(line(&relayed, 100), None);
         let mut still_relayed = relayed.clone();
-        still_relayed.why = "relayed: the NATs do not let it".into();
+        still_relayed.reason = "relayed: the NATs do not let it".into();
         assert_eq!(
             line(&still_relayed, 200).unwrap(),
             "relayed: the NATs do not let it"

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use kad_core::{Key, UnixTime};
-use kad_node::files::holdings::Holdings;
-use kad_node::files::pinned::{MAX_PINNED, PinError};
+use kad_node::files::holdings::OfflinePins;
+use kad_node::files::pinned::{MAX_PINNED, PinListError};
 
 use super::arguments::NetworkArgs;
 use super::control::{ControlClient, NodeArgs, Request};
@@ -44,7 +44,7 @@ pub(crate) struct AddArgs {
 pub(crate) async fn add(args: AddArgs) -> CommandResult {
     let keys: BTreeSet<Key> = args.keys.read().await?.into_iter().collect();
     if keys.len() > MAX_PINNED {
-        return Err(PinError::Full.into());
+        return Err(PinListError::Full.into());
     }
     let (data, settings) = (args.run.data.clone(), args.run.join.network.settings()?);
     if let Ok(data) = (NodeArgs { data }).directory(settings.data.as_ref()) {
@@ -87,6 +87,6 @@ pub(crate) async fn remove(args: RemoveArgs) -> CommandResult {
     if let Ok(mut node) = ControlClient::connect(&data).await {
         return node.request(Request::Unpin(key.to_string())).await;
     }
-    let mut holdings = Holdings::open(&data, &settings.network, &settings.parameters)?;
+    let mut holdings = OfflinePins::open(&data, &settings.network, &settings.parameters)?;
     list::unpinned(key, holdings.unpin(key, UnixTime::system())?)
 }

@@ -9,9 +9,9 @@ use std::time::Instant;
 use futures::stream::{self, StreamExt as _};
 use kad_core::{Key, UnixTime};
 use kad_node::Node;
-use kad_node::files::holdings::Forgotten;
-use kad_node::files::pinned::{PinError, PinnedFile, PinnedFiles};
-use kad_node::files::{FetchOptions, GetFileError, RepairedFile};
+use kad_node::files::holdings::Unpinned;
+use kad_node::files::pinned::{PinList, PinListError, PinnedFile};
+use kad_node::files::{FetchedFile, GetFileError, GetFileOptions};
 use serde_json::json;
 use tokio::sync::Notify;
 
@@ -24,14 +24,14 @@ const MAX_FILES: usize = 4;
 /// The list of pinned files of a running node, which other commands change through the control socket.
 pub(crate) struct Pinner {
     node: Node,
-    files: Mutex<PinnedFiles>,
+    files: Mutex<PinList>,
     added: Notify,
 }
 
 impl Pinner {
     /// Opens the list in a data directory, and adds `keys`.
-    pub(crate) fn open(node: Node, data: &Path, keys: Vec<Key>) -> Result<Self, PinError> {
-        let mut files = PinnedFiles::open(data, node.network())?;
+    pub(crate) fn open(node: Node, data: &Path, keys: Vec<Key>) -> Result<Self, PinListError> {
+        let mut files = PinList::open(data, node.network())?;
         files.add(keys, UnixTime::system())?;
         Ok(Self {
             node,
@@ -40,28 +40,28 @@ impl Pinner {
         })
     }
 
-    pub(crate) fn files(&self) -> MutexGuard<'_, PinnedFiles> {
+    pub(crate) fn files(&self) -> MutexGuard<'_, PinList> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Pins files, and returns how many of them are new.
-    pub(crate) fn add(&self, keys: Vec<Key>) -> Result<usize, PinError> {
+    pub(crate) fn add(&self, keys: Vec<Key>) -> Result<usize, PinListError> {
         let added = self.files().add(keys, UnixTime::system())?;
         self.added.notify_one();
         Ok(added)
     }
 
     /// Unpins a file or record. `None` if it is not pinned.
-    pub(crate) async fn remove(&self, key: Key) -> Result<Option<Forgotten>, Failure> {
+    pub(crate) async fn remove(&self, key: Key) -> Result<Option<Unpinned>, Failure> {
         let was_listed = self.files().remove(key)?;
         let wanted = self.files().keys();
         let removed = self.node.files().unpin(key, wanted).await?;
-        Ok(removed.or_else(|| was_listed.then(Forgotten::default)))
+        Ok(removed.or_else(|| was_listed.then(Unpinned::default)))
     }
 
     /// Checks the pinned files according to the schedule, and never returns. `max_bytes` limits the size of a file.
     pub(crate) async fn run(self: Arc<Self>, max_bytes: u64) {
-        let options = FetchOptions::default().max_bytes(max_bytes);
+        let options = GetFileOptions::default().max_bytes(max_bytes);
         let mut schedule = Schedule::default();
         loop {
             // If joining has failed, the download reports it.
@@ -76,7 +76,7 @@ impl Pinner {
         }
     }
 
-    async fn check(&self, due: Vec<PinnedFile>, options: FetchOptions, schedule: &mut Schedule) {
+    async fn check(&self, due: Vec<PinnedFile>, options: GetFileOptions, schedule: &mut Schedule) {
         let checking = stream::iter(due)
             .map(|file| async move { (file, self.node.files().pin(file.key, options, |_| ()).await) })
             .buffer_unordered(MAX_FILES);
@@ -93,7 +93,7 @@ impl Pinner {
             let is_new = schedule.record(file.key, outcome, Instant::now());
             match &checked {
                 Ok(checked) if outcome == Outcome::Complete => {
-                    if !file.is_whole || checked.repair.pinned > 0 {
+                    if !file.is_complete || checked.repair.pinned > 0 {
                         report(checked);
                     }
                 }
@@ -111,22 +111,22 @@ impl Pinner {
                     tracing::warn!(key = %file.key, %error, "a pinned file could not be fetched; trying again");
                 }
             }
-            if let Err(error) = self.files().note(file.key, outcome == Outcome::Complete) {
+            if let Err(error) = self.files().set_complete(file.key, outcome == Outcome::Complete) {
                 tracing::error!(%error, "the list of pinned files could not be saved");
             }
         }
     }
 }
 
-fn outcome(checked: &Result<RepairedFile, GetFileError>) -> Outcome {
+fn outcome(checked: &Result<FetchedFile, GetFileError>) -> Outcome {
     match checked {
         Ok(file) if file.repair.failed == 0 => Outcome::Complete,
-        Err(GetFileError::NoRoom { .. } | GetFileError::TooLarge { .. }) => Outcome::NoSpace,
+        Err(GetFileError::PinLimit { .. } | GetFileError::TooLarge { .. }) => Outcome::NoSpace,
         Ok(_) | Err(_) => Outcome::Failed,
     }
 }
 
-fn report(file: &RepairedFile) {
+fn report(file: &FetchedFile) {
     let (key, bytes, records) = (file.key, file.bytes, file.repair.checked);
     let fields = json!({
         "pinned": key.to_string(),

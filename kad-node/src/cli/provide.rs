@@ -142,7 +142,7 @@ fn report(reporter: &mut ItemReporter, result: KeyOutcome<Stored<QuicAddress>>) 
     match result.outcome {
         Ok(stored) => {
             let mut fields = with_expiry(fields, stored.expires);
-            fields["copies"] = json!(stored.copies());
+            fields["copies"] = json!(stored.replicas());
             reporter.success(&fields, &key);
         }
         Err(error) => reporter.failure(fields, &key, &error.into()),

@@ -72,7 +72,11 @@ impl Message {
 
     fn of_outcome(request_id: u64, outcome: Result<Answer, ProxyError>) -> Self {
         match outcome {
-            Ok(Answer { frame, warm, took }) => Self::new(request_id, Header::Answer { warm, took }, frame),
+            Ok(Answer {
+                frame,
+                reused: warm,
+                rtt: took,
+            }) => Self::new(request_id, Header::Answer { warm, took }, frame),
             Err(ProxyError { failure, reason }) => {
                 let failure = FAILURES.iter().position(|known| *known == failure).unwrap_or(0);
                 Self::without_frame(request_id, Header::Failed { failure, reason })
@@ -246,10 +250,10 @@ impl Transport for Proxy {
     }
 
     async fn request(&self, to: &Contact<QuicAddress>, frame: Bytes) -> Result<Answer, ProxyError> {
-        self.request_reporting(to, frame, &|_| ()).await
+        self.request_with_progress(to, frame, &|_| ()).await
     }
 
-    async fn request_reporting(
+    async fn request_with_progress(
         &self,
         to: &Contact<QuicAddress>,
         frame: Bytes,
@@ -275,7 +279,13 @@ impl Transport for Proxy {
             pending.has_ended = !matches!(header, Header::Progress { .. });
             match header {
                 Header::Progress { sent } => progress(sent),
-                Header::Answer { warm, took } => return Ok(Answer { frame, warm, took }),
+                Header::Answer { warm, took } => {
+                    return Ok(Answer {
+                        frame,
+                        reused: warm,
+                        rtt: took,
+                    });
+                }
                 Header::Failed { failure, reason } => {
                     let failure = FAILURES.get(failure).copied().unwrap_or(Failure::Local);
                     return Err(ProxyError { failure, reason });

@@ -10,7 +10,7 @@ use indicatif::DecimalBytes;
 use kad_core::{ReplicaClass, UnixTime};
 use kad_net::quic::QuicAddress;
 use kad_node::files::{
-    Code, CodeError, DEFAULT_CODE, FileOptions, PutFileError, StoredFile, tree::MAX_CHUNK,
+    DEFAULT_CODE, ErasureCode, ErasureCodeError, PutFileError, PutFileOptions, StoredFile, tree::MAX_CHUNK,
 };
 use kad_node::{Node, NodeError, RecordError};
 use serde_json::{Value, json};
@@ -68,7 +68,7 @@ pub(crate) struct PutArgs {
 
 /// An erasure code, or `none`.
 #[derive(Debug, Clone, Copy)]
-struct Parity(Option<Code>);
+struct Parity(Option<ErasureCode>);
 
 impl FromStr for Parity {
     type Err = String;
@@ -76,7 +76,7 @@ impl FromStr for Parity {
     fn from_str(text: &str) -> Result<Self, String> {
         let code = (text != "none").then(|| text.parse()).transpose();
         code.map(Self)
-            .map_err(|error: CodeError| format!("{error}; or none"))
+            .map_err(|error: ErasureCodeError| format!("{error}; or none"))
     }
 }
 
@@ -95,7 +95,7 @@ pub(crate) async fn put(args: PutArgs) -> CommandResult {
         "10" => ReplicaClass::Half,
         _ => ReplicaClass::Quarter,
     };
-    let options = FileOptions::default()
+    let options = PutFileOptions::default()
         .replicas(replicas)
         .code(args.code.0)
         .put(args.store.options())
@@ -138,12 +138,12 @@ fn stored_output(stored: &StoredFile<QuicAddress>) -> Output {
         "chunks": stored.chunks,
         "parity": stored.parity,
         "indexes": stored.indexes,
-        "copies": stored.copies_min,
-        "copies_mean": stored.copies_mean,
+        "copies": stored.min_replicas,
+        "copies_mean": stored.mean_replicas,
         "record_bytes": stored.record_bytes,
         "stored_bytes": stored.stored_bytes,
-        "stored_at": stored.holders_of_root.iter().map(contact_json).collect::<Vec<_>>(),
-        "requests": stored.rpcs,
+        "stored_at": stored.root_holders.iter().map(contact_json).collect::<Vec<_>>(),
+        "requests": stored.requests,
     });
     let mut lines = vec![format!("key      {}", reference.as_str())];
     if stored.secret.is_none() {
@@ -158,8 +158,8 @@ fn stored_output(stored: &StoredFile<QuicAddress>) -> Output {
         DecimalBytes(stored.record_bytes),
         DecimalBytes(stored.stored_bytes)
     ));
-    let holders = &stored.holders_of_root;
-    let copies = match (stored.indexes, stored.copies_min) {
+    let holders = &stored.root_holders;
+    let copies = match (stored.indexes, stored.min_replicas) {
         (0, copies) => copies.to_string(),
         (_, copies) => format!("{copies} of each chunk, {} of the index", holders.len()),
     };
@@ -171,7 +171,7 @@ fn stored_output(stored: &StoredFile<QuicAddress>) -> Output {
 async fn upload(
     node: &Node,
     mut source: Source,
-    options: FileOptions,
+    options: PutFileOptions,
     progress: &Progress,
 ) -> Result<StoredFile<QuicAddress>, Failure> {
     let report = |done: kad_node::files::Progress| progress.set_bytes(done.bytes, None);
@@ -225,7 +225,7 @@ async fn check(name: &Path) -> Result<(), Failure> {
 async fn put_files(
     node: &Node,
     files: Vec<PathBuf>,
-    options: FileOptions,
+    options: PutFileOptions,
     reporter: &mut ItemReporter,
 ) -> Result<(), Failure> {
     // An encrypted file has an index node, so that it is never a single record.
@@ -248,7 +248,13 @@ async fn put_files(
             Ok((source, _)) => match upload(node, source, options, &Progress::hidden()).await {
                 Ok(stored) => {
                     let reference = stored.reference().reveal();
-                    let fields = fields(&name, &reference, stored.bytes, stored.chunks, stored.copies_min);
+                    let fields = fields(
+                        &name,
+                        &reference,
+                        stored.bytes,
+                        stored.chunks,
+                        stored.min_replicas,
+                    );
                     reporter.success(
                         &with_expiry(fields, stored.expires),
                         lists::line(&reference, &name),
@@ -270,7 +276,7 @@ async fn put_files(
 async fn put_small(
     node: &Node,
     small: Vec<(PathBuf, Vec<u8>)>,
-    options: FileOptions,
+    options: PutFileOptions,
     reporter: &mut ItemReporter,
 ) -> Result<(), Failure> {
     let (names, values): (Vec<_>, Vec<_>) = small.into_iter().unzip();
@@ -280,7 +286,7 @@ async fn put_small(
         match result.outcome {
             Ok(stored) => {
                 let key = stored.key.to_string();
-                let fields = fields(name, &key, size as u64, 1, stored.copies());
+                let fields = fields(name, &key, size as u64, 1, stored.replicas());
                 reporter.success(&with_expiry(fields, stored.expires), lists::line(&key, name));
             }
             Err(error) => failed(reporter, name, &error.into()),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use kad_core::Key;
-use kad_node::files::{self, DEFAULT_COPIES, FetchOptions, Repair};
+use kad_node::files::{self, DEFAULT_MIN_REPLICAS, GetFileOptions, RepairOptions};
 use kad_node::{NodeError, PutOptions, RecordError};
 use serde_json::json;
 
@@ -25,7 +25,7 @@ pub(crate) struct RepairArgs {
     #[arg(value_name = "KEY", value_parser = parse_key)]
     file: Key,
     /// Number of replicas of each chunk that is enough
-    #[arg(long, value_name = "N", default_value_t = DEFAULT_COPIES as u16,
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_MIN_REPLICAS as u16,
           value_parser = clap::value_parser!(u16).range(1..=32))]
     copies: u16,
     /// Lifetime of restored replicas
@@ -40,9 +40,11 @@ pub(crate) struct RepairArgs {
 
 pub(crate) async fn repair(args: RepairArgs) -> CommandResult {
     let (key, client) = (args.file, &args.client);
-    let put = PutOptions::default().settle(true).ttl(args.ttl);
-    let repair = Repair::default().copies(usize::from(args.copies)).put(put);
-    let options = FetchOptions::default().repair(repair).max_bytes(args.max_bytes);
+    let put = PutOptions::default().wait_for_all(true).ttl(args.ttl);
+    let repair = RepairOptions::default()
+        .min_replicas(usize::from(args.copies))
+        .put(put);
+    let options = GetFileOptions::default().repair(repair).max_bytes(args.max_bytes);
     with_node(client, async |node| {
         if args.ttl > node.rules().max_lifetime {
             return Err(NodeError::Record(RecordError::BadLifetime).into());

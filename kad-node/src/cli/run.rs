@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::TryFutureExt as _;
 use kad_core::{Key, NetworkId};
-use kad_node::files::pinned::{PinError, PinnedFiles};
+use kad_node::files::pinned::{PinList, PinListError};
 use kad_node::{Builder, DenyList, JoinError, Mdns, Node};
 use serde_json::{Map, json};
 use tokio::signal::unix::{Signal, SignalKind};
@@ -165,7 +165,7 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
         let data = data.ok_or_else(|| Failure::usage(missing))?;
         // A list that does not fit is refused before the node starts.
         let network = NetworkId::new(&settings.network, &settings.parameters);
-        PinnedFiles::open(data, network)?.new_of(pin.iter().copied())?;
+        PinList::open(data, network)?.new_keys(pin.iter().copied())?;
     }
     let forward = args.forward.or(&settings);
     forward.check()?;
@@ -266,12 +266,12 @@ async fn shut_down(node: &Node, hand_off: Duration, data: Option<&Path>) -> Comm
 async fn wait_for_stop(node: &Node, signal: impl Future) -> Result<(), Failure> {
     tokio::select! {
         _ = signal => Ok(()),
-        () = node.ended() => Err(Failure::new("the node has stopped unexpectedly; see its log, and restart it")),
+        () = node.stopped() => Err(Failure::new("the node has stopped unexpectedly; see its log, and restart it")),
     }
 }
 
-impl From<PinError> for Failure {
-    fn from(error: PinError) -> Self {
+impl From<PinListError> for Failure {
+    fn from(error: PinListError) -> Self {
         Self::usage(error)
     }
 }
@@ -317,7 +317,7 @@ async fn reload(node: Node, deny: Option<PathBuf>, mut hangup: Signal) {
             }
         };
         let entries = list.len();
-        match node.deny(list).await {
+        match node.set_deny_list(list).await {
             Ok(removed) => tracing::info!(entries, removed, "the deny list was reloaded"),
             Err(error) => {
                 tracing::error!(entries, %error, "the deny list is in effect, but denied records may still be on the disk");

@@ -13,7 +13,7 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use indicatif::DecimalBytes;
 use kad_net::WireAddress as _;
 use kad_node::Node;
-use kad_node::files::{self, FetchOptions, FileOptions};
+use kad_node::files::{self, GetFileOptions, PutFileOptions};
 use serde_json::json;
 
 use self::load::Summary;
@@ -140,7 +140,7 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Output, Vec<Node>, Str
     let bar = Progress::bytes("storing the file", total);
     let writer = nodes[nodes.len() - 1].files();
     let report = |done: files::Progress| bar.set_bytes(done.bytes, None);
-    let put = writer.put(&content[..], FileOptions::default(), report);
+    let put = writer.put(&content[..], PutFileOptions::default(), report);
     let put = put.await.map_err(Failure::new)?;
     let put_ms = millis(started_at.elapsed());
     drop(bar);
@@ -148,14 +148,14 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Output, Vec<Node>, Str
         "{} were stored in {put_ms:.0} ms: {} chunks, each at {} nodes or more",
         DecimalBytes(put.bytes),
         put.chunks,
-        put.copies_min
+        put.min_replicas
     ));
 
     // The first node stays, since it is the bootstrap node of the others.
     let killed = (nodes.len() as f64 * args.kill).round() as usize;
     for node in nodes.drain(1..=killed) {
         // The node stops sending before it is dropped, so that its peers are not notified. This returns false only without QUIC.
-        let _ = node.silence();
+        let _ = node.blackhole();
     }
     print_step(&format!("{killed} nodes were killed without notice"));
     let (puts_after_kill, gets_after_kill) = load::puts_among_gets(&nodes, args.values.into()).await;
@@ -167,7 +167,7 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Output, Vec<Node>, Str
     let (mut copy, reader) = (Vec::new(), nodes[nodes.len() / 2].files());
     let report = |done: files::Progress| bar.set_bytes(done.bytes, None);
     match reader
-        .get(put.key, &mut copy, FetchOptions::default(), report)
+        .get(put.key, &mut copy, GetFileOptions::default(), report)
         .await
     {
         Err(error) => errors.push(format!("the file could not be read back: {error}")),
@@ -196,7 +196,7 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Output, Vec<Node>, Str
         "key": key,
         "bytes": put.bytes,
         "chunks": put.chunks,
-        "copies": put.copies_min,
+        "copies": put.min_replicas,
         "put_ms": put_ms,
         "get_ms": get_ms,
     });

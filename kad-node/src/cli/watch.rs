@@ -56,7 +56,7 @@ pub(crate) async fn watch(args: WatchArgs) -> CommandResult {
 async fn print_changes(node: &Node, args: &WatchArgs) -> CommandResult {
     let key = mutable_key(&args.record.public_key, args.record.salt.as_bytes());
     let options = WatchOptions::default().after(args.after);
-    let options = options.every(options.soonest.min(args.every), args.every);
+    let options = options.intervals(options.min_interval.min(args.every), args.every);
     let mut watch = node.watch(key, options);
     let (mut changes, mut is_failing) = (0, false);
     while args.count.is_none_or(|count| changes < count) {

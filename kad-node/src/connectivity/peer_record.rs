@@ -182,7 +182,7 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
             record: Record::mutable(&self.keypair, &version, &self.rules, issued).map_err(NodeError::from)?,
             expected: None,
             pin: false,
-            enough: self.quorum,
+            quorum: self.quorum,
         };
         let outcome::Stored { holders, refused, .. } = self.engine.ask(command).await?;
         let is_stale =
@@ -209,7 +209,7 @@ fn to_publish<A: WireAddress>(reachability: &Reachability<A>) -> Option<PeerReco
     let is_proven = |kind| matches!(kind, CandidateKind::Verified | CandidateKind::Mapped);
     let mut kinds = peer_record.candidates.iter().map(|candidate| candidate.kind);
     let is_redundant = peer_record.is_server && !kinds.any(is_proven);
-    (!peer_record.is_nowhere() && !is_redundant).then(|| peer_record.clone())
+    (!peer_record.is_unreachable() && !is_redundant).then(|| peer_record.clone())
 }
 
 /// The wall clock in milliseconds since 1970.

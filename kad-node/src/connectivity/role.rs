@@ -71,7 +71,7 @@ pub(crate) async fn update_role<A: WireAddress>(
         let current = reachability.borrow_and_update().clone();
         if current.role != *role.borrow() {
             let client_mode = current.role == Role::Client;
-            if engine.send(DriverCommand::Role { client_mode }).await.is_err() {
+            if engine.send(DriverCommand::SetMode { client_mode }).await.is_err() {
                 return;
             }
             tracing::info!(role = ?current.role, "{}", explain(&current));
@@ -117,7 +117,7 @@ mod tests {
         let peer_record = PeerRecord::<SocketAddr>::default();
         let (sender, reachability) = watch::channel(Reachability {
             role: Role::Client,
-            probe_progress: ProbeProgress::Unclear,
+            probe_progress: ProbeProgress::NoHelpers,
             peer_record,
         });
         let first = |choice| initial_role(choice, Some(&reachability));
@@ -135,7 +135,7 @@ mod tests {
         let kind = CandidateKind::Verified;
         let mut reachability = Reachability {
             role: Role::Server,
-            probe_progress: ProbeProgress::Heard,
+            probe_progress: ProbeProgress::Confirmed,
             peer_record: PeerRecord::<SocketAddr> {
                 candidates: vec![Candidate { address, kind }],
                 ..PeerRecord::default()

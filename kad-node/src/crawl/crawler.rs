@@ -264,8 +264,8 @@ impl<A: Clone + PartialEq> Crawler<A> {
     /// The progress so far.
     pub(crate) fn progress(&self) -> CrawlProgress {
         CrawlProgress {
-            heard: self.nodes.len(),
-            settled: self.settled,
+            discovered: self.nodes.len(),
+            resolved: self.settled,
             requests: self.requests,
         }
     }

@@ -195,7 +195,7 @@ impl<A: WireAddress> TableCrawler<A> {
                 next = start + pause;
                 async move {
                     sleep_until(start).await;
-                    let answer = engine.ask(Command::Ask { contact, target }).await?;
+                    let answer = engine.ask(Command::QueryPeer { contact, target }).await?;
                     Ok(PeerContacts::of(answer))
                 }
             };
@@ -210,8 +210,8 @@ impl<A: WireAddress> TableCrawler<A> {
                 reachable = found.reachable,
                 dead = found.dead,
                 requests = found.requests,
-                left_out = found.left_out,
-                took = ?found.took,
+                left_out = found.skipped,
+                took = ?found.elapsed,
                 "crawled the network"
             );
             requests = found.requests;

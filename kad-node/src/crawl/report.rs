@@ -16,11 +16,11 @@ pub const MAX_GROUPS: usize = 20;
 /// The result of a crawl.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
-pub struct Crawl {
+pub struct CrawlReport {
     /// Number of servers: the reachable nodes, and this node if it is in server mode.
     pub size: usize,
     /// Number of known nodes, without this one.
-    pub heard: usize,
+    pub discovered: usize,
     /// Known nodes that have answered or refused.
     pub reachable: usize,
     /// Reachable nodes that refused to return contacts, or sent an invalid answer.
@@ -32,7 +32,7 @@ pub struct Crawl {
     pub unknown: usize,
     /// How often answers had nodes beyond `CrawlOptions::max_nodes`. If it is above 0, the crawl does not cover the
     /// whole network.
-    pub left_out: u64,
+    pub skipped: u64,
     /// Whether the crawl was stopped early.
     pub stopped: bool,
     /// Requests sent.
@@ -40,27 +40,27 @@ pub struct Crawl {
     /// Requests without an answer.
     pub unanswered: u64,
     /// Duration of the crawl.
-    pub took: Duration,
+    pub elapsed: Duration,
     /// Round-trip times to the nodes that answered.
     pub latency: Latency,
     /// Address groups of the reachable nodes.
-    pub groups: Groups,
+    pub groups: AddressGroupStats,
     /// Buckets of all routing tables, the most distant first, without empty ones.
-    pub buckets: Vec<BucketCensus>,
+    pub buckets: Vec<BucketStats>,
 }
 
-impl Crawl {
+impl CrawlReport {
     /// Whether the state of all known nodes was determined.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
-        !self.stopped && self.left_out == 0 && self.unknown == 0
+        !self.stopped && self.skipped == 0 && self.unknown == 0
     }
 }
 
 /// One bucket of all routing tables.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
-pub struct BucketCensus {
+pub struct BucketStats {
     /// Length in bits of the prefix that its contacts share with the node.
     pub bucket: u32,
     /// Mean number of contacts over all nodes that answered. They leave out the crawling node.
@@ -71,7 +71,7 @@ pub struct BucketCensus {
     pub dead: u64,
 }
 
-impl BucketCensus {
+impl BucketStats {
     /// The share of dead contacts among the known ones, from 0 to 1.
     #[must_use]
     pub fn dead_share(&self) -> f64 {
@@ -129,7 +129,7 @@ impl Latency {
 /// Address groups of the nodes, by the first socket address of each.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub struct Groups {
+pub struct AddressGroupStats {
     /// Nodes with loopback, private or link-local addresses, which belong to no group.
     pub private: usize,
     /// IPv4 /16 and IPv6 /32, typical for one organisation.
@@ -148,7 +148,7 @@ pub struct GroupSizes {
     pub largest: Vec<(String, usize)>,
 }
 
-impl Groups {
+impl AddressGroupStats {
     fn new(ips: impl Iterator<Item = IpAddr>) -> Self {
         let (mut wide, mut narrow, mut private) = (HashMap::new(), HashMap::new(), 0);
         for ip in ips {
@@ -194,32 +194,32 @@ fn prefix(ip: IpAddr, v4: u32, v6: u32) -> String {
 
 impl<A: WireAddress> Crawler<A> {
     /// The result so far. `is_server` is the mode of the crawling node.
-    pub(crate) fn report(&self, is_server: bool, stopped: bool, took: Duration) -> Crawl {
+    pub(crate) fn report(&self, is_server: bool, stopped: bool, took: Duration) -> CrawlReport {
         let count = |state| self.nodes.values().filter(|node| node.state == state).count();
         let (answered, refused) = (count(State::Answered), count(State::Refused));
         let reachable = answered + refused;
         let alive = self.nodes.values().filter(|node| node.state.is_alive());
         let ips = alive.filter_map(|node| node.address.sockets().first().map(std::net::SocketAddr::ip));
-        let census = |(bucket, BucketCount { named, alive, dead })| BucketCensus {
+        let census = |(bucket, BucketCount { named, alive, dead })| BucketStats {
             bucket,
             contacts: named as f64 / answered.max(1) as f64,
             known: alive + dead,
             dead,
         };
-        Crawl {
+        CrawlReport {
             size: reachable + usize::from(is_server),
-            heard: self.nodes.len(),
+            discovered: self.nodes.len(),
             reachable,
             refused,
             dead: count(State::Dead),
             unknown: count(State::Unknown),
-            left_out: self.left_out,
+            skipped: self.left_out,
             stopped,
             requests: self.requests,
             unanswered: self.unanswered,
-            took,
+            elapsed: took,
             latency: Latency::new(self.nodes.values().filter_map(KnownNode::min_rtt)),
-            groups: Groups::new(ips),
+            groups: AddressGroupStats::new(ips),
             buckets: self.bucket_counts.buckets().map(census).collect(),
         }
     }
@@ -258,7 +258,7 @@ mod tests {
             "::ffff:203.0.113.1",
             "2001:db8:1::7",
         ];
-        let groups = Groups::new(ips.into_iter().map(at));
+        let groups = AddressGroupStats::new(ips.into_iter().map(at));
         assert_eq!(groups.private, 2);
         let named = |name: &str, nodes| (name.to_owned(), nodes);
         assert_eq!(
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn only_the_largest_groups_are_listed() {
         let ip = |n: u32| IpAddr::from([44, (n % 100) as u8, (n / 100) as u8, 1]);
-        let groups = Groups::new((0..250).map(ip));
+        let groups = AddressGroupStats::new((0..250).map(ip));
         assert_eq!((groups.wide.distinct, groups.narrow.distinct), (100, 250));
         assert_eq!(groups.wide.largest.len(), MAX_GROUPS);
         assert_eq!(groups.wide.largest[0], ("44.0.0.0/16".to_owned(), 3));

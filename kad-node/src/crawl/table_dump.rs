@@ -113,9 +113,9 @@ mod tests {
             for id in ids {
                 let mut limbs = NodeId::from_bytes(id).to_limbs();
                 limbs[0] = table.local().to_limbs()[0] ^ limbs[0] & (limbs[1] >> shift) & (limbs[2] >> shift);
-                let _ = table.answered(Instant::ZERO, &Contact::new(NodeId::from_limbs(limbs), 1), None);
+                let _ = table.on_response(Instant::ZERO, &Contact::new(NodeId::from_limbs(limbs), 1), None);
             }
-            let buckets = table.deepest().map_or(0, |deepest| deepest + 1);
+            let buckets = table.closest_bucket().map_or(0, |deepest| deepest + 1);
             prop_assume!(buckets < MAX_REQUESTS);
             let all: BTreeSet<NodeId> = table.contacts().map(|entry| entry.contact.id).collect();
             let (named, requests) = dump_table(&table, k);

@@ -50,7 +50,7 @@ impl World {
             let first = rng.below(members);
             for step in 0..members {
                 let index = (first + 7 * step) % members;
-                let _ = table.answered(Instant::ZERO, &Contact::new(ids[index], index as u32), None);
+                let _ = table.on_response(Instant::ZERO, &Contact::new(ids[index], index as u32), None);
             }
             tables.push(table);
         }

@@ -59,11 +59,11 @@ pub(crate) enum DriverCommand<A> {
     /// Cancel the queries whose callers have dropped their futures.
     Cancel,
     /// Switch to client mode, or to server mode.
-    Role {
+    SetMode {
         client_mode: bool,
     },
     /// Read from the state machine.
-    Look(Inspector<A>),
+    Inspect(Inspector<A>),
     /// Pin a record, to be republished at `due`; the answer is the verdict of the store.
     Pin {
         record: Record,
@@ -209,7 +209,7 @@ impl<T: Transport> Driver<T> {
         match result {
             Ok(verified) => {
                 if let Some(address) = verified.proven {
-                    self.feed(Input::Proven { id, address });
+                    self.feed(Input::AddressVerified { id, address });
                 }
                 let VerifiedResponse { response, rtt, .. } = verified;
                 self.feed(Input::Response { id, response, rtt });
@@ -233,8 +233,8 @@ impl<T: Transport> Driver<T> {
                     self.feed(Input::Cancel { query });
                 }
             }
-            DriverCommand::Role { client_mode } => self.feed(Input::Role { client_mode }),
-            DriverCommand::Look(inspect) => inspect(&self.parts.machine),
+            DriverCommand::SetMode { client_mode } => self.feed(Input::SetMode { client_mode }),
+            DriverCommand::Inspect(inspect) => inspect(&self.parts.machine),
             DriverCommand::Pin { record, due, answer } => self.pin(record, due, answer),
             DriverCommand::Serve {
                 from,

@@ -93,7 +93,7 @@ impl<A: Clone> DriverHandle<A> {
         command: Command<A>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let (answer, outcome) = oneshot::channel();
-        self.order(DriverCommand::Query { command, answer }).await?;
+        self.send(DriverCommand::Query { command, answer }).await?;
         let mut guard = CancelOnDrop {
             commands: &self.commands,
             is_running: true,
@@ -109,7 +109,7 @@ impl<A: Clone> DriverHandle<A> {
     }
 
     /// Waits until the driver has stopped, for whatever reason.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn stopped(&self) {
         self.commands.closed().await;
     }
 
@@ -120,7 +120,7 @@ impl<A: Clone> DriverHandle<A> {
         }
     }
 
-    pub(crate) async fn order(&self, command: DriverCommand<A>) -> Result<(), NodeError> {
+    pub(crate) async fn send(&self, command: DriverCommand<A>) -> Result<(), NodeError> {
         self.commands.send(command).await.map_err(|_| NodeError::Stopped)
     }
 }
@@ -190,7 +190,9 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
         let (answer, result) = oneshot::channel();
         // The caller may have dropped the future.
         let inspector = move |machine: &Kademlia<A>| drop(answer.send(read(machine)));
-        self.send(DriverCommand::Look(Box::new(inspector))).await.ok()?;
+        self.send(DriverCommand::Inspect(Box::new(inspector)))
+            .await
+            .ok()?;
         result.await.ok()
     }
 }

@@ -52,7 +52,7 @@ impl<T: Transport> Rpc<T> {
             Failure::Local
         })?;
         let sent_bytes = frame.len();
-        let answer = self.transport.request_reporting(to, frame, progress).await;
+        let answer = self.transport.request_with_progress(to, frame, progress).await;
         let answer = answer.map_err(|error| {
             tracing::debug!(peer = %to.id, address = %to.address, %error, "a request failed");
             error.failure()
@@ -73,9 +73,9 @@ impl<T: Transport> Rpc<T> {
             _ => false,
         };
         Ok(VerifiedResponse {
-            proven: self.transport.proven(to),
-            response: self.policy.of_response(response),
-            rtt: measures_rtt.then_some(answer.took),
+            proven: self.transport.confirmed_address(to),
+            response: self.policy.filter_response(response),
+            rtt: measures_rtt.then_some(answer.rtt),
         })
     }
 
@@ -106,7 +106,7 @@ impl<T: Transport> Rpc<T> {
                 let incoming = Incoming {
                     from,
                     client_mode: decoded.client_mode,
-                    request: self.policy.of_request(decoded.request),
+                    request: self.policy.filter_request(decoded.request),
                     reply,
                 };
                 // If the driver has stopped, the reply is dropped, which notifies the peer.

@@ -8,7 +8,7 @@ use kad_core::{Key, Kind, QueryError, Record, UnixTime};
 use kad_net::WireAddress;
 use tracing::Instrument as _;
 
-use super::ATTEMPTS;
+use super::CHUNK_ATTEMPTS;
 use crate::clock::unix_now;
 use crate::storage::{blocking, slot};
 use crate::{Node, NodeError, PutOptions, Stored, Value};
@@ -79,7 +79,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         let now = unix_now();
         let record = Record::with_content(content, value, now + Duration::from_secs(1), self.rules(), now)?;
         let (key, digest) = (record.key(), record.digest());
-        let holders = self.census(key, Kind::Immutable).await?;
+        let holders = self.holders(key, Kind::Immutable).await?;
         // A holder of another record under this key is not a holder of the value.
         let held = holders.iter().filter(|holder| holder.digest == digest).count();
         if held >= wanted {
@@ -87,7 +87,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         }
         // A small network has no other nodes that could hold it.
         let nearest = self.closest(key).await?.contacts.len();
-        Ok(held < nearest + usize::from(self.stores()))
+        Ok(held < nearest + usize::from(self.is_storing()))
     }
 
     async fn is_pinned(&self, key: Key) -> bool {
@@ -147,7 +147,7 @@ async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
     attempt: impl Fn() -> F,
     is_missing: impl Fn(&T) -> bool,
 ) -> Result<T, NodeError> {
-    for _ in 1..ATTEMPTS {
+    for _ in 1..CHUNK_ATTEMPTS {
         match attempt().await {
             Ok(result) if is_missing(&result) => tracing::debug!("a chunk was not found; retrying"),
             Err(error) if is_transient(&error) => tracing::debug!(%error, "a chunk failed; retrying"),
@@ -169,8 +169,8 @@ pub(super) fn is_transient(error: &NodeError) -> bool {
         NodeError::Query(query) => !matches!(query, QueryError::NoContacts),
         NodeError::Record(_)
         | NodeError::Denied(_)
-        | NodeError::NoRoom
-        | NodeError::TooShort { .. }
+        | NodeError::StoreFull
+        | NodeError::LifetimeTooShort { .. }
         | NodeError::Conflict { .. }
         | NodeError::Store(_)
         | NodeError::Stopped

@@ -33,7 +33,7 @@ pub const MAX_PARITY: u8 = 128;
 /// # Ok::<(), kad_node::files::CodeError>(())
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Code {
+pub struct ErasureCode {
     data: u8,
     parity: u8,
 }
@@ -41,7 +41,7 @@ pub struct Code {
 /// Why a code is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum CodeError {
+pub enum ErasureCodeError {
     /// The text is not two numbers joined by a plus sign.
     #[error("a code is written as DATA+PARITY, such as 10+6")]
     Syntax,
@@ -53,17 +53,17 @@ pub enum CodeError {
     Parity(u8),
 }
 
-impl Code {
+impl ErasureCode {
     /// A code with 1 to [`MAX_DATA`] data chunks and 1 to [`MAX_PARITY`] parity chunks per stripe.
     ///
     /// # Errors
-    /// [`CodeError::Data`] or [`CodeError::Parity`].
-    pub const fn new(data: u8, parity: u8) -> Result<Self, CodeError> {
+    /// [`ErasureCodeError::Data`] or [`ErasureCodeError::Parity`].
+    pub const fn new(data: u8, parity: u8) -> Result<Self, ErasureCodeError> {
         if data == 0 || data > MAX_DATA {
-            return Err(CodeError::Data(data));
+            return Err(ErasureCodeError::Data(data));
         }
         if parity == 0 || parity > MAX_PARITY {
-            return Err(CodeError::Parity(parity));
+            return Err(ErasureCodeError::Parity(parity));
         }
         Ok(Self { data, parity })
     }
@@ -151,18 +151,18 @@ fn padded(chunk: &Bytes, length: usize) -> Bytes {
     padded.into()
 }
 
-impl fmt::Display for Code {
+impl fmt::Display for ErasureCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}+{}", self.data, self.parity)
     }
 }
 
-impl FromStr for Code {
-    type Err = CodeError;
+impl FromStr for ErasureCode {
+    type Err = ErasureCodeError;
 
-    fn from_str(text: &str) -> Result<Self, CodeError> {
-        let number = |digits: &str| digits.parse().map_err(|_| CodeError::Syntax);
-        let (data, parity) = text.split_once('+').ok_or(CodeError::Syntax)?;
+    fn from_str(text: &str) -> Result<Self, ErasureCodeError> {
+        let number = |digits: &str| digits.parse().map_err(|_| ErasureCodeError::Syntax);
+        let (data, parity) = text.split_once('+').ok_or(ErasureCodeError::Syntax)?;
         Self::new(number(data)?, number(parity)?)
     }
 }
@@ -274,7 +274,9 @@ mod tests {
             (2, 128, 6),
         ] {
             let chunks: Vec<Bytes> = (0..data).map(|i| noise(i, length)).collect();
-            let made = Code::new(data as u8, parity as u8).unwrap().encode(&chunks);
+            let made = ErasureCode::new(data as u8, parity as u8)
+                .unwrap()
+                .encode(&chunks);
             assert_eq!(made.len(), usize::from(parity));
             let symbols: Vec<_> = chunks
                 .iter()
@@ -316,7 +318,7 @@ mod tests {
             length in 1_usize..200,
             last in 1_usize..200,
         ) {
-            let code = Code::new(10, 6).unwrap();
+            let code = ErasureCode::new(10, 6).unwrap();
             let mut data: Vec<_> = (0..10).map(|i| noise(i, length)).collect();
             data[9].truncate(last);
             let mut found: Vec<_> = data.iter().cloned().chain(code.encode(&data)).map(Some).collect();
@@ -343,12 +345,19 @@ mod tests {
         for text in [
             "", "10", "+", "10+", "+6", "10-6", "10+6+1", "300+1", "-1+2", "a+b",
         ] {
-            assert_eq!(text.parse::<Code>(), Err(CodeError::Syntax), "{text}");
+            assert_eq!(
+                text.parse::<ErasureCode>(),
+                Err(ErasureCodeError::Syntax),
+                "{text}"
+            );
         }
-        assert_eq!("0+6".parse::<Code>(), Err(CodeError::Data(0)));
-        assert_eq!("129+6".parse::<Code>(), Err(CodeError::Data(129)));
-        assert_eq!("10+0".parse::<Code>(), Err(CodeError::Parity(0)));
-        assert_eq!("10+129".parse::<Code>(), Err(CodeError::Parity(129)));
-        assert!("128+128".parse::<Code>().is_ok());
+        assert_eq!("0+6".parse::<ErasureCode>(), Err(ErasureCodeError::Data(0)));
+        assert_eq!("129+6".parse::<ErasureCode>(), Err(ErasureCodeError::Data(129)));
+        assert_eq!("10+0".parse::<ErasureCode>(), Err(ErasureCodeError::Parity(0)));
+        assert_eq!(
+            "10+129".parse::<ErasureCode>(),
+            Err(ErasureCodeError::Parity(129))
+        );
+        assert!("128+128".parse::<ErasureCode>().is_ok());
     }
 }

@@ -32,7 +32,7 @@ impl Root {
             Content::Plain(_) => None,
             Content::FileIndex => match TreeReader::new(&value.bytes, plan.limits) {
                 Ok(reader) => Some(reader),
-                Err(IndexError::TinyValues) => return Err(GetFileError::TinyValues),
+                Err(IndexError::MaxValueTooSmall) => return Err(GetFileError::MaxValueTooSmall),
                 Err(source) => return Err(GetFileError::BadIndex { key, source }),
             },
         };

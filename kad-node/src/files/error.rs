@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use kad_core::Key;
 
-use super::Code;
+use super::ErasureCode;
 use super::tree::IndexError;
 use crate::NodeError;
 
@@ -57,16 +57,16 @@ pub enum PutFileError {
     TooLarge,
     /// The largest value of the network is too small for an index node, or for one with a stripe of this code.
     #[error("the largest value of this network is too small for files{}", of_code(.code.as_ref()))]
-    TinyValues {
+    MaxValueTooSmall {
         /// The requested code.
-        code: Option<Code>,
+        code: Option<ErasureCode>,
     },
     /// The operating system provided no random bytes for a secret.
     #[error("the operating system provided no random bytes: {0}")]
     Entropy(#[source] io::Error),
 }
 
-fn of_code(code: Option<&Code>) -> String {
+fn of_code(code: Option<&ErasureCode>) -> String {
     code.map_or_else(String::new, |code| {
         format!(" with code {code}; choose a code with fewer chunks, or none")
     })
@@ -196,7 +196,7 @@ pub enum GetFileError {
         /// Why it is invalid.
         source: IndexError,
     },
-    /// The file is larger than [`FetchOptions::max_bytes`](super::FetchOptions::max_bytes). Nothing was written, unless
+    /// The file is larger than [`GetFileOptions::max_bytes`](super::GetFileOptions::max_bytes). Nothing was written, unless
     /// the file is encrypted and exceeds the limit only with its last chunk.
     #[error("the file has {bytes} bytes, more than the limit of {limit}")]
     TooLarge {
@@ -206,12 +206,12 @@ pub enum GetFileError {
         limit: u64,
     },
     /// The file is larger than the free space on the disk. Nothing was written.
-    #[error("the file has {bytes} bytes, and there is room for {room} where it should go")]
+    #[error("the file has {bytes} bytes, and there is room for {available} where it should go")]
     DiskFull {
         /// Its size in bytes, at least.
         bytes: u64,
         /// The bytes that would fit.
-        room: u64,
+        available: u64,
     },
     /// The node's own records reached their limits (`Limits::max_own_records` and `max_own_bytes`) before the whole
     /// file was pinned. Records pinned until then stay pinned; the rest was not fetched.
@@ -219,13 +219,13 @@ pub enum GetFileError {
         "this node's own records reached their limits before all of the file was stored; remove something with \
          'kad-node pin rm', or raise own_records and own_bytes"
     )]
-    NoRoom {
+    PinLimit {
         /// The key of the file.
         key: Key,
     },
     /// The largest value of the network is too small for an index node, or for one with a stripe of the file's code.
     #[error("the largest value of this network is too small for this file")]
-    TinyValues,
+    MaxValueTooSmall,
     /// The sink could not be written.
     #[error("the output cannot be written: {0}")]
     Write(#[source] io::Error),

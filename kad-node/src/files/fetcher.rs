@@ -13,7 +13,7 @@ use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
 use super::code::shard_length;
 use super::partial_file::PartialContent;
 use super::tree::{Position, Shape, Stripe};
-use super::{Code, FetchedFile, GetFileError, Plan, Repair};
+use super::{ErasureCode, FetchedFile, GetFileError, Plan, RepairOptions};
 use crate::{NodeError, Value};
 
 /// Fetches the records of one file, with at most `plan.parallel` operations in flight.
@@ -30,9 +30,9 @@ pub(super) struct Fetcher<'a, C> {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Maintenance {
     /// Records with too few replicas are stored again.
-    Repair(Repair),
+    Repair(RepairOptions),
     /// The same, and all records are pinned.
-    Pin(Repair),
+    Pin(RepairOptions),
 }
 
 /// A stripe of which all data chunks were fetched or restored.
@@ -141,7 +141,7 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
 
     /// Looks up the data chunks once, then as many parity chunks as are missing, then all missing shards with retries,
     /// until there are enough. Fetching existing parity is faster than retrying for a chunk that is lost.
-    async fn fetch_enough(&self, shards: &mut Shards<'_>, code: Code) -> Result<(), GetFileError> {
+    async fn fetch_enough(&self, shards: &mut Shards<'_>, code: ErasureCode) -> Result<(), GetFileError> {
         let stripe = shards.stripe;
         let data = stripe.data.len();
         self.fetch(shards, 0..data, false).await?;
@@ -252,7 +252,7 @@ impl Shards<'_> {
     }
 
     /// Restores the missing data chunks from the shards found.
-    async fn restore(&mut self, code: Code) -> Result<(), GetFileError> {
+    async fn restore(&mut self, code: ErasureCode) -> Result<(), GetFileError> {
         let data = &self.stripe.data;
         let (count, length) = (data.len(), shard_length(data[0].length as usize));
         if self.found[..count].iter().all(Option::is_some) {

@@ -10,7 +10,7 @@ use super::download::{Download, Root};
 use super::encryption::{Cipher, Commitment};
 use super::fetcher::{Fetcher, Maintenance};
 use super::partial_file::{PartialContent, PartialFile};
-use super::{FetchOptions, FetchedFile, Files, GetFileError, Plan, Progress, Reference};
+use super::{FetchedFile, Files, GetFileError, GetFileOptions, Plan, Progress, Reference};
 
 impl<A: WireAddress> Files<'_, A> {
     /// Fetches the file with this key, or any immutable value, and writes it to `sink` in order. An encrypted file is
@@ -29,7 +29,7 @@ impl<A: WireAddress> Files<'_, A> {
         self,
         file: impl Into<Reference> + Send,
         sink: impl AsyncWrite + Unpin + Send,
-        options: FetchOptions,
+        options: GetFileOptions,
         progress: impl FnMut(Progress) + Send,
     ) -> Result<FetchedFile, GetFileError> {
         let plan = self.plan(options.parallel);
@@ -54,7 +54,7 @@ impl<A: WireAddress> Files<'_, A> {
         self,
         file: impl Into<Reference> + Send,
         path: impl AsRef<Path> + Send,
-        options: FetchOptions,
+        options: GetFileOptions,
         progress: impl FnMut(Progress) + Send,
     ) -> Result<FetchedFile, GetFileError> {
         let plan = self.plan(options.parallel);
@@ -65,7 +65,7 @@ impl<A: WireAddress> Files<'_, A> {
 pub(super) async fn fetch_to(
     chunks: &impl ChunkStore,
     plan: Plan,
-    options: FetchOptions,
+    options: GetFileOptions,
     file: &Reference,
     path: &Path,
     progress: impl FnMut(Progress) + Send,
@@ -76,9 +76,10 @@ pub(super) async fn fetch_to(
     let bounded = options.max_bytes(options.max_bytes.min(room));
     let fetched = fetch(chunks, plan, bounded, file, earlier, partial.file(), progress).await;
     let fetched = fetched.map_err(|error| match error {
-        GetFileError::TooLarge { bytes, .. } if bytes <= options.max_bytes => {
-            GetFileError::DiskFull { bytes, room }
-        }
+        GetFileError::TooLarge { bytes, .. } if bytes <= options.max_bytes => GetFileError::DiskFull {
+            bytes,
+            available: room,
+        },
         other => other,
     })?;
     partial.finish(fetched.bytes).await?;
@@ -89,7 +90,7 @@ pub(super) async fn fetch_to(
 pub(super) async fn fetch(
     chunks: &impl ChunkStore,
     plan: Plan,
-    options: FetchOptions,
+    options: GetFileOptions,
     file: &Reference,
     earlier: Option<PartialContent>,
     mut sink: impl AsyncWrite + Unpin + Send,
@@ -128,7 +129,7 @@ pub(super) async fn fetch(
             sink.write_all(&chunk).await.map_err(GetFileError::Write)?;
             done.bytes += chunk.len() as u64;
             done.chunks += 1;
-            done.rpcs = download.totals.rpcs;
+            done.requests = download.totals.requests;
             progress(done);
         }
     }

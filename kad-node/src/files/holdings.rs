@@ -2,10 +2,10 @@
 //!
 //! The store marks the node's own (pinned) records, but not which of them form a file. That follows from the records: a
 //! file is the tree below an index node that no other index node names. So files are found however they were stored,
-//! with [`Files::pin`] or [`FileOptions::pin`](crate::files::FileOptions::pin).
+//! with [`Files::pin`] or [`PutFileOptions::pin`](crate::files::PutFileOptions::pin).
 //!
-//! This module does not use the network. A running node can count the replicas of a [`Holding`] with
-//! [`Node::census`](crate::Node::census) for its sample of keys.
+//! This module does not use the network. A running node can count the replicas of a [`PinInfo`] with
+//! [`Node::holders`](crate::Node::holders) for its sample of keys.
 
 mod directory;
 
@@ -17,10 +17,10 @@ use kad_core::{Key, Kind, NodeId, Record, RecordError, ReplicaClass, Rules, Slot
 use kad_net::WireAddress;
 use kad_store::{Reader, Scan, StoreError};
 
-pub use self::directory::{Forgotten, Holdings, HoldingsError};
+pub use self::directory::{OfflinePins, OfflinePinsError, Unpinned};
 use super::local_tree::LocalTree;
 use super::tree::{SizeLimits, children};
-use super::{Code, Files};
+use super::{ErasureCode, Files};
 use crate::clock::unix_now;
 use crate::error::NodeError;
 use crate::storage::{blocking, slot};
@@ -37,11 +37,11 @@ const PAGE_SIZE: usize = 1024;
 /// A pinned file, or a pinned record that belongs to no file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Holding {
+pub struct PinInfo {
     /// The key of the file or record.
     pub key: Key,
     /// What it contains.
-    pub kind: HoldingKind,
+    pub kind: PinKind,
     /// Number of its records.
     pub records: u64,
     /// Number of its records that are absent from the store or have expired.
@@ -50,26 +50,26 @@ pub struct Holding {
     pub bytes: u64,
     /// When a signed record expires, unless it is signed again before. `None` for files and values, which stay until
     /// they are [unpinned](Files::unpin).
-    pub until: Option<UnixTime>,
+    pub expires: Option<UnixTime>,
     /// A sample of the keys of its records, at even intervals: the root and up to [`MAX_SAMPLE`] others.
     pub sample: Vec<Key>,
 }
 
-/// The content of a [`Holding`].
+/// The content of a [`PinInfo`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum HoldingKind {
+pub enum PinKind {
     /// A file with index nodes.
     File {
         /// Whether it is encrypted.
         is_encrypted: bool,
         /// Its erasure code, if it has parity.
-        code: Option<Code>,
+        code: Option<ErasureCode>,
         /// The replica class of its chunks.
         replicas: ReplicaClass,
     },
     /// A file on the list of pinned files whose root has not been fetched yet.
-    Wanted,
+    Pending,
     /// A value, or a file of a single chunk.
     Value,
     /// A mutable record.
@@ -91,11 +91,11 @@ pub enum HoldingKind {
 /// All pins of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Listing {
+pub struct PinListing {
     /// Files, then values, mutable records and provider records, each sorted by key; at most [`MAX_LISTED`].
-    pub holdings: Vec<Holding>,
+    pub pins: Vec<PinInfo>,
     /// Number of further pins.
-    pub more: u64,
+    pub omitted: u64,
     /// Number of pinned records that are damaged on this disk.
     pub damaged: u64,
 }
@@ -109,7 +109,7 @@ impl<A: WireAddress> Files<'_, A> {
     ///
     /// # Cancel safety
     /// Dropping the future changes nothing.
-    pub async fn pinned(self, roots: Vec<Key>) -> Result<Listing, NodeError> {
+    pub async fn pinned(self, roots: Vec<Key>) -> Result<PinListing, NodeError> {
         let node = self.node.inner.clone();
         blocking(move || OwnRecords::read(&node.reader, &node.rules, unix_now())?.list(&roots)).await
     }
@@ -123,7 +123,7 @@ impl<A: WireAddress> Files<'_, A> {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the removal.
-    pub async fn unpin(self, key: Key, roots: Vec<Key>) -> Result<Option<Forgotten>, NodeError> {
+    pub async fn unpin(self, key: Key, roots: Vec<Key>) -> Result<Option<Unpinned>, NodeError> {
         let node = self.node.inner.clone();
         blocking(move || {
             let own = OwnRecords::read(&node.reader, &node.rules, unix_now())?;
@@ -131,7 +131,7 @@ impl<A: WireAddress> Files<'_, A> {
             for page in slots.chunks(PAGE_SIZE) {
                 node.storage.remove(page.to_vec())?;
             }
-            Ok(Forgotten::new(slots.len() as u64, shared, false))
+            Ok(Unpinned::new(slots.len() as u64, shared, false))
         })
         .await
     }
@@ -144,7 +144,7 @@ struct OwnRecords<'a> {
     /// Type and size in bytes of each immutable record.
     immutable: BTreeMap<Key, (Content, u64)>,
     /// Mutable records, then provider records, each sorted by key.
-    signed: Vec<Holding>,
+    signed: Vec<PinInfo>,
     damaged: u64,
 }
 
@@ -163,7 +163,7 @@ impl<'a> OwnRecords<'a> {
             own.damaged += page.damaged.len() as u64;
             for stored in page.records {
                 let slot = stored.slot;
-                match Record::verify(stored.dated(rules.max_lifetime, now), rules, now) {
+                match Record::verify(stored.with_valid_expiry(rules.max_lifetime, now), rules, now) {
                     Ok(record) if record.slot() == slot => own.add(&record),
                     Err(RecordError::Expired) => {}
                     _ => own.damaged += 1,
@@ -172,7 +172,7 @@ impl<'a> OwnRecords<'a> {
             let Some(next) = page.next else { break };
             scan = scan.after(next);
         }
-        let order = |holding: &Holding| (matches!(holding.kind, HoldingKind::Provider { .. }), holding.key);
+        let order = |holding: &PinInfo| (matches!(holding.kind, PinKind::Provider { .. }), holding.key);
         own.signed.sort_by_key(order);
         Ok(own)
     }
@@ -184,43 +184,43 @@ impl<'a> OwnRecords<'a> {
                 self.immutable.insert(key, (record.content(), bytes));
                 return;
             }
-            Kind::Mutable => HoldingKind::Mutable {
+            Kind::Mutable => PinKind::Mutable {
                 seq: record.seq(),
                 is_deleted: record.is_tombstone(),
             },
-            Kind::Provider => HoldingKind::Provider {
+            Kind::Provider => PinKind::Provider {
                 provider: record.slot().provider,
                 is_withdrawn: record.is_tombstone(),
             },
         };
-        let holding = Holding::single(key, kind, bytes, Some(record.expiry()));
+        let holding = PinInfo::single(key, kind, bytes, Some(record.expiry()));
         self.signed.push(holding);
     }
 
     /// Groups the records into files. `roots` are listed even if they are missing.
-    fn list(self, roots: &[Key]) -> Result<Listing, StoreError> {
+    fn list(self, roots: &[Key]) -> Result<PinListing, StoreError> {
         let mut in_files = BTreeSet::new();
         let mut holdings = Vec::new();
         self.for_each_file(roots, |root, tree| {
-            holdings.push(Holding::file(root, &tree, |key| self.immutable.contains_key(key)));
+            holdings.push(PinInfo::file(root, &tree, |key| self.immutable.contains_key(key)));
             in_files.extend(tree.keys);
         })?;
         let absent = roots.iter().filter(|key| !self.immutable.contains_key(key));
-        holdings.extend(absent.map(|key| Holding {
+        holdings.extend(absent.map(|key| PinInfo {
             missing: 1,
-            ..Holding::single(*key, HoldingKind::Wanted, 0, None)
+            ..PinInfo::single(*key, PinKind::Pending, 0, None)
         }));
         for (key, (content, bytes)) in self.immutable {
             if content != Content::FileIndex && !in_files.contains(&key) {
-                holdings.push(Holding::single(key, HoldingKind::Value, bytes, None));
+                holdings.push(PinInfo::single(key, PinKind::Value, bytes, None));
             }
         }
         holdings.extend(self.signed);
         let more = holdings.len().saturating_sub(MAX_LISTED) as u64;
         holdings.truncate(MAX_LISTED);
-        Ok(Listing {
-            holdings,
-            more,
+        Ok(PinListing {
+            pins: holdings,
+            omitted: more,
             damaged: self.damaged,
         })
     }
@@ -238,7 +238,7 @@ impl<'a> OwnRecords<'a> {
         let unshared = keys.difference(&needed);
         let mut slots: Vec<Slot> = unshared.map(|key| slot(*key, Kind::Immutable)).collect();
         let shared = (keys.len() - slots.len()) as u64;
-        let is_mutable = |holding: &Holding| matches!(holding.kind, HoldingKind::Mutable { .. });
+        let is_mutable = |holding: &PinInfo| matches!(holding.kind, PinKind::Mutable { .. });
         if self.signed.iter().any(|own| own.key == key && is_mutable(own)) {
             slots.push(slot(key, Kind::Mutable));
         }
@@ -280,15 +280,15 @@ impl<'a> OwnRecords<'a> {
     }
 }
 
-impl Holding {
-    fn single(key: Key, kind: HoldingKind, bytes: u64, until: Option<UnixTime>) -> Self {
+impl PinInfo {
+    fn single(key: Key, kind: PinKind, bytes: u64, until: Option<UnixTime>) -> Self {
         Self {
             key,
             kind,
             records: 1,
             missing: 0,
             bytes,
-            until,
+            expires: until,
             sample: vec![key],
         }
     }
@@ -305,7 +305,7 @@ impl Holding {
         let sample = keys.iter().filter(|key| **key != root).step_by(step);
         Self {
             key: root,
-            kind: HoldingKind::File {
+            kind: PinKind::File {
                 is_encrypted: tree.format.commitment.is_some(),
                 code: tree.format.code,
                 replicas: tree.format.replicas,
@@ -313,7 +313,7 @@ impl Holding {
             records,
             missing: records.saturating_sub(present),
             bytes: tree.bytes,
-            until: None,
+            expires: None,
             sample: std::iter::once(&root).chain(sample).copied().collect(),
         }
     }

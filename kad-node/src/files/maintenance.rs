@@ -1,13 +1,13 @@
 //! Restores missing replicas and pins records while a file is fetched.
 //!
-//! Failures do not abort the fetch; they are counted in [`Repaired`].
+//! Failures do not abort the fetch; they are counted in [`RepairStats`].
 
 use bytes::Bytes;
 use futures::future::join_all;
 use kad_core::UnixTime;
 use kad_core::record::{Content, immutable_key};
 
-use super::Repaired;
+use super::RepairStats;
 use super::chunk_store::{ChunkStore, put_with_retries};
 use super::fetcher::{Fetcher, Maintenance};
 use super::tree::{Format, Stripe};
@@ -31,8 +31,8 @@ impl<C: ChunkStore> Fetcher<'_, C> {
         stripe: &Stripe,
         mut chunks: Vec<Bytes>,
         expires: UnixTime,
-    ) -> Repaired {
-        let (content, mut repaired) = (format.chunks(), Repaired::default());
+    ) -> RepairStats {
+        let (content, mut repaired) = (format.chunks(), RepairStats::default());
         if let Some(code) = format.code {
             let data = chunks.clone();
             let parity = tokio::task::spawn_blocking(move || code.encode(&data)).await;
@@ -51,8 +51,8 @@ impl<C: ChunkStore> Fetcher<'_, C> {
     }
 
     /// Maintains the replicas of a record, if requested. `expires` is when the fetched copy expires.
-    pub(super) async fn maintain(&self, content: Content, value: &Bytes, expires: UnixTime) -> Repaired {
-        let mut repaired = Repaired::default();
+    pub(super) async fn maintain(&self, content: Content, value: &Bytes, expires: UnixTime) -> RepairStats {
+        let mut repaired = RepairStats::default();
         let (repair, pin) = match self.maintenance {
             None => return repaired,
             Some(Maintenance::Repair(repair)) => (repair, false),
@@ -64,7 +64,7 @@ impl<C: ChunkStore> Fetcher<'_, C> {
             return repaired;
         }
         let maintained = async {
-            let wanted = content.replicas().of(repair.copies);
+            let wanted = content.replicas().of(repair.min_replicas);
             if self.chunks.is_under_replicated(content, value, wanted).await? {
                 put_with_retries(self.chunks, content, value, repair.put, self.plan.retry_delay).await?;
                 repaired.stored = 1;
@@ -78,7 +78,7 @@ impl<C: ChunkStore> Fetcher<'_, C> {
             Err(error) => {
                 tracing::debug!(%error, "the replicas of a record could not be maintained");
                 repaired.failed = 1;
-                repaired.no_room = matches!(error, NodeError::NoRoom).into();
+                repaired.over_limit = matches!(error, NodeError::StoreFull).into();
             }
         }
         repaired

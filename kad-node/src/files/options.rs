@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use kad_core::ReplicaClass;
 
-use super::{Code, DEFAULT_PARALLEL, GetFileError};
+use super::{DEFAULT_PARALLEL, ErasureCode, GetFileError};
 use crate::PutOptions;
 
 /// Options for storing a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct FileOptions {
+pub struct PutFileOptions {
     /// How each record is stored: time to live, quorum, and with `pin` whether this node pins the file, that is, holds
     /// all of it and republishes it.
     pub put: PutOptions,
@@ -26,17 +26,17 @@ pub struct FileOptions {
     /// Parity chunks, which restore lost ones. Default [`DEFAULT_CODE`]; without a code, a chunk is lost with its last
     /// replica. Short files, of one chunk or of fewer chunks than the code adds, have all replicas and no parity, which
     /// would at least double their upload.
-    pub code: Option<Code>,
+    pub code: Option<ErasureCode>,
 }
 
 /// The default erasure code. With a quarter of the replicas, a large file takes 6.3 times its size across the network
 /// instead of 20 times, and is lost less often (`kad-sim run files`).
-pub const DEFAULT_CODE: Code = match Code::new(20, 5) {
+pub const DEFAULT_CODE: ErasureCode = match ErasureCode::new(20, 5) {
     Ok(code) => code,
     Err(_) => panic!("the default code is within the limits"),
 };
 
-impl Default for FileOptions {
+impl Default for PutFileOptions {
     fn default() -> Self {
         Self {
             put: PutOptions::default(),
@@ -48,7 +48,7 @@ impl Default for FileOptions {
     }
 }
 
-impl FileOptions {
+impl PutFileOptions {
     /// Sets how each record is stored.
     #[must_use]
     pub fn put(self, put: PutOptions) -> Self {
@@ -96,7 +96,7 @@ impl FileOptions {
 
     /// Sets or removes the erasure code.
     #[must_use]
-    pub fn code(mut self, code: impl Into<Option<Code>>) -> Self {
+    pub fn code(mut self, code: impl Into<Option<ErasureCode>>) -> Self {
         self.code = code.into();
         self
     }
@@ -105,7 +105,7 @@ impl FileOptions {
 /// Options for fetching a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct FetchOptions {
+pub struct GetFileOptions {
     /// Chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default [`DEFAULT_PARALLEL`]. Each
     /// takes up to 64 KiB of memory until it is written.
     pub parallel: usize,
@@ -113,10 +113,10 @@ pub struct FetchOptions {
     /// the same chunk many times, so a few records can describe an enormous file.
     pub max_bytes: u64,
     /// How to restore missing replicas. Default `None`: they are not counted.
-    pub repair: Option<Repair>,
+    pub repair: Option<RepairOptions>,
 }
 
-impl Default for FetchOptions {
+impl Default for GetFileOptions {
     fn default() -> Self {
         Self {
             parallel: DEFAULT_PARALLEL,
@@ -126,7 +126,7 @@ impl Default for FetchOptions {
     }
 }
 
-impl FetchOptions {
+impl GetFileOptions {
     /// Sets the number of chunks in flight.
     #[must_use]
     pub fn parallel(self, parallel: usize) -> Self {
@@ -141,7 +141,7 @@ impl FetchOptions {
 
     /// Sets or removes the repair.
     #[must_use]
-    pub fn repair(self, repair: impl Into<Option<Repair>>) -> Self {
+    pub fn repair(self, repair: impl Into<Option<RepairOptions>>) -> Self {
         Self {
             repair: repair.into(),
             ..self
@@ -172,32 +172,35 @@ impl FetchOptions {
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Repair {
+pub struct RepairOptions {
     /// A record with fewer replicas than this is stored again. The number is scaled down by the record's replica class,
-    /// and in networks of fewer nodes. Default [`DEFAULT_COPIES`].
-    pub copies: usize,
+    /// and in networks of fewer nodes. Default [`DEFAULT_MIN_REPLICAS`].
+    pub min_replicas: usize,
     /// How missing replicas are stored. Their time to live may exceed that of the rest of the file.
     pub put: PutOptions,
 }
 
 /// The default number of sufficient replicas: three quarters of the default k, as many as a put waits for. With fewer,
 /// replicas have been lost since the holders' last hourly comparison of their stores.
-pub const DEFAULT_COPIES: usize = 15;
+pub const DEFAULT_MIN_REPLICAS: usize = 15;
 
-impl Default for Repair {
+impl Default for RepairOptions {
     fn default() -> Self {
         Self {
-            copies: DEFAULT_COPIES,
+            min_replicas: DEFAULT_MIN_REPLICAS,
             put: PutOptions::default(),
         }
     }
 }
 
-impl Repair {
+impl RepairOptions {
     /// Sets the number of sufficient replicas.
     #[must_use]
-    pub fn copies(self, copies: usize) -> Self {
-        Self { copies, ..self }
+    pub fn min_replicas(self, copies: usize) -> Self {
+        Self {
+            min_replicas: copies,
+            ..self
+        }
     }
 
     /// Sets how missing replicas are stored.

@@ -32,12 +32,12 @@ pub struct PinnedFile {
     /// When it was pinned.
     pub since: UnixTime,
     /// Whether all of its records were here at the last check.
-    pub is_whole: bool,
+    pub is_complete: bool,
 }
 
 /// The list of pinned files in a data directory.
 #[derive(Debug)]
-pub struct PinnedFiles {
+pub struct PinList {
     path: PathBuf,
     network: NetworkId,
     files: Vec<PinnedFile>,
@@ -46,7 +46,7 @@ pub struct PinnedFiles {
 /// Why the list cannot be used. Its file is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum PinError {
+pub enum PinListError {
     /// The list cannot be read or written.
     #[error("the list of pinned files {path} cannot be read or written: {source}", path = .path.display())]
     Io {
@@ -56,12 +56,12 @@ pub enum PinError {
         source: io::Error,
     },
     /// The file is not a valid list for this network.
-    #[error("{path} is no list of pinned files: {why}; move it away and pin the files again with 'kad-node pin add'", path = .path.display())]
+    #[error("{path} is no list of pinned files: {reason}; move it away and pin the files again with 'kad-node pin add'", path = .path.display())]
     Invalid {
         /// Path of the list.
         path: PathBuf,
         /// What is wrong with it.
-        why: String,
+        reason: String,
     },
     /// The list would have more than [`MAX_PINNED`] files.
     #[error(
@@ -87,13 +87,13 @@ struct SavedFile {
     whole: bool,
 }
 
-impl PinnedFiles {
+impl PinList {
     /// Reads the list of a data directory, which is empty if the file does not exist. Only the process that has locked
     /// the directory may change the list.
     ///
     /// # Errors
-    /// [`PinError`], also for a list of another network or version.
-    pub fn open(data: &Path, network: NetworkId) -> Result<Self, PinError> {
+    /// [`PinListError`], also for a list of another network or version.
+    pub fn open(data: &Path, network: NetworkId) -> Result<Self, PinListError> {
         let path = data.join(FILE_NAME);
         let files = read(&path, network)?;
         Ok(Self { path, network, files })
@@ -114,14 +114,18 @@ impl PinnedFiles {
     /// Adds files that are not on the list yet, and returns how many those were. The list is flushed to disk.
     ///
     /// # Errors
-    /// [`PinError::Full`] or [`PinError::Io`]; the list is unchanged.
-    pub fn add(&mut self, keys: impl IntoIterator<Item = Key>, since: UnixTime) -> Result<usize, PinError> {
-        let new = self.new_of(keys)?;
+    /// [`PinListError::Full`] or [`PinListError::Io`]; the list is unchanged.
+    pub fn add(
+        &mut self,
+        keys: impl IntoIterator<Item = Key>,
+        since: UnixTime,
+    ) -> Result<usize, PinListError> {
+        let new = self.new_keys(keys)?;
         if !new.is_empty() {
             let added = new.iter().map(|&key| PinnedFile {
                 key,
                 since,
-                is_whole: false,
+                is_complete: false,
             });
             self.replace(self.files.iter().copied().chain(added).collect())?;
         }
@@ -131,8 +135,8 @@ impl PinnedFiles {
     /// The distinct keys that are not on the list yet, if all of them fit.
     ///
     /// # Errors
-    /// [`PinError::Full`].
-    pub fn new_of(&self, keys: impl IntoIterator<Item = Key>) -> Result<Vec<Key>, PinError> {
+    /// [`PinListError::Full`].
+    pub fn new_keys(&self, keys: impl IntoIterator<Item = Key>) -> Result<Vec<Key>, PinListError> {
         let mut known = BTreeSet::from_iter(self.keys());
         let mut new = Vec::new();
         for key in keys {
@@ -140,7 +144,7 @@ impl PinnedFiles {
                 new.push(key);
             }
             if known.len() > MAX_PINNED {
-                return Err(PinError::Full);
+                return Err(PinListError::Full);
             }
         }
         Ok(new)
@@ -149,11 +153,11 @@ impl PinnedFiles {
     /// Records whether all records of a file are here. Ignores files that are not on the list.
     ///
     /// # Errors
-    /// [`PinError::Io`]; the change is not on disk then.
-    pub fn note(&mut self, key: Key, is_whole: bool) -> Result<(), PinError> {
+    /// [`PinListError::Io`]; the change is not on disk then.
+    pub fn set_complete(&mut self, key: Key, is_whole: bool) -> Result<(), PinListError> {
         match self.files.iter_mut().find(|file| file.key == key) {
-            Some(file) if file.is_whole != is_whole => {
-                file.is_whole = is_whole;
+            Some(file) if file.is_complete != is_whole => {
+                file.is_complete = is_whole;
                 self.save(&self.files)
             }
             _ => Ok(()),
@@ -163,8 +167,8 @@ impl PinnedFiles {
     /// Removes a file from the list. Returns whether it was on the list.
     ///
     /// # Errors
-    /// [`PinError::Io`]; the list is unchanged.
-    pub fn remove(&mut self, key: Key) -> Result<bool, PinError> {
+    /// [`PinListError::Io`]; the list is unchanged.
+    pub fn remove(&mut self, key: Key) -> Result<bool, PinListError> {
         let Some(position) = self.files.iter().position(|file| file.key == key) else {
             return Ok(false);
         };
@@ -173,38 +177,38 @@ impl PinnedFiles {
     }
 
     /// Changes the list only if it can be saved.
-    fn replace(&mut self, files: Vec<PinnedFile>) -> Result<(), PinError> {
+    fn replace(&mut self, files: Vec<PinnedFile>) -> Result<(), PinListError> {
         self.save(&files)?;
         self.files = files;
         Ok(())
     }
 
-    fn save(&self, files: &[PinnedFile]) -> Result<(), PinError> {
+    fn save(&self, files: &[PinnedFile]) -> Result<(), PinListError> {
         let saved = |file: &PinnedFile| SavedFile {
             key: file.key.to_string(),
             since: file.since.as_secs(),
-            whole: file.is_whole,
+            whole: file.is_complete,
         };
         let list = Saved {
             version: VERSION,
             network: self.network.to_string(),
             files: files.iter().map(saved).collect(),
         };
-        atomic_file::write_json(&self.path, &list).map_err(|source| PinError::Io {
+        atomic_file::write_json(&self.path, &list).map_err(|source| PinListError::Io {
             path: self.path.clone(),
             source,
         })
     }
 }
 
-fn read(path: &Path, network: NetworkId) -> Result<Vec<PinnedFile>, PinError> {
-    let failed = |source| PinError::Io {
+fn read(path: &Path, network: NetworkId) -> Result<Vec<PinnedFile>, PinListError> {
+    let failed = |source| PinListError::Io {
         path: path.to_owned(),
         source,
     };
-    let invalid = |why: String| PinError::Invalid {
+    let invalid = |why: String| PinListError::Invalid {
         path: path.to_owned(),
-        why,
+        reason: why,
     };
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -231,7 +235,7 @@ fn read(path: &Path, network: NetworkId) -> Result<Vec<PinnedFile>, PinError> {
         Ok(PinnedFile {
             key: key.map_err(|error: kad_core::ParseIdError| invalid(error.to_string()))?,
             since: UnixTime::from_secs(saved.since),
-            is_whole: saved.whole,
+            is_complete: saved.whole,
         })
     };
     saved.files.into_iter().map(file).collect()
@@ -254,19 +258,19 @@ mod tests {
     #[test]
     fn changes_of_the_list_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
-        let mut list = PinnedFiles::open(dir.path(), network("test")).unwrap();
+        let mut list = PinList::open(dir.path(), network("test")).unwrap();
         assert!(list.files().is_empty());
         let since = UnixTime::from_secs(7);
         assert_eq!(list.add([key(1), key(2), key(1)], since).unwrap(), 2);
         assert_eq!(list.add([key(1)], UnixTime::from_secs(9)).unwrap(), 0);
-        list.note(key(2), true).unwrap();
-        list.note(key(3), true).unwrap();
+        list.set_complete(key(2), true).unwrap();
+        list.set_complete(key(3), true).unwrap();
         assert!(list.remove(key(1)).unwrap() && !list.remove(key(1)).unwrap());
-        let again = PinnedFiles::open(dir.path(), network("test")).unwrap();
+        let again = PinList::open(dir.path(), network("test")).unwrap();
         let pinned = PinnedFile {
             key: key(2),
             since,
-            is_whole: true,
+            is_complete: true,
         };
         assert_eq!((again.files(), list.files()), (&[pinned][..], &[pinned][..]));
     }
@@ -275,12 +279,12 @@ mod tests {
     fn invalid_lists_are_refused_with_the_reason_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE_NAME);
-        let mut list = PinnedFiles::open(dir.path(), network("test")).unwrap();
+        let mut list = PinList::open(dir.path(), network("test")).unwrap();
         list.add([key(1)], UnixTime::from_secs(7)).unwrap();
         let good = fs::read_to_string(&path).unwrap();
         let refusal = |text: &str, network: NetworkId| {
             fs::write(&path, text).unwrap();
-            let refusal = PinnedFiles::open(dir.path(), network).unwrap_err().to_string();
+            let refusal = PinList::open(dir.path(), network).unwrap_err().to_string();
             assert_eq!(fs::read_to_string(&path).unwrap(), text);
             refusal
         };
@@ -299,9 +303,9 @@ mod tests {
         let files = (0..MAX_PINNED as u64).map(|number| PinnedFile {
             key: key(number),
             since: UnixTime::from_secs(1),
-            is_whole: true,
+            is_complete: true,
         });
-        let mut list = PinnedFiles {
+        let mut list = PinList {
             path: dir.path().join(FILE_NAME),
             network: network("test"),
             files: files.collect(),
@@ -310,20 +314,20 @@ mod tests {
         assert!(fs::metadata(dir.path().join(FILE_NAME)).unwrap().len() < MAX_BYTES);
         assert!(matches!(
             list.add([key(1), key(1 << 40)], UnixTime::from_secs(1)),
-            Err(PinError::Full)
+            Err(PinListError::Full)
         ));
-        let again = PinnedFiles::open(dir.path(), network("test")).unwrap();
+        let again = PinList::open(dir.path(), network("test")).unwrap();
         assert_eq!(again.files().len(), MAX_PINNED);
         // Either all files are added or none.
         assert!(list.remove(key(7)).unwrap());
         let two = [key(1 << 40), key(1), key(1 << 41)];
-        assert!(matches!(list.new_of(two), Err(PinError::Full)));
+        assert!(matches!(list.new_keys(two), Err(PinListError::Full)));
         assert!(matches!(
             list.add(two, UnixTime::from_secs(1)),
-            Err(PinError::Full)
+            Err(PinListError::Full)
         ));
-        assert_eq!(list.new_of(two[..2].iter().copied()).unwrap(), [key(1 << 40)]);
-        let again = PinnedFiles::open(dir.path(), network("test")).unwrap();
+        assert_eq!(list.new_keys(two[..2].iter().copied()).unwrap(), [key(1 << 40)]);
+        let again = PinList::open(dir.path(), network("test")).unwrap();
         assert_eq!(
             (again.files(), again.files().len()),
             (list.files(), MAX_PINNED - 1)

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use super::chunk_store::{ChunkStore, put_with_retries};
 use super::encryption::Cipher;
 use super::tree::{Format, IndexNode, Shape, SizeLimits, TreeBuilder};
-use super::{Code, FileOptions, Files, Plan, Progress, PutFileError, Secret, StoredFile};
+use super::{ErasureCode, Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredFile};
 use crate::{PutOptions, Stored};
 
 impl<A: WireAddress> Files<'_, A> {
@@ -34,7 +34,7 @@ impl<A: WireAddress> Files<'_, A> {
     pub async fn put(
         self,
         reader: impl AsyncRead + Unpin + Send,
-        options: FileOptions,
+        options: PutFileOptions,
         progress: impl FnMut(Progress) + Send,
     ) -> Result<StoredFile<A>, PutFileError> {
         let plan = self.plan(options.parallel);
@@ -49,7 +49,7 @@ impl<A: WireAddress> Files<'_, A> {
 pub(super) async fn store<C: ChunkStore>(
     chunks: &C,
     plan: Plan,
-    options: FileOptions,
+    options: PutFileOptions,
     secret: Option<Secret>,
     mut reader: impl AsyncRead + Unpin + Send,
     mut progress: impl FnMut(Progress) + Send,
@@ -58,7 +58,7 @@ pub(super) async fn store<C: ChunkStore>(
     let mut file = StoredFile::empty(secret);
     let mut replicas = 0;
     let mut on_stored = |(job, stored): (Job, Stored<C::Address>)| {
-        replicas += stored.copies();
+        replicas += stored.replicas();
         progress(file.add(&job, stored));
     };
     let mut in_flight = FuturesUnordered::new();
@@ -89,7 +89,7 @@ pub(super) async fn store<C: ChunkStore>(
     for node in chunker.builder.finish() {
         on_stored(Job::index(node).store(chunks, plan, options.put).await?);
     }
-    file.copies_mean = replicas as f64 / (file.chunks + file.parity + file.indexes) as f64;
+    file.mean_replicas = replicas as f64 / (file.chunks + file.parity + file.indexes) as f64;
     Ok(file)
 }
 
@@ -102,13 +102,13 @@ impl<A> StoredFile<A> {
             chunks: 0,
             parity: 0,
             indexes: 0,
-            copies_min: usize::MAX,
-            copies_mean: 0.0,
+            min_replicas: usize::MAX,
+            mean_replicas: 0.0,
             record_bytes: 0,
             stored_bytes: 0,
             expires: UnixTime::from_secs(u64::MAX),
-            rpcs: 0,
-            holders_of_root: Vec::new(),
+            requests: 0,
+            root_holders: Vec::new(),
         }
     }
 
@@ -123,15 +123,15 @@ impl<A> StoredFile<A> {
             Role::Index { .. } => self.indexes += 1,
         }
         self.record_bytes += job.bytes.len() as u64;
-        self.stored_bytes += (job.bytes.len() * stored.copies()) as u64;
-        self.rpcs += u64::from(stored.effort.requests);
-        self.copies_min = self.copies_min.min(stored.copies());
+        self.stored_bytes += (job.bytes.len() * stored.replicas()) as u64;
+        self.requests += u64::from(stored.stats.requests);
+        self.min_replicas = self.min_replicas.min(stored.replicas());
         self.expires = self.expires.min(stored.expires);
-        (self.key, self.holders_of_root) = (stored.key, stored.holders);
+        (self.key, self.root_holders) = (stored.key, stored.holders);
         Progress {
             bytes: self.bytes,
             chunks: self.chunks,
-            rpcs: self.rpcs,
+            requests: self.requests,
             total: None,
         }
     }
@@ -227,14 +227,18 @@ struct Chunker {
 }
 
 impl Chunker {
-    fn new(limits: SizeLimits, options: FileOptions, secret: Option<&Secret>) -> Result<Self, PutFileError> {
-        let FileOptions { code, replicas, .. } = options;
+    fn new(
+        limits: SizeLimits,
+        options: PutFileOptions,
+        secret: Option<&Secret>,
+    ) -> Result<Self, PutFileError> {
+        let PutFileOptions { code, replicas, .. } = options;
         let commitment = secret.map(Secret::commitment);
         let short_shape = limits.shape(Format {
             commitment,
             ..Format::default()
         });
-        let short_shape = short_shape.ok_or(PutFileError::TinyValues { code: None })?;
+        let short_shape = short_shape.ok_or(PutFileError::MaxValueTooSmall { code: None })?;
         // In a network of small values, an index node may not hold a stripe of a wide code. A single chunk needs neither.
         let long_shape = limits.shape(Format {
             code,
@@ -245,7 +249,9 @@ impl Chunker {
         Ok(Self {
             shape,
             short_shape,
-            second_chunk_error: long_shape.is_none().then_some(PutFileError::TinyValues { code }),
+            second_chunk_error: long_shape
+                .is_none()
+                .then_some(PutFileError::MaxValueTooSmall { code }),
             cipher: secret.map(Cipher::new),
             builder: TreeBuilder::new(shape),
             buffer: BytesMut::with_capacity(shape.chunk as usize),
@@ -284,7 +290,7 @@ impl Chunker {
         self.stripe.push((job.key, job.bytes.clone()));
         self.held_back.push(job);
         self.chunks += 1;
-        if self.chunks > Code::max_short_chunks(shape.format.code) {
+        if self.chunks > ErasureCode::max_short_chunks(shape.format.code) {
             self.queue.extend(self.held_back.drain(..));
         }
         Ok(())

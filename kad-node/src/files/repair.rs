@@ -11,7 +11,7 @@ use kad_net::WireAddress;
 use super::chunk_store::ChunkStore;
 use super::download::{Download, Root};
 use super::fetcher::{Fetcher, Maintenance};
-use super::{FetchOptions, FetchedFile, Files, GetFileError, Plan, Progress};
+use super::{FetchedFile, Files, GetFileError, GetFileOptions, Plan, Progress};
 
 impl<A: WireAddress> Files<'_, A> {
     /// Pins a file or any immutable value: fetches all of its records, adds them to this node's own, and restores
@@ -19,21 +19,21 @@ impl<A: WireAddress> Files<'_, A> {
     /// if it has a data directory and restarts before they expire. The secret of an encrypted file is not needed.
     ///
     /// Records that are already pinned are skipped, so an interrupted call resumes when it is repeated.
-    /// [`FetchOptions::repair`], or its default, sets the sufficient number of replicas and the initial time to live.
-    /// The file counts in full towards the limits of the node's own records; set [`FetchOptions::max_bytes`] for keys
+    /// [`GetFileOptions::repair`], or its default, sets the sufficient number of replicas and the initial time to live.
+    /// The file counts in full towards the limits of the node's own records; set [`GetFileOptions::max_bytes`] for keys
     /// from untrusted sources.
     ///
     /// # Errors
-    /// [`GetFileError`]; records pinned until then stay pinned. The call ends with [`GetFileError::NoRoom`] once the
+    /// [`GetFileError`]; records pinned until then stay pinned. The call ends with [`GetFileError::PinLimit`] once the
     /// node's own records have reached their limits. Other failures to pin a record are counted in
-    /// [`Repaired::failed`](super::Repaired::failed) and are not errors.
+    /// [`RepairStats::failed`](super::RepairStats::failed) and are not errors.
     ///
     /// # Cancel safety
     /// Dropping the future cancels requests in flight. Records pinned until then stay pinned.
     pub async fn pin(
         self,
         key: Key,
-        options: FetchOptions,
+        options: GetFileOptions,
         progress: impl FnMut(Progress) + Send,
     ) -> Result<FetchedFile, GetFileError> {
         let plan = self.plan(options.parallel);
@@ -41,19 +41,19 @@ impl<A: WireAddress> Files<'_, A> {
         maintain(self.node, plan, key, options, maintenance, progress).await
     }
 
-    /// Restores missing replicas of a file, as [`get`](Self::get) does with [`FetchOptions::repair`] or its
+    /// Restores missing replicas of a file, as [`get`](Self::get) does with [`GetFileOptions::repair`] or its
     /// default, but without writing or decrypting the file.
     ///
     /// # Errors
     /// [`GetFileError`]; records stored until then remain. Failures to repair a record are counted in
-    /// [`Repaired::failed`](super::Repaired::failed) and are not errors.
+    /// [`RepairStats::failed`](super::RepairStats::failed) and are not errors.
     ///
     /// # Cancel safety
     /// Dropping the future cancels requests in flight.
     pub async fn repair(
         self,
         key: Key,
-        options: FetchOptions,
+        options: GetFileOptions,
         progress: impl FnMut(Progress) + Send,
     ) -> Result<FetchedFile, GetFileError> {
         let plan = self.plan(options.parallel);
@@ -66,7 +66,7 @@ pub(super) async fn maintain(
     chunks: &impl ChunkStore,
     plan: Plan,
     key: Key,
-    options: FetchOptions,
+    options: GetFileOptions,
     maintenance: Maintenance,
     mut progress: impl FnMut(Progress) + Send,
 ) -> Result<FetchedFile, GetFileError> {
@@ -80,12 +80,12 @@ pub(super) async fn maintain(
         progress(Progress {
             bytes: done.bytes,
             chunks: done.chunks,
-            rpcs: done.rpcs,
+            requests: done.requests,
             total: Some(total),
         });
         // Further records would not fit either.
-        if done.repair.no_room > 0 {
-            return Err(GetFileError::NoRoom { key });
+        if done.repair.over_limit > 0 {
+            return Err(GetFileError::PinLimit { key });
         }
     }
     Ok(download.totals)

@@ -22,8 +22,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use self::faulty::Map;
 use super::tree::shape::tests::limits;
 use super::{
-    ATTEMPTS, FetchOptions, FetchedFile, FileOptions, GetFileError, Plan, Progress, PutFileError, Reference,
-    StoredFile, get, put,
+    CHUNK_ATTEMPTS, FetchedFile, GetFileError, GetFileOptions, Plan, Progress, PutFileError, PutFileOptions,
+    Reference, StoredFile, get, put,
 };
 
 /// Bytes of a chunk. It is smaller than an index node with two keys, which should not matter.
@@ -63,8 +63,8 @@ fn contents(length: u64) -> Vec<u8> {
 }
 
 /// Options without parity, and with all replicas.
-fn plain() -> FileOptions {
-    FileOptions::default().replicas(ReplicaClass::All).code(None)
+fn plain() -> PutFileOptions {
+    PutFileOptions::default().replicas(ReplicaClass::All).code(None)
 }
 
 async fn store(map: &Map, bytes: &[u8]) -> Result<StoredFile<u32>, PutFileError> {
@@ -74,7 +74,7 @@ async fn store(map: &Map, bytes: &[u8]) -> Result<StoredFile<u32>, PutFileError>
 async fn fetch_with(
     map: &Map,
     plan: Plan,
-    options: FetchOptions,
+    options: GetFileOptions,
     file: &Reference,
     sink: impl AsyncWrite + Unpin + Send,
     progress: impl FnMut(Progress) + Send,
@@ -87,7 +87,7 @@ async fn fetch(map: &Map, key: Key) -> (Result<FetchedFile, GetFileError>, Vec<u
     let fetched = fetch_with(
         map,
         plan(4),
-        FetchOptions::default(),
+        GetFileOptions::default(),
         &key.into(),
         &mut sink,
         |_| (),
@@ -123,13 +123,13 @@ async fn files_of_every_tree_depth_are_stored_and_fetched() {
             (map.holds(Content::PLAIN), map.holds(Content::FileIndex)),
             (chunks as usize, indexes as usize)
         );
-        assert_eq!((stored.copies_min, stored.copies_mean), (1, 1.0));
-        assert_eq!(stored.rpcs, 2 * (chunks + indexes));
+        assert_eq!((stored.min_replicas, stored.mean_replicas), (1, 1.0));
+        assert_eq!(stored.requests, 2 * (chunks + indexes));
         let (fetched, sink) = fetch(&map, stored.key).await;
         assert!(sink == bytes, "{length}");
         let fetched = fetched.unwrap();
         assert_eq!(
-            (fetched.bytes, fetched.chunks, fetched.indexes, fetched.rpcs),
+            (fetched.bytes, fetched.chunks, fetched.indexes, fetched.requests),
             (length, chunks, indexes, chunks + indexes)
         );
     }
@@ -156,12 +156,12 @@ proptest! {
             prop_assert!(map.most_in_flight() <= parallel);
             let last_put = map.calls.lock().unwrap().put_in_order.last().copied();
             prop_assert_eq!(last_put, Some(stored.key));
-            prop_assert!(seen.is_sorted_by_key(|at| (at.bytes, at.chunks, at.rpcs)));
+            prop_assert!(seen.is_sorted_by_key(|at| (at.bytes, at.chunks, at.requests)));
             prop_assert_eq!(seen.last().unwrap().bytes, bytes.len() as u64);
 
             map.calls.lock().unwrap().most_in_flight = 0;
             let (mut sink, mut seen) = (Vec::new(), Vec::new());
-            fetch_with(&map, plan(parallel), FetchOptions::default(), &stored.key.into(), &mut sink, |at| seen.push(at)).await.unwrap();
+            fetch_with(&map, plan(parallel), GetFileOptions::default(), &stored.key.into(), &mut sink, |at| seen.push(at)).await.unwrap();
             prop_assert!(map.most_in_flight() <= parallel);
             prop_assert!(sink == bytes);
             let total = Some(bytes.len() as u64);
@@ -205,7 +205,7 @@ async fn a_chunk_that_only_the_last_attempt_finds_does_not_fail_the_fetch() {
     map.hidden
         .lock()
         .unwrap()
-        .insert(chunk_key(&bytes, 5), ATTEMPTS - 1);
+        .insert(chunk_key(&bytes, 5), CHUNK_ATTEMPTS - 1);
     let (fetched, sink) = fetch(&map, key).await;
     fetched.unwrap();
     assert!(sink == bytes);
@@ -226,12 +226,12 @@ async fn a_put_retries_a_chunk_and_then_fails_with_its_number() {
     map.put_failures
         .lock()
         .unwrap()
-        .insert(chunk_key(&bytes, 7), ATTEMPTS - 1);
+        .insert(chunk_key(&bytes, 7), CHUNK_ATTEMPTS - 1);
     store(&map, &bytes).await.unwrap();
 
     let map = Map::default();
     let key = chunk_key(&bytes, 7);
-    map.put_failures.lock().unwrap().insert(key, ATTEMPTS);
+    map.put_failures.lock().unwrap().insert(key, CHUNK_ATTEMPTS);
     let error = store(&map, &bytes).await.unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -255,7 +255,7 @@ async fn the_root_is_not_stored_if_a_chunk_could_not_be_stored() {
     map.put_failures
         .lock()
         .unwrap()
-        .insert(chunk_key(&bytes, 19), ATTEMPTS);
+        .insert(chunk_key(&bytes, 19), CHUNK_ATTEMPTS);
     store(&map, &bytes).await.unwrap_err();
     assert!(!map.values.lock().unwrap().contains_key(&root));
 }
@@ -318,7 +318,7 @@ async fn a_file_above_the_size_limit_is_refused_after_only_its_root_is_fetched()
         let error = fetch_with(
             &map,
             plan(4),
-            FetchOptions::default().max_bytes(length - 1),
+            GetFileOptions::default().max_bytes(length - 1),
             &key.into(),
             &mut sink,
             |_| (),
@@ -347,7 +347,7 @@ async fn read_errors_of_the_source_and_write_errors_of_the_sink_are_reported_as_
     let error = fetch_with(
         &map,
         plan(4),
-        FetchOptions::default(),
+        GetFileOptions::default(),
         &key.into(),
         writer,
         |_| (),
@@ -392,8 +392,8 @@ async fn a_fetch_resumes_after_a_failed_or_interrupted_attempt() {
         let target = directory.path().join("copy");
         let count = || std::fs::read_dir(directory.path()).unwrap().count();
 
-        map.hidden.lock().unwrap().insert(late, ATTEMPTS);
-        let failed = get::fetch_to(&map, plan, FetchOptions::default(), &file, &target, |_| ()).await;
+        map.hidden.lock().unwrap().insert(late, CHUNK_ATTEMPTS);
+        let failed = get::fetch_to(&map, plan, GetFileOptions::default(), &file, &target, |_| ()).await;
         assert!(
             matches!(failed, Err(GetFileError::MissingChunk { .. })),
             "{failed:?}"
@@ -401,14 +401,14 @@ async fn a_fetch_resumes_after_a_failed_or_interrupted_attempt() {
         assert_eq!((count(), target.exists()), (1, false), "the partial file");
 
         map.stuck.insert(late);
-        let interrupted = get::fetch_to(&map, plan, FetchOptions::default(), &file, &target, |_| ());
+        let interrupted = get::fetch_to(&map, plan, GetFileOptions::default(), &file, &target, |_| ());
         let waited = tokio::time::timeout(Duration::from_secs(9), interrupted).await;
         assert!(waited.is_err(), "a chunk is stuck: {waited:?}");
         assert_eq!((count(), map.calls.lock().unwrap().in_flight), (1, 0));
 
         map.stuck.clear();
         map.calls.lock().unwrap().gets = 0;
-        let fetched = get::fetch_to(&map, plan, FetchOptions::default(), &file, &target, |_| ()).await;
+        let fetched = get::fetch_to(&map, plan, GetFileOptions::default(), &file, &target, |_| ()).await;
         assert_eq!(fetched.unwrap().bytes, 50 * CHUNK);
         // The index nodes, the missing chunk, the last chunk, and one whose write may have been in progress.
         let gets = map.calls.lock().unwrap().gets;
@@ -432,7 +432,15 @@ async fn a_file_larger_than_the_disk_is_refused_before_anything_is_written() {
         ..plan(4)
     };
     let target = directory.path().join("film");
-    let fetched = get::fetch_to(&map, plan, FetchOptions::default(), &key.into(), &target, |_| ()).await;
+    let fetched = get::fetch_to(
+        &map,
+        plan,
+        GetFileOptions::default(),
+        &key.into(),
+        &target,
+        |_| (),
+    )
+    .await;
     assert!(
         matches!(fetched, Err(GetFileError::DiskFull { bytes, .. }) if bytes == total),
         "{fetched:?}"

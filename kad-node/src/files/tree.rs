@@ -102,7 +102,7 @@ pub enum IndexError {
     Replicas(u8),
     /// The largest value of the network is too small for an index node, a stripe or an encrypted chunk of this format.
     #[error("the largest value of this network is too small for its erasure code or encryption")]
-    TinyValues,
+    MaxValueTooSmall,
     /// It has another format than the root.
     #[error("its format differs from that of the root")]
     OtherFormat,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kad_core::record::MAX_PROVIDER_PAYLOAD;
 use kad_core::{Announcement, Key, Keypair, Record, RecordError, Rules};
 use kad_net::WireAddress;
-use kad_net::wire::announcement::{announce, without_address};
+use kad_net::wire::announcement::{with_address, without_address};
 
 use crate::clock::unix_now;
 use crate::node::Node;
@@ -35,7 +35,7 @@ impl Announcer {
         } else {
             None
         };
-        let with_address = address.and_then(|address| announce(&address, payload).ok());
+        let with_address = address.and_then(|address| with_address(&address, payload).ok());
         let announced = match with_address {
             Some(announced) if announced.len() <= MAX_PROVIDER_PAYLOAD => announced,
             _ => without_address(payload),

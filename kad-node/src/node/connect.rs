@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Inner, Node, Provider};
 use crate::error::NodeError;
-use crate::peer::NeighbourAddresses;
+use crate::peer::MdnsAddresses;
 
 /// How long a peer record is cached, so that consecutive connections need one lookup.
 const CACHE_DURATION: Duration = Duration::from_secs(60);
@@ -100,19 +100,19 @@ impl From<&Provider> for Destination {
 }
 
 /// The parts of a QUIC node that connections of applications use.
-pub(crate) struct Applications {
+pub(crate) struct PeerConnector {
     transport: Arc<QuicTransport>,
-    neighbour_addresses: NeighbourAddresses,
+    mdns_addresses: MdnsAddresses,
     peer_records: Mutex<PeerRecordCache>,
     /// Peers whose records are refreshed when the path is lost; limited by the connections of the transport.
     monitored: Mutex<BTreeSet<NodeId>>,
 }
 
-impl Applications {
-    pub(crate) fn new(transport: Arc<QuicTransport>, neighbour_addresses: NeighbourAddresses) -> Self {
+impl PeerConnector {
+    pub(crate) fn new(transport: Arc<QuicTransport>, mdns_addresses: MdnsAddresses) -> Self {
         Self {
             transport,
-            neighbour_addresses,
+            mdns_addresses,
             peer_records: Mutex::default(),
             monitored: Mutex::default(),
         }
@@ -129,7 +129,7 @@ impl Applications {
 
     fn hints(&self, peer: &NodeId, found: &KnownAddresses) -> AddressHints {
         AddressHints {
-            heard: (self.neighbour_addresses)(peer),
+            local: (self.mdns_addresses)(peer),
             hosts: found.hosts.clone(),
         }
     }
@@ -137,7 +137,7 @@ impl Applications {
     /// Dials the mDNS addresses of a peer. If it answers, the transport tries that address first, as firewalls
     /// evidently let the connection pass.
     async fn dial_neighbour(&self, id: &NodeId) {
-        if let Some(local) = QuicAddress::new(&(self.neighbour_addresses)(id)) {
+        if let Some(local) = QuicAddress::new(&(self.mdns_addresses)(id)) {
             // A failure does not matter: the peer is also looked up.
             let _ = timeout(LOCAL_DIAL_TIMEOUT, self.transport.identify(&local)).await;
         }
@@ -256,7 +256,7 @@ impl Node<QuicAddress> {
     /// Connects to a peer at the addresses that were found, and monitors the path to it.
     async fn dial(
         &self,
-        applications: &Applications,
+        applications: &PeerConnector,
         peer: NodeId,
         found: &KnownAddresses,
         protocol: &Protocol,
@@ -288,16 +288,16 @@ impl Node<QuicAddress> {
         Ok(self.applications()?.transport.listen(protocol)?)
     }
 
-    fn applications(&self) -> Result<&Applications, ConnectError> {
+    fn applications(&self) -> Result<&PeerConnector, ConnectError> {
         let applications = self.inner.transport.applications.as_ref();
         applications.ok_or(ConnectError::NoQuic)
     }
 
     /// As [`Self::applications`], unless `peer` is this node.
-    fn applications_for(&self, peer: NodeId) -> Result<&Applications, ConnectError> {
+    fn applications_for(&self, peer: NodeId) -> Result<&PeerConnector, ConnectError> {
         let applications = self.applications()?;
         if peer == self.id() {
-            return Err(quic::ConnectError::Ourselves.into());
+            return Err(quic::ConnectError::SelfDial.into());
         }
         Ok(applications)
     }
@@ -354,8 +354,12 @@ impl Node<QuicAddress> {
     }
 
     /// Combines the peer record, the contact found by the lookup, and the mDNS addresses.
-    async fn look_up(&self, applications: &Applications, id: NodeId) -> Result<KnownAddresses, ConnectError> {
-        let local = (applications.neighbour_addresses)(&id);
+    async fn look_up(
+        &self,
+        applications: &PeerConnector,
+        id: NodeId,
+    ) -> Result<KnownAddresses, ConnectError> {
+        let local = (applications.mdns_addresses)(&id);
         let located = self.inner.engine.ask(Command::Locate { id }).await;
         let (contact, record) = match located {
             Ok((outcome::Located { closest, peer_record }, _)) => {
@@ -368,10 +372,10 @@ impl Node<QuicAddress> {
         // This node's own store may have a record that has been denied since.
         let record = record.filter(|record| self.inner.policy.admit(record).is_ok());
         let published = record.and_then(|record| PeerRecord::of(&record, self.inner.scope));
-        let has_stopped = published.as_ref().is_some_and(PeerRecord::is_nowhere);
+        let has_stopped = published.as_ref().is_some_and(PeerRecord::is_unreachable);
         let hosts = hosts(contact.as_ref());
         let peer_record = with_known_addresses(published.unwrap_or_default(), contact, &local);
-        match (peer_record.is_nowhere(), has_stopped) {
+        match (peer_record.is_unreachable(), has_stopped) {
             (true, true) => Err(ConnectError::Stopped { id }),
             (true, false) => Err(ConnectError::NotFound { id }),
             _ => Ok(KnownAddresses { peer_record, hosts }),
@@ -445,7 +449,7 @@ mod tests {
         let node = node.spawn().await.unwrap();
         node.joined().await.unwrap();
         // The lookup waits for the only contact.
-        assert!(contact.silence());
+        assert!(contact.blackhole());
         let protocol = Protocol::new("test/1").unwrap();
         let _listener = peer.listen(protocol.clone()).unwrap();
         let _connection = node.connect(peer.local().clone(), protocol).await.unwrap();

@@ -12,13 +12,13 @@ use crate::NodeError;
 pub struct NodeAddresses<A> {
     /// The node itself, if it answered during the lookup: it is in server mode and can be dialled there.
     pub contact: Option<Contact<A>>,
-    /// The newest peer record that the nodes nearest to its id hold. If it [has no addresses](PeerRecord::is_nowhere),
+    /// The newest peer record that the nodes nearest to its id hold. If it [has no addresses](PeerRecord::is_unreachable),
     /// the node has announced that it stops.
     pub peer_record: Option<PeerRecord<A>>,
     /// When the peer record expires.
     pub expires: Option<UnixTime>,
     /// Requests and time that the lookup took.
-    pub effort: QueryStats,
+    pub stats: QueryStats,
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
@@ -28,7 +28,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// As for [`closest`](Self::closest).
     pub async fn find_node(&self, id: NodeId) -> Result<Option<NodeAddresses<A>>, NodeError> {
-        let (outcome::Located { closest, peer_record }, effort) =
+        let (outcome::Located { closest, peer_record }, stats) =
             self.inner.engine.ask(Command::Locate { id }).await?;
         let contact = closest.into_iter().find(|contact| contact.id == id);
         let scope = self.inner.scope;
@@ -39,7 +39,7 @@ impl<A: kad_net::WireAddress> Node<A> {
                 contact,
                 peer_record,
                 expires,
-                effort,
+                stats,
             }),
         )
     }

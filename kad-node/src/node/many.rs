@@ -52,7 +52,7 @@ pub struct KeyOutcome<T> {
 /// Totals over many keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct ManyReport {
+pub struct BatchReport {
     /// Number of keys in the input.
     pub keys: u64,
     /// Keys whose outcome was an error.
@@ -68,13 +68,13 @@ type Numbered = (u64, Record);
 
 /// Counts outcomes, and passes them to the caller.
 struct Reporter<F> {
-    report: ManyReport,
+    report: BatchReport,
     done: F,
 }
 
 impl<F> Reporter<F> {
     fn new(done: F) -> Self {
-        let report = ManyReport::default();
+        let report = BatchReport::default();
         Self { report, done }
     }
 
@@ -108,11 +108,11 @@ impl<A: WireAddress> Node<A> {
     /// stop the others.
     ///
     /// A node that has just started first waits until it has [`joined`](Self::joined).
-    /// At most 16,384 values or 32 MiB are taken from the iterator at once. [`PutOptions::settle`] has no effect: all
+    /// At most 16,384 values or 32 MiB are taken from the iterator at once. [`PutOptions::wait_for_all`] has no effect: all
     /// holders are always awaited. The effort of each value is that of the whole query that stored it.
     ///
     /// # Errors
-    /// [`NodeError::TooShort`] if the values are to be pinned and expire too soon for that; nothing is stored then.
+    /// [`NodeError::LifetimeTooShort`] if the values are to be pinned and expire too soon for that; nothing is stored then.
     /// [`NodeError::Stopped`]; values without an outcome may have been stored or not.
     ///
     /// # Cancel safety
@@ -123,7 +123,7 @@ impl<A: WireAddress> Node<A> {
         values: impl IntoIterator<Item = V, IntoIter: Send> + Send,
         options: PutOptions,
         done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
-    ) -> Result<ManyReport, NodeError> {
+    ) -> Result<BatchReport, NodeError> {
         let rules = *self.rules();
         let records = values.into_iter().map(move |value| {
             let (value, now) = (value.as_ref(), unix_now());
@@ -145,7 +145,7 @@ impl<A: WireAddress> Node<A> {
         payload: &[u8],
         options: PutOptions,
         done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
-    ) -> Result<ManyReport, NodeError> {
+    ) -> Result<BatchReport, NodeError> {
         let announcer = Announcer::new(self, provider, payload, options.ttl).await;
         let records = keys.into_iter().map(move |key| (key, announcer.record(key)));
         self.store_many(records, options, done).await
@@ -160,7 +160,7 @@ impl<A: WireAddress> Node<A> {
         provider: &Keypair,
         keys: impl IntoIterator<Item = Key, IntoIter: Send> + Send,
         done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
-    ) -> Result<ManyReport, NodeError> {
+    ) -> Result<BatchReport, NodeError> {
         let announcer = Announcer::withdrawing(self, provider);
         let records = keys.into_iter().map(move |key| (key, announcer.record(key)));
         // Pin the withdrawals, so that they replace pinned announcements.
@@ -180,7 +180,7 @@ impl<A: WireAddress> Node<A> {
         &self,
         keys: impl IntoIterator<Item = Key, IntoIter: Send> + Send,
         done: impl FnMut(KeyOutcome<Option<Value>>) + Send,
-    ) -> Result<ManyReport, NodeError> {
+    ) -> Result<BatchReport, NodeError> {
         let mut reads = stream::iter((0..).zip(keys))
             .map(|(position, key)| async move {
                 (position, key, self.find(key, Kind::Immutable, Read::First).await)
@@ -188,8 +188,8 @@ impl<A: WireAddress> Node<A> {
             .buffer_unordered(PARALLEL_KEYS);
         let mut reporter = Reporter::new(done);
         while let Some((position, key, found)) = reads.next().await {
-            reporter.count_query(found.as_ref().map_or(0, |(_, effort)| effort.requests));
-            let value = found.map(|(found, effort)| Value::of(&found.records, effort));
+            reporter.count_query(found.as_ref().map_or(0, |(_, stats)| stats.requests));
+            let value = found.map(|(found, stats)| Value::of(&found.records, stats));
             reporter.add(position, key, value)?;
         }
         Ok(reporter.report)
@@ -200,7 +200,7 @@ impl<A: WireAddress> Node<A> {
         records: impl Iterator<Item = (Key, Result<Record, RecordError>)> + Send,
         options: PutOptions,
         done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
-    ) -> Result<ManyReport, NodeError> {
+    ) -> Result<BatchReport, NodeError> {
         options.check()?;
         // Regions depend on the size of the network. If joining fails, so do the queries.
         let _ = self.joined().await;
@@ -252,8 +252,8 @@ impl<A: WireAddress> Node<A> {
             .buffer_unordered(PARALLEL_REGIONS);
         let mut rest = Vec::new();
         while let Some((batch, result)) = queries.next().await {
-            reporter.count_query(result.as_ref().map_or(0, |(.., effort)| effort.requests));
-            let (query, outcome::StoredMany { placements }, effort) = match result {
+            reporter.count_query(result.as_ref().map_or(0, |(.., stats)| stats.requests));
+            let (query, outcome::StoredMany { placements }, stats) = match result {
                 Ok(result) => result,
                 Err(error) => {
                     for (position, record) in batch {
@@ -263,10 +263,10 @@ impl<A: WireAddress> Node<A> {
                 }
             };
             for ((position, record), placement) in batch.into_iter().zip(placements) {
-                if placement.alone {
+                if placement.needs_lookup {
                     rest.push((position, record));
                 } else {
-                    let written = WriteOutcome::new(&record, placement.stored, query, effort);
+                    let written = WriteOutcome::new(&record, placement.stored, query, stats);
                     reporter.add(position, record.key(), written.check(options.quorum))?;
                 }
             }
@@ -280,7 +280,7 @@ impl<A: WireAddress> Node<A> {
         options: PutOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
     ) -> Result<(), NodeError> {
-        let options = options.settle(true);
+        let options = options.wait_for_all(true);
         let mut writes =
             stream::iter(records)
                 .map(|(position, record)| async move {
@@ -288,7 +288,7 @@ impl<A: WireAddress> Node<A> {
                 })
                 .buffer_unordered(PARALLEL_KEYS);
         while let Some((position, key, stored)) = writes.next().await {
-            reporter.count_query(stored.as_ref().map_or(0, |stored| stored.effort.requests));
+            reporter.count_query(stored.as_ref().map_or(0, |stored| stored.stats.requests));
             reporter.add(position, key, stored)?;
         }
         Ok(())

@@ -6,7 +6,7 @@ use std::time::Instant;
 use kad_core::record::{mutable_key, precedence};
 use kad_core::{Key, Keypair, Kind, MutableVersion, NodeId, PublicKey, QueryError, QueryStats, Read, Record};
 
-use super::{Mutable, Node, PutOptions, Stored, VersionCache};
+use super::{MutableValue, Node, PutOptions, Stored, VersionCache};
 use crate::clock::unix_now;
 use crate::{NodeError, Refusal};
 
@@ -31,7 +31,7 @@ pub(super) struct NewestVersion {
     pub(super) record: Option<Record>,
     /// Number of holders that answered.
     pub(super) holders: usize,
-    pub(super) effort: QueryStats,
+    pub(super) stats: QueryStats,
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
@@ -77,7 +77,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ) -> Result<Stored<A>, NodeError> {
         let key = mutable_key(&owner.public(), salt);
         let seq_of = |record: &Option<Record>| record.as_ref().map_or(0, |record| record.seq());
-        let mut before = self.newest_or_cached(key, self.inner.quorum).await?;
+        let mut before = self.newest_or_cached(key, self.inner.read_quorum).await?;
         if options.expected > Some(seq_of(&before)) {
             // The expected version may have reached only a few holders.
             before = self.newest(key, usize::MAX).await?.record;
@@ -126,7 +126,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             .iter()
             .filter(|verdict| !verdict.declines_key())
             .count();
-        let acknowledged = written.stored.copies();
+        let acknowledged = written.stored.replicas();
         let wanted = match options.expected {
             Some(_) => put.quorum.max((3 * (acknowledged + refused)).div_ceil(4)),
             None => put.quorum,
@@ -158,24 +158,28 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key or the owner is on
     /// this node's deny list.
-    pub async fn get_mutable(&self, owner: &PublicKey, salt: &[u8]) -> Result<Option<Mutable>, NodeError> {
+    pub async fn get_mutable(
+        &self,
+        owner: &PublicKey,
+        salt: &[u8],
+    ) -> Result<Option<MutableValue>, NodeError> {
         if self
             .inner
             .policy
             .denied()
-            .has_publisher(NodeId::from_public_key(owner))
+            .contains_publisher(NodeId::from_public_key(owner))
         {
             return Err(Refusal::new("the publisher is on the deny list of this node").into());
         }
         Ok(self
-            .newest(mutable_key(owner, salt), self.inner.quorum)
+            .newest(mutable_key(owner, salt), self.inner.read_quorum)
             .await?
             .version())
     }
 
     /// The newest version that this node or `quorum` holders have (all holders, if there are fewer).
     pub(super) async fn newest(&self, key: Key, quorum: usize) -> Result<NewestVersion, NodeError> {
-        let (found, effort) = self.find(key, Kind::Mutable, Read::Quorum(quorum)).await?;
+        let (found, stats) = self.find(key, Kind::Mutable, Read::Quorum(quorum)).await?;
         let (holders, found) = (found.holders.len(), found.records.into_iter().next());
         let record = self.remember(key, found.clone());
         // The remembered version may be on the deny list by now.
@@ -194,7 +198,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(NewestVersion {
             record,
             holders,
-            effort,
+            stats,
         })
     }
 
@@ -206,22 +210,25 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     fn version_cache(&self) -> MutexGuard<'_, VersionCache> {
         // `VersionCache` stays consistent if another thread panics.
-        self.inner.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner
+            .version_cache
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl NewestVersion {
     /// The version, unless it is a tombstone or has expired.
-    pub(super) fn version(&self) -> Option<Mutable> {
+    pub(super) fn version(&self) -> Option<MutableValue> {
         let record = self.record.as_ref()?;
         let live = !record.is_tombstone() && record.expiry() > unix_now();
-        record.author().filter(|_| live).map(|owner| Mutable {
+        record.author().filter(|_| live).map(|owner| MutableValue {
             value: record.value(),
             seq: record.seq(),
             owner,
             expires: record.expiry(),
             holders: self.holders,
-            effort: self.effort,
+            stats: self.stats,
         })
     }
 }

@@ -45,7 +45,7 @@ impl TransportError for ProxyError {
 impl<A: WireAddress> Node<A> {
     /// Sends a DHT request of a trusted client over the connections of this node, so that programs on one machine share
     /// its port, its connections and its uplink. The arguments are those of
-    /// [`Transport::request_reporting`](kad_net::Transport::request_reporting), and there is no timeout.
+    /// [`Transport::request_with_progress`](kad_net::Transport::request_with_progress), and there is no timeout.
     ///
     /// Peers see this node as the sender, and never name it in their answers. So the client needs it as a contact: a
     /// request to this node is answered locally, as a request from the id `from`.
@@ -72,7 +72,7 @@ impl<A: WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Peer`] if it does not answer.
-    pub async fn refuses_records(&self, contact: Contact<A>) -> Result<Option<Rejection>, NodeError> {
+    pub async fn store_rejection(&self, contact: Contact<A>) -> Result<Option<Rejection>, NodeError> {
         let request = Request::Store { entries: Vec::new() };
         let answer = (timeout(STORE_PROBE_TIMEOUT, self.send(&contact, &request, &|_| ())).await)
             .map_err(|_| NodeError::Peer(format!("no answer in {} seconds", STORE_PROBE_TIMEOUT.as_secs())))?
@@ -102,18 +102,18 @@ impl<A: WireAddress> Node<A> {
         let (began, (answer, response)) = (Instant::now(), oneshot::channel());
         let serve = DriverCommand::Serve {
             from: Contact::new(from, self.local().address.clone()),
-            request: self.inner.policy.of_request(request),
+            request: self.inner.policy.filter_request(request),
             answer,
         };
-        self.inner.engine.order(serve).await.map_err(ProxyError::local)?;
+        self.inner.engine.send(serve).await.map_err(ProxyError::local)?;
         let response = response
             .await
             .map_err(|_| ProxyError::local(NodeError::Stopped))?;
         let frame = self.codec().encode_response(unix_now(), &response);
         Ok(Answer {
             frame: frame.map_err(ProxyError::local)?,
-            warm: true,
-            took: began.elapsed(),
+            reused: true,
+            rtt: began.elapsed(),
         })
     }
 

@@ -2,7 +2,7 @@
 
 use kad_core::record::immutable_key;
 use kad_core::{Command, Content, Holder, Key, Keypair, Kind, NodeId, QueryStats, Read, Record, outcome};
-use kad_net::wire::announcement::announced;
+use kad_net::wire::announcement::split_address;
 
 use super::announcer::Announcer;
 use super::{Node, Provider, PutOptions, Stored, Value};
@@ -34,8 +34,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key is on this node's
     /// deny list.
     pub async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
-        let (found, effort) = self.find(key, Kind::Immutable, Read::First).await?;
-        Ok(Value::of(&found.records, effort))
+        let (found, stats) = self.find(key, Kind::Immutable, Read::First).await?;
+        Ok(Value::of(&found.records, stats))
     }
 
     /// Announces that `provider` has the content that `key` names, with a payload of at most 1 KiB.
@@ -73,10 +73,10 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
     pub async fn providers(&self, key: Key, wanted: usize) -> Result<Vec<Provider<A>>, NodeError> {
-        let (found, _) = self.find(key, Kind::Provider, Read::Gather(wanted)).await?;
+        let (found, _) = self.find(key, Kind::Provider, Read::Providers(wanted)).await?;
         let provider = |record: Record| {
             let public_key = record.author()?;
-            let (address, payload) = announced(&record.value(), self.inner.scope);
+            let (address, payload) = split_address(&record.value(), self.inner.scope);
             Some(Provider {
                 id: NodeId::from_public_key(&public_key),
                 address,
@@ -92,8 +92,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
-    pub async fn census(&self, key: Key, kind: Kind) -> Result<Vec<Holder<A>>, NodeError> {
-        Ok(self.find(key, kind, Read::Census).await?.0.holders)
+    pub async fn holders(&self, key: Key, kind: Kind) -> Result<Vec<Holder<A>>, NodeError> {
+        Ok(self.find(key, kind, Read::CountReplicas).await?.0.holders)
     }
 
     pub(super) async fn find(

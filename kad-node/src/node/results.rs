@@ -14,7 +14,7 @@ pub struct Closest<A> {
     /// At most k contacts, nearest first.
     pub contacts: Vec<Contact<A>>,
     /// Requests and time that the query took.
-    pub effort: QueryStats,
+    pub stats: QueryStats,
 }
 
 /// A node's answer to FIND_NODE.
@@ -25,15 +25,15 @@ pub struct PeerContacts<A> {
     /// if it follows the protocol.
     pub contacts: Vec<Contact<A>>,
     /// The round-trip time, without dialling.
-    pub took: Duration,
+    pub rtt: Duration,
 }
 
 impl<A> PeerContacts<A> {
-    /// Converts the outcome of a [`Command::Ask`](kad_core::Command::Ask).
-    pub(crate) fn of(outcome::Contacts { closer, took }: outcome::Contacts<A>) -> Self {
+    /// Converts the outcome of a [`Command::QueryPeer`](kad_core::Command::QueryPeer).
+    pub(crate) fn of(outcome::Contacts { closer, rtt: took }: outcome::Contacts<A>) -> Self {
         Self {
             contacts: closer,
-            took,
+            rtt: took,
         }
     }
 }
@@ -49,17 +49,17 @@ pub struct Value {
     /// When the copy that was read expires.
     pub expires: UnixTime,
     /// Requests and time that the query took.
-    pub effort: QueryStats,
+    pub stats: QueryStats,
 }
 
 impl Value {
     /// The value that a lookup has found, if any.
-    pub(super) fn of(records: &[Record], effort: QueryStats) -> Option<Self> {
+    pub(super) fn of(records: &[Record], stats: QueryStats) -> Option<Self> {
         records.first().map(|record| Self {
             bytes: record.value(),
             content: record.content(),
             expires: record.expiry(),
-            effort,
+            stats,
         })
     }
 }
@@ -81,7 +81,7 @@ pub struct Stored<A> {
     /// When it expires.
     pub expires: UnixTime,
     /// Requests and time until the put succeeded.
-    pub effort: QueryStats,
+    pub stats: QueryStats,
     /// The id of the write in [`Node::events`](super::Node::events). If the put succeeded before all of the nearest
     /// nodes had answered, an [`Event::Placed`](kad_core::Event::Placed) with this id reports the final result.
     pub query: QueryId,
@@ -90,7 +90,7 @@ pub struct Stored<A> {
 impl<A> Stored<A> {
     /// Number of replicas, including the one on this node.
     #[must_use]
-    pub fn copies(&self) -> usize {
+    pub fn replicas(&self) -> usize {
         self.holders.len() + usize::from(self.local)
     }
 }
@@ -98,7 +98,7 @@ impl<A> Stored<A> {
 /// The newest version of a mutable record that a quorum or this node has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Mutable {
+pub struct MutableValue {
     /// The bytes.
     pub value: Bytes,
     /// The version.
@@ -110,7 +110,7 @@ pub struct Mutable {
     /// Number of holders that answered. Some may have had an older version.
     pub holders: usize,
     /// Requests and time that the query took.
-    pub effort: QueryStats,
+    pub stats: QueryStats,
 }
 
 /// A provider of the content that a key names.

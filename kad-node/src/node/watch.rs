@@ -8,7 +8,7 @@ use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use kad_core::{Key, Record};
 
 use super::mutable::NewestVersion;
-use super::{Mutable, Node};
+use super::{MutableValue, Node};
 use crate::NodeError;
 
 /// Options of a watch.
@@ -18,18 +18,18 @@ pub struct WatchOptions {
     /// Report only versions greater than this. Default 0: the current version comes first.
     pub after: u64,
     /// The wait before the next read after a change. Default 1 s; at least 100 ms.
-    pub soonest: Duration,
+    pub min_interval: Duration,
     /// The longest wait: it doubles with each read that finds no change. Default 60 s, which is one quorum read, about
     /// ten requests, a minute.
-    pub latest: Duration,
+    pub max_interval: Duration,
 }
 
 impl Default for WatchOptions {
     fn default() -> Self {
         Self {
             after: 0,
-            soonest: Duration::from_secs(1),
-            latest: Duration::from_secs(60),
+            min_interval: Duration::from_secs(1),
+            max_interval: Duration::from_secs(60),
         }
     }
 }
@@ -43,10 +43,10 @@ impl WatchOptions {
 
     /// Sets `soonest` and `latest`.
     #[must_use]
-    pub fn every(self, soonest: Duration, latest: Duration) -> Self {
+    pub fn intervals(self, soonest: Duration, latest: Duration) -> Self {
         Self {
-            soonest,
-            latest,
+            min_interval: soonest,
+            max_interval: latest,
             ..self
         }
     }
@@ -60,7 +60,7 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[non_exhaustive]
 pub enum Change {
     /// The owner wrote a newer version.
-    Written(Mutable),
+    Written(MutableValue),
     /// The owner deleted the record. A later version may follow.
     Deleted {
         /// The version of the deletion.
@@ -147,9 +147,9 @@ impl<A: kad_net::WireAddress> WatchState<A> {
     async fn next(&mut self) -> Option<Result<Change, NodeError>> {
         loop {
             tokio::time::sleep(self.wait).await;
-            let found = self.node.newest(self.key, self.node.inner.quorum).await;
-            let max = self.options.latest.max(MIN_POLL_INTERVAL);
-            let min = self.options.soonest.clamp(MIN_POLL_INTERVAL, max);
+            let found = self.node.newest(self.key, self.node.inner.read_quorum).await;
+            let max = self.options.max_interval.max(MIN_POLL_INTERVAL);
+            let min = self.options.min_interval.clamp(MIN_POLL_INTERVAL, max);
             self.wait = (2 * self.wait).clamp(min, max);
             let newest = match found {
                 Ok(newest) => newest,

@@ -19,15 +19,15 @@ pub struct PutOptions {
     /// other nodes have them for half of it or more after this node has gone.
     pub ttl: Duration,
     /// Whether to pin the record: this node keeps a copy and republishes it before it expires. Default false. If it
-    /// cannot, the put fails with [`NodeError::NoRoom`] or [`NodeError::NotPinned`], even if other nodes have stored the
-    /// record. With a `ttl` below 10 s the put fails with [`NodeError::TooShort`], and nothing is stored.
+    /// cannot, the put fails with [`NodeError::StoreFull`] or [`NodeError::NotPinned`], even if other nodes have stored the
+    /// record. With a `ttl` below 10 s the put fails with [`NodeError::LifetimeTooShort`], and nothing is stored.
     pub pin: bool,
     /// Acknowledgements that the put needs. Default 1, as small networks have few nodes; the result has their number.
     pub quorum: usize,
     /// Whether to wait for the answers of all k nearest nodes. Default false: the put succeeds once three quarters of
     /// them ([`Config::write_quorum`](kad_core::Config::write_quorum)), or `quorum` if that is more, have acknowledged
     /// it, and continues in the background.
-    pub settle: bool,
+    pub wait_for_all: bool,
 }
 
 impl Default for PutOptions {
@@ -36,7 +36,7 @@ impl Default for PutOptions {
             ttl: DEFAULT_LIFETIME,
             pin: false,
             quorum: 1,
-            settle: false,
+            wait_for_all: false,
         }
     }
 }
@@ -49,7 +49,7 @@ impl PutOptions {
     pub(super) fn check(self) -> Result<(), NodeError> {
         let least = MIN_PINNED_LIFETIME;
         if self.pin && self.ttl < least {
-            return Err(NodeError::TooShort { least });
+            return Err(NodeError::LifetimeTooShort { min: least });
         }
         Ok(())
     }
@@ -68,8 +68,11 @@ impl PutOptions {
 
     /// Sets `settle`.
     #[must_use]
-    pub fn settle(self, settle: bool) -> Self {
-        Self { settle, ..self }
+    pub fn wait_for_all(self, settle: bool) -> Self {
+        Self {
+            wait_for_all: settle,
+            ..self
+        }
     }
 
     /// Sets `pin`.
@@ -98,20 +101,20 @@ impl<A: kad_net::WireAddress> Node<A> {
             expected,
             pin: options.pin,
             // Any of the holders may have a concurrent version, so a conditional write needs all answers.
-            enough: match options.settle || expected.is_some() {
+            quorum: match options.wait_for_all || expected.is_some() {
                 true => usize::MAX,
                 false => record.replicas().of(self.inner.write_quorum).max(options.quorum),
             },
         };
-        let (query, stored, effort) = self.inner.engine.query(command).await?;
-        Ok(WriteOutcome::new(record, stored, query, effort))
+        let (query, stored, stats) = self.inner.engine.query(command).await?;
+        Ok(WriteOutcome::new(record, stored, query, stats))
     }
 
     /// Pins a record without publishing it before `due`.
     pub(crate) async fn pin_record(&self, record: Record, due: UnixTime) -> Result<(), NodeError> {
         let (answer, verdict) = oneshot::channel();
         let command = DriverCommand::Pin { record, due, answer };
-        self.inner.engine.order(command).await?;
+        self.inner.engine.send(command).await?;
         check_pinned(verdict.await.unwrap_or(Verdict::Failed))
     }
 }
@@ -129,7 +132,7 @@ impl<A> WriteOutcome<A> {
         record: &Record,
         outcome: outcome::Stored<A>,
         query: QueryId,
-        effort: QueryStats,
+        stats: QueryStats,
     ) -> Self {
         Self {
             stored: Stored {
@@ -139,7 +142,7 @@ impl<A> WriteOutcome<A> {
                 refused: outcome.refused.len(),
                 seq: record.seq(),
                 expires: record.expiry(),
-                effort,
+                stats,
                 query,
             },
             refusals: outcome.refused.into_iter().map(|(_, verdict)| verdict).collect(),
@@ -158,7 +161,7 @@ impl<A> WriteOutcome<A> {
     /// Fails if more holders report a newer version than have stored this one, or as [`Self::check_quorum`] does.
     pub(super) fn check(self, quorum: usize) -> Result<Stored<A>, NodeError> {
         // A single false report must not fail the put.
-        let is_outvoted = self.reported_versions().count() > self.stored.copies();
+        let is_outvoted = self.reported_versions().count() > self.stored.replicas();
         match self.reported_versions().max() {
             Some(current) if is_outvoted => Err(NodeError::Conflict { current }),
             _ => self.check_quorum(quorum),
@@ -168,7 +171,7 @@ impl<A> WriteOutcome<A> {
     /// Fails if fewer than `wanted` nodes have stored the record, or if this node could not pin it.
     pub(super) fn check_quorum(self, wanted: usize) -> Result<Stored<A>, NodeError> {
         let count = |verdict| self.refusals.iter().filter(|other| **other == verdict).count();
-        let (acknowledged, refused) = (self.stored.copies(), count(Verdict::RateLimited));
+        let (acknowledged, refused) = (self.stored.replicas(), count(Verdict::RateLimited));
         // A read would more likely find an older version than this one.
         if refused > acknowledged {
             return Err(NodeError::RateLimited {
@@ -181,14 +184,19 @@ impl<A> WriteOutcome<A> {
             return Ok(self.stored);
         }
         let (refused, why) = match (count(Verdict::Failed), count(Verdict::Full)) {
-            (0, 0) => return Err(NodeError::QuorumNotMet { acknowledged, wanted }),
+            (0, 0) => {
+                return Err(NodeError::QuorumNotMet {
+                    acknowledged,
+                    quorum: wanted,
+                });
+            }
             (0, full) => (full, "their stores are full"),
             (failed, _) => (failed, "their disks are full or fail"),
         };
         Err(NodeError::HoldersFailed {
             acknowledged,
             refused,
-            why,
+            reason: why,
         })
     }
 }
@@ -197,7 +205,7 @@ impl<A> WriteOutcome<A> {
 fn check_pinned(verdict: Verdict) -> Result<(), NodeError> {
     match verdict {
         Verdict::Stored | Verdict::Unchanged => Ok(()),
-        Verdict::Full => Err(NodeError::NoRoom),
+        Verdict::Full => Err(NodeError::StoreFull),
         Verdict::Stale { current } | Verdict::Conflict { current } => Err(NodeError::Conflict { current }),
         Verdict::Refused(why) => Err(NodeError::Record(why)),
         // The other verdicts occur only for records of other nodes, or if the disk fails.

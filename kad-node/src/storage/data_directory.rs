@@ -18,7 +18,7 @@ impl DataDirectory {
             path: path.to_owned(),
             source,
         };
-        private::make_directory(path).map_err(failed)?;
+        private::create_dir(path).map_err(failed)?;
         if private::is_exposed(path) {
             tracing::warn!(
                 "other users of this machine can see the names of files in {0}; 'chmod 700 {0}' keeps them out",

@@ -24,7 +24,7 @@ pub const MAX_DENIED: usize = 65_536;
 /// The largest file: [`MAX_DENIED`] lines with a comment on each.
 const MAX_BYTES: u64 = 16 << 20;
 
-/// Keys and publishers that a node does not serve. See [`Builder::deny`](crate::Builder::deny).
+/// Keys and publishers that a node does not serve. See [`Builder::deny_list`](crate::Builder::deny_list).
 ///
 /// The text form has one entry per line: `KEY` or `key KEY` denies a key, `publisher PUBLIC_KEY` or `node NODE_ID` all
 /// records of a publisher. Each value has 64 hexadecimal digits. `#` begins a comment.
@@ -115,13 +115,13 @@ impl DenyList {
 
     /// Whether all records under a key are denied.
     #[must_use]
-    pub fn has_key(&self, key: Key) -> bool {
+    pub fn contains_key(&self, key: Key) -> bool {
         self.keys.contains(&key)
     }
 
     /// Whether all records signed by this node id are denied.
     #[must_use]
-    pub fn has_publisher(&self, publisher: NodeId) -> bool {
+    pub fn contains_publisher(&self, publisher: NodeId) -> bool {
         self.publishers.contains(&publisher)
     }
 
@@ -136,8 +136,8 @@ impl DenyList {
 
     /// Whether the key or the publisher of a record is denied.
     pub(crate) fn has(&self, key: Key, record: &RawRecord) -> bool {
-        let is_denied = |author| self.has_publisher(NodeId::from_public_key(&author));
-        self.has_key(key) || self.has_publishers() && record.author().is_some_and(is_denied)
+        let is_denied = |author| self.contains_publisher(NodeId::from_public_key(&author));
+        self.contains_key(key) || self.has_publishers() && record.author().is_some_and(is_denied)
     }
 
     fn add(&mut self, line: &str) -> Result<(), String> {
@@ -192,14 +192,16 @@ mod tests {
         let text = format!("# none\n\n{one}\r\n  key {two} # why\nnode {one}\npublisher {public}");
         let list: DenyList = text.parse().unwrap();
         assert_eq!((list.keys.len(), list.publishers.len(), list.len()), (2, 2, 4));
-        assert!(list.has_key(one.parse().unwrap()) && list.has_key(two.to_lowercase().parse().unwrap()));
+        assert!(
+            list.contains_key(one.parse().unwrap()) && list.contains_key(two.to_lowercase().parse().unwrap())
+        );
         assert!(list.publishers.contains(&id) && list.publishers.contains(&one.parse().unwrap()));
         assert!("".parse::<DenyList>().unwrap().is_empty());
         assert!(
             format!("\u{feff}{one}")
                 .parse::<DenyList>()
                 .unwrap()
-                .has_key(one.parse().unwrap()),
+                .contains_key(one.parse().unwrap()),
             "some editors begin a file with a byte order mark"
         );
     }

@@ -7,7 +7,7 @@
 //! ```text
 //!   STORE ──► verified ─┐                  ┌─ no ──► the peer gets: denied
 //!   answers ► verified ─┼► list, Validator ┼─ no ──► removed
-//!   put ─────────────────┘                 └─ yes ─► the core ─► the store's thread: list, Validator::choose
+//!   put ─────────────────┘                 └─ yes ─► the core ─► the store's thread: list, Validator::may_replace
 //! ```
 
 use std::collections::{HashMap, VecDeque};
@@ -84,7 +84,7 @@ pub trait Validator: Send + Sync + 'static {
     /// Refusing deviates from the network's order of versions: nodes with other validators keep other versions, readers
     /// may get either, and the older version spreads again from this node. So refuse only by rules that all nodes of a
     /// network share, such as "a final record stays". The refused version is not fetched again before `held` expires.
-    fn choose(&self, held: &Record, new: &Record) -> bool {
+    fn may_replace(&self, held: &Record, new: &Record) -> bool {
         let _ = (held, new);
         true
     }
@@ -105,9 +105,9 @@ impl Refusal {
 
 /// An optional validator.
 #[derive(Clone, Default)]
-pub(crate) struct Registered(pub(crate) Option<Arc<dyn Validator>>);
+pub(crate) struct OptionalValidator(pub(crate) Option<Arc<dyn Validator>>);
 
-impl fmt::Debug for Registered {
+impl fmt::Debug for OptionalValidator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.0.is_some() { "Some" } else { "None" })
     }
@@ -116,7 +116,7 @@ impl fmt::Debug for Registered {
 /// The deny list and the validator, shared by the node's tasks and the store's thread.
 pub(crate) struct Policy {
     rules: Rules,
-    validator: Registered,
+    validator: OptionalValidator,
     denied: RwLock<Arc<DenyList>>,
     refused: Mutex<RefusedRecords>,
     /// Whether a panic of the validator was logged.
@@ -124,7 +124,7 @@ pub(crate) struct Policy {
 }
 
 impl Policy {
-    pub(crate) fn new(rules: Rules, validator: Registered, denied: DenyList) -> Self {
+    pub(crate) fn new(rules: Rules, validator: OptionalValidator, denied: DenyList) -> Self {
         Self {
             rules,
             validator,
@@ -174,7 +174,7 @@ impl Policy {
     }
 
     /// Removes refused records from a request before it reaches the core.
-    pub(crate) fn of_request(&self, mut request: Request) -> Request {
+    pub(crate) fn filter_request(&self, mut request: Request) -> Request {
         match &mut request {
             Request::Store { entries } => {
                 for entry in entries {
@@ -192,7 +192,7 @@ impl Policy {
     }
 
     /// Removes refused records from a response before it reaches the core.
-    pub(crate) fn of_response<A>(&self, mut response: Response<A>) -> Response<A> {
+    pub(crate) fn filter_response<A>(&self, mut response: Response<A>) -> Response<A> {
         match &mut response {
             Response::Values { found, .. } => {
                 found.retain(|found| !matches!(found, Found::Record(record) if self.admit(record).is_err()));
@@ -213,7 +213,7 @@ impl Policy {
     }
 
     /// Removes denied records from a reply of the store, as purging them takes time.
-    pub(crate) fn of_reply(&self, mut reply: StoreReply, now: UnixTime) -> StoreReply {
+    pub(crate) fn filter_reply(&self, mut reply: StoreReply, now: UnixTime) -> StoreReply {
         let denied = self.denied();
         match &mut reply {
             StoreReply::Found { found, .. } => {
@@ -259,7 +259,7 @@ impl Policy {
             .filter(wins)
             .and_then(|held| Record::verify(held, &self.rules, now).ok());
         match held {
-            Some(held) if self.catch_panic(|| validator.choose(&held, new)) != Some(true) => {
+            Some(held) if self.catch_panic(|| validator.may_replace(&held, new)) != Some(true) => {
                 Err(held.expiry())
             }
             _ => Ok(()),
@@ -272,7 +272,7 @@ impl Policy {
 
     /// Whether the deny list has a key.
     pub(crate) fn denies_key(&self, key: Key) -> bool {
-        self.denied().has_key(key)
+        self.denied().contains_key(key)
     }
 }
 

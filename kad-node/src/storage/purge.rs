@@ -49,12 +49,12 @@ pub(crate) fn purge(reader: &Reader, storage: &Storage, policy: &Policy) -> Resu
 /// the publisher.
 fn is_denied(denied: &DenyList, reader: &Reader, slot: &Slot) -> Result<bool, StoreError> {
     let is_signed_by_denied = match slot.kind {
-        Kind::Provider => denied.has_publisher(slot.provider),
+        Kind::Provider => denied.contains_publisher(slot.provider),
         Kind::Mutable if denied.has_publishers() => match reader.get(slot) {
             Err(StoreError::Corrupt { .. }) => false,
             stored => stored?.is_some_and(|stored| denied.has(slot.key, &stored.raw)),
         },
         Kind::Immutable | Kind::Mutable => false,
     };
-    Ok(is_signed_by_denied || denied.has_key(slot.key))
+    Ok(is_signed_by_denied || denied.contains_key(slot.key))
 }

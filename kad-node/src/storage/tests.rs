@@ -10,7 +10,7 @@ use kad_store::{Limits, MemoryBackend, Reader};
 use super::*;
 use crate::clock::unix_now;
 use crate::observed::{Call, Observed};
-use crate::storage::policy::Registered;
+use crate::storage::policy::OptionalValidator;
 use crate::{DenyList, Validator};
 
 fn rules() -> Rules {
@@ -34,12 +34,12 @@ fn version(owner: u8, seq: u64, value: &[u8]) -> Record {
 struct Final;
 
 impl Validator for Final {
-    fn choose(&self, held: &Record, _: &Record) -> bool {
+    fn may_replace(&self, held: &Record, _: &Record) -> bool {
         held.value() != "final"
     }
 }
 
-fn storage(validator: Registered) -> (Storage, Reader, Arc<Policy>) {
+fn storage(validator: OptionalValidator) -> (Storage, Reader, Arc<Policy>) {
     let store = Store::in_memory(Limits::default());
     let (reader, policy) = (
         store.reader(),
@@ -68,7 +68,7 @@ const DENIED: Verdict = Verdict::Refused(RecordError::Denied);
 
 #[test]
 fn a_validator_chooses_between_versions_in_the_same_write() {
-    let (storage, ..) = storage(Registered(Some(Arc::new(Final))));
+    let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
     let versions = [
         version(1, 1, b"draft"),
         version(1, 2, b"final"),
@@ -90,7 +90,7 @@ fn a_validator_chooses_between_versions_in_the_same_write() {
 
 #[test]
 fn versions_in_the_same_write_share_one_flush_also_with_a_validator() {
-    let (storage, ..) = storage(Registered(Some(Arc::new(Final))));
+    let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
     let mut versions: Vec<Record> = (1..=60).map(|seq| version(1, seq, b"draft")).collect();
     versions.push(version(1, 61, b"final"));
     versions.push(version(1, 62, b"more"));
@@ -105,7 +105,7 @@ fn versions_in_the_same_write_share_one_flush_also_with_a_validator() {
 
 #[test]
 fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
-    let (storage, ..) = storage(Registered(Some(Arc::new(Final))));
+    let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
     let (held, newer) = (version(1, 1, b"final"), version(1, 2, b"more"));
     assert_eq!(
         put(&storage, std::slice::from_ref(&held), false),
@@ -144,7 +144,7 @@ fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
 
 #[test]
 fn a_version_that_the_validator_refused_is_not_fetched_again_until_the_current_one_expires() {
-    let (storage, _, policy) = storage(Registered(Some(Arc::new(Final))));
+    let (storage, _, policy) = storage(OptionalValidator(Some(Arc::new(Final))));
     let (held, newer, other) = (
         version(1, 1, b"final"),
         version(1, 2, b"more"),
@@ -157,7 +157,7 @@ fn a_version_that_the_validator_refused_is_not_fetched_again_until_the_current_o
     assert_eq!(put(&storage, std::slice::from_ref(&newer), false), [DENIED]);
     let wanted = |now| {
         let marks = [&newer, &other].map(|record| record.as_raw().mark());
-        match policy.of_reply(StoreReply::Missing(marks.to_vec()), now) {
+        match policy.filter_reply(StoreReply::Missing(marks.to_vec()), now) {
             StoreReply::Missing(wanted) => marks.map(|mark| wanted.contains(&mark)),
             reply => panic!("{reply:?}"),
         }
@@ -171,14 +171,14 @@ fn a_version_that_the_validator_refused_is_not_fetched_again_until_the_current_o
 struct Panicking;
 
 impl Validator for Panicking {
-    fn choose(&self, _: &Record, _: &Record) -> bool {
+    fn may_replace(&self, _: &Record, _: &Record) -> bool {
         panic!("it cannot choose")
     }
 }
 
 #[test]
 fn a_panic_of_the_validator_refuses_one_record_and_the_thread_continues() {
-    let (storage, ..) = storage(Registered(Some(Arc::new(Panicking))));
+    let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Panicking))));
     let versions = [
         version(1, 1, b"draft"),
         version(1, 2, b"final"),
@@ -194,7 +194,7 @@ fn a_panic_of_the_validator_refuses_one_record_and_the_thread_continues() {
 
 #[test]
 fn without_a_validator_the_highest_sequence_number_wins() {
-    let (storage, ..) = storage(Registered::default());
+    let (storage, ..) = storage(OptionalValidator::default());
     let versions = [version(1, 2, b"final"), version(1, 3, b"more")];
     assert_eq!(put(&storage, &versions, false), [Verdict::Stored; 2]);
     storage.close();
@@ -202,7 +202,7 @@ fn without_a_validator_the_highest_sequence_number_wins() {
 
 #[test]
 fn purge_removes_exactly_the_records_on_the_new_deny_list_and_they_are_refused_from_then_on() {
-    let (storage, reader, policy) = storage(Registered::default());
+    let (storage, reader, policy) = storage(OptionalValidator::default());
     // More records than a page.
     let records: Vec<Record> = (0..2_500u32)
         .map(|n| {
@@ -268,7 +268,7 @@ fn a_store_accepts_records_again_once_its_disk_has_space() {
     };
     let backend = Arc::default();
     let store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
-    let policy = Arc::new(Policy::new(rules(), Registered(None), DenyList::default()));
+    let policy = Arc::new(Policy::new(rules(), OptionalValidator(None), DenyList::default()));
     let storage = Storage::start(store, policy).unwrap();
     let takes = |number: u8| {
         let (done, replies) = sync_channel(1);

@@ -246,7 +246,7 @@ impl Writer {
         if self.undeletable.contains(&slot) || self.undeletable.len() >= MAX_UNDELETABLE || !self.works() {
             return;
         }
-        let discarded = self.store.discard(&slot);
+        let discarded = self.store.remove_damaged(&slot);
         let discarded = discarded.and_then(|discarded| self.store.flush().map(|()| discarded));
         self.update_stats();
         match discarded {

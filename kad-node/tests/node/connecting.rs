@@ -148,7 +148,7 @@ async fn a_peer_that_restarted_at_another_address_is_found_by_its_new_peer_recor
     drop(connect(&dialler, &target, "test/1").await);
     let old_address = target.local().address.clone();
     // A power failure leaves its peer record unchanged, which `dialler` has just cached.
-    assert!(target.silence());
+    assert!(target.blackhole());
     let (target, _listener) = start_target().await;
     assert_ne!(target.local().address, old_address);
     // Less than the lifetime of the cached peer record.
@@ -181,7 +181,7 @@ async fn impossible_connections_are_explained_in_a_sentence() {
     assert!(error.to_string().contains("check the id"));
     let error = node.connect(node.id(), name.clone()).await.unwrap_err();
     assert!(
-        matches!(error, ConnectError::Transport(quic::ConnectError::Ourselves)),
+        matches!(error, ConnectError::Transport(quic::ConnectError::SelfDial)),
         "{error}"
     );
     let listener = node.listen(name.clone()).unwrap();

@@ -45,7 +45,7 @@ async fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
     let network = Network::new(1, Conditions::default());
     let nodes = nodes(&network, 40).await;
     let before = nodes[0].crawl(CrawlOptions::default()).await.unwrap();
-    assert_eq!((before.size, before.heard, before.dead), (40, 39, 0));
+    assert_eq!((before.size, before.discovered, before.dead), (40, 39, 0));
     assert!(before.is_complete());
     assert_eq!((before.groups.private, before.latency.nodes()), (39, 39));
 
@@ -81,7 +81,7 @@ async fn a_dropped_or_stopped_crawl_cancels_its_requests() {
     let network = Network::new(3, Conditions { delay, loss: 0.0 });
     let nodes = nodes(&network, 20).await;
     let crawler = &nodes[7];
-    let settled = |crawl: &kad_node::Crawl| crawl.reachable + crawl.dead;
+    let settled = |crawl: &kad_node::CrawlReport| crawl.reachable + crawl.dead;
 
     // Stopped when the first has answered.
     let (answered, stop) = tokio::sync::oneshot::channel();

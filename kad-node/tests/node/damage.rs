@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kad_core::{Config, Key, Keypair, Kind, Parameters};
 use kad_net::memory::{Conditions, Network};
-use kad_node::files::{FetchOptions, FileOptions};
+use kad_node::files::{GetFileOptions, PutFileOptions};
 use kad_node::{DenyList, Node, PutOptions};
 use kad_store::{Backend, MemoryBackend, RedbBackend, RedbConfig, StoreError, Table};
 
@@ -47,7 +47,7 @@ async fn node(network: &Network, n: u8, backend: impl Backend, repair: Duration)
         ..Parameters::default()
     };
     let mut config = Config::for_network(&parameters);
-    config.repair = repair;
+    config.repair_interval = repair;
     config.tuning.max_pending_requests = MAX_PENDING;
     let transport = network.join(keypair(n).node_id(), address(n));
     let mut builder = Node::builder().parameters(parameters).config(config);
@@ -76,7 +76,7 @@ async fn healthy(network: &Network) -> Vec<Node<SocketAddr>> {
 
 /// Puts a value and waits until a node holds it.
 async fn put(nodes: &[Node<SocketAddr>], last: &Node<SocketAddr>, value: &[u8]) -> Key {
-    let options = PutOptions::default().settle(true);
+    let options = PutOptions::default().wait_for_all(true);
     let key = nodes[0].put(value, options).await.unwrap().key;
     until_held(&nodes[0], last, key).await;
     key
@@ -100,7 +100,7 @@ async fn until_discarded(node: &Node<SocketAddr>, records: u64) {
 
 /// Whether a node reports a replica of the key to another.
 async fn holds(asker: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) -> bool {
-    let holders = asker.census(key, Kind::Immutable).await.unwrap();
+    let holders = asker.holders(key, Kind::Immutable).await.unwrap();
     holders
         .iter()
         .filter_map(|holder| holder.contact.as_ref())
@@ -203,7 +203,7 @@ async fn a_node_stops_when_its_store_panics() {
     let last = node(&network, 4, Observed { backend, before }, LONG_INTERVAL).await;
     let options = PutOptions::default().quorum(1);
     nodes[0].put(b"value", options).await.unwrap();
-    tokio::time::timeout(TIMEOUT, last.ended())
+    tokio::time::timeout(TIMEOUT, last.stopped())
         .await
         .expect("whoever runs it learns that it has ended");
 }
@@ -247,12 +247,15 @@ async fn the_database_is_never_called_on_a_thread_of_the_runtime() {
     };
     let backend = Arc::default();
     let last = node(&network, 4, Observed { backend, before }, LONG_INTERVAL).await;
-    last.deny(DenyList::default()).await.unwrap();
+    last.set_deny_list(DenyList::default()).await.unwrap();
     let key = put(&nodes, &last, b"value").await;
     assert!(holds(&nodes[0], &last, key).await);
-    let (options, content) = (FileOptions::default(), vec![7; 100_000]);
+    let (options, content) = (PutFileOptions::default(), vec![7; 100_000]);
     let file = last.files().put(&content[..], options, |_| ()).await.unwrap();
-    let pinned = last.files().pin(file.key, FetchOptions::default(), |_| ()).await;
+    let pinned = last
+        .files()
+        .pin(file.key, GetFileOptions::default(), |_| ())
+        .await;
     assert_eq!(pinned.unwrap().repair.failed, 0);
     last.files().pinned(Vec::new()).await.unwrap();
     last.shutdown().await.unwrap();

@@ -9,8 +9,8 @@ use std::process::Command;
 
 use kad_core::{Config, Parameters};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
-use kad_net::quic::{QuicLimits, ReachConfig};
-use kad_node::files::{FetchOptions, FileOptions, Repair};
+use kad_net::quic::{NatConfig, QuicLimits};
+use kad_node::files::{GetFileOptions, PutFileOptions, RepairOptions};
 use kad_node::{CrawlOptions, FullTable, MutableOptions, Node, PutOptions};
 use kad_store::{Limits, RedbConfig};
 
@@ -52,9 +52,9 @@ fn every_default_has_the_value_that_the_table_says() {
     flatten(&mut settings, &QuicLimits::default(), &[]);
     flatten(&mut settings, &ReachabilityConfig::default(), &[]);
     // What it relays has a table of its own.
-    let reach = ReachConfig {
+    let reach = NatConfig {
         relay: None,
-        ..ReachConfig::default()
+        ..NatConfig::default()
     };
     flatten(&mut settings, &reach, &["reachability"]);
     settings.remove("ReachConfig.relay");
@@ -66,9 +66,9 @@ fn every_default_has_the_value_that_the_table_says() {
     settings.remove("Builder.judge");
     flatten(&mut settings, &PutOptions::default(), &[]);
     flatten(&mut settings, &MutableOptions::default(), &["put"]);
-    flatten(&mut settings, &FileOptions::default(), &["put"]);
-    flatten(&mut settings, &FetchOptions::default(), &[]);
-    flatten(&mut settings, &Repair::default(), &["put"]);
+    flatten(&mut settings, &PutFileOptions::default(), &["put"]);
+    flatten(&mut settings, &GetFileOptions::default(), &[]);
+    flatten(&mut settings, &RepairOptions::default(), &["put"]);
     flatten(&mut settings, &CrawlOptions::default(), &[]);
     flatten(&mut settings, &FullTable::default(), &[]);
     assert!(settings.len() > 50, "the settings could not be read");

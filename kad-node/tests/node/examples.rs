@@ -89,7 +89,7 @@ async fn eight_nodes_on_sqlite_have_their_records_after_a_restart() {
     }
     let mut keys = Vec::new();
     for number in 0..40 {
-        let options = PutOptions::default().settle(true);
+        let options = PutOptions::default().wait_for_all(true);
         let stored = nodes[number % NODES]
             .put(format!("value {number}"), options)
             .await;

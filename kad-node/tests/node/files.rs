@@ -6,7 +6,9 @@ use std::collections::HashMap;
 use kad_core::record::immutable_key;
 use kad_core::{Content, Kind, Parameters, ReplicaClass};
 use kad_net::WireAddress;
-use kad_node::files::{Code, FetchOptions, FileOptions, GetFileError, PutFileError, Repair};
+use kad_node::files::{
+    ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions, RepairOptions,
+};
 use kad_node::{Node, PutOptions, RoleChoice};
 
 /// Nodes of which `k` hold each record.
@@ -46,7 +48,7 @@ fn noise(length: usize) -> Vec<u8> {
 async fn a_file_that_one_node_stored_comes_back_through_another() {
     let nodes = network(8, 4).await;
     let bytes = noise(4_000_000);
-    let options = FileOptions::default()
+    let options = PutFileOptions::default()
         .quorum(3)
         .replicas(ReplicaClass::All)
         .code(None);
@@ -60,22 +62,25 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
     let storing = began.elapsed();
     assert_eq!(reported, 4_000_000);
     assert_eq!((stored.bytes, stored.chunks, stored.indexes), (4_000_000, 66, 1));
-    assert!(stored.copies_min >= 3 && stored.copies_mean >= 3.0, "{stored:?}");
+    assert!(
+        stored.min_replicas >= 3 && stored.mean_replicas >= 3.0,
+        "{stored:?}"
+    );
 
     let directory = tempfile::tempdir().unwrap();
     let target = directory.path().join("copy");
     let began = std::time::Instant::now();
     let fetched = nodes[6]
         .files()
-        .get_to(stored.key, &target, FetchOptions::default(), |_| ())
+        .get_to(stored.key, &target, GetFileOptions::default(), |_| ())
         .await
         .unwrap();
     eprintln!(
         "4 MB, 8 nodes: stored in {storing:?} ({} requests, {:.1} copies), fetched in {:?} ({} requests)",
-        stored.rpcs,
-        stored.copies_mean,
+        stored.requests,
+        stored.mean_replicas,
         began.elapsed(),
-        fetched.rpcs
+        fetched.requests
     );
     assert_eq!(
         (fetched.bytes, fetched.chunks, fetched.indexes),
@@ -83,9 +88,9 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
     );
     assert!(std::fs::read(&target).unwrap() == bytes);
 
-    let holders = nodes[3].census(stored.key, Kind::Immutable).await.unwrap();
+    let holders = nodes[3].holders(stored.key, Kind::Immutable).await.unwrap();
     let named: HashMap<_, _> = stored
-        .holders_of_root
+        .root_holders
         .iter()
         .map(|contact| (contact.id, contact))
         .collect();
@@ -101,7 +106,7 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
 async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
     let nodes = network(12, 8).await;
     let bytes = noise(300_000);
-    let options = FileOptions::default().put(PutOptions::default().settle(true));
+    let options = PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
     // A node in server mode may hold a replica of what it stores, besides those of the others.
     let client = Node::builder()
         .parameters(Parameters {
@@ -115,8 +120,8 @@ async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
     let stored = client.files().put(&bytes[..], options, |_| ()).await.unwrap();
     assert_eq!((stored.chunks, stored.parity, stored.indexes), (5, 5, 1));
     // A STORE may be on its way when a nearer node is found, so a record may get more replicas than its class has.
-    assert_eq!(stored.copies_min, 2);
-    assert!(stored.holders_of_root.len() >= 8, "{stored:?}");
+    assert_eq!(stored.min_replicas, 2);
+    assert!(stored.root_holders.len() >= 8, "{stored:?}");
     let index = 14 + 10 * 32;
     let chunks = 300_000 + 5 * 61_440;
     assert_eq!(stored.record_bytes, chunks + index);
@@ -128,13 +133,13 @@ async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
 
     for chunk in bytes.chunks(61_440) {
         let key = immutable_key(Content::Plain(ReplicaClass::Quarter), chunk);
-        let holders = nodes[5].census(key, Kind::Immutable).await.unwrap();
+        let holders = nodes[5].holders(key, Kind::Immutable).await.unwrap();
         assert!((2..8).contains(&holders.len()), "{holders:?}");
     }
     let mut copy = Vec::new();
     let fetched = nodes[9]
         .files()
-        .get(stored.key, &mut copy, FetchOptions::default(), |_| ());
+        .get(stored.key, &mut copy, GetFileOptions::default(), |_| ());
     assert_eq!(fetched.await.unwrap().restored, 0);
     assert!(copy == bytes);
     for node in &nodes {
@@ -150,7 +155,7 @@ async fn small_values_are_files_and_what_is_not_there_is_not_found() {
         .await
         .unwrap();
     let mut sink = Vec::new();
-    let options = FetchOptions::default();
+    let options = GetFileOptions::default();
     let fetched = nodes[2]
         .files()
         .get(value.key, &mut sink, options, |_| ())
@@ -160,7 +165,7 @@ async fn small_values_are_files_and_what_is_not_there_is_not_found() {
 
     let empty = nodes[1]
         .files()
-        .put(tokio::io::empty(), FileOptions::default(), |_| ())
+        .put(tokio::io::empty(), PutFileOptions::default(), |_| ())
         .await
         .unwrap();
     let fetched = nodes[0]
@@ -175,7 +180,7 @@ async fn small_values_are_files_and_what_is_not_there_is_not_found() {
         .await;
     assert!(matches!(error, Err(GetFileError::NotFound { key }) if key == nowhere));
 
-    let demanding = FileOptions::default().quorum(4);
+    let demanding = PutFileOptions::default().quorum(4);
     let error = nodes[0].files().put(&b"four copies"[..], demanding, |_| ()).await;
     assert!(matches!(error, Err(PutFileError::Chunk { index: 0, .. })));
     for node in &nodes {
@@ -187,14 +192,14 @@ async fn small_values_are_files_and_what_is_not_there_is_not_found() {
 async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_its_reference() {
     let mut nodes = network(4, 20).await;
     let bytes = noise(2_000_000);
-    let options = FileOptions::default()
+    let options = PutFileOptions::default()
         .encrypt(true)
         .replicas(ReplicaClass::All)
-        .code(Code::new(8, 3).unwrap());
-    let options = options.put(PutOptions::default().settle(true));
+        .code(ErasureCode::new(8, 3).unwrap());
+    let options = options.put(PutOptions::default().wait_for_all(true));
     let stored = nodes[0].files().put(&bytes[..], options, |_| ()).await.unwrap();
     assert_eq!((stored.bytes, stored.chunks, stored.parity), (2_000_000, 33, 15));
-    assert_eq!((stored.indexes, stored.copies_min), (1, 4));
+    assert_eq!((stored.indexes, stored.min_replicas), (1, 4));
 
     // The node that joins later holds nothing until a repair runs.
     let door = nodes[0].local().address.sockets()[0];
@@ -203,8 +208,8 @@ async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_i
         .bootstrap(door);
     nodes.push(late.spawn().await.unwrap());
     nodes[4].joined().await.unwrap();
-    let repair = Repair::default().put(PutOptions::default().settle(true));
-    let options = FetchOptions::default().repair(repair);
+    let repair = RepairOptions::default().put(PutOptions::default().wait_for_all(true));
+    let options = GetFileOptions::default().repair(repair);
     let mut copy = Vec::new();
     let fetched = nodes[1]
         .files()

@@ -95,7 +95,7 @@ async fn crawls_fill_a_full_table_and_remove_dead_contacts() {
         let found: Vec<NodeId> = closest.contacts.iter().map(|contact| contact.id).collect();
         assert_eq!(found, nearest[..k], "{closest:?}");
         // On a busy machine a late answer is hedged.
-        assert!(closest.effort.requests <= 2 * u32::from(K), "{closest:?}");
+        assert!(closest.stats.requests <= 2 * u32::from(K), "{closest:?}");
     }
 
     for n in 28..=40 {

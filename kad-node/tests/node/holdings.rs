@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kad_core::{Key, Keypair, Parameters, ReplicaClass, UnixTime};
-use kad_node::files::holdings::{HoldingKind, Holdings, HoldingsError};
-use kad_node::files::{Code, FileOptions};
+use kad_node::files::holdings::{OfflinePins, OfflinePinsError, PinKind};
+use kad_node::files::{ErasureCode, PutFileOptions};
 use kad_node::{DEFAULT_NETWORK, MutableOptions, Node, PutOptions};
 
 fn now() -> UnixTime {
@@ -15,8 +15,8 @@ fn now() -> UnixTime {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_its_key() {
     let dir = tempfile::tempdir().unwrap();
-    let open = || Holdings::open(dir.path(), DEFAULT_NETWORK, &Parameters::default());
-    assert!(matches!(open(), Err(HoldingsError::NoRecords { .. })));
+    let open = || OfflinePins::open(dir.path(), DEFAULT_NETWORK, &Parameters::default());
+    assert!(matches!(open(), Err(OfflinePinsError::NoRecords { .. })));
     let node = Node::builder()
         .listen("127.0.0.1:0".parse().unwrap())
         .data(dir.path());
@@ -25,7 +25,9 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
     let bytes: Vec<u8> = (0..400_000_u32)
         .map(|n| (n ^ (n >> 8) ^ (n >> 16)) as u8)
         .collect();
-    let options = FileOptions::default().put(pin).code(Code::new(4, 2).unwrap());
+    let options = PutFileOptions::default()
+        .put(pin)
+        .code(ErasureCode::new(4, 2).unwrap());
     let file = node.files().put(&bytes[..], options, |_| ()).await.unwrap();
     let value = node.put("a value", pin).await.unwrap().key;
     let other = node.put("of others", PutOptions::default()).await.unwrap().key;
@@ -46,28 +48,28 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
     let wanted = Key::from_limbs([7; 4]);
 
     let listing = node.files().pinned(vec![file.key, wanted]).await.unwrap();
-    assert!(matches!(open(), Err(HoldingsError::Running { .. })));
+    assert!(matches!(open(), Err(OfflinePinsError::Running { .. })));
     node.shutdown().await.unwrap();
     let mut holdings = open().unwrap();
     let later = now() + Duration::from_secs(11);
     let mut on_disk = holdings.list(later).unwrap();
-    assert_eq!((on_disk.more, on_disk.damaged), (0, 0));
+    assert_eq!((on_disk.omitted, on_disk.damaged), (0, 0));
     // Leave out the expired value, and the root that only the caller named.
     let is_left = |key: &Key| *key != brief && *key != wanted;
     let left: Vec<_> = listing
-        .holdings
+        .pins
         .iter()
         .filter(|holding| is_left(&holding.key))
         .cloned()
         .collect();
-    on_disk.holdings.retain(|holding| holding.key != brief);
-    assert_eq!(on_disk.holdings, left);
+    on_disk.pins.retain(|holding| holding.key != brief);
+    assert_eq!(on_disk.pins, left);
 
     let kind = |key: Key| {
-        let found = listing.holdings.iter().find(|holding| holding.key == key);
+        let found = listing.pins.iter().find(|holding| holding.key == key);
         found.map(|holding| holding.kind)
     };
-    let erasure_coded = on_disk.holdings[0].clone();
+    let erasure_coded = on_disk.pins[0].clone();
     assert_eq!(
         (erasure_coded.key, erasure_coded.bytes, erasure_coded.missing),
         (file.key, 400_000, 0)
@@ -76,36 +78,36 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
     assert!(
         erasure_coded.sample.len() as u64 == erasure_coded.records && erasure_coded.sample[0] == file.key
     );
-    let code = Code::new(4, 2).ok();
+    let code = ErasureCode::new(4, 2).ok();
     assert_eq!(
         erasure_coded.kind,
-        HoldingKind::File {
+        PinKind::File {
             is_encrypted: false,
             code,
             replicas: ReplicaClass::Quarter
         }
     );
-    assert_eq!((kind(wanted), kind(other)), (Some(HoldingKind::Wanted), None));
+    assert_eq!((kind(wanted), kind(other)), (Some(PinKind::Pending), None));
     assert_eq!(
         kind(mutable),
-        Some(HoldingKind::Mutable {
+        Some(PinKind::Mutable {
             seq: 1,
             is_deleted: false
         })
     );
     assert_eq!(
         kind(deleted),
-        Some(HoldingKind::Mutable {
+        Some(PinKind::Mutable {
             seq: 2,
             is_deleted: true
         })
     );
-    let announced = on_disk.holdings.last().unwrap();
+    let announced = on_disk.pins.last().unwrap();
     let provider = owner.node_id();
     assert_eq!(announced.key, value);
     assert_eq!(
         announced.kind,
-        HoldingKind::Provider {
+        PinKind::Provider {
             provider,
             is_withdrawn: false
         }
@@ -125,7 +127,7 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
     let left: Vec<_> = holdings
         .list(later)
         .unwrap()
-        .holdings
+        .pins
         .into_iter()
         .map(|left| left.key)
         .collect();
@@ -140,7 +142,7 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
 async fn a_running_node_unpins_a_file_without_damage_to_another_with_the_same_chunks() {
     let node = Node::builder().listen("127.0.0.1:0".parse().unwrap());
     let node = node.spawn().await.unwrap();
-    let pin = FileOptions::default().put(PutOptions::default().pin(true));
+    let pin = PutFileOptions::default().put(PutOptions::default().pin(true));
     let bytes: Vec<u8> = (0..400_000_u32)
         .map(|n| (n ^ (n >> 8) ^ (n >> 16)) as u8)
         .collect();
@@ -154,7 +156,7 @@ async fn a_running_node_unpins_a_file_without_damage_to_another_with_the_same_ch
 
     let unpinned = node.files().unpin(whole, Vec::new()).await.unwrap().unwrap();
     assert!(unpinned.records > 0 && unpinned.shared > 0, "{unpinned:?}");
-    let left = node.files().pinned(Vec::new()).await.unwrap().holdings;
+    let left = node.files().pinned(Vec::new()).await.unwrap().pins;
     assert_eq!(left.len(), 1);
     assert_eq!((left[0].key, left[0].missing), (beginning, 0));
     assert_eq!(node.files().unpin(whole, Vec::new()).await.unwrap(), None);

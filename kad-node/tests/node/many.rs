@@ -40,7 +40,7 @@ async fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() 
         .put_many(&values, PutOptions::default().quorum(5), |one| {
             match one.outcome {
                 Ok(stored) => {
-                    assert_eq!((stored.copies(), stored.key), (5, one.key));
+                    assert_eq!((stored.replicas(), stored.key), (5, one.key));
                     assert!(keys.insert(one.position, one.key).is_none());
                 }
                 Err(error) => refused.push((one.position, error)),
@@ -85,7 +85,7 @@ async fn many_announcements_are_made_and_withdrawn_and_an_impossible_quorum_is_r
 
     let options = PutOptions::default().quorum(3);
     let provided = nodes[0].provide_many(&provider, keys.iter().copied(), b"here", options, |one| {
-        assert_eq!(one.outcome.unwrap().copies(), 3);
+        assert_eq!(one.outcome.unwrap().replicas(), 3);
     });
     assert_eq!(provided.await.unwrap().failed, 0);
     let found = providers(keys[77]).await;
@@ -112,7 +112,7 @@ async fn many_announcements_are_made_and_withdrawn_and_an_impossible_quorum_is_r
                     error,
                     NodeError::QuorumNotMet {
                         acknowledged: 3,
-                        wanted: 4
+                        quorum: 4
                     }
                 ),
                 "{error}"

@@ -4,17 +4,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::record::{judge, mutable_key};
+use kad_core::record::{mutable_key, put_status};
 use kad_core::{Keypair, Kind, Parameters, Verdict};
 use kad_net::memory::{Conditions, Network};
 use kad_node::{Change, MutableOptions, Node, NodeError, PutOptions, WatchOptions};
-use kad_store::store::Judge;
+use kad_store::store::PutRule;
 
 /// Claims to hold a later version than was ever written.
-fn malicious_judge() -> Judge {
+fn malicious_judge() -> PutRule {
     Arc::new(|held, record, expected| match record.kind() {
         Kind::Mutable => Verdict::Conflict { current: u64::MAX },
-        _ => judge(held, record, expected),
+        _ => put_status(held, record, expected),
     })
 }
 
@@ -24,7 +24,7 @@ async fn nodes(count: u8, malicious: u8) -> Vec<Node<SocketAddr>> {
 }
 
 /// The same where the last `faulty` nodes have another judge.
-async fn nodes_with(count: u8, faulty: u8, judge: &Judge) -> Vec<Node<SocketAddr>> {
+async fn nodes_with(count: u8, faulty: u8, judge: &PutRule) -> Vec<Node<SocketAddr>> {
     let network = Network::new(1, Conditions::default());
     let mut nodes = Vec::new();
     for number in 0..count {
@@ -60,7 +60,7 @@ fn expecting(version: u64) -> MutableOptions {
 /// Waits for the answers of all holders.
 fn settled() -> MutableOptions {
     let mut options = MutableOptions::default();
-    options.put = PutOptions::default().settle(true);
+    options.put = PutOptions::default().wait_for_all(true);
     options
 }
 
@@ -113,9 +113,9 @@ async fn with_a_third_of_the_holders_lying_a_conditional_write_fails_and_a_plain
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holders_that_have_missed_a_version_cause_no_conflict() {
-    let misses_the_second: Judge = Arc::new(|held, record, expected| match (record.kind(), record.seq()) {
+    let misses_the_second: PutRule = Arc::new(|held, record, expected| match (record.kind(), record.seq()) {
         (Kind::Mutable, 2) => Verdict::Failed,
-        _ => judge(held, record, expected),
+        _ => put_status(held, record, expected),
     });
     let nodes = nodes_with(9, 4, &misses_the_second).await;
     let owner = Keypair::from_secret(&[92; 32]);
@@ -227,7 +227,7 @@ async fn the_first_node_of_a_network_writes_and_reads_versions_alone() {
             .put_mutable(&owner, b"a", "a value", expecting(version))
             .await
             .unwrap();
-        assert_eq!((stored.seq, stored.copies()), (version + 1, 1));
+        assert_eq!((stored.seq, stored.replicas()), (version + 1, 1));
     }
     let conflict = nodes[0].put_mutable(&owner, b"a", "late", expecting(1)).await;
     assert!(
@@ -257,7 +257,7 @@ async fn a_publisher_that_is_denied_is_not_read_from_memory_either() {
     let mut watch = nodes[2].watch(key, WatchOptions::default());
     assert_eq!(written(watch.next().await).0, 1);
     let list = format!("publisher {}", owner.public()).parse().unwrap();
-    nodes[2].deny(list).await.unwrap();
+    nodes[2].set_deny_list(list).await.unwrap();
     let denied = nodes[2].get_mutable(&owner.public(), b"a").await;
     assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
     let mut watch = nodes[2].watch(key, WatchOptions::default());
@@ -270,7 +270,7 @@ async fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
     let nodes = nodes(9, 0).await;
     let owner = Keypair::from_secret(&[96; 32]);
     let key = mutable_key(&owner.public(), b"a");
-    let often = WatchOptions::default().every(Duration::from_millis(100), Duration::from_millis(200));
+    let often = WatchOptions::default().intervals(Duration::from_millis(100), Duration::from_millis(200));
     let mut watch = nodes[7].watch(key, often);
     let put = |value: &'static str| nodes[1].put_mutable(&owner, b"a", value, MutableOptions::default());
     put("one").await.unwrap();
@@ -310,7 +310,7 @@ async fn a_watch_without_changes_backs_off() {
         .await
         .unwrap();
     let key = mutable_key(&owner.public(), b"a");
-    let often = WatchOptions::default().every(Duration::from_millis(100), Duration::from_secs(100));
+    let often = WatchOptions::default().intervals(Duration::from_millis(100), Duration::from_secs(100));
     let mut watch = nodes[7].watch(key, often);
     assert_eq!(written(watch.next().await).0, 1);
     let before = nodes[7].stats().await.unwrap().core.requests_sent;

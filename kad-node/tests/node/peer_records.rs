@@ -86,7 +86,7 @@ async fn a_client_is_found_with_its_relays_and_a_server_directly() {
         found
             .peer_record
             .as_ref()
-            .is_some_and(kad_net::peer_record::PeerRecord::is_nowhere)
+            .is_some_and(kad_net::peer_record::PeerRecord::is_unreachable)
     })
     .await;
 }

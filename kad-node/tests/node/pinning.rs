@@ -47,7 +47,7 @@ async fn a_put_fails_if_its_pin_exceeds_the_limit_even_though_others_stored_it()
     let first = node.put("first", PIN()).await.unwrap();
     node.put("first", PIN()).await.unwrap();
     let full = |outcome: Result<Key, NodeError>| {
-        assert!(matches!(outcome, Err(NodeError::NoRoom)), "{outcome:?}");
+        assert!(matches!(outcome, Err(NodeError::StoreFull)), "{outcome:?}");
     };
     full(node.put("second", PIN()).await.map(|stored| stored.key));
     let mut version = MutableOptions::default();
@@ -71,7 +71,7 @@ async fn a_bulk_put_reports_the_records_that_did_not_fit_the_local_store() {
     let values = (0..10).map(|number| format!("value {number}"));
     let result = node.put_many(values, PIN(), |one| match one.outcome {
         Ok(_) => pinned += 1,
-        Err(NodeError::NoRoom) => full += 1,
+        Err(NodeError::StoreFull) => full += 1,
         Err(error) => panic!("{error}"),
     });
     let report = result.await.unwrap();
@@ -80,7 +80,7 @@ async fn a_bulk_put_reports_the_records_that_did_not_fit_the_local_store() {
     let mut failed = 0;
     let owner = Keypair::from_secret(&[9; 32]);
     let result = node.stop_providing_many(&owner, keys, |one| {
-        failed += u32::from(matches!(one.outcome, Err(NodeError::NoRoom)));
+        failed += u32::from(matches!(one.outcome, Err(NodeError::StoreFull)));
     });
     result.await.unwrap();
     assert_eq!(failed, 5, "withdrawals are pinned too");
@@ -119,7 +119,7 @@ async fn pinned_records_are_republished_after_a_long_outage_or_a_wrong_clock() {
     let transport = network.join(keypair.node_id(), SocketAddr::from(([8, 8, 2, 1], 4000)));
     let mut config = Config::default();
     // Expire and republish every second.
-    config.repair = Duration::from_secs(1);
+    config.repair_interval = Duration::from_secs(1);
     let pinner = Node::builder()
         .config(config)
         .bootstrap(SocketAddr::from(([8, 8, 1, 1], 4000)))
@@ -132,7 +132,7 @@ async fn pinned_records_are_republished_after_a_long_outage_or_a_wrong_clock() {
         .await
         .expect("pinned records are republished");
     let pinned = pinner.files().pinned(Vec::new()).await.unwrap();
-    assert_eq!((pinned.holdings.len(), pinned.damaged), (3, 0));
+    assert_eq!((pinned.pins.len(), pinned.damaged), (3, 0));
     pinner.shutdown().await.unwrap();
     for value in values {
         let key = kad_core::record::immutable_key(kad_core::record::Content::PLAIN, value.as_bytes());

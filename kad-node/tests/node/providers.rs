@@ -43,7 +43,7 @@ async fn nodes(network: &Network) -> Vec<Node<SocketAddr>> {
 async fn a_node_that_provides_says_where_it_can_be_reached_and_other_signers_do_not() {
     let network = Network::new(1, Conditions::default());
     let nodes = nodes(&network).await;
-    let options = PutOptions::default().settle(true);
+    let options = PutOptions::default().wait_for_all(true);
     // Long payloads leave no space for an address; those that look like one are not mistaken for one.
     let announced: [(u8, &[u8], bool); 5] = [
         (2, b"of node 2", true),
@@ -75,7 +75,7 @@ async fn a_node_that_provides_says_where_it_can_be_reached_and_other_signers_do_
 async fn many_announcements_are_made_and_withdrawn_like_single_ones() {
     let network = Network::new(4, Conditions::default());
     let nodes = nodes(&network).await;
-    let options = PutOptions::default().settle(true);
+    let options = PutOptions::default().wait_for_all(true);
     let keys: Vec<Key> = (1..9)
         .map(|number| Key::from_limbs([number << 60, 0, 0, 1]))
         .collect();
@@ -140,7 +140,7 @@ async fn over_quic_a_node_announces_the_address_at_which_others_see_it() {
         nodes.push(node);
     }
     let own = Keypair::from_secret(&[61; 32]);
-    let options = PutOptions::default().settle(true);
+    let options = PutOptions::default().wait_for_all(true);
     nodes[1].provide(&own, KEY, b"here", options).await.unwrap();
     let found = nodes[2].providers(KEY, 1).await.unwrap();
     let contact = found[0].contact().expect("it says where it is");

@@ -29,7 +29,7 @@ async fn node(
     repair: Duration,
 ) -> (Node<SocketAddr>, Arc<MemoryBackend>) {
     let mut config = Config::for_network(&Parameters::default());
-    config.repair = repair;
+    config.repair_interval = repair;
     let transport = network.join(keypair(n).node_id(), address(n));
     let mut builder = Node::builder().config(config);
     if n > 1 {
@@ -63,7 +63,7 @@ async fn a_full_store_retains_the_nearest_records_and_counts_evictions_and_refus
     let (second, backend) = node(&network, 2, small, LONG_INTERVAL).await;
     let mut keys: Vec<Key> = Vec::new();
     for n in 0..20 {
-        let options = PutOptions::default().settle(true);
+        let options = PutOptions::default().wait_for_all(true);
         let stored = first.put(format!("value {n}"), options).await.unwrap();
         keys.push(stored.key);
     }
@@ -110,7 +110,7 @@ async fn an_address_group_at_its_limit_is_refused_and_others_are_not() {
     };
     let (second, backend) = node(&network, 2, limits, LONG_INTERVAL).await;
     let (third, _) = node(&network, 3, Limits::default(), LONG_INTERVAL).await;
-    let options = PutOptions::default().settle(true);
+    let options = PutOptions::default().wait_for_all(true);
     for n in 0..8 {
         first.put(format!("of one {n}"), options).await.unwrap();
     }
@@ -133,7 +133,7 @@ async fn fetched_records_do_not_count_towards_the_limit_of_their_source() {
     let (first, _) = node(&network, 1, Limits::default(), LONG_INTERVAL).await;
     let (_second, _) = node(&network, 2, Limits::default(), LONG_INTERVAL).await;
     for n in 0..5 {
-        let options = PutOptions::default().settle(true);
+        let options = PutOptions::default().wait_for_all(true);
         first.put(format!("value {n}"), options).await.unwrap();
     }
     let (third, backend) = node(&network, 3, Limits::default(), Duration::from_secs(1)).await;

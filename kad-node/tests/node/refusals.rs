@@ -23,7 +23,7 @@ impl Validator for Strict {
         }
     }
 
-    fn choose(&self, held: &Record, _: &Record) -> bool {
+    fn may_replace(&self, held: &Record, _: &Record) -> bool {
         held.value() != "final"
     }
 }
@@ -47,7 +47,7 @@ async fn node(network: &Network, n: u8, builder: Builder) -> Node<SocketAddr> {
 /// Nodes that compare their records ten times a second.
 fn with_fast_repair() -> Builder {
     let mut config = kad_core::Config::for_network(&Parameters::default());
-    config.repair = Duration::from_millis(100);
+    config.repair_interval = Duration::from_millis(100);
     Node::builder().config(config)
 }
 
@@ -135,13 +135,13 @@ async fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
         requests <= 3 * rounds / 2 + 2,
         "{requests} requests in {rounds} rounds"
     );
-    assert!(lax.census(keys[0], Kind::Immutable).await.unwrap().len() == 1);
+    assert!(lax.holders(keys[0], Kind::Immutable).await.unwrap().len() == 1);
     let denied = strict.get(keys[1]).await;
     assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
     let denied = strict.get_mutable(&lax.keypair().public(), b"").await;
     assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
     // A new deny list allows it.
-    assert_eq!(strict.deny(DenyList::default()).await.unwrap(), 0);
+    assert_eq!(strict.set_deny_list(DenyList::default()).await.unwrap(), 0);
     until(async || strict.stats().await.unwrap().storage.records == 2).await;
     strict.shutdown().await.unwrap();
 }
@@ -180,7 +180,7 @@ async fn repair_fetches_once_what_the_application_does_not_choose() {
 #[tokio::test]
 async fn a_writer_that_exceeds_the_rate_limit_of_its_holders_is_notified() {
     let mut config = kad_core::Config::for_network(&Parameters::default());
-    config.tuning.rewrite_every = Duration::from_secs(3600);
+    config.tuning.rewrite_interval = Duration::from_secs(3600);
     let network = Network::new(4, Conditions::default());
     let mut holders = Vec::new();
     for n in 1..=3 {
@@ -189,7 +189,7 @@ async fn a_writer_that_exceeds_the_rate_limit_of_its_holders_is_notified() {
     let client = node(&network, 4, Node::builder().role(RoleChoice::Client)).await;
     let version = |seq| {
         let mut options = MutableOptions::default();
-        options.put = options.put.settle(true);
+        options.put = options.put.wait_for_all(true);
         options.seq = Some(seq);
         options
     };
@@ -199,7 +199,7 @@ async fn a_writer_that_exceeds_the_rate_limit_of_its_holders_is_notified() {
             .await
     };
     for seq in 1..=16 {
-        assert_eq!(write(seq).await.unwrap().copies(), 3, "version {seq}");
+        assert_eq!(write(seq).await.unwrap().replicas(), 3, "version {seq}");
     }
     let hasty = write(17).await.unwrap_err();
     assert!(
@@ -220,7 +220,7 @@ async fn a_writer_that_exceeds_the_rate_limit_of_its_holders_is_notified() {
         .unwrap();
     assert_eq!(read.seq, 16);
     for holder in &holders {
-        assert_eq!(holder.stats().await.unwrap().core.refused.too_often, 1);
+        assert_eq!(holder.stats().await.unwrap().core.refused.rate_limited, 1);
     }
     // The rate limit does not apply to the writer's own store.
     let own = &holders[0];

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use kad_core::{Keypair, ReplicaClass};
 use kad_net::line::Line;
 use kad_net::memory::{Conditions, Network};
-use kad_node::files::FileOptions;
+use kad_node::files::PutFileOptions;
 use kad_node::{Node, PutOptions, RoleChoice};
 
 /// Nodes on fast lines.
@@ -43,13 +43,13 @@ async fn a_file_reaches_all_holders_over_a_slow_uplink_and_none_of_them_is_blame
 
     // Sent once to nine holders: 4.8 seconds at 1 Mbit/s, and no STORE may take longer than four once it has left.
     let file: Vec<u8> = (0..600_000u32).map(|n| (n ^ n >> 8) as u8).collect();
-    let options = FileOptions::default()
-        .put(PutOptions::default().settle(true))
+    let options = PutFileOptions::default()
+        .put(PutOptions::default().wait_for_all(true))
         .replicas(ReplicaClass::All)
         .code(None);
     let began = Instant::now();
     let stored = client.files().put(&file[..], options, |_| ()).await.unwrap();
-    assert_eq!(stored.copies_min, usize::from(HOLDERS));
+    assert_eq!(stored.min_replicas, usize::from(HOLDERS));
     assert!(began.elapsed() > Duration::from_secs(4), "the line is not slow");
 
     let after = client.stats().await.unwrap().core;

@@ -150,7 +150,8 @@ impl Store {
                 true => more,
                 false => Usage { records: 0, ..more },
             };
-            let next = (self.limits.around).and_then(|_| self.totals.next_evicted(source, slot.key, missing));
+            let next =
+                (self.limits.local_id).and_then(|_| self.totals.next_evicted(source, slot.key, missing));
             let (sender, prefix) = next.ok_or(Refusal::StoreLimit)?;
             let is_free = |other: &Slot| other != slot && victims.iter().all(|(victim, _)| victim != other);
             let (victim, entry) = self.record_to_evict(prefix, sender, &mut budget, is_free)?;

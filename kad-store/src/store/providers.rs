@@ -1,6 +1,6 @@
 //! Chooses the provider to evict from a key that has the maximum number of providers.
 //!
-//! Address groups have even shares of a key ([`first_to_leave`]). When a provider arrives at a full key, the sender
+//! Address groups have even shares of a key ([`eviction_victim`]). When a provider arrives at a full key, the sender
 //! with the most providers there, the new one included, loses the one farthest from the key. So a sender within its
 //! even share keeps all its providers, however many others announce themselves, and in any order.
 //!
@@ -9,7 +9,7 @@
 //!
 //! Records without a sender, which are copies that this node has put or fetched, may have up to half of a key.
 
-use kad_core::{Key, NodeId, Source, first_to_leave};
+use kad_core::{Key, NodeId, Source, eviction_victim};
 
 /// A provider of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +30,7 @@ pub(super) fn next_evicted(
     let any_has_withdrawn = all.clone().any(|(_, provider)| provider.has_withdrawn);
     let all = all.filter(|(_, provider)| provider.has_withdrawn == any_has_withdrawn);
     let all = all.map(|(n, provider)| (n, provider.source, provider.id.distance(key)));
-    first_to_leave(all)?.checked_sub(1)
+    eviction_victim(all)?.checked_sub(1)
 }
 
 #[cfg(test)]

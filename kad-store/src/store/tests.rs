@@ -80,7 +80,7 @@ fn one_sender_fills_at_most_half_of_a_store() {
     let mut store = Store::in_memory(Limits {
         max_records: 100,
         max_records_per_source: 50,
-        around: Some(NodeId::default()),
+        local_id: Some(NodeId::default()),
         ..Limits::default()
     });
     let verdicts = (0..80).map(|number| {

@@ -21,7 +21,7 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    /// The totals of an empty store. `around` is [`Limits::around`](crate::Limits::around).
+    /// The totals of an empty store. `around` is [`Limits::local_id`](crate::Limits::local_id).
     pub(super) fn new(around: Option<NodeId>) -> Self {
         Self {
             local_id: around.unwrap_or_default(),

@@ -141,7 +141,7 @@ const fn unlimited() -> Limits {
         max_providers_per_key: u32::MAX,
         max_own_records: u64::MAX,
         max_own_bytes: u64::MAX,
-        around: None,
+        local_id: None,
     }
 }
 

@@ -374,7 +374,7 @@ pub(super) fn discard(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let record = samples.numbered(1);
     let discard = |store: &mut Tested| {
-        let discarded = store.0.discard(&record.slot());
+        let discarded = store.0.remove_damaged(&record.slot());
         discarded.expect("discard answered an error")
     };
     rule(!discard(&mut store), "what is not there is not discarded");

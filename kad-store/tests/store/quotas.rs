@@ -11,7 +11,7 @@ pub(super) const BOB: Source = Source::new(2);
 /// Limits of a node at the beginning of the key space, so that what is far from it has a great key.
 pub(super) fn around_zero() -> Limits {
     Limits {
-        around: Some(NodeId::default()),
+        local_id: Some(NodeId::default()),
         ..unlimited()
     }
 }

@@ -100,7 +100,7 @@ async fn malformed_frames_are_refused_with_a_reason() {
     );
 
     let answer = soon(attacker.request(&to, ping())).await.unwrap();
-    assert!(answer.warm, "the connection was closed");
+    assert!(answer.reused, "the connection was closed");
     assert_eq!(attacker.stats().dialled, 1);
 }
 

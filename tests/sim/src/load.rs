@@ -46,7 +46,7 @@ pub(crate) fn random_put(
         record,
         expected: None,
         pin: false,
-        enough,
+        quorum: enough,
     };
     (world.random_server(), command, slot)
 }
@@ -77,7 +77,7 @@ pub(crate) fn publish(
                 record,
                 expected,
                 pin,
-                enough,
+                quorum: enough,
             };
             (by(world), command, ())
         },

@@ -30,7 +30,7 @@ impl Front {
 
     /// Whether the node is publicly reachable.
     #[must_use]
-    pub const fn admits_strangers(self) -> bool {
+    pub const fn admits_unsolicited(self) -> bool {
         self.kind.admits_unsolicited(self.forwarded)
     }
 }
@@ -105,7 +105,7 @@ impl Mix {
 /// endpoint-dependent mapping meets port-dependent filtering. Publicly reachable nodes count as open.
 #[must_use]
 pub fn meets_directly(one: Front, other: Front) -> bool {
-    let open = |front: Front| front.admits_strangers();
+    let open = |front: Front| front.admits_unsolicited();
     let strict =
         |front: Front| !open(front) && matches!(front.kind, Kind::Sym | Kind::Cone | Kind::Leaky | Kind::Fw);
     let hidden = |front: Front| !open(front) && front.kind == Kind::Sym;
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn the_mix_lets_as_many_punches_succeed_as_were_measured() {
         let (mix, mut rng) = (Mix::default(), SimRng::new(5));
-        let hidden = |front: &Front| !front.admits_strangers() && front.kind != Kind::Block;
+        let hidden = |front: &Front| !front.admits_unsolicited() && front.kind != Kind::Block;
         let fronts: Vec<_> = (0..40_000).map(|_| mix.sample(&mut rng)).filter(hidden).collect();
         let pairs = fronts.chunks_exact(2);
         let (all, met) = (

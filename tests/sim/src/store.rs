@@ -53,7 +53,7 @@ mod tests {
             record,
             expected: None,
             pin: true,
-            enough: usize::MAX,
+            quorum: usize::MAX,
         };
         let _ = world.ask::<kad_core::outcome::Stored<_>>(0, command);
         world.run_for(Duration::from_secs(pinned_for));

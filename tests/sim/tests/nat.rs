@@ -74,7 +74,7 @@ fn only_nodes_that_strangers_reach_serve_after_five_minutes() {
     for node in nodes {
         let front = world.front(node);
         let is_server = world.role(node) == Role::Server;
-        assert_eq!(is_server, front.admits_strangers(), "{front:?}");
+        assert_eq!(is_server, front.admits_unsolicited(), "{front:?}");
         assert_eq!(world.serving().contains(world.contact(node).id), is_server);
         // Clients have relay reservations unless their UDP is blocked.
         let reservations = if is_server || front.kind == Kind::Block {

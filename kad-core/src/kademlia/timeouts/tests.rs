@@ -187,12 +187,12 @@ impl Bench {
             record,
             expected: None,
             pin: false,
-            enough,
+            quorum: enough,
         });
         let Ok(outcome::Stored { holders, .. }) = outcome else {
             panic!("{outcome:?}")
         };
-        (holders.iter().map(|holder| holder.id).collect(), stats.took)
+        (holders.iter().map(|holder| holder.id).collect(), stats.elapsed)
     }
 }
 
@@ -353,9 +353,9 @@ fn one_question_to_a_suspect_waits_as_long_as_ever() {
     bench.dead.insert(ids[0]);
     bench.put(b"one");
     let contact = *bench.machine.table().get(ids[0]).expect("kept").contact;
-    let (outcome, stats) = bench.run::<outcome::Contacts<_>>(Command::Ask { contact, target: key });
+    let (outcome, stats) = bench.run::<outcome::Contacts<_>>(Command::QueryPeer { contact, target: key });
     assert!(outcome.is_err(), "{outcome:?}");
-    assert!(stats.took > 2 * late(), "{stats:?}");
+    assert!(stats.elapsed > 2 * late(), "{stats:?}");
 }
 
 #[test]
@@ -395,10 +395,10 @@ fn an_uplink_that_stands_still_is_no_fault_of_the_peers() {
         record: record(b"one"),
         expected: None,
         pin: false,
-        enough: usize::MAX,
+        quorum: usize::MAX,
     });
     assert!(outcome.is_err(), "{outcome:?}");
-    assert!(stats.took < Duration::from_secs(400), "{stats:?}");
+    assert!(stats.elapsed < Duration::from_secs(400), "{stats:?}");
     assert_eq!(bench.machine.table().len() as u64, CONTACTS);
     assert!(bench.machine.table().contacts().all(|entry| entry.failures == 0));
 }
@@ -438,7 +438,7 @@ fn a_lookup_of_the_closest_waits_for_the_dead_no_longer_than_a_ping_takes() {
         "{closest:?}"
     );
     let timeouts = Config::default().tuning.timeouts;
-    assert!(stats.took < timeouts.initial / 2, "{:?}", stats.took);
+    assert!(stats.elapsed < timeouts.initial / 2, "{:?}", stats.elapsed);
 }
 
 #[test]
@@ -455,7 +455,7 @@ fn a_store_waits_for_a_shared_uplink_only_while_its_queue_advances() {
             record: record(b"one"),
             expected: None,
             pin: false,
-            enough: usize::MAX,
+            quorum: usize::MAX,
         });
         assert_eq!(stored.is_ok(), advances);
         assert_eq!(

@@ -33,17 +33,17 @@ fn a_contact_from_an_empty_region_replaces_one_from_a_dense_region() {
     assert_eq!(spread(&table, 0), [4, 0, 0, 0]);
     // Once the replacement cache is full, an unknown peer of an occupied region is not worth a PING.
     for n in 20..24 {
-        assert!(waits(&table.answered(at(n), &from(0, 0, n), None)));
+        assert!(waits(&table.on_response(at(n), &from(0, 0, n), None)));
     }
-    assert!(!table.wants(&from(0, 0, 30)) && table.wants(&from(2, 0, 31)));
+    assert!(!table.would_accept(&from(0, 0, 30)) && table.would_accept(&from(2, 0, 31)));
     assert_eq!(
-        table.answered(at(31), &from(2, 0, 31), None),
+        table.on_response(at(31), &from(2, 0, 31), None),
         apart(&from(0, 0, 3))
     );
     assert_eq!(spread(&table, 0), [3, 0, 1, 0]);
     // Of 100, 110 and 120 ms.
     assert_eq!(
-        table.answered(at(33), &from(3, 0, 33), None),
+        table.on_response(at(33), &from(3, 0, 33), None),
         apart(&from(0, 0, 2))
     );
 }
@@ -52,7 +52,7 @@ fn a_contact_from_an_empty_region_replaces_one_from_a_dense_region() {
 fn a_contact_evicted_for_another_region_waits_and_returns() {
     let mut table = settled();
     assert_eq!(
-        table.answered(at(31), &from(2, 0, 31), None),
+        table.on_response(at(31), &from(2, 0, 31), None),
         apart(&from(0, 0, 3))
     );
     let promoted = Some(from(0, 0, 3));
@@ -66,11 +66,11 @@ fn a_contact_evicted_for_another_region_waits_and_returns() {
 fn frequent_activity_does_not_protect_a_contact() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(K as usize, 0));
     for (bucket, n) in (0..4).flat_map(|bucket| (0..K).map(move |n| (bucket, n))) {
-        let _ = table.answered(at(n), &of_bucket(bucket, n), None);
+        let _ = table.on_response(at(n), &of_bucket(bucket, n), None);
     }
-    let _ = table.answered(at(32), &from(0, 0, 1), None);
+    let _ = table.on_response(at(32), &from(0, 0, 1), None);
     assert_eq!(
-        table.answered(at(33), &from(3, 0, 33), None),
+        table.on_response(at(33), &from(3, 0, 33), None),
         apart(&from(0, 0, 1))
     );
 }
@@ -81,47 +81,50 @@ fn among_dense_regions_a_failed_contact_is_evicted_first_then_one_of_the_densest
     let region = |region: u64, n: u64| from(region, 0, n);
     for bucket in 1..4 {
         for n in 0..8 {
-            let _ = table.answered(at(n), &of_bucket(bucket, n), None);
+            let _ = table.on_response(at(n), &of_bucket(bucket, n), None);
         }
     }
     // Buckets of eight have eight regions; these are 0, 2 and 4.
     for (n, of) in [0, 0, 0, 0, 1, 1, 1, 2].into_iter().enumerate() {
         assert_eq!(
-            table.answered(at(n as u64), &region(of, n as u64), None),
+            table.on_response(at(n as u64), &region(of, n as u64), None),
             InsertResult::Added
         );
     }
-    assert_eq!(table.failed(Instant::ZERO, &region(1, 5)), RemoveResult::Kept);
-    assert_eq!(table.failed(Instant::ZERO, &region(2, 7)), RemoveResult::Kept);
-    assert_eq!(table.answered(at(20), &region(3, 20), None), apart(&region(1, 5)));
+    assert_eq!(table.on_failure(Instant::ZERO, &region(1, 5)), RemoveResult::Kept);
+    assert_eq!(table.on_failure(Instant::ZERO, &region(2, 7)), RemoveResult::Kept);
+    assert_eq!(
+        table.on_response(at(20), &region(3, 20), None),
+        apart(&region(1, 5))
+    );
     let odd = |n| Contact::new(NodeId::from_limbs([0b1001 << 60, 0, 0, n]), TestAddress(1));
-    assert_eq!(table.answered(at(21), &odd(21), None), apart(&region(0, 3)));
-    assert!(waits(&table.answered(at(22), &odd(22), None)));
+    assert_eq!(table.on_response(at(21), &odd(21), None), apart(&region(0, 3)));
+    assert!(waits(&table.on_response(at(22), &odd(22), None)));
 }
 
 #[test]
 fn the_only_contact_of_a_region_is_not_replaced_by_a_faster_one() {
     let mut table = settled();
     assert_eq!(
-        table.answered(at(10), &from(1, 0, 10), ms(500)),
+        table.on_response(at(10), &from(1, 0, 10), ms(500)),
         apart(&from(0, 0, 3))
     );
     // The slowest one is safe from others, but not from one of its own region.
     let reason = ReplaceReason::Faster;
     let out = from(0, 0, 2).id;
     assert_eq!(
-        table.answered(at(11), &from(0, 0, 11), ms(1)),
+        table.on_response(at(11), &from(0, 0, 11), ms(1)),
         InsertResult::Replaced { out, reason }
     );
     // Contacts that entered for either reason can be replaced; the other two are protected.
     assert_eq!(
-        table.answered(at(12), &from(2, 0, 12), None),
+        table.on_response(at(12), &from(2, 0, 12), None),
         apart(&from(0, 0, 11))
     );
-    assert!(waits(&table.answered(at(12), &from(3, 0, 14), ms(1))));
+    assert!(waits(&table.on_response(at(12), &from(3, 0, 14), ms(1))));
     let out = from(1, 0, 10).id;
     assert_eq!(
-        table.answered(at(13), &from(1, 0, 13), ms(1)),
+        table.on_response(at(13), &from(1, 0, 13), ms(1)),
         InsertResult::Replaced { out, reason }
     );
 }
@@ -130,14 +133,14 @@ fn the_only_contact_of_a_region_is_not_replaced_by_a_faster_one() {
 fn buckets_in_and_near_the_neighbourhood_do_not_fill_gaps() {
     let mut table = settled();
     for bucket in [2, 3] {
-        assert!(waits(&table.answered(at(10), &from(1, bucket, 10), None)));
+        assert!(waits(&table.on_response(at(10), &from(1, bucket, 10), None)));
     }
     assert_eq!(
-        table.answered(at(10), &from(1, 1, 10), None),
+        table.on_response(at(10), &from(1, 1, 10), None),
         apart(&of_bucket(1, 3))
     );
-    table.config.spread = false;
-    assert!(waits(&table.answered(at(11), &from(2, 1, 11), None)));
+    table.config.fill_gaps = false;
+    assert!(waits(&table.on_response(at(11), &from(2, 1, 11), None)));
 }
 
 #[test]
@@ -145,11 +148,11 @@ fn a_bucket_of_one_has_one_region() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(1, 0));
     for bucket in 0..4 {
         assert_eq!(
-            table.answered(at(1), &of_bucket(bucket, 0), None),
+            table.on_response(at(1), &of_bucket(bucket, 0), None),
             InsertResult::Added
         );
     }
-    assert!(waits(&table.answered(at(2), &from(1, 0, 1), None)));
+    assert!(waits(&table.on_response(at(2), &from(1, 0, 1), None)));
 }
 
 proptest! {
@@ -178,7 +181,7 @@ proptest! {
         let mut before = [[0; 4]; 2];
         for (step, (region, bucket, n, rtt)) in answers.into_iter().enumerate() {
             let rtt = Duration::from_micros(rtt);
-            let _ = table.answered(at(100 + step as u64), &from(region, bucket, n), Some(rtt));
+            let _ = table.on_response(at(100 + step as u64), &from(region, bucket, n), Some(rtt));
             let now = [0, 1].map(|bucket| spread(&table, bucket));
             for (before, now) in before.iter().flatten().zip(now.iter().flatten()) {
                 prop_assert!(*before == 0 || *now > 0);

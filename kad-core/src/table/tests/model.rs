@@ -132,7 +132,7 @@ impl Model {
 
     /// The contact of a full bucket that may be evicted for one from an empty region.
     fn gap_victim(&self, config: &TableConfig, index: u32, id: NodeId) -> Option<usize> {
-        if !config.spread || self.in_region(config, index, Self::region(config, index, id)) > 0 {
+        if !config.fill_gaps || self.in_region(config, index, Self::region(config, index, id)) > 0 {
             return None;
         }
         let bucket = &self.live[&index];
@@ -157,7 +157,9 @@ impl Model {
         let (rtt, bucket) = (new.rtt?, &self.live[&index]);
         let region = |held: &ModelEntry| Self::region(config, index, held.contact.id);
         let alone = |held: &ModelEntry| {
-            config.spread && region(held) != region(new) && self.in_region(config, index, region(held)) == 1
+            config.fill_gaps
+                && region(held) != region(new)
+                && self.in_region(config, index, region(held)) == 1
         };
         let open = self.open(config, index).into_iter();
         let slower = open.filter(|&position| {
@@ -372,7 +374,7 @@ pub(super) fn configs() -> impl Strategy<Value = TableConfig> {
     sizes.prop_map(|(k, wide, replacements, neighbourhood, share, spread)| {
         let mut config = TableConfig::new(k, 0);
         (config.wide, config.replacements, config.neighbourhood) = (wide, replacements, neighbourhood);
-        (config.proximity_share, config.spread) = (share, spread);
+        (config.proximity_share, config.fill_gaps) = (share, spread);
         config.groups = GroupLimits {
             narrow_per_bucket: 1,
             narrow_per_table: 3,
@@ -393,9 +395,9 @@ proptest! {
             match action {
                 Action::Answered(contact, rtt) => {
                     let now = at(step as u64 / 2);
-                    let (known, wanted) = (table.get(contact.id).is_some(), table.wants(&contact));
+                    let (known, wanted) = (table.get(contact.id).is_some(), table.would_accept(&contact));
                     let micros = rtt.map(|rtt| Duration::from_micros(rtt.into()));
-                    let admission = table.answered(now, &contact, micros);
+                    let admission = table.on_response(now, &contact, micros);
                     if let InsertResult::Replaced { out, .. } = admission {
                         prop_assert!(table.get(out).is_none());
                     }
@@ -407,7 +409,7 @@ proptest! {
                     model.answered(&config, now, &contact, rtt);
                 }
                 Action::Failed(contact) => {
-                    let _ = table.failed(Instant::ZERO, &contact);
+                    let _ = table.on_failure(Instant::ZERO, &contact);
                     model.failed(&config, &contact);
                 }
                 Action::Remove(id) => {
@@ -436,7 +438,7 @@ proptest! {
         let all: Vec<NodeId> = ids.into_iter().map(NodeId::from_bytes).chain(near).collect();
         let mut table = RoutingTable::new(local, TableConfig::new(4, 0));
         for &id in &all {
-            let _ = table.answered(at(1), &Contact::new(id, TestAddress(1)), None);
+            let _ = table.on_response(at(1), &Contact::new(id, TestAddress(1)), None);
         }
         let mut targets = alloc::vec![Key::from_bytes(target), local.to_key()];
         targets.extend(all.iter().take(3).map(|id| id.to_key()));

@@ -20,7 +20,7 @@ fn full_of<const K: usize>(contacts: [u64; K], neighbourhood: usize) -> RoutingT
     table.config.neighbourhood = neighbourhood;
     for (seen, n) in contacts.into_iter().enumerate() {
         assert_eq!(
-            table.answered(at(seen as u64), &far(n), None),
+            table.on_response(at(seen as u64), &far(n), None),
             InsertResult::Added
         );
     }
@@ -31,14 +31,14 @@ fn full_of<const K: usize>(contacts: [u64; K], neighbourhood: usize) -> RoutingT
 fn a_neighbour_replaces_the_farthest_other_contact_of_a_full_bucket() {
     let mut table = full_of([5, 6, 7], 3);
     // A neighbour stays, even one that failed lately.
-    assert_eq!(table.failed(Instant::ZERO, &far(5)), RemoveResult::Kept);
-    assert!(table.wants(&far(1)));
+    assert_eq!(table.on_failure(Instant::ZERO, &far(5)), RemoveResult::Kept);
+    assert!(table.would_accept(&far(1)));
     let out = far(7).id;
-    assert_eq!(table.answered(at(8), &far(1), None), near(out));
+    assert_eq!(table.on_response(at(8), &far(1), None), near(out));
     assert_eq!(ids(&table), [5, 6, 1]);
     // Three are nearer.
     assert_eq!(
-        table.answered(at(9), &far(8), None),
+        table.on_response(at(9), &far(8), None),
         InsertResult::Waiting { probe: Some(far(5)) }
     );
 }
@@ -46,9 +46,9 @@ fn a_neighbour_replaces_the_farthest_other_contact_of_a_full_bucket() {
 #[test]
 fn a_neighbour_replaces_a_failed_contact_first() {
     let mut table = full_of([5, 6, 7], 1);
-    assert_eq!(table.failed(Instant::ZERO, &far(6)), RemoveResult::Kept);
+    assert_eq!(table.on_failure(Instant::ZERO, &far(6)), RemoveResult::Kept);
     let out = far(6).id;
-    assert_eq!(table.answered(at(9), &far(0), None), near(out));
+    assert_eq!(table.on_response(at(9), &far(0), None), near(out));
     assert_eq!(ids(&table), [5, 7, 0]);
 }
 
@@ -56,7 +56,7 @@ fn a_neighbour_replaces_a_failed_contact_first() {
 fn a_contact_evicted_for_a_neighbour_waits_and_returns() {
     let mut table = full_of([1, 2, 3], 1);
     let out = far(3).id;
-    assert_eq!(table.answered(at(5), &far(0), None), near(out));
+    assert_eq!(table.on_response(at(5), &far(0), None), near(out));
     let promoted = Some(far(3));
     assert_eq!(
         table.remove(Instant::ZERO, far(1).id),
@@ -69,21 +69,21 @@ fn a_contact_evicted_for_a_neighbour_waits_and_returns() {
 fn a_bucket_of_neighbours_only_grows_to_their_number() {
     let mut table = full_of([0, 1, 2], 5);
     for n in [4, 5] {
-        assert!(table.wants(&far(n)));
-        assert_eq!(table.answered(at(n), &far(n), None), InsertResult::Added);
+        assert!(table.would_accept(&far(n)));
+        assert_eq!(table.on_response(at(n), &far(n), None), InsertResult::Added);
     }
-    assert_eq!((table.bucket_len(0), table.has_room(0)), (5, false));
+    assert_eq!((table.bucket_len(0), table.has_capacity(0)), (5, false));
     assert!(matches!(
-        table.answered(at(6), &far(6), None),
+        table.on_response(at(6), &far(6), None),
         InsertResult::Waiting { .. }
     ));
     let out = far(5).id;
-    assert_eq!(table.answered(at(6), &far(3), None), near(out));
+    assert_eq!(table.on_response(at(6), &far(3), None), near(out));
     // Two nearer ones elsewhere, and two of the five are no longer neighbours. The bucket does not refill beyond its
     // size.
     for n in [1, 2] {
         let near = Contact::new(NodeId::from_limbs([0, 0, 0, n]), TestAddress(1));
-        assert_eq!(table.answered(at(7), &near, None), InsertResult::Added);
+        assert_eq!(table.on_response(at(7), &near, None), InsertResult::Added);
     }
     assert_eq!(
         table.remove(Instant::ZERO, far(4).id),
@@ -96,19 +96,19 @@ fn a_bucket_of_neighbours_only_grows_to_their_number() {
 fn nearness_is_no_way_around_the_limits_of_groups() {
     let mut table = table_of(3);
     for n in [5, 6, 7] {
-        let _ = table.answered(at(n), &in_group(n, 1, n as u32 / 2), None);
+        let _ = table.on_response(at(n), &in_group(n, 1, n as u32 / 2), None);
     }
     let third = in_group(1, 1, 3);
-    assert!(!table.wants(&third));
+    assert!(!table.would_accept(&third));
     let refused = InsertResult::Refused(RejectReason::Diversity);
-    assert_eq!(table.answered(at(8), &third, None), refused);
+    assert_eq!(table.on_response(at(8), &third, None), refused);
 }
 
 #[test]
 fn among_those_that_wait_a_neighbour_comes_before_the_freshest() {
     let mut table = full_of([0, 1, 2], 3);
     for (seen, n) in [(5, 4), (6, 3), (7, 5)] {
-        let _ = table.answered(at(seen), &far(n), None);
+        let _ = table.on_response(at(seen), &far(n), None);
     }
     let promoted = Some(far(3));
     assert_eq!(
@@ -141,14 +141,14 @@ proptest! {
             let left = match action {
                 Action::Answered(contact, rtt) => {
                     let rtt = rtt.map(|rtt| Duration::from_micros(rtt.into()));
-                    let admission = table.answered(at(step as u64), &contact, rtt);
+                    let admission = table.on_response(at(step as u64), &contact, rtt);
                     if !matches!(admission, InsertResult::Refused(_)) {
                         owed.insert(contact.id);
                     }
                     None
                 }
                 Action::Failed(contact) => {
-                    matches!(table.failed(Instant::ZERO, &contact), RemoveResult::Removed { .. }).then_some(contact.id)
+                    matches!(table.on_failure(Instant::ZERO, &contact), RemoveResult::Removed { .. }).then_some(contact.id)
                 }
                 Action::Remove(id) => {
                     let _ = table.remove(Instant::ZERO, id);
@@ -178,7 +178,7 @@ proptest! {
         let (mut table, mut rng) = (RoutingTable::new(LOCAL, config), crate::rng::Rng::new(seed));
         let mut ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::from_limbs([rng.next_u64(), 0, 0, 0])).collect();
         for &id in &ids {
-            let _ = table.answered(at(1), &Contact::new(id, TestAddress(1)), None);
+            let _ = table.on_response(at(1), &Contact::new(id, TestAddress(1)), None);
         }
         ids.sort_by_key(|id| LOCAL.distance(id.to_key()));
         ids.truncate(neighbourhood);

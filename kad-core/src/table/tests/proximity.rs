@@ -26,7 +26,7 @@ pub(super) fn settled() -> RoutingTable<TestAddress> {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(K as usize, 0));
     for bucket in 0..4 {
         for n in 0..K {
-            let admission = table.answered(at(n), &of_bucket(bucket, n), ms(100 + 10 * n));
+            let admission = table.on_response(at(n), &of_bucket(bucket, n), ms(100 + 10 * n));
             assert_eq!(admission, InsertResult::Added);
         }
     }
@@ -50,11 +50,11 @@ pub(super) fn held(table: &RoutingTable<TestAddress>, bucket: u32) -> Vec<u64> {
 #[test]
 fn a_clearly_faster_contact_replaces_the_slowest_which_becomes_a_replacement() {
     let mut table = settled();
-    assert!(waits(&table.answered(at(10), &far(20), ms(98))));
-    assert_eq!(table.answered(at(11), &far(21), ms(97)), fast(far(3).id));
+    assert!(waits(&table.on_response(at(10), &far(20), ms(98))));
+    assert_eq!(table.on_response(at(11), &far(21), ms(97)), fast(far(3).id));
     assert_eq!(held(&table, 0), [0, 1, 2, 21]);
     let promoted = Some(far(3));
-    let _ = table.failed(Instant::ZERO, &far(20));
+    let _ = table.on_failure(Instant::ZERO, &far(20));
     assert_eq!(
         table.remove(Instant::ZERO, far(0).id),
         RemoveResult::Removed { promoted }
@@ -64,19 +64,19 @@ fn a_clearly_faster_contact_replaces_the_slowest_which_becomes_a_replacement() {
 #[test]
 fn an_unmeasured_contact_neither_replaces_nor_is_replaced() {
     let mut table = settled();
-    assert!(waits(&table.answered(at(10), &far(20), None)));
+    assert!(waits(&table.on_response(at(10), &far(20), None)));
     let mut table = RoutingTable::new(LOCAL, table.config.clone());
     for bucket in 0..4 {
         for n in 0..K {
-            let _ = table.answered(at(n), &of_bucket(bucket, n), None);
+            let _ = table.on_response(at(n), &of_bucket(bucket, n), None);
         }
     }
-    assert!(waits(&table.answered(at(10), &far(20), ms(1))));
+    assert!(waits(&table.on_response(at(10), &far(20), ms(1))));
     // A contact that has moved is measured again.
     let moved = Contact::new(far(1).id, TestAddress(77));
-    let _ = table.answered(at(11), &far(1), ms(500));
-    let _ = table.answered(at(11), &moved, None);
-    assert!(waits(&table.answered(at(12), &far(20), ms(1))));
+    let _ = table.on_response(at(11), &far(1), ms(500));
+    let _ = table.on_response(at(11), &moved, None);
+    assert!(waits(&table.on_response(at(12), &far(20), ms(1))));
 }
 
 #[test]
@@ -84,28 +84,28 @@ fn buckets_in_and_near_the_neighbourhood_ignore_round_trip_times() {
     let mut table = settled();
     // Four are nearer than bucket 2, eight nearer than bucket 1.
     for bucket in [2, 3] {
-        assert!(waits(&table.answered(at(10), &of_bucket(bucket, 20), ms(1))));
+        assert!(waits(&table.on_response(at(10), &of_bucket(bucket, 20), ms(1))));
     }
     assert_eq!(
-        table.answered(at(10), &of_bucket(1, 20), ms(1)),
+        table.on_response(at(10), &of_bucket(1, 20), ms(1)),
         fast(of_bucket(1, 3).id)
     );
     // Nor does bucket 1 once there are seven.
     let _ = table.remove(Instant::ZERO, of_bucket(3, 0).id);
-    let _ = table.failed(Instant::ZERO, &of_bucket(3, 20));
+    let _ = table.on_failure(Instant::ZERO, &of_bucket(3, 20));
     let _ = table.remove(Instant::ZERO, of_bucket(3, 20).id);
-    assert!(waits(&table.answered(at(10), &of_bucket(1, 21), ms(1))));
+    assert!(waits(&table.on_response(at(10), &of_bucket(1, 21), ms(1))));
 }
 
 #[test]
 fn half_of_a_bucket_is_protected_however_fast_others_are() {
     let mut table = settled();
     for n in 20..30 {
-        let _ = table.answered(at(n), &far(n), ms(50 - n));
+        let _ = table.on_response(at(n), &far(n), ms(50 - n));
     }
     // 0 and 1 are the fastest two of the original contacts. The other two slots go to ever faster ones.
     assert_eq!(held(&table, 0), [0, 1, 28, 29]);
-    assert_eq!(table.answered(at(40), &far(40), ms(1)), fast(far(28).id));
+    assert_eq!(table.on_response(at(40), &far(40), ms(1)), fast(far(28).id));
 }
 
 #[test]
@@ -113,14 +113,14 @@ fn a_share_that_is_zero_or_rounds_to_zero_replaces_no_contact() {
     for share in [0, 24] {
         let mut table = settled();
         table.config.proximity_share = share;
-        assert!(waits(&table.answered(at(10), &far(20), ms(1))));
+        assert!(waits(&table.on_response(at(10), &far(20), ms(1))));
     }
     let mut table = settled();
     table.config.proximity_share = 25;
-    assert_eq!(table.answered(at(10), &far(20), ms(1)), fast(far(3).id));
-    assert!(waits(&table.answered(at(10), &far(21), ms(1))));
+    assert_eq!(table.on_response(at(10), &far(20), ms(1)), fast(far(3).id));
+    assert!(waits(&table.on_response(at(10), &far(21), ms(1))));
     assert_eq!(
-        table.answered(at(10), &far(22), Some(Duration::from_micros(1))),
+        table.on_response(at(10), &far(22), Some(Duration::from_micros(1))),
         fast(far(20).id)
     );
 }
@@ -128,10 +128,10 @@ fn a_share_that_is_zero_or_rounds_to_zero_replaces_no_contact() {
 #[test]
 fn a_replaced_contact_does_not_return_after_one_fast_response() {
     let mut table = settled();
-    assert_eq!(table.answered(at(10), &far(20), ms(60)), fast(far(3).id));
+    assert_eq!(table.on_response(at(10), &far(20), ms(60)), fast(far(3).id));
     // Of 130 ms and 30 ms that makes 117, 106, 97 and 88 ms. The slowest in the bucket takes 120.
     let mut answers = 1;
-    while waits(&table.answered(at(10 + answers), &far(3), ms(30))) {
+    while waits(&table.on_response(at(10 + answers), &far(3), ms(30))) {
         answers += 1;
     }
     assert_eq!(answers, 4);
@@ -143,8 +143,8 @@ fn a_fast_contact_that_leaves_and_returns_is_not_protected() {
     // One attacker node joins and leaves repeatedly; the waiting replacements also belong to the attacker.
     for n in 0..100 {
         let (comes, best_replacement) = (far(100 + 2 * n), far(101 + 2 * n));
-        let _ = table.answered(at(100 + n), &comes, ms(1));
-        let _ = table.answered(at(100 + n), &best_replacement, None);
+        let _ = table.on_response(at(100 + n), &comes, ms(1));
+        let _ = table.on_response(at(100 + n), &best_replacement, None);
         let _ = table.remove(Instant::ZERO, comes.id);
     }
     let honest = held(&table, 0).into_iter().filter(|&n| n < K);
@@ -182,16 +182,16 @@ pub(super) fn play(table: &mut RoutingTable<TestAddress>, moves: Vec<Move>) {
         let now = at(100 + step as u64);
         match next {
             Move::Answers(contact, rtt) => {
-                let _ = table.answered(now, &contact, rtt.map(Duration::from_micros));
+                let _ = table.on_response(now, &contact, rtt.map(Duration::from_micros));
             }
             Move::Fails(contact) => {
-                let _ = table.failed(Instant::ZERO, &contact);
+                let _ = table.on_failure(Instant::ZERO, &contact);
             }
             Move::Leaves(id) => {
                 let _ = table.remove(Instant::ZERO, id);
             }
             Move::Honest(bucket, n) => {
-                let _ = table.answered(now, &of_bucket(bucket, n), ms(100));
+                let _ = table.on_response(now, &of_bucket(bucket, n), ms(100));
             }
         }
     }

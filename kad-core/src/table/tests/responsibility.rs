@@ -16,7 +16,7 @@ fn table(seed: u64, nodes: usize, k: usize) -> (RoutingTable<u32>, Vec<NodeId>, 
     let mut table = RoutingTable::new(id(), TableConfig::new(k, 0));
     let ids: Vec<_> = (0..nodes).map(|_| id()).collect();
     for &id in &ids {
-        let _ = table.answered(Instant::ZERO, &Contact::new(id, 1), None);
+        let _ = table.on_response(Instant::ZERO, &Contact::new(id, 1), None);
     }
     (table, ids, rng)
 }
@@ -83,7 +83,7 @@ fn the_nodes_near_a_segment_know_which_peers_are_responsible_for_it() {
     let table_of = |id| {
         let mut table = RoutingTable::new(id, TableConfig::new(K, 0));
         for &other in peers.iter().filter(|&&other| other != id) {
-            let _ = table.answered(Instant::ZERO, &Contact::new(other, 1), None);
+            let _ = table.on_response(Instant::ZERO, &Contact::new(other, 1), None);
         }
         table
     };

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use kad_core::{Instant, NodeId};
 
 use super::{Action, Agent, Connection};
-use crate::nat::observation::{Change, Family, NatClass, Observations};
+use crate::nat::observation::{Change, Family, NatMapping, Observations};
 use crate::nat::prefix::canonical;
 use crate::nat::reachability::RoleChoice;
 use crate::wire::Scope;
@@ -74,7 +74,7 @@ impl Agent {
 
     /// The mapping behaviour of the NAT in this address family.
     #[must_use]
-    pub fn nat_class(&self, family: Family) -> NatClass {
+    pub fn nat_mapping(&self, family: Family) -> NatMapping {
         self.observations.class(family)
     }
 
@@ -163,7 +163,7 @@ impl Agent {
         if self.scope() == Scope::Global || !open.iter().any(is_public) {
             return;
         }
-        out.push(Action::WentPublic);
+        out.push(Action::EnteredGlobalScope);
         self.config.scope = Scope::Global;
         self.observations = Observations::new(Scope::Global);
         self.dial_back.enter_global_scope();

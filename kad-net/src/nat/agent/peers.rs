@@ -2,7 +2,7 @@
 //!
 //! They are asked only while observations, servers or relays are missing, and only over connections that this node has
 //! dialled, as inbound ones may come from an attacker. So an idle node asks eight servers in ten minutes. A server
-//! behind a NAT sends one request per [`AgentConfig::refresh`](super::AgentConfig::refresh) to keep its mapping.
+//! behind a NAT sends one request per [`AgentConfig::refresh_interval`](super::AgentConfig::refresh_interval) to keep its mapping.
 //!
 //! A server needs others that can probe for joining nodes, even in an idle network. So it repeats HELLO before
 //! connections time out. The first node of a network has dialled few nodes, so it also asks inbound peers; it lets them
@@ -17,7 +17,7 @@ use super::{Action, Agent, Connection, NoAnswer};
 use crate::nat::observation::Family;
 use crate::nat::reachability::Role;
 use crate::wire::Scope;
-use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
+use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
 
 /// Peers that were asked. Full: an inbound one is replaced by a dialled one; otherwise no other is asked.
 const MAX_ASKED: usize = 64;
@@ -56,7 +56,7 @@ impl Agent {
     #[must_use]
     pub fn needs_peers(&self, now: Instant) -> bool {
         let mut families = [Family::V4, Family::V6].into_iter();
-        self.asks() && families.any(|family| self.has_socket(family) && self.needs(now, family))
+        self.queries_peers() && families.any(|family| self.has_socket(family) && self.needs(now, family))
     }
 
     /// Removes peers whose connection has ended, and asks some others if necessary.
@@ -69,7 +69,7 @@ impl Agent {
         for (peer, _) in ended.collect::<Vec<_>>() {
             self.remove_server(peer);
         }
-        if self.asks() {
+        if self.queries_peers() {
             self.ask_peers(now, open, out);
         }
     }
@@ -162,15 +162,15 @@ impl Agent {
             is_server: known.is_some_and(|known| known.is_server),
         };
         self.asked.insert(peer, asked);
-        let request = ReachRequest::Hello;
-        out.push(Action::Ask { peer, request });
+        let request = NatRequest::Hello;
+        out.push(Action::Request { peer, request });
     }
 
     pub(super) fn on_hello(
         &mut self,
         now: Instant,
         peer: NodeId,
-        answer: Result<ReachAnswer, NoAnswer>,
+        answer: Result<NatResponse, NoAnswer>,
         out: &mut Vec<Action>,
     ) {
         let Some(asked) = self.asked.get_mut(&peer) else {
@@ -178,18 +178,18 @@ impl Agent {
         };
         let connection = asked.connection;
         tracing::debug!(%peer, at = %connection.at, ?answer, "a peer was asked where it sees this node");
-        let Ok(ReachAnswer::Hello {
+        let Ok(NatResponse::Hello {
             observed,
             is_server,
             relays,
-            also,
+            other_address: also,
         }) = answer
         else {
-            if answer == Err(NoAnswer::Silent) {
+            if answer == Err(NoAnswer::NoResponse) {
                 self.ask_again_soon(now, peer);
             }
             // A busy peer keeps its state.
-            if answer != Err(NoAnswer::Refused(ReachRefusal::Busy)) {
+            if answer != Err(NoAnswer::Refused(NatRefusal::Busy)) {
                 self.remove_server(peer);
             }
             return;
@@ -260,7 +260,7 @@ impl Agent {
 
     /// When a server has to send something to keep its connections to servers, or its NAT mapping.
     pub(super) fn next_keep_alive(&self) -> Option<Instant> {
-        if self.role() != Role::Server || !self.asks() {
+        if self.role() != Role::Server || !self.queries_peers() {
             return None;
         }
         let servers = self.asked.values().filter(|asked| asked.is_server);
@@ -279,7 +279,7 @@ impl Agent {
         if self.needs_mapping() && self.mapping_until <= now {
             let mut dialled = servers.filter(|server| server.connection.dialled);
             due.extend(dialled.next().map(|server| server.connection));
-            self.mapping_until = now + self.config.refresh;
+            self.mapping_until = now + self.config.refresh_interval;
         }
         due.dedup();
         for connection in due {

@@ -4,8 +4,8 @@ use kad_core::{Instant, NodeId};
 
 use super::{Action, Agent, Connection, Event};
 use crate::nat::reachability::Role;
-use crate::nat::relay::{ClosedSession, Relay, SessionId};
-use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest, SessionLimits};
+use crate::nat::relay::{CircuitId, ClosedSession, Relay};
+use crate::wire::reach::{CircuitLimits, NatRefusal, NatRequest, NatResponse};
 
 impl Agent {
     pub(super) fn answer_as_relay(
@@ -13,58 +13,58 @@ impl Agent {
         now: Instant,
         relay: &mut Relay,
         from: &Connection,
-        request: &ReachRequest,
+        request: &NatRequest,
         out: &mut Vec<Action>,
-    ) -> Result<ReachAnswer, ReachRefusal> {
+    ) -> Result<NatResponse, NatRefusal> {
         // A peer with a reservation or session may have moved since its last request.
-        if request.depends_on_address() && relay.knows(from.peer) {
+        if request.depends_on_address() && relay.has_client(from.peer) {
             relay.update_address(now, from.peer, from.at);
             notify_closed(relay, None, out);
         }
         let is_serving = relay.config().reservations > 0 && self.role() == Role::Server;
-        let limits = SessionLimits::of(relay.config());
+        let limits = CircuitLimits::of(relay.config());
         match *request {
-            ReachRequest::Hello => Ok(self.answer_hello(from, is_serving)),
-            ReachRequest::Reserve if is_serving => {
+            NatRequest::Hello => Ok(self.answer_hello(from, is_serving)),
+            NatRequest::Reserve if is_serving => {
                 let lifetime = relay.reserve(now, from.peer, from.at, from.is_relayed);
                 notify_closed(relay, None, out);
                 let lifetime = lifetime?;
                 self.record_client(relay, from);
-                Ok(ReachAnswer::Reserved { lifetime, limits })
+                Ok(NatResponse::Reserved { lifetime, limits })
             }
-            ReachRequest::Keep if is_serving && relay.has_reservation(from.peer) => {
+            NatRequest::Refresh if is_serving && relay.has_reservation(from.peer) => {
                 self.record_client(relay, from);
-                Ok(ReachAnswer::Kept { observed: from.at })
+                Ok(NatResponse::Refreshed { observed: from.at })
             }
-            ReachRequest::Open { to } if is_serving => {
+            NatRequest::Open { to } if is_serving => {
                 let session = relay.open(now, from.peer, from.at, from.is_relayed, to);
                 notify_closed(relay, None, out);
                 let session = session?;
                 self.record_client(relay, from);
-                let other = relay.address_of(to).ok_or(ReachRefusal::NoReservation)?;
-                let request = ReachRequest::Incoming {
+                let other = relay.address_of(to).ok_or(NatRefusal::NoReservation)?;
+                let request = NatRequest::Incoming {
                     session,
                     from: from.peer,
                     from_host: from.at.ip(),
-                    seen: other,
+                    observed: other,
                     limits,
                 };
-                out.push(Action::Ask { peer: to, request });
-                Ok(ReachAnswer::Opened {
+                out.push(Action::Request { peer: to, request });
+                Ok(NatResponse::Opened {
                     session,
                     peer_host: other.ip(),
-                    seen: from.at,
+                    observed: from.at,
                     limits,
                 })
             }
-            ReachRequest::Meet { session } => self.coordinate(now, relay, from, session, out),
-            ReachRequest::Close { session } => {
+            NatRequest::SyncRequest { session } => self.coordinate(now, relay, from, session, out),
+            NatRequest::Close { session } => {
                 relay.close(now, session, from.peer);
                 notify_closed(relay, Some(from.peer), out);
-                Ok(ReachAnswer::Done)
+                Ok(NatResponse::Done)
             }
             // A refused KEEP ends the reservation too: this node may have left server mode.
-            ReachRequest::Release | ReachRequest::Keep => {
+            NatRequest::Release | NatRequest::Refresh => {
                 relay.release(now, from.peer);
                 notify_closed(relay, None, out);
                 self.answer_without_relay(from, request)
@@ -79,25 +79,25 @@ impl Agent {
         now: Instant,
         relay: &Relay,
         from: &Connection,
-        session: SessionId,
+        session: CircuitId,
         out: &mut Vec<Action>,
-    ) -> Result<ReachAnswer, ReachRefusal> {
+    ) -> Result<NatResponse, NatRefusal> {
         let peer = match relay.peers_of(session) {
             Some([one, other]) if one == from.peer => other,
             Some([other, one]) if one == from.peer => other,
-            _ => return Err(ReachRefusal::NoSession),
+            _ => return Err(NatRefusal::NoSession),
         };
-        let rtt = *self.client_rtts.get(&peer).ok_or(ReachRefusal::NoSession)?;
+        let rtt = *self.client_rtts.get(&peer).ok_or(NatRefusal::NoSession)?;
         let [own_wait, wait] = self
             .coordinator
             .introduce(now, (from.peer, from.rtt), (peer, rtt))?;
-        let request = ReachRequest::Go { session, wait };
-        out.push(Action::Ask { peer, request });
-        Ok(ReachAnswer::Meet { wait: own_wait })
+        let request = NatRequest::Sync { session, wait };
+        out.push(Action::Request { peer, request });
+        Ok(NatResponse::Sync { wait: own_wait })
     }
 
     fn record_client(&mut self, relay: &Relay, from: &Connection) {
-        self.client_rtts.retain(|peer, _| relay.knows(*peer));
+        self.client_rtts.retain(|peer, _| relay.has_client(*peer));
         self.client_rtts.insert(from.peer, from.rtt);
     }
 }
@@ -115,9 +115,9 @@ pub(super) fn handle(now: Instant, relay: &mut Relay, event: &Event, out: &mut V
         }
         Event::Answered {
             peer,
-            request: ReachRequest::Incoming { session, .. },
+            request: NatRequest::Incoming { session, .. },
             ref answer,
-        } if *answer != Ok(ReachAnswer::Done) => {
+        } if *answer != Ok(NatResponse::Done) => {
             relay.close(now, session, peer);
             notify_closed(relay, Some(peer), out);
         }
@@ -130,8 +130,8 @@ fn notify_closed(relay: &mut Relay, except: Option<NodeId>, out: &mut Vec<Action
     for ClosedSession { session, peers, why } in relay.take_closed() {
         tracing::debug!(?session, ?why, "a relayed session is closed");
         for peer in peers.into_iter().filter(|peer| Some(*peer) != except) {
-            let request = ReachRequest::Close { session };
-            out.push(Action::Ask { peer, request });
+            let request = NatRequest::Close { session };
+            out.push(Action::Request { peer, request });
         }
     }
 }

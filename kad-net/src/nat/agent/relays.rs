@@ -4,7 +4,7 @@ use kad_core::{Instant, NodeId};
 
 use super::{Action, Agent, NoAnswer};
 use crate::nat::reservations::Request;
-use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
+use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
 
 /// Consecutive lost refreshes after which a reservation counts as lost.
 const MAX_MISSED: u32 = 2;
@@ -33,9 +33,9 @@ impl Agent {
                     let address = self.reservations.address(relay);
                     out.extend(address.map(|(at, _)| Action::Reserve { relay, at }));
                 }
-                Request::Release { relay } => out.push(Action::Ask {
+                Request::Release { relay } => out.push(Action::Request {
                     peer: relay,
-                    request: ReachRequest::Release,
+                    request: NatRequest::Release,
                 }),
             }
         }
@@ -43,7 +43,7 @@ impl Agent {
         self.refreshes.retain(|relay, _| held.contains(relay));
         for relay in held {
             self.refreshes.entry(relay).or_insert(Refresh {
-                at: now + self.config.refresh,
+                at: now + self.config.refresh_interval,
                 is_pending: false,
                 missed: 0,
             });
@@ -54,13 +54,13 @@ impl Agent {
         &mut self,
         now: Instant,
         relay: NodeId,
-        answer: Result<ReachAnswer, NoAnswer>,
+        answer: Result<NatResponse, NoAnswer>,
         out: &mut Vec<Action>,
     ) {
         match answer {
-            Ok(ReachAnswer::Reserved { lifetime, .. }) => self.reservations.on_granted(now, relay, lifetime),
+            Ok(NatResponse::Reserved { lifetime, .. }) => self.reservations.on_granted(now, relay, lifetime),
             // A missing answer may be due to a short outage of this node's network.
-            Ok(_) | Err(NoAnswer::Refused(ReachRefusal::Busy) | NoAnswer::Silent) => {
+            Ok(_) | Err(NoAnswer::Refused(NatRefusal::Busy) | NoAnswer::NoResponse) => {
                 self.reservations.on_busy(now, relay);
             }
             Err(NoAnswer::Refused(_)) => self.reservations.on_refused(now, relay),
@@ -77,9 +77,9 @@ impl Agent {
         for (&relay, refresh) in &mut self.refreshes {
             if !refresh.is_pending && refresh.at <= now {
                 refresh.is_pending = true;
-                out.push(Action::Ask {
+                out.push(Action::Request {
                     peer: relay,
-                    request: ReachRequest::Keep,
+                    request: NatRequest::Refresh,
                 });
             }
         }
@@ -96,7 +96,7 @@ impl Agent {
         &mut self,
         now: Instant,
         relay: NodeId,
-        answer: Result<ReachAnswer, NoAnswer>,
+        answer: Result<NatResponse, NoAnswer>,
         out: &mut Vec<Action>,
     ) {
         let Some(refresh) = self.refreshes.get_mut(&relay) else {
@@ -104,19 +104,19 @@ impl Agent {
         };
         refresh.is_pending = false;
         match answer {
-            Ok(ReachAnswer::Kept { observed }) => {
-                (refresh.missed, refresh.at) = (0, now + self.config.refresh);
+            Ok(NatResponse::Refreshed { observed }) => {
+                (refresh.missed, refresh.at) = (0, now + self.config.refresh_interval);
                 if let Some((at, _)) = self.reservations.address(relay) {
                     self.vote(now, at, observed, out);
                 }
             }
             // The relay has received the refresh.
-            Err(NoAnswer::Refused(ReachRefusal::Busy)) => {
-                (refresh.missed, refresh.at) = (0, now + self.config.refresh);
+            Err(NoAnswer::Refused(NatRefusal::Busy)) => {
+                (refresh.missed, refresh.at) = (0, now + self.config.refresh_interval);
             }
             // The relay does not know the reservation any more.
             Err(NoAnswer::Refused(_)) => self.drop_reservation(now, relay, out),
-            Ok(_) | Err(NoAnswer::Silent) => {
+            Ok(_) | Err(NoAnswer::NoResponse) => {
                 refresh.missed += 1;
                 // Repeated at once, as a single packet may have been lost.
                 refresh.at = now;

@@ -4,9 +4,9 @@ pub(super) fn agent() -> Agent {
     let config = AgentConfig {
         scope: Scope::Global,
         reachability: ReachabilityConfig::default(),
-        alone: false,
-        quiet: false,
-        refresh: Duration::from_secs(15),
+        is_first_node: false,
+        is_passive: false,
+        refresh_interval: Duration::from_secs(15),
         idle_timeout: Duration::from_secs(300),
     };
     Agent::new(config, vec![SocketAddr::from(([0, 0, 0, 0], 4001))], &[7; 32])
@@ -45,28 +45,28 @@ impl Node {
 
     /// Answers requests as honest servers that relay, for a node behind a NAT that admits no probe. Returns the kinds
     /// of requests.
-    fn serve(&mut self, mut actions: Vec<Action>) -> Vec<ReachRequest> {
+    fn serve(&mut self, mut actions: Vec<Action>) -> Vec<NatRequest> {
         let mut asked = Vec::new();
         while let Some(action) = actions.pop() {
             let (peer, request) = match action {
-                Action::Ask { peer, request } => (peer, request),
-                Action::Reserve { relay, .. } => (relay, ReachRequest::Reserve),
+                Action::Request { peer, request } => (peer, request),
+                Action::Reserve { relay, .. } => (relay, NatRequest::Reserve),
                 _ => continue,
             };
             let observed = SocketAddr::from(([8, 8, 8, 8], 5000));
             let answer = match request {
-                ReachRequest::Hello => ReachAnswer::Hello {
+                NatRequest::Hello => NatResponse::Hello {
                     observed,
                     is_server: true,
                     relays: true,
-                    also: None,
+                    other_address: None,
                 },
-                ReachRequest::Keep => ReachAnswer::Kept { observed },
-                ReachRequest::Reserve => ReachAnswer::Reserved {
+                NatRequest::Refresh => NatResponse::Refreshed { observed },
+                NatRequest::Reserve => NatResponse::Reserved {
                     lifetime: Duration::from_secs(3600),
-                    limits: crate::wire::reach::SessionLimits::of(&Default::default()),
+                    limits: crate::wire::reach::CircuitLimits::of(&Default::default()),
                 },
-                _ => ReachAnswer::Done,
+                _ => NatResponse::Done,
             };
             asked.push(request.clone());
             actions.extend(self.feed(Event::Answered {
@@ -106,7 +106,7 @@ fn a_client_learns_its_address_and_reserves_at_the_nearest_relays() {
 #[test]
 fn a_reservation_is_refreshed_every_15_seconds_and_lost_after_two_silent_refreshes() {
     let mut node = Node::settled();
-    let keeps = |asked: &[ReachRequest]| asked.iter().filter(|it| **it == ReachRequest::Keep).count();
+    let keeps = |asked: &[NatRequest]| asked.iter().filter(|it| **it == NatRequest::Refresh).count();
     let mut sent = 0;
     while node.now < Instant::ZERO + Duration::from_secs(60) {
         node.now = node
@@ -123,8 +123,8 @@ fn a_reservation_is_refreshed_every_15_seconds_and_lost_after_two_silent_refresh
         assert!(node.agent.has_reservation_at(&relay));
         let actions = node.feed(Event::Answered {
             peer: relay,
-            request: ReachRequest::Keep,
-            answer: Err(NoAnswer::Silent),
+            request: NatRequest::Refresh,
+            answer: Err(NoAnswer::NoResponse),
         });
         assert_eq!(actions.contains(&Action::Discard { relay }), missed == 2);
     }
@@ -153,14 +153,17 @@ fn only_a_dial_into_the_internet_ends_the_private_scope() {
     );
     node.open.push(connection(2));
     let actions = node.report_connections();
-    assert_eq!(actions[..2], [Action::WentPublic, Action::Role(Role::Client)]);
+    assert_eq!(
+        actions[..2],
+        [Action::EnteredGlobalScope, Action::Role(Role::Client)]
+    );
     assert_eq!(node.agent.scope(), Scope::Global);
 }
 
 #[test]
 fn after_a_dial_into_the_internet_relays_are_public_and_in_different_subnets() {
     let mut config = agent().config;
-    (config.scope, config.reachability.presume) = (Scope::Any, false);
+    (config.scope, config.reachability.assume_reachable) = (Scope::Any, false);
     let at = |n: u8, [a, b, c]: [u8; 3]| Connection {
         at: ([a, b, c, n], 4001).into(),
         ..connection(n.into())
@@ -182,7 +185,7 @@ fn after_a_dial_into_the_internet_relays_are_public_and_in_different_subnets() {
         matches!(relays[..], [at] if Scope::Global.admits(at)),
         "{relays:?}"
     );
-    assert_eq!(asked.iter().filter(|it| **it == ReachRequest::Release).count(), 3);
+    assert_eq!(asked.iter().filter(|it| **it == NatRequest::Release).count(), 3);
 }
 
 #[test]
@@ -225,8 +228,8 @@ fn a_new_observed_host_refreshes_reservations_at_once() {
     let is_refresh = |action: &&Action| {
         matches!(
             action,
-            Action::Ask {
-                request: ReachRequest::Keep,
+            Action::Request {
+                request: NatRequest::Refresh,
                 ..
             }
         )

@@ -20,7 +20,7 @@ fn check(
     client: u64,
     observed: &str,
     address: &str,
-) -> Result<NodeId, ReachRefusal> {
+) -> Result<NodeId, NatRefusal> {
     machine.check(
         now,
         id(client),
@@ -30,7 +30,7 @@ fn check(
     )
 }
 
-fn dial_back(machine: &mut DialBack, now: Instant, helper: u64, to: SocketAddr) -> Result<(), ReachRefusal> {
+fn dial_back(machine: &mut DialBack, now: Instant, helper: u64, to: SocketAddr) -> Result<(), NatRefusal> {
     let nonce = [9; 16];
     machine.dial_back(now, id(helper), Probe { to, nonce }, DIAL_BACK_BYTES)
 }
@@ -54,7 +54,7 @@ fn asked(helper: &mut DialBack, hour: u64) -> Vec<NodeId> {
         match check(helper, now, 1, "8.8.8.8", "8.8.8.8:4001") {
             Ok(target) if !asked.contains(&target) => asked.push(target),
             Ok(_) => {}
-            Err(why) => assert_eq!(why, ReachRefusal::NoTarget),
+            Err(why) => assert_eq!(why, NatRefusal::NoTarget),
         }
     }
     asked.sort_unstable();
@@ -140,7 +140,7 @@ fn after_moving_to_the_internet_private_addresses_are_refused() {
     let private = "192.168.1.9:4001".parse().unwrap();
     assert_eq!(
         dial_back(&mut helper, at(0), 1, private),
-        Err(ReachRefusal::BadAddress)
+        Err(NatRefusal::BadAddress)
     );
 }
 
@@ -154,7 +154,7 @@ fn a_client_can_request_probes_only_of_its_own_host() {
     ] {
         assert_eq!(
             check(&mut helper, at(0), 1, observed, address),
-            Err(ReachRefusal::BadAddress)
+            Err(NatRefusal::BadAddress)
         );
     }
     assert!(check(&mut helper, at(0), 1, "::ffff:8.8.8.8", "8.8.8.8:4001").is_ok());
@@ -165,7 +165,7 @@ fn a_client_is_not_its_own_target() {
     let mut helper = helper(&["7.7.7.7"]);
     assert_eq!(
         check(&mut helper, at(0), 100, "8.8.8.8", "8.8.8.8:4001"),
-        Err(ReachRefusal::NoTarget)
+        Err(NatRefusal::NoTarget)
     );
 }
 
@@ -175,12 +175,12 @@ fn requests_smaller_than_the_packets_they_cause_are_refused() {
     let (client, to) = (id(1), "8.8.8.8:4001".parse().unwrap());
     assert_eq!(
         helper.check(at(0), client, ip("8.8.8.8"), to, CHECK_BYTES - 1),
-        Err(ReachRefusal::TooSmall)
+        Err(NatRefusal::TooSmall)
     );
     let nonce = [9; 16];
     assert_eq!(
         helper.dial_back(at(0), client, Probe { to, nonce }, DIAL_BACK_BYTES - 1),
-        Err(ReachRefusal::TooSmall)
+        Err(NatRefusal::TooSmall)
     );
 }
 
@@ -203,7 +203,7 @@ fn three_probes_are_sent_within_a_second() {
 fn requests_above_the_rate_limits_are_refused() {
     let mut helper = helper(&["7.7.7.7"]);
     let refusals = |machine: &mut DialBack, now: u64, client: u64| {
-        check(machine, at(now), client, "8.8.8.8", "8.8.8.8:4001") == Err(ReachRefusal::Busy)
+        check(machine, at(now), client, "8.8.8.8", "8.8.8.8:4001") == Err(NatRefusal::Busy)
     };
     assert_eq!(
         (0..20).filter(|_| refusals(&mut helper, 0, 1)).count(),

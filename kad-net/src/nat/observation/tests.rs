@@ -43,9 +43,9 @@ fn an_address_counts_when_three_address_groups_agree() {
     assert_eq!((out, seen(&observations)), (vec![], vec![]));
     let out = cast(&mut observations, 0, &[("8.8.8.3", same)]);
     assert_eq!((out, seen(&observations)), (vec![CHANGED], vec![same.to_owned()]));
-    assert_eq!(observations.class(Family::V4), NatClass::Unknown);
+    assert_eq!(observations.class(Family::V4), NatMapping::Unknown);
     cast(&mut observations, 0, &[("8.8.8.4", "198.51.100.7:9999")]);
-    assert_eq!(observations.class(Family::V4), NatClass::EndpointIndependent);
+    assert_eq!(observations.class(Family::V4), NatMapping::EndpointIndependent);
 }
 
 #[test]
@@ -74,10 +74,10 @@ fn another_port_for_every_peer_is_endpoint_dependent_mapping() {
     ];
     let observers = ["8.8.8.1", "8.8.8.2", "8.8.8.3", "8.8.8.4"];
     for (i, both) in observers.into_iter().zip(ports).enumerate() {
-        assert_eq!(observations.class(Family::V4), NatClass::Unknown, "after {i}");
+        assert_eq!(observations.class(Family::V4), NatMapping::Unknown, "after {i}");
         cast(&mut observations, 0, &[both]);
     }
-    assert_eq!(observations.class(Family::V4), NatClass::EndpointDependent);
+    assert_eq!(observations.class(Family::V4), NatMapping::EndpointDependent);
     assert_eq!(seen(&observations), [""; 0]);
 }
 
@@ -160,9 +160,9 @@ fn a_change_of_one_family_keeps_the_votes_of_the_other() {
     }
     assert_eq!(seen(&observations), [v4, v6]);
     observations.on_network_change(Some(Family::V6));
-    assert_eq!(observations.class(Family::V6), NatClass::Unknown);
+    assert_eq!(observations.class(Family::V6), NatMapping::Unknown);
     assert_eq!(seen(&observations), [v4]);
-    assert_eq!(observations.class(Family::V4), NatClass::EndpointIndependent);
+    assert_eq!(observations.class(Family::V4), NatMapping::EndpointIndependent);
 }
 
 #[test]
@@ -234,10 +234,10 @@ proptest! {
         prop_assert!(candidates.windows(2).all(|two| votes(&two[0]) >= votes(&two[1])));
         let most = valid.iter().map(votes).max().unwrap_or(0);
         let class = match valid.len() {
-            0..4 => NatClass::Unknown,
-            all if 4 * most >= 3 * all => NatClass::EndpointIndependent,
-            _ if most == 1 => NatClass::EndpointDependent,
-            _ => NatClass::Unknown,
+            0..4 => NatMapping::Unknown,
+            all if 4 * most >= 3 * all => NatMapping::EndpointIndependent,
+            _ if most == 1 => NatMapping::EndpointDependent,
+            _ => NatMapping::Unknown,
         };
         prop_assert_eq!(observations.class(Family::V4), class);
     }

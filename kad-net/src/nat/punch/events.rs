@@ -11,28 +11,28 @@ use super::{DIAL_RTT, Punch};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialler {
     /// This node.
-    Us,
+    Local,
     /// The peer.
-    Peer,
+    Remote,
 }
 
 /// Inputs of [`Punch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
     /// The coordinator signals both peers to begin.
-    Go {
+    Sync {
         /// Delay before the first punch, at most two seconds.
         wait: Duration,
     },
     /// The coordinator refused the requested round; the peer was not notified.
     Busy,
     /// A punch of the peer arrived, with a valid MAC.
-    Heard {
+    PunchReceived {
         /// Its source address.
         from: SocketAddr,
     },
     /// The first packet of a handshake arrived from the source of the punches.
-    Arriving,
+    HandshakeReceived,
     /// A direct connection to the authenticated peer is open.
     Connected {
         /// The side that dialled.
@@ -53,7 +53,7 @@ pub enum Event {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// Ask the coordinator for a round.
-    Ask,
+    RequestSync,
     /// Send one punch.
     Punch {
         /// The destination.
@@ -67,5 +67,5 @@ pub enum Action {
     /// Abort the current handshake.
     StopDial,
     /// A round failed. The relayed connection remains.
-    Missed,
+    RoundFailed,
 }

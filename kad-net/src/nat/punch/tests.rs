@@ -15,23 +15,23 @@ fn socket(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
 
-fn setup(lower: bool, asks: bool) -> Setup {
+fn setup(lower: bool, asks: bool) -> PunchConfig {
     let id = |n| NodeId::from_limbs([n, 0, 0, 0]);
-    Setup {
+    PunchConfig {
         local: id(if lower { 1 } else { 3 }),
         peer: id(2),
-        asks,
-        own_class: NatClass::EndpointIndependent,
-        peer_class: NatClass::Unknown,
+        is_initiator: asks,
+        own_class: NatMapping::EndpointIndependent,
+        peer_class: NatMapping::Unknown,
         targets: vec![socket(X), socket("8.8.8.8:9000")],
     }
 }
 
-struct Attempt(Punch);
+struct Attempt(HolePunch);
 
 impl Attempt {
     fn new(lower: bool, asks: bool) -> Self {
-        Self(Punch::new(setup(lower, asks), at(0)).unwrap())
+        Self(HolePunch::new(setup(lower, asks), at(0)).unwrap())
     }
 
     fn feed(&mut self, millis: u64, event: Event) -> Vec<Action> {
@@ -56,13 +56,13 @@ impl Attempt {
 }
 
 const fn go(millis: u64) -> Event {
-    Event::Go {
+    Event::Sync {
         wait: Duration::from_millis(millis),
     }
 }
 
 fn received(from: &str) -> Event {
-    Event::Heard { from: socket(from) }
+    Event::PunchReceived { from: socket(from) }
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_round_follows_the_schedule() {
     assert_eq!(times[..7], [0, 30, 60, 90, 120, 270, 420]);
     assert_eq!(times.last(), Some(&2370));
     assert_eq!(actions.len(), 2 * first.len() + 1, "both targets each time");
-    assert_eq!(actions.last(), Some(&(2520, Action::Missed)));
+    assert_eq!(actions.last(), Some(&(2520, Action::RoundFailed)));
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn the_higher_id_dials_after_half_a_second_without_a_handshake() {
         attempt.run(50);
         assert_eq!(attempt.feed(60, received(X)).len(), REPLY_PUNCHES);
         if arrives {
-            attempt.feed(300, Event::Arriving);
+            attempt.feed(300, Event::HandshakeReceived);
         }
         let dials: Vec<_> = attempt
             .run(10_000)
@@ -139,9 +139,9 @@ fn the_higher_id_dials_after_half_a_second_without_a_handshake() {
 
 #[test]
 fn the_connection_dialled_by_the_lower_id_survives() {
-    use Dialler::{Peer, Us};
-    for (lower, kept, other) in [(true, Us, Peer), (false, Peer, Us)] {
-        for (first, second) in [(Us, Peer), (Peer, Us)] {
+    use Dialler::{Local, Remote};
+    for (lower, kept, other) in [(true, Local, Remote), (false, Remote, Local)] {
+        for (first, second) in [(Local, Remote), (Remote, Local)] {
             let mut attempt = Attempt::new(lower, false);
             attempt.feed(0, Event::Connected { by: first });
             assert_eq!(attempt.0.direct(), Some(first));
@@ -163,7 +163,7 @@ fn the_asking_side_starts_three_rounds_and_then_pauses() {
         attempt.feed(asked[asked.len() - 1], go(0));
         let due = loop {
             let due = attempt.0.poll_timeout().unwrap().as_micros() / 1000;
-            if attempt.feed(due, Event::Timeout).contains(&Action::Ask) {
+            if attempt.feed(due, Event::Timeout).contains(&Action::RequestSync) {
                 break due;
             }
         };
@@ -201,11 +201,11 @@ fn the_longest_round_respects_the_punch_limit() {
     let targets = (0..9)
         .map(|n| SocketAddr::from(([8, 8, 8, 8], 4001 + n)))
         .collect();
-    let setup = Setup {
+    let setup = PunchConfig {
         targets,
         ..setup(true, false)
     };
-    let mut attempt = Attempt(Punch::new(setup, at(0)).unwrap());
+    let mut attempt = Attempt(HolePunch::new(setup, at(0)).unwrap());
     attempt.feed(0, go(0));
     let mut actions = attempt.run(2499);
     actions.extend(
@@ -238,7 +238,7 @@ fn a_failed_round_aborts_its_dial() {
     let actions = attempt.run(60_000);
     assert_eq!(
         actions[actions.len() - 2..],
-        [(3010, Action::StopDial), (3010, Action::Missed)]
+        [(3010, Action::StopDial), (3010, Action::RoundFailed)]
     );
     assert_eq!(attempt.feed(20_000, received(X)), [], "between rounds");
 }
@@ -256,11 +256,11 @@ fn a_lost_connection_starts_a_new_round() {
     let mut attempt = Attempt::new(true, true);
     attempt.feed(0, go(0));
     attempt.feed(40, received(X));
-    attempt.feed(90, Event::Connected { by: Dialler::Us });
+    attempt.feed(90, Event::Connected { by: Dialler::Local });
     assert_eq!(attempt.0.poll_timeout(), None);
-    attempt.feed(500_000, Event::Closed { by: Dialler::Us });
+    attempt.feed(500_000, Event::Closed { by: Dialler::Local });
     assert!(!attempt.0.is_direct());
-    assert_eq!(attempt.run(500_000), [(500_000, Action::Ask)]);
+    assert_eq!(attempt.run(500_000), [(500_000, Action::RequestSync)]);
 }
 
 #[test]
@@ -269,30 +269,36 @@ fn a_network_change_starts_a_new_round_at_once() {
     attempt.feed(0, go(0));
     attempt.run(3000);
     attempt.feed(4000, Event::NetworkChanged);
-    assert_eq!(attempt.run(4000), [(4000, Action::Ask)]);
+    assert_eq!(attempt.run(4000), [(4000, Action::RequestSync)]);
 }
 
 #[test]
 fn an_attempt_needs_a_target() {
-    let empty = Setup {
+    let empty = PunchConfig {
         targets: vec![],
         ..setup(true, true)
     };
-    assert_eq!(Punch::new(empty, at(0)).err(), Some(PunchImpossible::NoTarget));
-    let many = Setup {
+    assert_eq!(
+        HolePunch::new(empty, at(0)).err(),
+        Some(PunchImpossible::NoTarget)
+    );
+    let many = PunchConfig {
         targets: vec![socket(X); 50],
         ..setup(true, true)
     };
-    assert_eq!(Punch::new(many, at(0)).unwrap().setup.targets.len(), MAX_TARGETS);
+    assert_eq!(
+        HolePunch::new(many, at(0)).unwrap().setup.targets.len(),
+        MAX_TARGETS
+    );
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    let by = prop_oneof![Just(Dialler::Us), Just(Dialler::Peer)];
+    let by = prop_oneof![Just(Dialler::Local), Just(Dialler::Remote)];
     let from = prop_oneof![Just(X), Just("8.8.8.8:7"), Just("6.6.6.6:4001")];
     prop_oneof![
         (0u64..5000).prop_map(go),
         from.prop_map(received),
-        Just(Event::Arriving),
+        Just(Event::HandshakeReceived),
         by.clone().prop_map(|by| Event::Connected { by }),
         by.prop_map(|by| Event::Closed { by }),
         Just(Event::NetworkChanged),
@@ -324,8 +330,8 @@ proptest! {
                         prop_assert_eq!(to.ip(), socket(X).ip());
                         punches.push(when);
                     }
-                    Action::Ask => prop_assert!(asks),
-                    Action::StopDial | Action::Missed => {}
+                    Action::RequestSync => prop_assert!(asks),
+                    Action::StopDial | Action::RoundFailed => {}
                 }
             }
             prop_assert_eq!(attempt.0.is_direct(), !open.is_empty());
@@ -346,12 +352,12 @@ fn a_busy_coordinator_is_asked_again_without_a_failed_round() {
     for _ in 0..MAX_REFUSED {
         assert_eq!(attempt.feed(now, Event::Busy), []);
         now += 5000;
-        assert_eq!(attempt.run(now), [(now, Action::Ask)]);
+        assert_eq!(attempt.run(now), [(now, Action::RequestSync)]);
     }
     // The coordinator accepts, and its round counts as the first.
     attempt.feed(now, go(0));
     let actions = attempt.run(now + 3000);
-    assert_eq!(actions.last(), Some(&(now + 2500, Action::Missed)));
+    assert_eq!(actions.last(), Some(&(now + 2500, Action::RoundFailed)));
     assert_eq!(attempt.0.failed_rounds, 1);
 
     // Endless refusals end like a missing answer.
@@ -363,7 +369,7 @@ fn a_busy_coordinator_is_asked_again_without_a_failed_round() {
         attempt.run(now);
     }
     assert_eq!(attempt.0.failed_rounds, 0);
-    assert_eq!(attempt.run(now + 5000), [(now + 5000, Action::Missed)]);
+    assert_eq!(attempt.run(now + 5000), [(now + 5000, Action::RoundFailed)]);
 }
 
 #[test]
@@ -374,5 +380,5 @@ fn a_busy_answer_does_not_affect_the_other_side() {
     assert!(matches!(attempt.run(10)[..], [(10, Action::Punch { .. }), ..]));
     // A refusal does not end a round either.
     attempt.feed(20, Event::Busy);
-    assert_eq!(attempt.run(3000).last(), Some(&(2510, Action::Missed)));
+    assert_eq!(attempt.run(3000).last(), Some(&(2510, Action::RoundFailed)));
 }

@@ -50,15 +50,15 @@ const TRIES_BEFORE_BACKOFF: u32 = 12;
 pub enum ProbeProgress {
     /// No helper is available, or none that can add information. Further helpers might.
     #[default]
-    Unclear,
+    NoHelpers,
     /// Probes were requested, and none arrived.
-    Silent,
+    NoProbe,
     /// Some targets reached the node, and the known helpers bring no further ones. Other helpers might.
-    TooFew,
+    TooFewProbes,
     /// A check is running or starts within seconds, and no probe is missing yet.
-    Asked,
+    Pending,
     /// At least one target reached the node, and further checks run or the address is proven.
-    Heard,
+    Confirmed,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -154,13 +154,13 @@ impl AddressCheck {
     pub(super) fn progress(&self, now: Instant) -> ProbeProgress {
         let is_running = self.check.is_some() || !self.awaits_helper && self.due <= now + RETRY_DELAY;
         match self.state {
-            State::Reachable { .. } => ProbeProgress::Heard,
-            State::Unreachable => ProbeProgress::Silent,
-            State::Unproven if is_running && !self.proofs.is_empty() => ProbeProgress::Heard,
-            State::Unproven if !self.missed_probes.is_empty() => ProbeProgress::Silent,
-            State::Unproven if is_running => ProbeProgress::Asked,
-            State::Unproven if !self.proofs.is_empty() => ProbeProgress::TooFew,
-            State::Unproven => ProbeProgress::Unclear,
+            State::Reachable { .. } => ProbeProgress::Confirmed,
+            State::Unreachable => ProbeProgress::NoProbe,
+            State::Unproven if is_running && !self.proofs.is_empty() => ProbeProgress::Confirmed,
+            State::Unproven if !self.missed_probes.is_empty() => ProbeProgress::NoProbe,
+            State::Unproven if is_running => ProbeProgress::Pending,
+            State::Unproven if !self.proofs.is_empty() => ProbeProgress::TooFewProbes,
+            State::Unproven => ProbeProgress::NoHelpers,
         }
     }
 

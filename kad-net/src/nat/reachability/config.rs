@@ -31,18 +31,18 @@ pub struct ReachabilityConfig {
     pub role: RoleChoice,
     /// How long an address must be reachable before the node becomes a server, so that short-lived nodes do not enter
     /// routing tables. HyperDHT waits 20 minutes, longer than many nodes run.
-    pub hold: Duration,
+    pub server_delay: Duration,
     /// Whether a node assumes to be reachable where addresses are [not global](crate::wire::Scope::Any). Most such
     /// networks have too few uncontacted hosts for a proof.
-    pub presume: bool,
+    pub assume_reachable: bool,
 }
 
 impl Default for ReachabilityConfig {
     fn default() -> Self {
         Self {
             role: RoleChoice::Auto,
-            hold: Duration::from_secs(60),
-            presume: true,
+            server_delay: Duration::from_secs(60),
+            assume_reachable: true,
         }
     }
 }

@@ -3,7 +3,7 @@ mod helper_choice;
 use proptest::prelude::*;
 
 use super::*;
-use crate::nat::contacted::Contacted;
+use crate::nat::contacted::ContactedHosts;
 
 const US: &str = "198.51.100.7:4001";
 
@@ -40,7 +40,7 @@ const FILTERED: World = World { open: false, ..OPEN };
 struct Node {
     machine: Reachability,
     /// Contacted hosts, as the socket layer records them.
-    contacted: Contacted,
+    contacted: ContactedHosts,
     now: Instant,
     checks: u64,
     roles: Vec<(Instant, Role)>,
@@ -54,7 +54,7 @@ impl Node {
     fn with(config: ReachabilityConfig, scope: Scope, alone: bool, helpers: u64) -> Self {
         let mut node = Self {
             machine: Reachability::new(config, scope, alone, &[3; 32]),
-            contacted: Contacted::default(),
+            contacted: ContactedHosts::default(),
             now: at(0),
             checks: 0,
             roles: Vec::new(),
@@ -101,7 +101,7 @@ impl Node {
     }
 
     fn send(&mut self, to: IpAddr) {
-        self.contacted.note(self.now, to);
+        self.contacted.insert(self.now, to);
     }
 
     fn probe(&mut self, from: SocketAddr, nonce: [u8; 16]) {
@@ -203,7 +203,7 @@ fn targets_beside_their_helper_and_contacted_callers_prove_nothing() {
             node.probe((beside, 5000).into(), nonce);
         }
     }
-    assert_eq!(node.machine.probe_progress(node.now), ProbeProgress::Unclear);
+    assert_eq!(node.machine.probe_progress(node.now), ProbeProgress::NoHelpers);
     for n in 0..4 {
         let from = SocketAddr::from(([20, n, 0, 1], 9));
         node.send(from.ip());
@@ -214,7 +214,7 @@ fn targets_beside_their_helper_and_contacted_callers_prove_nothing() {
             node.machine.reachable().count(),
             node.machine.probe_progress(node.now)
         ),
-        (0, ProbeProgress::Unclear)
+        (0, ProbeProgress::NoHelpers)
     );
 }
 

@@ -2,7 +2,7 @@
 
 use kad_core::Duration;
 
-use crate::wire::reach::SessionLimits;
+use crate::wire::reach::CircuitLimits;
 
 /// Limits on relaying for others. Values as in libp2p's Circuit Relay v2, but sessions of 8 MiB and 15 minutes instead
 /// of 128 KiB and two minutes, so that interactive use is possible. libp2p has no limits on rates.
@@ -48,7 +48,7 @@ impl Default for RelayConfig {
     }
 }
 
-impl SessionLimits {
+impl CircuitLimits {
     /// The limits of a relay with this configuration.
     #[must_use]
     pub const fn of(config: &RelayConfig) -> Self {

@@ -27,16 +27,16 @@ fn reserve(relay: &mut Relay, millis: u64, n: u64) {
     relay.reserve(at(millis), id(n), address(n), false).unwrap();
 }
 
-fn try_open(relay: &mut Relay, millis: u64, from: u64, to: u64) -> Result<SessionId, ReachRefusal> {
+fn try_open(relay: &mut Relay, millis: u64, from: u64, to: u64) -> Result<CircuitId, NatRefusal> {
     relay.open(at(millis), id(from), address(from), false, id(to))
 }
 
-fn open(relay: &mut Relay, millis: u64, from: u64, to: u64) -> SessionId {
+fn open(relay: &mut Relay, millis: u64, from: u64, to: u64) -> CircuitId {
     try_open(relay, millis, from, to).unwrap()
 }
 
 /// The sessions that were closed since the last call, and why.
-fn closed(relay: &mut Relay) -> Vec<(SessionId, CloseReason)> {
+fn closed(relay: &mut Relay) -> Vec<(CircuitId, CloseReason)> {
     relay
         .take_closed()
         .iter()
@@ -56,7 +56,7 @@ fn datagrams_go_between_the_two_ends_of_a_session_and_nowhere_else() {
     let other_port = SocketAddr::new(address(2).ip(), 4002);
     assert_eq!(relay.forward(at(1), session, other_port, 1200), dropped);
     assert_eq!(
-        relay.forward(at(1), SessionId(7), address(2), 1200),
+        relay.forward(at(1), CircuitId(7), address(2), 1200),
         Err(DropReason::NoSession)
     );
     for bytes in [0, MAX_DATAGRAM + 1, usize::MAX] {
@@ -132,12 +132,12 @@ fn a_peer_that_asks_over_a_new_connection_has_moved() {
 #[test]
 fn nothing_is_forwarded_to_a_peer_that_did_not_ask_for_it() {
     let mut relay = relay(RelayConfig::default());
-    assert_eq!(try_open(&mut relay, 0, 2, 1), Err(ReachRefusal::NoReservation));
+    assert_eq!(try_open(&mut relay, 0, 2, 1), Err(NatRefusal::NoReservation));
     reserve(&mut relay, 0, 1);
-    assert_eq!(try_open(&mut relay, 0, 1, 1), Err(ReachRefusal::Same));
+    assert_eq!(try_open(&mut relay, 0, 1, 1), Err(NatRefusal::Same));
     assert_eq!(
         relay.open(at(0), id(2), address(1), false, id(1)),
-        Err(ReachRefusal::Same)
+        Err(NatRefusal::Same)
     );
 }
 
@@ -146,12 +146,12 @@ fn relays_are_not_chained() {
     let mut relay = relay(RelayConfig::default());
     assert_eq!(
         relay.reserve(at(0), id(1), address(1), true),
-        Err(ReachRefusal::Relayed)
+        Err(NatRefusal::Relayed)
     );
     reserve(&mut relay, 0, 1);
     assert_eq!(
         relay.open(at(0), id(2), address(2), true, id(1)),
-        Err(ReachRefusal::Relayed)
+        Err(NatRefusal::Relayed)
     );
 }
 
@@ -216,7 +216,7 @@ fn a_few_hosts_that_hold_all_sessions_lose_the_oldest_to_a_newcomer() {
     assert!((1..16).all(|n| greedy(n, n).is_ok()));
     assert_eq!(
         greedy(20, 16),
-        Err(ReachRefusal::Full),
+        Err(NatRefusal::Full),
         "its host has the most sessions"
     );
     assert!(try_open(&mut relay, 20, 100, 20).is_ok());
@@ -231,7 +231,7 @@ fn a_node_that_allows_no_reservations_relays_nothing() {
     });
     assert_eq!(
         relay.reserve(at(0), id(1), address(1), false),
-        Err(ReachRefusal::Full)
+        Err(NatRefusal::Full)
     );
     let mut relay = self::relay(RelayConfig {
         reservations: usize::MAX,
@@ -344,7 +344,7 @@ fn sessions_that_are_opened_and_closed_at_once_are_soon_refused() {
                         opened += 1;
                         relay.close(at(millis), session, id(peer));
                     }
-                    Err(why) => assert_eq!(why, ReachRefusal::Busy),
+                    Err(why) => assert_eq!(why, NatRefusal::Busy),
                 }
             }
         }
@@ -360,12 +360,12 @@ fn sessions_that_are_opened_and_closed_at_once_are_soon_refused() {
 fn a_relay_knows_which_peers_have_a_reservation_or_session() {
     let mut relay = relay(RelayConfig::default());
     reserve(&mut relay, 0, 1);
-    assert!(relay.has_reservation(id(1)) && relay.knows(id(1)) && !relay.knows(id(2)));
+    assert!(relay.has_reservation(id(1)) && relay.has_client(id(1)) && !relay.has_client(id(2)));
     let session = open(&mut relay, 0, 2, 1);
-    assert!(!relay.has_reservation(id(2)) && relay.knows(id(2)));
+    assert!(!relay.has_reservation(id(2)) && relay.has_client(id(2)));
     assert_eq!(relay.peers_of(session), Some([id(2), id(1)]));
     relay.close(at(0), session, id(2));
-    assert!(relay.knows(id(1)) && !relay.knows(id(2)));
+    assert!(relay.has_client(id(1)) && !relay.has_client(id(2)));
     assert_eq!(relay.peers_of(session), None);
 }
 
@@ -376,12 +376,12 @@ fn releasing_a_reservation_keeps_running_sessions() {
     let session = open(&mut relay, 0, 2, 1);
     relay.release(at(1), id(1));
     assert_eq!(closed(&mut relay), []);
-    assert!(!relay.has_reservation(id(1)) && relay.knows(id(1)) && relay.knows(id(2)));
+    assert!(!relay.has_reservation(id(1)) && relay.has_client(id(1)) && relay.has_client(id(2)));
     for (from, to) in [(2, 1), (1, 2)] {
         let verdict = relay.forward(at(2), session, address(from), 1200);
         assert_eq!(verdict, Ok(address(to)));
     }
-    assert_eq!(try_open(&mut relay, 2, 3, 1), Err(ReachRefusal::NoReservation));
+    assert_eq!(try_open(&mut relay, 2, 3, 1), Err(NatRefusal::NoReservation));
     relay.update_address(at(3), id(1), address(9));
     assert_eq!(relay.forward(at(3), session, address(2), 1), Ok(address(9)));
     relay.remove_peer(at(4), id(1));

@@ -49,7 +49,7 @@ struct Newcomer {
     nat: Nat,
     observations: Observations,
     reachability: Reachability,
-    contacted: Contacted,
+    contacted: ContactedHosts,
     /// Servers in the order in which it connects to them.
     order: Vec<usize>,
     contacts: usize,
@@ -105,7 +105,7 @@ impl Simulation {
                     false,
                     &[seed ^ n as u8; 32],
                 ),
-                contacted: Contacted::default(),
+                contacted: ContactedHosts::default(),
                 order: begin.into_iter().chain(order).collect(),
                 contacts: 0,
                 quiet_since: Instant::ZERO,
@@ -128,7 +128,7 @@ impl Simulation {
         let now = self.now;
         let newcomer = &mut self.newcomers[node];
         let to = socket(helper, self.per_subnet);
-        newcomer.contacted.note(self.now, to.ip());
+        newcomer.contacted.insert(self.now, to.ip());
         let Some(source) = newcomer.nat.send(self.now, to) else {
             return;
         };
@@ -173,7 +173,7 @@ impl Simulation {
         };
         newcomer.contacts += 1;
         let (at, now) = (socket(n, self.per_subnet), self.now);
-        newcomer.contacted.note(now, at.ip());
+        newcomer.contacted.insert(now, at.ip());
         let Some(seen) = newcomer.nat.send(now, at) else {
             return;
         };
@@ -196,7 +196,7 @@ impl Simulation {
         let probe_progress = newcomer.reachability.probe_progress(now);
         let waits = matches!(
             probe_progress,
-            ProbeProgress::TooFew | ProbeProgress::Asked | ProbeProgress::Heard
+            ProbeProgress::TooFewProbes | ProbeProgress::Pending | ProbeProgress::Confirmed
         );
         let over = now.since(Instant::ZERO) >= if waits { LONG_JOIN_TIMEOUT } else { JOIN_TIMEOUT };
         if reachable || over {
@@ -204,7 +204,10 @@ impl Simulation {
             while self.newcomers[node].contacts < all {
                 self.contact_next(node);
             }
-        } else if !matches!(probe_progress, ProbeProgress::Unclear | ProbeProgress::TooFew) {
+        } else if !matches!(
+            probe_progress,
+            ProbeProgress::NoHelpers | ProbeProgress::TooFewProbes
+        ) {
             newcomer.quiet_since = now;
         } else if now >= newcomer.quiet_since + NEXT_CONTACT_DELAY
             && newcomer.contacts < CONTACT_LIMIT.min(all - LEFT_UNCONTACTED)

@@ -7,19 +7,19 @@ use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
 
 use crate::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
-use crate::nat::observation::{Family, NatClass};
+use crate::nat::observation::{Family, NatMapping};
 use crate::peer::PeerNetwork;
 use crate::peer::reachability::circuits::Circuit;
 use crate::peer::session::accept::reset;
 use crate::quic::error::code;
-use crate::quic::rpc::STREAM_REACH;
-use crate::wire::reach::{MAX_REACH_FRAME, ReachAnswer, ReachRefusal, ReachRequest};
+use crate::quic::rpc::STREAM_NAT;
+use crate::wire::reach::{MAX_NAT_FRAME, NatRefusal, NatRequest, NatResponse};
 
 /// Timeout of the exchange: a few round trips.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The mapping behaviour of a node's NAT, and its candidate addresses.
-pub(crate) type Candidates = (NatClass, Vec<Candidate>);
+pub(crate) type Candidates = (NatMapping, Vec<Candidate>);
 
 /// Sends the candidates of this node and returns those of the peer; `None` if the peer does not punch holes.
 pub(crate) async fn request(
@@ -28,18 +28,18 @@ pub(crate) async fn request(
     relayed: &quinn::Connection,
 ) -> Option<Candidates> {
     let (class, candidates) = local(network, circuit);
-    let request = ReachRequest::Candidates { class, candidates };
+    let request = NatRequest::Candidates { class, candidates };
     let frame = request.encode().ok()?;
     let exchange = async {
         let (mut send, mut recv) = relayed.open_bi().await.ok()?;
-        let mut chunks = [Bytes::from_static(&[STREAM_REACH]), frame];
+        let mut chunks = [Bytes::from_static(&[STREAM_NAT]), frame];
         send.write_all_chunks(&mut chunks).await.ok()?;
         send.finish().ok()?;
-        recv.read_to_end(MAX_REACH_FRAME).await.ok()
+        recv.read_to_end(MAX_NAT_FRAME).await.ok()
     };
     let answer = tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await.ok()??;
-    match ReachAnswer::decode(&Bytes::from(answer), &request, network.connector.scope()) {
-        Ok(ReachAnswer::Candidates { class, candidates }) => Some((class, candidates)),
+    match NatResponse::decode(&Bytes::from(answer), &request, network.connector.scope()) {
+        Ok(NatResponse::Candidates { class, candidates }) => Some((class, candidates)),
         _ => None,
     }
 }
@@ -51,21 +51,21 @@ pub(crate) async fn answer(
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Option<Candidates> {
-    let Ok(frame) = recv.read_to_end(MAX_REACH_FRAME).await else {
+    let Ok(frame) = recv.read_to_end(MAX_NAT_FRAME).await else {
         reset(send, recv, code::TOO_LARGE);
         return None;
     };
-    let (frame, remote) = match &ReachRequest::decode(&Bytes::from(frame), network.connector.scope()) {
-        Ok(request @ ReachRequest::Candidates { class, candidates }) => {
+    let (frame, remote) = match &NatRequest::decode(&Bytes::from(frame), network.connector.scope()) {
+        Ok(request @ NatRequest::Candidates { class, candidates }) => {
             let remote = (*class, candidates.clone());
             let (class, candidates) = local(network, circuit);
             (
-                ReachAnswer::Candidates { class, candidates }.encode(request),
+                NatResponse::Candidates { class, candidates }.encode(request),
                 Some(remote),
             )
         }
-        Ok(_) => (ReachAnswer::refusal(ReachRefusal::Unsupported), None),
-        Err(error) => (ReachAnswer::refusal(ReachRefusal::of_error(error)), None),
+        Ok(_) => (NatResponse::refusal(NatRefusal::Unsupported), None),
+        Err(error) => (NatResponse::refusal(NatRefusal::of_error(error)), None),
     };
     // If the peer is gone, its connection reports that.
     send.write_chunk(frame.ok()?).await.ok()?;

@@ -9,7 +9,7 @@ use kad_core::NodeId;
 
 use super::AddressHints;
 use super::error::{DialError, rate_limited};
-use crate::nat::candidates::{Candidate, CandidateKind, Meeting, is_local};
+use crate::nat::candidates::{Candidate, CandidateKind, PeerPair, is_local};
 use crate::peer::PeerNetwork;
 use crate::peer::session::PeerSession;
 use crate::peer::session::path::{PathInfo, PathKind};
@@ -65,7 +65,7 @@ fn most_specific(failures: &[(Target, QuicError)]) -> DialError {
             QuicError::WrongIdentity { .. } | QuicError::OtherNetwork => {
                 specific = Some(DialError::OtherNode { at: target.address });
             }
-            QuicError::Ourselves | QuicError::NoSocket => tried -= 1,
+            QuicError::SelfDial | QuicError::NoSocket => tried -= 1,
             _ => {}
         }
     }
@@ -116,7 +116,7 @@ fn targets(
     hints: &AddressHints,
 ) -> Vec<Target> {
     let mut targets = Vec::new();
-    if let Some(link) = network.transport.pool.open(&peer) {
+    if let Some(link) = network.transport.pool.get(&peer) {
         let address = link.link().at;
         targets.push(Target {
             address,
@@ -152,7 +152,7 @@ fn select_targets(
     let ranked = pair.rank(&peer_record.candidates);
     // An interface may have a public address, as with IPv6. It is listed separately if it is reachable.
     let is_usable = |candidate: &Candidate| {
-        scope == Scope::Any || candidate.kind != CandidateKind::Lan || pair.is_together()
+        scope == Scope::Any || candidate.kind != CandidateKind::Lan || pair.is_same_network()
     };
     let ranked = ranked.into_iter().filter(is_usable);
     let target = |candidate: Candidate| {
@@ -179,7 +179,7 @@ fn select_targets(
         })
     };
     let announced = hints
-        .heard
+        .local
         .iter()
         .take(MAX_LOCAL_HINTS)
         .map(|address| canonical(*address))
@@ -193,14 +193,14 @@ fn select_targets(
 }
 
 /// The observed hosts of both nodes, if third parties see them in one network.
-fn hosts_of_both(hints: &AddressHints, scope: Scope, own: &[Candidate]) -> Meeting {
+fn hosts_of_both(hints: &AddressHints, scope: Scope, own: &[Candidate]) -> PeerPair {
     let seen_at = own
         .iter()
         .filter(|candidate| matches!(candidate.kind, CandidateKind::Observed | CandidateKind::Verified))
         .map(|candidate| candidate.address.ip());
     let mut pairs = seen_at.flat_map(|own_host| {
         let hosts = hints.hosts.iter();
-        hosts.map(move |peer_host| Meeting {
+        hosts.map(move |peer_host| PeerPair {
             scope,
             own_host,
             peer_host: *peer_host,
@@ -209,7 +209,7 @@ fn hosts_of_both(hints: &AddressHints, scope: Scope, own: &[Candidate]) -> Meeti
 
     // Two different hosts: without observations they are not in one network.
     let [own_host, peer_host] = [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from);
-    pairs.find(Meeting::is_together).unwrap_or(Meeting {
+    pairs.find(PeerPair::is_same_network).unwrap_or(PeerPair {
         scope,
         own_host,
         peer_host,
@@ -331,7 +331,7 @@ mod tests {
             "10.0.0.8:4001",
         ];
         let hints = AddressHints {
-            heard: heard.map(|address| address.parse().unwrap()).to_vec(),
+            local: heard.map(|address| address.parse().unwrap()).to_vec(),
             ..AddressHints::default()
         };
         let dialled = selected(&PeerRecord::default(), &hints, &[]);

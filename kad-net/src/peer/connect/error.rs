@@ -7,7 +7,7 @@ use kad_core::Contact;
 use crate::peer::reachability::circuits::RelayError;
 use crate::quic::address::QuicAddress;
 use crate::quic::error::QuicError;
-use crate::wire::reach::ReachRefusal;
+use crate::wire::reach::NatRefusal;
 
 /// Why one attempt failed. The texts are parts of a sentence about the peer.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,7 @@ impl DialError {
         matches!(
             self,
             Self::Relay {
-                error: RelayError::Refused(ReachRefusal::Busy),
+                error: RelayError::Refused(NatRefusal::Busy),
                 ..
             }
         )

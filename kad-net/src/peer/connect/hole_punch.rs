@@ -15,10 +15,10 @@ use tokio::time::Instant;
 
 use super::candidates::{self, Candidates};
 use super::direct::open_path;
-use crate::nat::candidates::Meeting;
-use crate::nat::coordinator::ONCE_IN;
+use crate::nat::candidates::PeerPair;
+use crate::nat::coordinator::PAIR_INTERVAL;
 use crate::nat::observation::Family;
-use crate::nat::punch::{Action, Dialler, Event, Punch, Setup};
+use crate::nat::punch::{Action, Dialler, Event, HolePunch, PunchConfig};
 use crate::peer::PeerNetwork;
 use crate::peer::reachability::circuits::{Circuit, RelayError};
 use crate::peer::session::path::{PathInfo, PathKind};
@@ -27,7 +27,7 @@ use crate::peer::sideband::{Packet, PunchEvent, PunchKey, PunchReceiver, Side};
 
 use crate::quic::error::{QuicError, code};
 use crate::wire::Scope;
-use crate::wire::reach::ReachRefusal;
+use crate::wire::reach::NatRefusal;
 
 /// Label for the key of hole-punching packets, which is exported from the relayed connection (RFC 9846, section 7.5).
 /// The session id is the context.
@@ -44,7 +44,7 @@ pub(crate) struct HolePunchTask {
 
 /// The state machine of an attempt, and the sources of its events.
 struct PunchState {
-    punch: Punch,
+    punch: HolePunch,
     punches: PunchReceiver,
     start_signals: mpsc::Receiver<Duration>,
     best: Best,
@@ -80,7 +80,7 @@ impl HolePunchTask {
         if state.has_sent && !state.punch.is_direct() {
             let now = self.network.now();
             let mut backoff = self.network.connector.punch_backoff.lock();
-            backoff.insert(now, self.backoff_key(), now + ONCE_IN);
+            backoff.insert(now, self.backoff_key(), now + PAIR_INTERVAL);
         }
     }
 
@@ -105,8 +105,8 @@ impl HolePunchTask {
     }
 
     /// Both ends as the relay sees them.
-    fn observed_hosts(&self) -> Meeting {
-        Meeting {
+    fn observed_hosts(&self) -> PeerPair {
+        PeerPair {
             scope: self.network.connector.scope(),
             own_host: self.circuit.info.seen.ip(),
             peer_host: self.circuit.info.peer_host,
@@ -144,16 +144,16 @@ impl HolePunchTask {
             return None;
         }
         let (own_class, _) = candidates::local(network, &self.circuit);
-        let setup = Setup {
+        let setup = PunchConfig {
             local: network.transport.local,
             peer: self.session.peer,
-            asks: is_initiator,
+            is_initiator,
             own_class,
             peer_class,
             targets,
         };
         tracing::debug!(?setup, "hole punching begins");
-        let punch = Punch::new(setup, network.now());
+        let punch = HolePunch::new(setup, network.now());
         let punch = punch
             .map_err(|error| self.stay_relayed(&error.to_string()))
             .ok()?;
@@ -183,7 +183,7 @@ impl HolePunchTask {
         let mut out = Vec::new();
         loop {
             let event = self.next_event(state).await;
-            if let Event::Go { .. } = event {
+            if let Event::Sync { .. } = event {
                 state.round_started = Instant::now();
             }
             tracing::trace!(?event, "punching");
@@ -203,15 +203,15 @@ impl HolePunchTask {
                 .map(|due| self.network.sleep_until(due));
             return tokio::select! {
                 Some(event) = state.punches.next() => match event {
-                    PunchEvent::Packet(from) => Event::Heard { from },
-                    PunchEvent::Handshake => Event::Arriving,
+                    PunchEvent::Packet(from) => Event::PunchReceived { from },
+                    PunchEvent::Handshake => Event::HandshakeReceived,
                 },
-                Some(wait) = state.start_signals.recv() => Event::Go { wait },
+                Some(wait) = state.start_signals.recv() => Event::Sync { wait },
                 Some(result) = OptionFuture::from(state.round_request.as_mut()) => {
                     state.round_request = None;
                     match result {
-                        Ok(wait) => Event::Go { wait },
-                        Err(RelayError::Refused(ReachRefusal::Busy)) => Event::Busy,
+                        Ok(wait) => Event::Sync { wait },
+                        Err(RelayError::Refused(NatRefusal::Busy)) => Event::Busy,
                         Err(error) => {
                             tracing::debug!(peer = ?self.session.peer, %error, "the relay starts no round of hole punching");
                             continue;
@@ -223,7 +223,7 @@ impl HolePunchTask {
                     match (dialled, to) {
                         (Ok(connection), Some(to)) if self.add_path(state, &connection, to) => {
                             state.outbound = Some(connection);
-                            Event::Connected { by: Dialler::Us }
+                            Event::Connected { by: Dialler::Local }
                         }
                         // The round continues until its timeout.
                         _ => continue,
@@ -232,17 +232,17 @@ impl HolePunchTask {
                 Ok(()) = state.best.changed() => match state.new_inbound_path() {
                     Some(connection) => {
                         state.inbound = Some(connection);
-                        Event::Connected { by: Dialler::Peer }
+                        Event::Connected { by: Dialler::Remote }
                     }
                     None => continue,
                 },
                 Some(_) = OptionFuture::from(state.outbound.as_ref().map(Connection::closed)) => {
                     state.outbound = None;
-                    Event::Closed { by: Dialler::Us }
+                    Event::Closed { by: Dialler::Local }
                 }
                 Some(_) = OptionFuture::from(state.inbound.as_ref().map(Connection::closed)) => {
                     state.inbound = None;
-                    Event::Closed { by: Dialler::Peer }
+                    Event::Closed { by: Dialler::Remote }
                 }
                 Ok(()) = state.changes.changed() => Event::NetworkChanged,
                 Some(()) = OptionFuture::from(timer) => Event::Timeout,
@@ -253,7 +253,7 @@ impl HolePunchTask {
     fn perform(&self, state: &mut PunchState, action: Action) {
         let session = self.circuit.info.session;
         match action {
-            Action::Ask => state.round_request = Some(self.request_round()),
+            Action::RequestSync => state.round_request = Some(self.request_round()),
             Action::Punch { to } => {
                 let mac = state.mac;
                 self.network.sideband.send(to, Packet::Punch { session, mac });
@@ -267,7 +267,7 @@ impl HolePunchTask {
                 state.dial = Some((to, dial.boxed()));
             }
             Action::StopDial => state.dial = None,
-            Action::Missed => {
+            Action::RoundFailed => {
                 self.stay_relayed("no packet came through directly; that is tried again from time to time");
             }
         }
@@ -281,7 +281,7 @@ impl HolePunchTask {
     /// Adds a dialled connection to the session. Returns whether it was accepted.
     fn add_path(&self, state: &PunchState, connection: &Connection, remote: SocketAddr) -> bool {
         let kind = match PathKind::of_address(remote) {
-            PathKind::Lan if self.observed_hosts().is_together() => PathKind::Lan,
+            PathKind::Lan if self.observed_hosts().is_same_network() => PathKind::Lan,
             _ => PathKind::Punched,
         };
         let why = format!(

@@ -13,7 +13,7 @@ use crate::nat::observation::Family;
 use crate::peer::PeerNetwork;
 use crate::peer::reachability::circuits::{Circuit, RelayError};
 use crate::peer::session::PeerSession;
-use crate::peer::session::accept::{ReachStream, reset};
+use crate::peer::session::accept::{NatStream, reset};
 use crate::peer::session::path::{PathInfo, PathKind};
 use crate::peer::sideband::Side;
 use crate::quic::address::QuicAddress;
@@ -88,7 +88,7 @@ pub(crate) fn path_info(circuit: &Arc<Circuit>, dialled: bool) -> PathInfo {
 /// Whether a relay is connected already or may be dialled. Its address in a peer record may be that of a third party.
 pub(crate) fn may_dial(network: &PeerNetwork, relay: &Contact<QuicAddress>) -> bool {
     let mut hosts = relay.address.sockets().iter().map(|socket| socket.ip());
-    if let Some(link) = network.transport.pool.open(&relay.id)
+    if let Some(link) = network.transport.pool.get(&relay.id)
         && hosts
             .clone()
             .any(|host| Family::of(host) == Family::of(link.link().at.ip()))
@@ -100,8 +100,8 @@ pub(crate) fn may_dial(network: &PeerNetwork, relay: &Contact<QuicAddress>) -> b
 }
 
 /// Answers the candidate exchange of a peer, and then punches holes.
-pub(crate) fn on_candidates_request(network: &Arc<PeerNetwork>, stream: ReachStream) {
-    let ReachStream {
+pub(crate) fn on_candidates_request(network: &Arc<PeerNetwork>, stream: NatStream) {
+    let NatStream {
         session,
         path,
         mut send,

@@ -243,7 +243,7 @@ async fn try_relay(
 }
 
 fn describe_failure(peer_record: &PeerRecord<QuicAddress>, errors: &[DialError]) -> String {
-    if peer_record.is_nowhere() && errors.iter().all(|error| matches!(error, DialError::NoAddress)) {
+    if peer_record.is_unreachable() && errors.iter().all(|error| matches!(error, DialError::NoAddress)) {
         return "the peer's record names neither an address nor a relay: most likely it is not running"
             .to_owned();
     }

@@ -11,7 +11,7 @@ use crate::nat::candidates::{Candidate, CandidateKind};
 use crate::nat::prefix::Family;
 use crate::nat::reachability::RoleChoice;
 use crate::nat::relay::RelayConfig;
-use crate::peer::reachability::ReachConfig;
+use crate::peer::reachability::NatConfig;
 use crate::peer::reachability::tests::{
     config, dial, enable_filtering, eventually, key, node, socket_of, soon, wait_for_report,
 };
@@ -20,8 +20,8 @@ use crate::peer::session::path::{PathKind, PathReport};
 use crate::quic::QuicTransport;
 use crate::transport::Transport;
 
-fn relaying(role: RoleChoice, relay: RelayConfig) -> ReachConfig {
-    ReachConfig {
+fn relaying(role: RoleChoice, relay: RelayConfig) -> NatConfig {
+    NatConfig {
         relay: Some(relay),
         ..config(role)
     }
@@ -99,7 +99,7 @@ impl Topology {
     }
 
     fn peer_record(&self) -> PeerRecord<QuicAddress> {
-        self.other.reach().network_report().borrow().peer_record()
+        self.other.reachability().network_report().borrow().peer_record()
     }
 
     /// The peer record of a node that cannot be dialled: it lists only relays.
@@ -169,7 +169,7 @@ async fn two_peers_behind_nats_are_relayed_at_once_and_direct_soon_after() {
             == Some(PathKind::Punched))
     );
     let () = echoed;
-    assert!(report.why.contains("punched"), "{report:?}");
+    assert!(report.reason.contains("punched"), "{report:?}");
     assert_eq!(report.remote, Some(socket_of(&topology.other)));
     echo(&connection, 100_000).await;
     // The session is no longer needed, and its slot is free.
@@ -206,7 +206,7 @@ async fn a_relayed_path_reports_why_it_is_not_direct() {
     topology.block_direct_path();
     let connection = topology.connect().await;
     let report = path(&connection, "has a reason", |report| {
-        report.why.contains("no packet came through")
+        report.reason.contains("no packet came through")
     })
     .await;
     assert_eq!(report.kind, Some(PathKind::Relayed));
@@ -219,7 +219,7 @@ async fn the_pause_after_a_failed_round_applies_to_the_next_circuit_too() {
     topology.block_direct_path();
     let connection = topology.connect_by(&topology.peer_record_behind_nat()).await;
     path(&connection, "has a reason", |report| {
-        report.why.contains("no packet came through")
+        report.reason.contains("no packet came through")
     })
     .await;
     // The session ends; the next one has a punch of its own, which has to wait.
@@ -349,7 +349,12 @@ async fn a_stream_continues_through_the_relay_while_the_silent_path_is_still_ope
 async fn both_may_connect_to_each_other_at_once() {
     let topology = Topology::new(139, generous_relay()).await;
     let back = topology.one.listen(protocol()).unwrap();
-    let peer_record = topology.one.reach().network_report().borrow().peer_record();
+    let peer_record = topology
+        .one
+        .reachability()
+        .network_report()
+        .borrow()
+        .peer_record();
     let peer_record_of_other = topology.peer_record();
     let there = topology
         .one
@@ -429,7 +434,7 @@ async fn a_failed_connection_reports_the_reason() {
     assert!(silence.contains("the relay cannot be reached"), "{silence}");
 
     let ourselves = soon(one.connect(one.local().id, &peer_record, protocol())).await;
-    assert_eq!(ourselves.unwrap_err(), ConnectError::Ourselves);
+    assert_eq!(ourselves.unwrap_err(), ConnectError::SelfDial);
     let unheard = Protocol::new("test/unheard").unwrap();
     let refused = soon(one.connect(other.local().id, &at_other, unheard.clone())).await;
     assert_eq!(
@@ -448,7 +453,7 @@ async fn a_peer_that_is_gone_for_good_fails_its_connections_in_time() {
     let topology = Topology::new(146, generous_relay()).await;
     let connection = topology.connect().await;
     echo(&connection, 1000).await;
-    topology.other.silence();
+    topology.other.blackhole();
     let guard = topology
         .one
         .peers
@@ -472,7 +477,7 @@ async fn a_peer_that_is_gone_for_good_fails_its_connections_in_time() {
 #[tokio::test]
 async fn closing_the_transport_ends_its_searches() {
     let topology = Topology::new(149, generous_relay()).await;
-    topology.other.silence();
+    topology.other.blackhole();
     let peer_record = topology.peer_record();
     let peer = topology.other.local().id;
     let connecting = topology.one.connect(peer, &peer_record, protocol());

@@ -14,15 +14,15 @@ use tokio::sync::{mpsc, watch};
 use super::client::{REQUEST_TIMEOUT, ask_or_reconnect};
 use crate::mutex::Mutex;
 use crate::nat::agent::NoAnswer;
-use crate::nat::relay::SessionId;
+use crate::nat::relay::CircuitId;
 use crate::peer::PeerNetwork;
 use crate::peer::sideband::Side;
 use crate::peer::sideband::routes::Route;
 use crate::quic::address::QuicAddress;
 use crate::quic::dial;
 use crate::quic::error::QuicError;
-use crate::quic::pool::InUse;
-use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest, SessionLimits};
+use crate::quic::pool::ConnectionGuard;
+use crate::wire::reach::{CircuitLimits, NatRefusal, NatRequest, NatResponse};
 
 /// Closed circuits of which the relay is not notified yet. Full: it is not notified, and they time out there.
 const MAX_CLOSING: usize = 64;
@@ -42,7 +42,7 @@ pub(crate) enum RelayError {
     #[error("the relay cannot be reached: {0}")]
     Unreachable(QuicError),
     #[error("{0}")]
-    Refused(ReachRefusal),
+    Refused(NatRefusal),
     #[error("the relay did not answer")]
     RelaySilent,
     #[error("this node has too many relayed connections")]
@@ -57,14 +57,14 @@ impl From<NoAnswer> for RelayError {
     fn from(error: NoAnswer) -> Self {
         match error {
             NoAnswer::Refused(refusal) => Self::Refused(refusal),
-            NoAnswer::Silent => Self::RelaySilent,
+            NoAnswer::NoResponse => Self::RelaySilent,
         }
     }
 }
 
 /// What a relay reports about a new circuit.
 pub(crate) struct CircuitInfo {
-    pub(crate) session: SessionId,
+    pub(crate) session: CircuitId,
     /// The claimed peer; the handshake through the circuit proves it.
     pub(crate) peer: NodeId,
     /// The end that this node is.
@@ -73,7 +73,7 @@ pub(crate) struct CircuitInfo {
     pub(crate) peer_host: IpAddr,
     /// The address at which the relay sees this node.
     pub(crate) seen: SocketAddr,
-    pub(crate) limits: SessionLimits,
+    pub(crate) limits: CircuitLimits,
 }
 
 /// An open circuit, which lives as long as the path over it. Dropping it closes it at the relay.
@@ -88,14 +88,18 @@ pub(crate) struct Circuit {
     start_signals: Mutex<Option<mpsc::Receiver<Duration>>>,
     is_closed_by_relay: watch::Sender<bool>,
     /// The connection to the relay over which the circuit was opened.
-    link: InUse,
+    link: ConnectionGuard,
     network: Arc<PeerNetwork>,
 }
 
 impl Circuit {
     /// Registers a circuit and its route; `None` if there are too many or it exists. The relay is then notified if this
     /// node had opened it.
-    pub(crate) fn register(network: &Arc<PeerNetwork>, link: &InUse, info: CircuitInfo) -> Option<Arc<Self>> {
+    pub(crate) fn register(
+        network: &Arc<PeerNetwork>,
+        link: &ConnectionGuard,
+        info: CircuitInfo,
+    ) -> Option<Arc<Self>> {
         let (circuits, relay) = (&network.circuits, link.link().peer);
         // Outbound circuits have other limits.
         if info.side == Side::Responder && circuits.count_at(relay) >= MAX_PER_RELAY {
@@ -142,15 +146,15 @@ impl Circuit {
         // On a task of its own, as a circuit of a cancelled request would otherwise stay open at the relay.
         let opening = tokio::spawn(async move {
             let _alive = alive;
-            let request = ReachRequest::Open { to: peer };
-            let link = dial::link_at(&network.transport, &relay).await;
+            let request = NatRequest::Open { to: peer };
+            let link = dial::get_or_dial_in_family(&network.transport, &relay).await;
             let link = link.map_err(RelayError::Unreachable)?;
             let (answer, new) = ask_or_reconnect(&network, &link, &request, REQUEST_TIMEOUT).await;
             let link = new.unwrap_or(link);
-            let ReachAnswer::Opened {
+            let NatResponse::Opened {
                 session,
                 peer_host,
-                seen,
+                observed: seen,
                 limits,
             } = answer?
             else {
@@ -188,13 +192,13 @@ impl Circuit {
     /// # Errors
     /// If the relay refuses.
     pub(crate) async fn request_round(&self) -> Result<Duration, RelayError> {
-        let request = ReachRequest::Meet {
+        let request = NatRequest::SyncRequest {
             session: self.info.session,
         };
         let (answer, _) =
             ask_or_reconnect(&self.network, &self.current_link(), &request, REQUEST_TIMEOUT).await;
         match answer? {
-            ReachAnswer::Meet { wait } => Ok(wait),
+            NatResponse::Sync { wait } => Ok(wait),
             _ => Err(RelayError::RelaySilent),
         }
     }
@@ -220,7 +224,7 @@ impl Circuit {
             loop {
                 link.link().connection.closed().await;
                 // After a change of this node's address there is another one.
-                match self.network.transport.pool.open(&self.relay) {
+                match self.network.transport.pool.get(&self.relay) {
                     Some(other) if !Arc::ptr_eq(other.link(), link.link()) => link = other,
                     _ => return,
                 }
@@ -233,8 +237,8 @@ impl Circuit {
         }
     }
 
-    fn current_link(&self) -> InUse {
-        let current = self.network.transport.pool.open(&self.relay);
+    fn current_link(&self) -> ConnectionGuard {
+        let current = self.network.transport.pool.get(&self.relay);
         current.unwrap_or_else(|| self.link.clone())
     }
 }
@@ -264,7 +268,7 @@ impl Drop for Circuit {
 }
 
 /// A circuit that this node has closed, and the connection over which its relay has to be notified.
-pub(crate) type Closing = (InUse, SessionId);
+pub(crate) type Closing = (ConnectionGuard, CircuitId);
 
 /// All circuits of this node.
 pub(crate) struct CircuitTable {
@@ -302,7 +306,7 @@ impl CircuitTable {
     }
 
     /// The circuit that a relay names in a request.
-    pub(super) fn find(&self, relay: NodeId, session: SessionId) -> Option<Arc<Circuit>> {
+    pub(super) fn find(&self, relay: NodeId, session: CircuitId) -> Option<Arc<Circuit>> {
         self.all()
             .find(|circuit| circuit.relay == relay && circuit.info.session == session)
     }
@@ -312,7 +316,7 @@ impl CircuitTable {
     }
 
     /// The connections to the relays of open circuits.
-    pub(super) fn relay_links(&self) -> BTreeMap<NodeId, InUse> {
+    pub(super) fn relay_links(&self) -> BTreeMap<NodeId, ConnectionGuard> {
         self.all()
             .map(|circuit| (circuit.relay, circuit.link.clone()))
             .collect()

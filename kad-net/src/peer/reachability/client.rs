@@ -8,10 +8,10 @@ use crate::nat::agent::NoAnswer;
 use crate::peer::PeerNetwork;
 use crate::quic::dial;
 use crate::quic::error::{QuicError, code};
-use crate::quic::pool::InUse;
-use crate::quic::rpc::{self, STREAM_REACH};
+use crate::quic::pool::ConnectionGuard;
+use crate::quic::rpc::{self, STREAM_NAT};
 use crate::wire::Scope;
-use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
+use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
 
 /// Timeout of a request: a round trip, and lost packets.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -19,22 +19,22 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sends a request over an open connection. A refusal is an error.
 pub(crate) async fn ask(
     network: &PeerNetwork,
-    link: &InUse,
-    request: &ReachRequest,
+    link: &ConnectionGuard,
+    request: &NatRequest,
     timeout: Duration,
-) -> Result<ReachAnswer, NoAnswer> {
-    let frame = request.encode().map_err(|_| NoAnswer::Silent)?;
-    let asked = rpc::ask(&network.transport, link, STREAM_REACH, frame);
+) -> Result<NatResponse, NoAnswer> {
+    let frame = request.encode().map_err(|_| NoAnswer::NoResponse)?;
+    let asked = rpc::request(&network.transport, link, STREAM_NAT, frame);
     let answer = match tokio::time::timeout(timeout, asked).await {
         Ok(Ok((frame, _))) => frame,
         Ok(Err(broken)) => return Err(no_answer(&broken.error)),
-        Err(_) => return Err(NoAnswer::Silent),
+        Err(_) => return Err(NoAnswer::NoResponse),
     };
     // The scope matters only for candidates, which are exchanged elsewhere.
-    match ReachAnswer::decode(&answer, request, Scope::Any) {
-        Ok(ReachAnswer::Refused(why)) => Err(NoAnswer::Refused(why)),
+    match NatResponse::decode(&answer, request, Scope::Any) {
+        Ok(NatResponse::Refused(why)) => Err(NoAnswer::Refused(why)),
         Ok(answer) => Ok(answer),
-        Err(_) => Err(NoAnswer::Silent),
+        Err(_) => Err(NoAnswer::NoResponse),
     }
 }
 
@@ -42,36 +42,36 @@ pub(crate) async fn ask(
 /// the handshake. Returns the new connection too.
 pub(crate) async fn ask_or_reconnect(
     network: &PeerNetwork,
-    link: &InUse,
-    request: &ReachRequest,
+    link: &ConnectionGuard,
+    request: &NatRequest,
     timeout: Duration,
-) -> (Result<ReachAnswer, NoAnswer>, Option<InUse>) {
-    const MOVED: Result<ReachAnswer, NoAnswer> = Err(NoAnswer::Refused(ReachRefusal::AddressChanged));
+) -> (Result<NatResponse, NoAnswer>, Option<ConnectionGuard>) {
+    const MOVED: Result<NatResponse, NoAnswer> = Err(NoAnswer::Refused(NatRefusal::AddressChanged));
     let (mut answer, mut new) = (ask(network, link, request, timeout).await, None);
     let held = link.link();
     if answer == MOVED && held.dialled {
         network.transport.pool.discard(held);
         let peer = Contact::new(held.peer, held.at.into());
-        new = dial::link_at(&network.transport, &peer).await.ok();
+        new = dial::get_or_dial_in_family(&network.transport, &peer).await.ok();
         answer = match &new {
             Some(new) => ask(network, new, request, timeout).await,
-            None => Err(NoAnswer::Silent),
+            None => Err(NoAnswer::NoResponse),
         };
     }
     if answer == MOVED {
         // It has changed again, and the peer keeps its state.
-        answer = Err(NoAnswer::Refused(ReachRefusal::Busy));
+        answer = Err(NoAnswer::Refused(NatRefusal::Busy));
     }
     (answer, new)
 }
 
 fn no_answer(error: &QuicError) -> NoAnswer {
     match error {
-        QuicError::Busy => NoAnswer::Refused(ReachRefusal::Busy),
+        QuicError::Busy => NoAnswer::Refused(NatRefusal::Busy),
         // The peer does not know such streams.
         QuicError::Refused { code } if *code == code::UNKNOWN_STREAM.into_inner() => {
-            NoAnswer::Refused(ReachRefusal::Unsupported)
+            NoAnswer::Refused(NatRefusal::Unsupported)
         }
-        _ => NoAnswer::Silent,
+        _ => NoAnswer::NoResponse,
     }
 }

@@ -10,7 +10,7 @@ use crate::wire::Scope;
 ///
 /// The default is for private networks and tests: every node is in server mode from the start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReachConfig {
+pub struct NatConfig {
     /// Which addresses count. In [`Scope::Global`] a node has to prove that unsolicited packets reach it before it
     /// enters server mode.
     pub scope: Scope,
@@ -19,31 +19,37 @@ pub struct ReachConfig {
     /// Limits on relaying in server mode; `None`: it does not relay.
     pub relay: Option<RelayConfig>,
     /// Whether it is the first node of a network, which enters server mode at once.
-    pub alone: bool,
+    pub is_first_node: bool,
     /// Whether it skips all checks and reservations, as a short-lived client should. Default no.
-    pub quiet: bool,
+    pub is_passive: bool,
     /// Interval of refreshes at relays. Default 15 seconds: Linux forgets an unanswered UDP flow after 30 seconds, and
     /// routers that follow RFC 4787 (REQ-5) after at least two minutes.
-    pub keep: Duration,
+    pub refresh_interval: Duration,
 }
 
-impl ReachConfig {
+impl NatConfig {
     /// The role before any check.
     pub(crate) fn first_role(&self) -> Role {
         // The seed is not used.
-        Reachability::new(self.reachability.clone(), self.scope, self.alone, &[0; 32]).role()
+        Reachability::new(
+            self.reachability.clone(),
+            self.scope,
+            self.is_first_node,
+            &[0; 32],
+        )
+        .role()
     }
 }
 
-impl Default for ReachConfig {
+impl Default for NatConfig {
     fn default() -> Self {
         Self {
             scope: Scope::Any,
             reachability: ReachabilityConfig::default(),
             relay: Some(RelayConfig::default()),
-            alone: false,
-            quiet: false,
-            keep: Duration::from_secs(15),
+            is_first_node: false,
+            is_passive: false,
+            refresh_interval: Duration::from_secs(15),
         }
     }
 }

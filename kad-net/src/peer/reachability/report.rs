@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use kad_core::Contact;
 
 use crate::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
-use crate::nat::observation::{Family, NatClass};
+use crate::nat::observation::{Family, NatMapping};
 use crate::nat::reachability::{ProbeProgress, Role};
 use crate::quic::address::QuicAddress;
 use crate::wire::peer_record::PeerRecord;
@@ -20,9 +20,9 @@ pub struct NetworkReport {
     /// Server or client mode.
     pub role: Role,
     /// Mapping behaviour of its IPv4 NAT.
-    pub class: NatClass,
+    pub class: NatMapping,
     /// The same for IPv6, which rarely has a NAT.
-    pub class_v6: NatClass,
+    pub class_v6: NatMapping,
     /// Addresses that several peers observed, the most frequent first.
     pub observed: Vec<SocketAddr>,
     /// Addresses at which unsolicited packets arrived.
@@ -41,11 +41,11 @@ impl NetworkReport {
     pub(crate) const fn new(role: Role) -> Self {
         Self {
             role,
-            class: NatClass::Unknown,
-            class_v6: NatClass::Unknown,
+            class: NatMapping::Unknown,
+            class_v6: NatMapping::Unknown,
             observed: Vec::new(),
             reachable: Vec::new(),
-            probe_progress: ProbeProgress::Unclear,
+            probe_progress: ProbeProgress::NoHelpers,
             mapped: Vec::new(),
             lan: Vec::new(),
             relays: Vec::new(),
@@ -53,7 +53,7 @@ impl NetworkReport {
     }
 
     /// Mapping behaviour of the NAT in this address family.
-    pub(crate) const fn class_of(&self, family: Family) -> NatClass {
+    pub(crate) const fn class_of(&self, family: Family) -> NatMapping {
         match family {
             Family::V4 => self.class,
             Family::V6 => self.class_v6,
@@ -95,7 +95,7 @@ impl NetworkReport {
             candidates: self.candidates(),
             // IPv4 counts, as IPv6 rarely has a NAT.
             class: match self.class {
-                NatClass::Unknown => self.class_v6,
+                NatMapping::Unknown => self.class_v6,
                 known => known,
             },
             relays: self.relays.clone(),

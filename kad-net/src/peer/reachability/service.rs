@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 use super::circuits::Closing;
 use super::client::{REQUEST_TIMEOUT, ask, ask_or_reconnect};
-use super::{NetworkReport, ReachConfig};
+use super::{NatConfig, NetworkReport};
 use crate::mutex::Mutex;
 use crate::nat::agent::{Action, Agent, AgentConfig, Connection, Event, NoAnswer};
 use crate::nat::dial_back::Probe;
@@ -32,11 +32,11 @@ use crate::peer::sideband::{AcceptedConnection, Packet, ReceivedProbe};
 use crate::quic::address::{QuicAddress, is_virtual};
 use crate::quic::dial;
 use crate::quic::dual_stack::{has_default_route, has_route};
-use crate::quic::pool::{InUse, Link};
+use crate::quic::pool::{ConnectionGuard, PooledConnection};
 use crate::quic::state::Request;
 use crate::quic::tasks::TaskToken;
 use crate::wire::Scope;
-use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
+use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
 
 /// Pending requests of this node, mostly about closed circuits. Full: further ones count as not answered.
 const MAX_PENDING_REQUESTS: usize = 512;
@@ -60,11 +60,11 @@ const UNDECIDED_HINT_DELAY: Duration = Duration::from_secs(180);
 /// The answer to a request of the agent.
 struct Completion {
     peer: NodeId,
-    request: ReachRequest,
-    answer: Result<ReachAnswer, NoAnswer>,
+    request: NatRequest,
+    answer: Result<NatResponse, NoAnswer>,
     /// The connection to keep if the peer is a relay of this node: that of a granted reservation, or a new one after the
     /// address of this node has changed.
-    link: Option<InUse>,
+    link: Option<ConnectionGuard>,
 }
 
 /// The state of the task that drives the NAT agent.
@@ -73,9 +73,9 @@ pub(crate) struct Service {
     alive: TaskToken,
     agent: Agent,
     /// Connections to relays with a reservation. They stay in use.
-    relays: BTreeMap<NodeId, InUse>,
+    relays: BTreeMap<NodeId, ConnectionGuard>,
     /// Connections of peers with a reservation or a circuit here. They stay in use.
-    clients: BTreeMap<NodeId, InUse>,
+    clients: BTreeMap<NodeId, ConnectionGuard>,
     /// Requests and dials in flight; those with `None` as result are of no interest to the agent.
     pending: FuturesUnordered<BoxFuture<'static, Option<Completion>>>,
     requests: mpsc::Receiver<Request>,
@@ -108,7 +108,7 @@ impl Service {
     /// The only service of a transport. `bound` are the local addresses of its sockets.
     pub(crate) fn new(
         network: Arc<PeerNetwork>,
-        config: ReachConfig,
+        config: NatConfig,
         keypair: &Keypair,
         bound: Vec<SocketAddr>,
         requests: mpsc::Receiver<Request>,
@@ -124,9 +124,9 @@ impl Service {
         let agent = AgentConfig {
             scope: config.scope,
             reachability: config.reachability,
-            alone: config.alone,
-            quiet: config.quiet,
-            refresh: config.keep,
+            is_first_node: config.is_first_node,
+            is_passive: config.is_passive,
+            refresh_interval: config.refresh_interval,
             idle_timeout: network.transport.limits.idle_timeout,
         };
         Self {
@@ -138,7 +138,7 @@ impl Service {
             clients: BTreeMap::new(),
             pending: FuturesUnordered::new(),
             next_tick: Instant::ZERO,
-            refresh: config.keep,
+            refresh: config.refresh_interval,
             refresh_circuits_at: Instant::ZERO,
             early_refresh_at: Instant::ZERO,
             is_early_refresh_due: false,
@@ -167,15 +167,15 @@ impl Service {
                 () = network.reach.wakeup.notified() => self.on_local_change(),
                 Ok(()) = silent_paths.changed() => self.on_silent_path(),
                 Some((link, session)) = self.closed_circuits.recv() => {
-                    self.notify(link, ReachRequest::Close { session });
+                    self.notify(link, NatRequest::Close { session });
                 }
                 Some(ReceivedProbe { from, nonce, is_unsolicited }) = self.probes.recv() => {
                     tracing::debug!(%from, unsolicited = is_unsolicited, "a probe has arrived");
-                    self.handle(Event::Probed { from, nonce, is_unsolicited });
+                    self.handle(Event::ProbeReceived { from, nonce, is_unsolicited });
                 }
                 Some(AcceptedConnection { from, is_unsolicited }) = self.connections.recv() => {
                     tracing::debug!(%from, unsolicited = is_unsolicited, "a peer has connected");
-                    self.handle(Event::Called { from, is_unsolicited });
+                    self.handle(Event::InboundConnection { from, is_unsolicited });
                 }
                 request = self.requests.recv() => match request {
                     Some(request) => self.on_inbound(request),
@@ -191,7 +191,7 @@ impl Service {
 
     fn next_deadline(&self) -> Option<Instant> {
         let relay = self.network.sideband.relay().map(Mutex::lock);
-        let ticks = self.agent.asks()
+        let ticks = self.agent.queries_peers()
             || !self.clients.is_empty()
             || !self.relays.is_empty()
             || !self.network.circuits.is_empty();
@@ -235,10 +235,10 @@ impl Service {
             .presumes_reachable
             .swap(false, Ordering::Relaxed)
         {
-            self.handle(Event::Alone);
+            self.handle(Event::FirstNode);
         }
         self.check_held_connections();
-        if self.agent.is_eager() || self.agent.scope() == Scope::Any {
+        if self.agent.needs_servers() || self.agent.scope() == Scope::Any {
             self.report_connections();
         }
     }
@@ -265,17 +265,19 @@ impl Service {
     fn perform(&mut self, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Ask { peer, request } => self.ask_peer(peer, request),
+                Action::Request { peer, request } => self.ask_peer(peer, request),
                 Action::Reserve { relay, at } => self.reserve(relay, at),
                 Action::Probe(Probe { to, nonce }) => self.network.sideband.send(to, Packet::Probe { nonce }),
-                Action::Claimed { peer, at } => self.network.transport.reached.claim(self.now(), peer, at),
+                Action::Claimed { peer, at } => {
+                    self.network.transport.address_book.claim(self.now(), peer, at)
+                }
                 Action::Discard { relay } => {
                     if let Some(link) = self.relays.get(&relay) {
                         self.network.transport.pool.discard(link.link());
                     }
                 }
                 Action::NetworkChanged => self.network.network_changed(),
-                Action::WentPublic => {
+                Action::EnteredGlobalScope => {
                     tracing::info!(
                         "this node has connected to nodes of the internet, and now checks whether others can reach it there"
                     );
@@ -296,7 +298,7 @@ impl Service {
             link,
         } = completion;
         if let Some(link) = link
-            && (request == ReachRequest::Reserve || self.relays.contains_key(&peer))
+            && (request == NatRequest::Reserve || self.relays.contains_key(&peer))
         {
             self.relays.insert(peer, link);
         }
@@ -312,25 +314,25 @@ impl Service {
     }
 
     /// The open connection to a peer.
-    fn connection(&self, peer: &NodeId) -> Option<InUse> {
+    fn connection(&self, peer: &NodeId) -> Option<ConnectionGuard> {
         let held = self.relays.get(peer).or_else(|| self.clients.get(peer));
         let held = held.filter(|link| is_open(link.link())).cloned();
-        let pooled = held.or_else(|| self.network.transport.pool.open(peer));
+        let pooled = held.or_else(|| self.network.transport.pool.get(peer));
         pooled.or_else(|| self.network.circuits.relay_links().remove(peer))
     }
 
     /// Sends a request of the agent.
-    fn ask_peer(&self, peer: NodeId, request: ReachRequest) {
+    fn ask_peer(&self, peer: NodeId, request: NatRequest) {
         let link = self.connection(&peer).filter(|_| !self.is_full());
         let network = self.network.clone();
         let timeout = match request {
-            ReachRequest::Check { .. } => LONG_REQUEST_TIMEOUT,
+            NatRequest::Check { .. } => LONG_REQUEST_TIMEOUT,
             _ => REQUEST_TIMEOUT,
         };
         self.pending.push(Box::pin(async move {
             let (answer, new) = match link {
                 Some(link) => ask_or_reconnect(&network, &link, &request, timeout).await,
-                None => (Err(NoAnswer::Silent), None),
+                None => (Err(NoAnswer::NoResponse), None),
             };
             Some(Completion {
                 peer,
@@ -344,28 +346,31 @@ impl Service {
     /// Requests a reservation over a connection in the address family of `at`.
     fn reserve(&self, relay: NodeId, at: SocketAddr) {
         let (now, network) = (self.now(), self.network.clone());
-        let reached = network.transport.reached.place(now, &relay, Family::of(at.ip()));
+        let reached = network
+            .transport
+            .address_book
+            .get(now, &relay, Family::of(at.ip()));
         // A claimed address may be that of a third party.
         let may_dial = reached == Some(at) || network.connector.may_dial(now, at.ip());
         let reserving = async move {
             if !may_dial {
-                return Err(NoAnswer::Refused(ReachRefusal::Busy));
+                return Err(NoAnswer::Refused(NatRefusal::Busy));
             }
-            let link = dial::link_at(&network.transport, &Contact::new(relay, at.into())).await;
-            let link = link.map_err(|_| NoAnswer::Silent)?;
-            let reserve = ReachRequest::Reserve;
+            let link = dial::get_or_dial_in_family(&network.transport, &Contact::new(relay, at.into())).await;
+            let link = link.map_err(|_| NoAnswer::NoResponse)?;
+            let reserve = NatRequest::Reserve;
             let (answer, new) = ask_or_reconnect(&network, &link, &reserve, LONG_REQUEST_TIMEOUT).await;
             Ok((new.unwrap_or(link), answer?))
         };
         self.pending.push(Box::pin(async move {
             let result = tokio::time::timeout(LONG_REQUEST_TIMEOUT, reserving).await;
-            let (link, answer) = match result.unwrap_or(Err(NoAnswer::Silent)) {
+            let (link, answer) = match result.unwrap_or(Err(NoAnswer::NoResponse)) {
                 Ok((link, answer)) => (Some(link), Ok(answer)),
                 Err(error) => (None, Err(error)),
             };
             Some(Completion {
                 peer: relay,
-                request: ReachRequest::Reserve,
+                request: NatRequest::Reserve,
                 answer,
                 link,
             })
@@ -373,7 +378,7 @@ impl Service {
     }
 
     /// Sends a request whose answer does not matter, unless too many are pending.
-    fn notify(&self, link: InUse, request: ReachRequest) {
+    fn notify(&self, link: ConnectionGuard, request: NatRequest) {
         if !self.is_full() {
             let network = self.network.clone();
             self.pending.push(Box::pin(async move {
@@ -386,15 +391,15 @@ impl Service {
     /// Passes all pooled connections to the agent.
     fn report_connections(&mut self) {
         let (transport, now) = (&self.network.transport, self.now());
-        let report = |link: Arc<Link>| {
+        let report = |link: Arc<PooledConnection>| {
             let other = Family::of(link.at.ip()).other();
-            let in_both_families = transport.reached.place(now, &link.peer, other).is_some();
+            let in_both_families = transport.address_book.get(now, &link.peer, other).is_some();
             Connection {
                 in_both_families,
                 ..connection(&link)
             }
         };
-        let links = transport.pool.links().into_iter();
+        let links = transport.pool.connections().into_iter();
         let open = links.filter(|link| is_open(link)).map(report).collect();
         let routes = [Family::V4, Family::V6].into_iter();
         let routes = routes
@@ -410,12 +415,12 @@ impl Service {
             self.handle(Event::RelayGone { relay });
         }
         if let Some(relay) = self.network.sideband.relay().map(Mutex::lock) {
-            self.clients.retain(|peer, _| relay.knows(*peer));
+            self.clients.retain(|peer, _| relay.has_client(*peer));
         }
         let clients = self.clients.extract_if(.., |_, link| !is_open(link.link()));
         for (peer, _) in clients.collect::<Vec<_>>() {
             // The peer may have opened another connection meanwhile.
-            match self.network.transport.pool.open(&peer) {
+            match self.network.transport.pool.get(&peer) {
                 Some(other) if is_open(other.link()) => drop(self.clients.insert(peer, other)),
                 _ => self.handle(Event::ClientGone { peer }),
             }
@@ -431,18 +436,18 @@ impl Service {
         self.refresh_circuits_at = now + self.refresh;
         for relay in self.network.circuits.relay_links().into_keys() {
             if !self.relays.contains_key(&relay) {
-                self.ask_peer(relay, ReachRequest::Hello);
+                self.ask_peer(relay, NatRequest::Hello);
             }
         }
     }
 
     /// Dials claimed addresses of servers. An address is passed on to others only after a successful dial.
     fn dial_claimed_addresses(&self, now: Instant) {
-        if !self.agent.asks() {
+        if !self.agent.queries_peers() {
             return;
         }
         let transport = &self.network.transport;
-        let claims = transport.reached.take_claims(CLAIMS_PER_TICK);
+        let claims = transport.address_book.take_claims(CLAIMS_PER_TICK);
         let is_server = self.agent.role() == Role::Server;
         for (peer, at) in claims.into_iter().filter(|_| is_server) {
             let is_usable = self.agent.scope().admits(at)
@@ -461,15 +466,15 @@ impl Service {
 
     fn publish(&self) {
         let (reach, agent) = (&self.network.reach, &self.agent);
-        reach.is_eager.store(agent.is_eager(), Ordering::Relaxed);
+        reach.is_eager.store(agent.needs_servers(), Ordering::Relaxed);
         let relay = |(relay, at, also): (NodeId, SocketAddr, Option<SocketAddr>)| {
             let both = also.and_then(|also| QuicAddress::new(&[at, also]));
             Contact::new(relay, both.unwrap_or_else(|| at.into()))
         };
         let network_report = NetworkReport {
             role: agent.role(),
-            class: agent.nat_class(Family::V4),
-            class_v6: agent.nat_class(Family::V6),
+            class: agent.nat_mapping(Family::V4),
+            class_v6: agent.nat_mapping(Family::V6),
             observed: agent.observed(),
             reachable: agent.reachable().collect(),
             probe_progress: agent.probe_progress(self.now()),
@@ -497,11 +502,11 @@ impl Service {
     }
 }
 
-fn is_open(link: &Link) -> bool {
+fn is_open(link: &PooledConnection) -> bool {
     link.connection.close_reason().is_none()
 }
 
-fn connection(link: &Link) -> Connection {
+fn connection(link: &PooledConnection) -> Connection {
     Connection {
         peer: link.peer,
         id: link.connection.stable_id() as u64,

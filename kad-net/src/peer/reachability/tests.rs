@@ -17,23 +17,23 @@ use kad_core::{Contact, Keypair, NetworkId, NodeId, Parameters};
 
 use super::circuits::{Circuit, CircuitInfo};
 use super::client::ask;
-use super::{NetworkReport, ReachConfig};
+use super::{NatConfig, NetworkReport};
 use crate::nat::agent::NoAnswer;
 use crate::nat::reachability::{ReachabilityConfig, RoleChoice};
 use crate::nat::relay::RelayConfig;
-use crate::peer::Hooks;
+use crate::peer::PeerExtension;
 use crate::peer::sideband::Sideband;
 use crate::quic::address::QuicAddress;
 use crate::quic::clock::Clock;
 use crate::quic::config::QuicLimits;
 use crate::quic::counters::SocketCounters;
 use crate::quic::endpoint::Setup;
-use crate::quic::pool::InUse;
+use crate::quic::pool::ConnectionGuard;
 use crate::quic::socket::{self, DemuxSocket};
-use crate::quic::tasks::Tasks;
+use crate::quic::tasks::TaskTracker;
 use crate::quic::{QuicConfig, QuicTransport, dial};
 use crate::wire::Scope;
-use crate::wire::reach::{ReachAnswer, ReachRequest};
+use crate::wire::reach::{NatRequest, NatResponse};
 use crate::{Transport, WireAddress};
 
 /// Long enough for a busy machine, and for checks that are seconds apart.
@@ -52,26 +52,26 @@ pub(crate) fn key(n: u8) -> Keypair {
 }
 
 /// Reachability has to be proven, with short timers.
-pub(crate) fn config(role: RoleChoice) -> ReachConfig {
-    ReachConfig {
+pub(crate) fn config(role: RoleChoice) -> NatConfig {
+    NatConfig {
         reachability: ReachabilityConfig {
             role,
-            hold: Duration::from_millis(200),
-            presume: false,
+            server_delay: Duration::from_millis(200),
+            assume_reachable: false,
         },
-        keep: Duration::from_millis(300),
-        ..ReachConfig::default()
+        refresh_interval: Duration::from_millis(300),
+        ..NatConfig::default()
     }
 }
 
 /// The node on host `n`.
-pub(crate) fn node(n: u8, reach: ReachConfig) -> Arc<QuicTransport> {
+pub(crate) fn node(n: u8, reach: NatConfig) -> Arc<QuicTransport> {
     let limits = QuicLimits {
         path_timeout: Duration::from_secs(30),
         ..QuicLimits::default()
     };
     let config = QuicConfig {
-        reach,
+        nat: reach,
         limits,
         ..QuicConfig::new(key(n), network(), vec![host(n)])
     };
@@ -92,7 +92,7 @@ async fn servers(hosts: std::ops::Range<u8>) -> Vec<Arc<QuicTransport>> {
     }
     // A node has no peers to ask until it has exchanged HELLO with them.
     eventually("they have exchanged HELLO", || {
-        all.iter().all(|one| one.quic_stats().reach_requests >= 3)
+        all.iter().all(|one| one.quic_stats().nat_requests >= 3)
     })
     .await;
     all
@@ -112,11 +112,11 @@ pub(crate) async fn wait_for_report(
     what: &str,
     predicate: impl FnMut(&NetworkReport) -> bool,
 ) -> NetworkReport {
-    let mut network_report = node.reach().network_report();
+    let mut network_report = node.reachability().network_report();
     let waited = tokio::time::timeout(TIMEOUT, network_report.wait_for(predicate)).await;
     match waited {
         Ok(Ok(network_report)) => network_report.clone(),
-        _ => panic!("it never {what}: {:?}", node.reach()),
+        _ => panic!("it never {what}: {:?}", node.reachability()),
     }
 }
 
@@ -134,7 +134,7 @@ pub(crate) fn enable_filtering(node: &QuicTransport) {
     node.peers.sideband.test_nat.is_filtering.store(true, Relaxed);
 }
 
-async fn link(from: &QuicTransport, to: &Contact<QuicAddress>) -> InUse {
+async fn link(from: &QuicTransport, to: &Contact<QuicAddress>) -> ConnectionGuard {
     let linked = soon(dial::get_or_dial(&from.state, to)).await;
     linked.map(|(link, _)| link).unwrap()
 }
@@ -142,8 +142,8 @@ async fn link(from: &QuicTransport, to: &Contact<QuicAddress>) -> InUse {
 async fn request_once(
     from: &QuicTransport,
     to: &Contact<QuicAddress>,
-    request: &ReachRequest,
-) -> Result<ReachAnswer, NoAnswer> {
+    request: &NatRequest,
+) -> Result<NatResponse, NoAnswer> {
     let link = link(from, to).await;
     ask(&from.peers, &link, request, TIMEOUT).await
 }
@@ -157,16 +157,16 @@ struct Scripted {
     contact: Contact<QuicAddress>,
     sideband: Arc<Sideband>,
     endpoint: quinn::Endpoint,
-    _tasks: Tasks,
+    _tasks: TaskTracker,
 }
 
 /// The answer to a request from an address; `None`: the peer never answers.
-type Script = Arc<dyn Fn(&ReachRequest, SocketAddr, &Arc<Sideband>) -> Option<ReachAnswer> + Send + Sync>;
+type Script = Arc<dyn Fn(&NatRequest, SocketAddr, &Arc<Sideband>) -> Option<NatResponse> + Send + Sync>;
 
 impl Scripted {
     fn new(n: u8, script: Script) -> Self {
-        let (counters, tasks) = (Arc::new(SocketCounters::default()), Tasks::new());
-        let hooks = Arc::new(Hooks::new(counters.clone(), Clock::new()));
+        let (counters, tasks) = (Arc::new(SocketCounters::default()), TaskTracker::new());
+        let hooks = Arc::new(PeerExtension::new(counters.clone(), Clock::new()));
         let sideband = hooks.sideband.clone();
         let setup = Setup::new(&key(n), network(), None, &QuicLimits::default()).unwrap();
         let socket = socket::Socket::open(host(n)).unwrap();
@@ -215,7 +215,7 @@ async fn one(
     if frame.split_to(1)[0] != 2 {
         return None;
     }
-    let request = ReachRequest::decode(&frame, Scope::Any).ok()?;
+    let request = NatRequest::decode(&frame, Scope::Any).ok()?;
     match script(&request, from, &sideband) {
         Some(answer) => {
             send.write_all(&answer.encode(&request).ok()?).await.ok()?;
@@ -229,12 +229,12 @@ async fn one(
 }
 
 /// A server that reports each peer's true address and does not relay.
-fn honest(observed: SocketAddr) -> ReachAnswer {
-    ReachAnswer::Hello {
+fn honest(observed: SocketAddr) -> NatResponse {
+    NatResponse::Hello {
         observed,
         is_server: true,
         relays: false,
-        also: None,
+        other_address: None,
     }
 }
 

@@ -17,11 +17,11 @@ use super::path::PathInfo;
 use super::{Path, PeerSession};
 use crate::peer::PeerNetwork;
 use crate::quic::error::code;
-use crate::quic::rpc::STREAM_REACH;
+use crate::quic::rpc::STREAM_NAT;
 use crate::quic::tasks::TaskToken;
 
 /// A request about NAT traversal on a path; its first byte is already read.
-pub(crate) struct ReachStream {
+pub(crate) struct NatStream {
     pub(crate) session: Arc<PeerSession>,
     pub(crate) path: Arc<Path>,
     pub(crate) send: SendStream,
@@ -29,7 +29,7 @@ pub(crate) struct ReachStream {
 }
 
 /// Handles such requests. Called on the task that serves the path, so it must not wait.
-pub(crate) type ReachHandler = Box<dyn Fn(ReachStream) + Send + Sync>;
+pub(crate) type NatHandler = Box<dyn Fn(NatStream) + Send + Sync>;
 
 /// Accepts the QUIC connection of an application connection, once the peer has requested that.
 pub(crate) async fn accept_connection(
@@ -108,7 +108,7 @@ async fn serve_stream(
     let read_header = async {
         match read_array(&mut recv).await? {
             [STREAM_APPLICATION] => Header::read(&mut recv).await.map(Some),
-            [STREAM_REACH] => Ok(None),
+            [STREAM_NAT] => Ok(None),
             _ => Err(code::UNKNOWN_STREAM),
         }
     };
@@ -116,7 +116,7 @@ async fn serve_stream(
     let header = match header.unwrap_or(Err(code::TOO_SLOW)) {
         Ok(Some(header)) => header,
         Ok(None) => {
-            let stream = ReachStream {
+            let stream = NatStream {
                 session: session.clone(),
                 path,
                 send,

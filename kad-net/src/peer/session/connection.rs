@@ -41,7 +41,7 @@ impl Drop for Handle {
     fn drop(&mut self) {
         self.0
             .session
-            .close_connection(&self.0, ConnectionError::ClosedHere);
+            .close_connection(&self.0, ConnectionError::LocallyClosed);
     }
 }
 
@@ -132,7 +132,7 @@ impl Connection {
                 SendDatagramError::ConnectionLost(error) => state.on_quic_error(&error).into(),
                 _ => DatagramError::TooLarge {
                     size: datagram.len(),
-                    most: quic.max_datagram_size().unwrap_or(0),
+                    limit: quic.max_datagram_size().unwrap_or(0),
                 },
             })
     }
@@ -202,7 +202,9 @@ impl Connection {
             _ = tokio::time::timeout(READ_REPORT_TIMEOUT, state.reads_reported()) => {}
             _ = state.closed() => {}
         }
-        state.session.close_connection(state, ConnectionError::ClosedHere);
+        state
+            .session
+            .close_connection(state, ConnectionError::LocallyClosed);
         delivered
     }
 }

@@ -101,7 +101,7 @@ pub struct PathReport {
     /// The round-trip time when the path was taken into use.
     pub rtt: Option<Duration>,
     /// Why this path is in use, as a sentence.
-    pub why: Arc<str>,
+    pub reason: Arc<str>,
     /// Paths used so far, including this one.
     pub changes: u64,
 }
@@ -113,7 +113,7 @@ impl PathReport {
             remote: None,
             relay: None,
             rtt: None,
-            why: why.into(),
+            reason: why.into(),
             changes,
         }
     }

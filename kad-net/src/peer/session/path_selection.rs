@@ -249,7 +249,7 @@ impl Path {
             remote: Some(self.info.remote),
             relay: self.info.relay,
             rtt: Some(self.connection.rtt()),
-            why: self.why.lock().clone(),
+            reason: self.why.lock().clone(),
             changes,
         }
     }
@@ -316,7 +316,7 @@ impl PeerSession {
             .is_some_and(|best| best.number == path.number)
         {
             self.report
-                .send_if_modified(|report| std::mem::replace(&mut report.why, why.clone()) != why);
+                .send_if_modified(|report| std::mem::replace(&mut report.reason, why.clone()) != why);
         }
     }
 

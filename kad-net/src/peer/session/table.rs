@@ -6,11 +6,11 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kad_core::{NodeId, Source, first_to_leave};
+use kad_core::{NodeId, Source, eviction_victim};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::accept::ReachHandler;
+use super::accept::NatHandler;
 use super::connection::{ConnectError, Connection, ConnectionError, Protocol};
 use super::header::ConnectionId;
 use super::listener::ListenError;
@@ -38,7 +38,7 @@ pub(crate) struct SessionTable {
     pub(crate) local: NodeId,
     pub(crate) limits: QuicLimits,
     inner: Mutex<Inner>,
-    pub(crate) reach_handler: ReachHandler,
+    pub(crate) reach_handler: NatHandler,
     /// Refused streams of peers.
     pub(crate) refused_streams: AtomicU64,
     pub(crate) windows: Windows,
@@ -65,7 +65,7 @@ impl Inner {
             let (source, opened) = session.inbound?;
             Some((Some(session), source, opened))
         });
-        first_to_leave(held.chain([(None, source, Instant::now())]))?.cloned()
+        eviction_victim(held.chain([(None, source, Instant::now())]))?.cloned()
     }
 }
 
@@ -73,7 +73,7 @@ impl SessionTable {
     pub(crate) fn new(
         transport: &TransportState,
         endpoints: EndpointFactory,
-        reach_handler: ReachHandler,
+        reach_handler: NatHandler,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: transport.local,
@@ -94,7 +94,7 @@ impl SessionTable {
     /// The session with this peer, which is created if necessary and kept while the guard is held.
     ///
     /// # Errors
-    /// [`ConnectError::TooMany`], [`ConnectError::Ourselves`], [`ConnectError::Closed`].
+    /// [`ConnectError::TooMany`], [`ConnectError::SelfDial`], [`ConnectError::Closed`].
     pub(crate) fn get_or_open(self: &Arc<Self>, peer: NodeId) -> Result<SessionGuard, ConnectError> {
         self.open(peer, None)
     }
@@ -110,7 +110,7 @@ impl SessionTable {
 
     fn open(self: &Arc<Self>, peer: NodeId, source: Option<Source>) -> Result<SessionGuard, ConnectError> {
         if peer == self.local {
-            return Err(ConnectError::Ourselves);
+            return Err(ConnectError::SelfDial);
         }
         let alive = self.token().ok_or(ConnectError::Closed)?;
         let mut inner = self.inner.lock();
@@ -133,7 +133,7 @@ impl SessionTable {
             let evicted = unused
                 .or_else(|| inner.displaced_by(source?))
                 .ok_or(ConnectError::TooMany)?;
-            evicted.end(&ConnectionError::ClosedHere, code::UNUSED);
+            evicted.end(&ConnectionError::LocallyClosed, code::UNUSED);
             inner.peers.remove(&evicted.peer);
         }
         let session = PeerSession::new(peer, source, self.clone());

@@ -236,7 +236,7 @@ async fn a_stream_moves_to_the_better_path_and_the_other_one_is_closed() {
     assert_eq!(&buffer, b"back");
     let report = ours.path().borrow().clone();
     assert_eq!((report.kind, report.changes), (Some(PathKind::DirectV4), 2));
-    assert!(report.why.contains("a test wants it"), "{report:?}");
+    assert!(report.reason.contains("a test wants it"), "{report:?}");
     // Both ends of this test have loopback addresses, so the accepting end learns the kind only from the dialling end.
     eventually("the other end agrees", || {
         theirs.path().borrow().kind == Some(PathKind::DirectV4)
@@ -377,7 +377,7 @@ async fn unused_sessions_are_evicted_for_new_ones() {
     assert!(all.get_or_open(id(1000)).is_ok());
     assert!(matches!(
         all.get_or_open(a.local().id),
-        Err(ConnectError::Ourselves)
+        Err(ConnectError::SelfDial)
     ));
 }
 

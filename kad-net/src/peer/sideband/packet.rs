@@ -1,6 +1,6 @@
 //! The encoding of the packets beside QUIC, and the authentication of hole-punching packets.
 
-use crate::nat::relay::{MAX_DATAGRAM, SessionId};
+use crate::nat::relay::{CircuitId, MAX_DATAGRAM};
 
 const PUNCH: u8 = 0x01;
 const RELAY: u8 = 0x02;
@@ -19,9 +19,9 @@ pub(crate) const MAX_PACKET: usize = RELAY_HEADER + MAX_DATAGRAM;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Packet<'a> {
     /// `01 session(8) mac(8)`: opens the NAT of the sender and reveals its address to the receiver.
-    Punch { session: SessionId, mac: [u8; 8] },
+    Punch { session: CircuitId, mac: [u8; 8] },
     /// `02 session(8) datagram`: the same to and from a relay, which forwards it unchanged.
-    Relay { session: SessionId, datagram: &'a [u8] },
+    Relay { session: CircuitId, datagram: &'a [u8] },
     /// `03 nonce(16)`: proves that the destination address is reachable.
     Probe { nonce: [u8; 16] },
 }
@@ -34,14 +34,14 @@ impl<'a> Packet<'a> {
             PUNCH => {
                 let (session, mac) = body.split_first_chunk()?;
                 Some(Self::Punch {
-                    session: SessionId(u64::from_be_bytes(*session)),
+                    session: CircuitId(u64::from_be_bytes(*session)),
                     mac: mac.try_into().ok()?,
                 })
             }
             RELAY => {
                 let (session, datagram) = body.split_first_chunk()?;
                 Some(Self::Relay {
-                    session: SessionId(u64::from_be_bytes(*session)),
+                    session: CircuitId(u64::from_be_bytes(*session)),
                     datagram,
                 })
             }
@@ -91,7 +91,7 @@ impl Side {
 pub(crate) struct PunchKey(pub(crate) [u8; 32]);
 
 impl PunchKey {
-    pub(crate) fn mac(&self, session: SessionId, from: Side) -> [u8; 8] {
+    pub(crate) fn mac(&self, session: CircuitId, from: Side) -> [u8; 8] {
         let mut message = [0; 9];
         message[..8].copy_from_slice(&session.0.to_be_bytes());
         message[8] = match from {
@@ -105,7 +105,7 @@ impl PunchKey {
     }
 
     /// Compares the MAC in constant time.
-    pub(crate) fn verify(&self, session: SessionId, from: Side, mac: [u8; 8]) -> bool {
+    pub(crate) fn verify(&self, session: CircuitId, from: Side, mac: [u8; 8]) -> bool {
         let differ = self
             .mac(session, from)
             .iter()
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn packets_have_the_documented_bytes() {
-        let session = SessionId(0x0102_0304_0506_0708);
+        let session = CircuitId(0x0102_0304_0506_0708);
         let punch = Packet::Punch { session, mac: [9; 8] };
         assert_eq!(bytes(&punch), [1, 1, 2, 3, 4, 5, 6, 7, 8, 9, 9, 9, 9, 9, 9, 9, 9]);
         let relay = Packet::Relay {
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_datagram_that_is_too_large_is_not_written() {
-        let session = SessionId(1);
+        let session = CircuitId(1);
         let (largest, larger) = ([0; MAX_DATAGRAM], [0; MAX_DATAGRAM + 1]);
         let mut to = [0; MAX_PACKET];
         assert_eq!(
@@ -189,15 +189,15 @@ mod tests {
     #[test]
     fn a_mac_is_of_one_session_one_side_and_one_key() {
         let key = PunchKey([1; 32]);
-        let mac = key.mac(SessionId(5), Side::Initiator);
-        assert!(key.verify(SessionId(5), Side::Initiator, mac));
-        assert!(!key.verify(SessionId(5), Side::Responder, mac));
-        assert!(!key.verify(SessionId(6), Side::Initiator, mac));
-        assert!(!PunchKey([2; 32]).verify(SessionId(5), Side::Initiator, mac));
+        let mac = key.mac(CircuitId(5), Side::Initiator);
+        assert!(key.verify(CircuitId(5), Side::Initiator, mac));
+        assert!(!key.verify(CircuitId(5), Side::Responder, mac));
+        assert!(!key.verify(CircuitId(6), Side::Initiator, mac));
+        assert!(!PunchKey([2; 32]).verify(CircuitId(5), Side::Initiator, mac));
         for bit in 0..64 {
             let mut other = mac;
             other[bit / 8] ^= 1 << (bit % 8);
-            assert!(!key.verify(SessionId(5), Side::Initiator, other));
+            assert!(!key.verify(CircuitId(5), Side::Initiator, other));
         }
         assert_eq!(format!("{key:?}"), "PunchKey");
     }

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use super::packet::{PunchKey, Side};
 use crate::mutex::Mutex;
-use crate::nat::relay::SessionId;
+use crate::nat::relay::CircuitId;
 use crate::quic::address::canonical;
 use crate::quic::counters::Count;
 
@@ -22,7 +22,7 @@ const MAX_QUEUED_PUNCHES: usize = 16;
 /// All circuits with expected packets.
 #[derive(Default)]
 pub(crate) struct PunchTable {
-    entries: Mutex<HashMap<SessionId, Entry>>,
+    entries: Mutex<HashMap<CircuitId, Entry>>,
 }
 
 struct Entry {
@@ -45,7 +45,7 @@ pub(crate) enum PunchEvent {
 
 /// The hole-punching packets of one peer, until this is dropped.
 pub(crate) struct PunchReceiver {
-    session: SessionId,
+    session: CircuitId,
     events: mpsc::Receiver<PunchEvent>,
     table: Arc<PunchTable>,
 }
@@ -71,7 +71,7 @@ impl PunchTable {
     /// `None` if too many are expected, or those of this circuit already.
     pub(crate) fn expect(
         self: &Arc<Self>,
-        session: SessionId,
+        session: CircuitId,
         key: PunchKey,
         side: Side,
     ) -> Option<PunchReceiver> {
@@ -96,7 +96,7 @@ impl PunchTable {
     }
 
     /// Handles one packet. Returns the counter to increment.
-    pub(crate) fn take(&self, session: SessionId, mac: [u8; 8], from: SocketAddr) -> Count {
+    pub(crate) fn take(&self, session: CircuitId, mac: [u8; 8], from: SocketAddr) -> Count {
         let mut entries = self.entries.lock();
         match entries.get_mut(&session) {
             Some(entry) if entry.key.verify(session, entry.peer, mac) => {

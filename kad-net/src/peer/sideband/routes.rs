@@ -17,7 +17,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use crate::mutex::Mutex;
-use crate::nat::relay::SessionId;
+use crate::nat::relay::CircuitId;
 use crate::quic::address::{VIRTUAL_PREFIX, canonical};
 
 /// Concurrent routes: two relays for each of about thirty peers. Full: no further relayed connection is possible.
@@ -45,9 +45,9 @@ pub(crate) struct RouteTable {
 struct Inner {
     counter: u64,
     /// Virtual addresses by relay and session, for received packets.
-    virtual_addresses: HashMap<(SocketAddr, SessionId), SocketAddr>,
+    virtual_addresses: HashMap<(SocketAddr, CircuitId), SocketAddr>,
     /// Relays and sessions by virtual address, for sent packets.
-    circuits: HashMap<SocketAddr, (SocketAddr, SessionId)>,
+    circuits: HashMap<SocketAddr, (SocketAddr, CircuitId)>,
 }
 
 /// A route to one peer through a relay, until it is dropped.
@@ -79,7 +79,7 @@ impl Drop for Route {
 
 impl RouteTable {
     /// Adds the route through a circuit at a relay. `None` if there are too many, or one for this circuit exists.
-    pub(crate) fn add(self: &Arc<Self>, relay: SocketAddr, session: SessionId) -> Option<Route> {
+    pub(crate) fn add(self: &Arc<Self>, relay: SocketAddr, session: CircuitId) -> Option<Route> {
         let key = (canonical(relay), session);
         let mut inner = self.inner.lock();
         if inner.circuits.len() >= MAX_ROUTES || inner.virtual_addresses.contains_key(&key) {
@@ -106,12 +106,12 @@ impl RouteTable {
     }
 
     /// The relay and the session of a virtual address.
-    pub(crate) fn resolve(&self, virtual_address: SocketAddr) -> Option<(SocketAddr, SessionId)> {
+    pub(crate) fn resolve(&self, virtual_address: SocketAddr) -> Option<(SocketAddr, CircuitId)> {
         self.inner.lock().circuits.get(&virtual_address).copied()
     }
 
     /// The virtual address of the other end, if a RELAY packet belongs to a route of this node.
-    pub(crate) fn source(&self, relay: SocketAddr, session: SessionId) -> Option<SocketAddr> {
+    pub(crate) fn source(&self, relay: SocketAddr, session: CircuitId) -> Option<SocketAddr> {
         self.inner
             .lock()
             .virtual_addresses

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::routes::{MAX_ROUTES, Route};
 use super::*;
 use crate::nat::relay::RelayConfig;
-use crate::peer::Hooks;
+use crate::peer::PeerExtension;
 use crate::peer::session::connection::Protocol;
 use crate::peer::session::path::PathInfo;
 use crate::peer::session::path::PathKind;
@@ -30,7 +30,7 @@ fn node(n: u8, host: [u8; 4]) -> QuicTransport {
         rate: 64 << 20,
         ..RelayConfig::default()
     };
-    config.reach.relay = Some(relay);
+    config.nat.relay = Some(relay);
     QuicTransport::bind(config).unwrap()
 }
 
@@ -73,7 +73,7 @@ async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
 struct RelayedPair {
     relay: QuicTransport,
     ends: [QuicTransport; 2],
-    session: SessionId,
+    session: CircuitId,
 }
 
 impl RelayedPair {
@@ -177,7 +177,7 @@ async fn a_relay_forwards_only_between_the_two_ends_of_a_circuit() {
     }
     // An end names a session that is not there.
     let one = &pair.ends[0];
-    let session = SessionId(pair.session.0 ^ 1);
+    let session = CircuitId(pair.session.0 ^ 1);
     one.peers.sideband.send(
         relay,
         Packet::Relay {
@@ -236,7 +236,7 @@ async fn a_node_accepts_relayed_packets_only_from_the_relay_of_an_open_route() {
 #[tokio::test]
 async fn a_hole_punching_packet_counts_only_with_the_mac_of_the_peer_and_while_it_is_expected() {
     let [one, other] = [node(2, [127, 0, 0, 2]), node(3, [127, 0, 0, 3])];
-    let (session, key) = (SessionId(0xabcd), PunchKey([5; 32]));
+    let (session, key) = (CircuitId(0xabcd), PunchKey([5; 32]));
     let mut punches = one
         .peers
         .sideband
@@ -260,8 +260,8 @@ async fn a_hole_punching_packet_counts_only_with_the_mac_of_the_peer_and_while_i
     };
     let forged = Packet::Punch { session, mac: [1; 8] };
     let elsewhere = Packet::Punch {
-        session: SessionId(1),
-        mac: key.mac(SessionId(1), Side::Responder),
+        session: CircuitId(1),
+        mac: key.mac(CircuitId(1), Side::Responder),
     };
     for packet in [reflected, forged, elsewhere] {
         other.peers.sideband.send(address(&one), packet);
@@ -374,12 +374,12 @@ async fn virtual_addresses_are_neither_accepted_nor_used_on_udp_sockets() {
     let sideband = &node.peers.sideband;
     let route = sideband
         .routes
-        .add(([127, 0, 0, 1], 4000).into(), SessionId(1))
+        .add(([127, 0, 0, 1], 4000).into(), CircuitId(1))
         .unwrap();
     let socket = Socket::open(([127, 0, 0, 1], 0).into()).unwrap();
     let alive = node.state.tasks.token().unwrap();
     let counters = node.state.sockets.clone();
-    let hooks = Arc::new(Hooks::new(counters.clone(), Clock::new()));
+    let hooks = Arc::new(PeerExtension::new(counters.clone(), Clock::new()));
     let own = DemuxSocket::wrap(socket, counters, hooks, alive);
     for (from, left) in [(route.virtual_address(), 0), (([127, 0, 0, 1], 9).into(), 20)] {
         let mut meta = quinn::udp::RecvMeta {
@@ -412,19 +412,19 @@ async fn routes_are_limited_and_unpredictable() {
     let relay = SocketAddr::from(([127, 0, 0, 1], 4000));
     let [sideband, other_sideband] = [&one.peers.sideband, &other.peers.sideband];
     let mut routes: Vec<_> = (0..MAX_ROUTES as u64)
-        .map(|n| sideband.routes.add(relay, SessionId(n)).unwrap())
+        .map(|n| sideband.routes.add(relay, CircuitId(n)).unwrap())
         .collect();
-    assert!(sideband.routes.add(relay, SessionId(1000)).is_none(), "full");
+    assert!(sideband.routes.add(relay, CircuitId(1000)).is_none(), "full");
     routes.pop();
     assert!(
-        sideband.routes.add(relay, SessionId(3)).is_none(),
+        sideband.routes.add(relay, CircuitId(3)).is_none(),
         "one route for each session"
     );
     assert!(
-        sideband.routes.add(relay, SessionId(1000)).is_some(),
+        sideband.routes.add(relay, CircuitId(1000)).is_some(),
         "the limit is no longer reached"
     );
-    let same = other_sideband.routes.add(relay, SessionId(0)).unwrap();
+    let same = other_sideband.routes.add(relay, CircuitId(0)).unwrap();
     assert_ne!(same.virtual_address(), routes[0].virtual_address());
     assert!(
         routes
@@ -437,7 +437,7 @@ async fn routes_are_limited_and_unpredictable() {
 async fn queued_relayed_datagrams_are_limited() {
     let node = node(2, [127, 0, 0, 2]);
     let relay = SocketAddr::from(([127, 0, 0, 1], 4000));
-    let _route = node.peers.sideband.routes.add(relay, SessionId(1)).unwrap();
+    let _route = node.peers.sideband.routes.add(relay, CircuitId(1)).unwrap();
     // A QUIC packet for the endpoint of applications, of 1 KiB.
     let datagram = [&[0x40, 0x80, 0][..], &[0; 1021]].concat();
     let packet = [&[2][..], &1u64.to_be_bytes(), &datagram].concat();
@@ -455,7 +455,7 @@ async fn queued_relayed_datagrams_are_limited() {
 async fn relayed_peers_do_not_share_the_connection_limit_of_one_host() {
     let node = node(2, [127, 0, 0, 2]);
     let relay = SocketAddr::from(([127, 0, 0, 1], 4000));
-    let route = node.peers.sideband.routes.add(relay, SessionId(1)).unwrap();
+    let route = node.peers.sideband.routes.add(relay, CircuitId(1)).unwrap();
     // All virtual addresses lie in one /64, for which real peers share a few connections.
     assert!(node.state.source(route.virtual_address().ip()).is_unknown());
     assert!(!node.state.source("2001:db8::1".parse().unwrap()).is_unknown());

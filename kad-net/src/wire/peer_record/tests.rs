@@ -24,7 +24,7 @@ fn full() -> PeerRecord<SocketAddr> {
             candidate(Observed, "203.0.113.7:5000"),
             candidate(Lan, "192.168.0.7:4001"),
         ],
-        class: NatClass::EndpointIndependent,
+        class: NatMapping::EndpointIndependent,
         relays: vec![relay(7, "198.51.100.1:4001"), relay(8, "198.51.100.2:4001")],
         is_server: false,
     }
@@ -111,7 +111,7 @@ fn unknown_fields_of_later_versions_are_skipped() {
     assert_eq!(peer_record.candidates, [candidate(Observed, "203.0.113.7:4001")]);
     assert_eq!(
         (peer_record.class, peer_record.is_server),
-        (NatClass::Unknown, true)
+        (NatMapping::Unknown, true)
     );
 }
 
@@ -125,7 +125,7 @@ fn the_largest_peer_record_is_well_below_the_limit() {
     };
     let value = PeerRecord {
         candidates: vec![one; MAX_CANDIDATES],
-        class: NatClass::EndpointDependent,
+        class: NatMapping::EndpointDependent,
         relays: (0..MAX_RESERVED).map(|_| relay(1, "1.1.1.1:4001")).collect(),
         is_server: true,
     };

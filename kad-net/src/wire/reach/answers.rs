@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kad_core::Duration;
 
 use super::{
-    ReachAnswer, ReachRefusal, ReachRequest, begin, kind, read_host, read_session, read_wait, requests,
+    NatRefusal, NatRequest, NatResponse, begin, kind, read_host, read_session, read_wait, requests,
     write_host, write_session, write_wait,
 };
 use crate::wire::body::{BodyReader, BodyWriter};
@@ -19,12 +19,12 @@ const SIZE_HINT: usize = 64;
 /// Number of the extension with the other address in the answer to HELLO.
 const EXTENSION_ALSO: u16 = 1;
 
-impl ReachAnswer {
+impl NatResponse {
     /// Encodes the answer to `asked`.
     ///
     /// # Errors
     /// Not for fields within their limits; see [`EncodeError`].
-    pub fn encode(&self, asked: &ReachRequest) -> Result<Bytes, EncodeError> {
+    pub fn encode(&self, asked: &NatRequest) -> Result<Bytes, EncodeError> {
         encode(self, requests::kind(asked))
     }
 
@@ -32,7 +32,7 @@ impl ReachAnswer {
     ///
     /// # Errors
     /// None; see [`EncodeError`].
-    pub fn refusal(why: ReachRefusal) -> Result<Bytes, EncodeError> {
+    pub fn refusal(why: NatRefusal) -> Result<Bytes, EncodeError> {
         encode(&Self::Refused(why), 0)
     }
 
@@ -40,18 +40,18 @@ impl ReachAnswer {
     ///
     /// # Errors
     /// If the frame is not a valid answer to that request.
-    pub fn decode(frame: &Bytes, asked: &ReachRequest, scope: Scope) -> Result<Self, DecodeError> {
+    pub fn decode(frame: &Bytes, asked: &NatRequest, scope: Scope) -> Result<Self, DecodeError> {
         let (kind, mut body) = begin(frame)?;
         let asked = requests::kind(asked);
         let answer = match asked {
-            _ if kind == kind::REFUSED => Self::Refused(ReachRefusal::of_number(body.value()?)),
-            _ if kind != asked | kind::ANSWER => return Err(DecodeError::UnexpectedAnswer(kind)),
+            _ if kind == kind::REFUSED => Self::Refused(NatRefusal::of_number(body.value()?)),
+            _ if kind != asked | kind::ANSWER => return Err(DecodeError::UnexpectedResponse(kind)),
             kind::HELLO => {
                 return Ok(Self::Hello {
                     observed: read_socket(&mut body)?,
                     is_server: read_flag(&mut body)?,
                     relays: read_flag(&mut body)?,
-                    also: body
+                    other_address: body
                         .finish_with(Some(EXTENSION_ALSO))?
                         .map(read_also)
                         .transpose()?,
@@ -61,16 +61,16 @@ impl ReachAnswer {
                 lifetime: Duration::from_secs(body.value()?),
                 limits: body.value()?,
             },
-            kind::KEEP => Self::Kept {
+            kind::KEEP => Self::Refreshed {
                 observed: read_socket(&mut body)?,
             },
             kind::OPEN => Self::Opened {
                 session: read_session(&mut body)?,
                 peer_host: read_host(&mut body)?,
-                seen: read_socket(&mut body)?,
+                observed: read_socket(&mut body)?,
                 limits: body.value()?,
             },
-            kind::MEET => Self::Meet {
+            kind::MEET => Self::Sync {
                 wait: read_wait(&mut body)?,
             },
             kind::CANDIDATES => {
@@ -85,18 +85,18 @@ impl ReachAnswer {
     }
 }
 
-fn encode(answer: &ReachAnswer, asked: u8) -> Result<Bytes, EncodeError> {
+fn encode(answer: &NatResponse, asked: u8) -> Result<Bytes, EncodeError> {
     let kind = match answer {
-        ReachAnswer::Refused(_) => kind::REFUSED,
+        NatResponse::Refused(_) => kind::REFUSED,
         _ => asked | kind::ANSWER,
     };
     let mut body = BodyWriter::new(kind, 0, SIZE_HINT);
     match answer {
-        ReachAnswer::Hello {
+        NatResponse::Hello {
             observed,
             is_server,
             relays,
-            also,
+            other_address: also,
         } => {
             write_socket(&mut body, *observed)?;
             body.value(&[u8::from(*is_server), u8::from(*relays)])?;
@@ -106,16 +106,16 @@ fn encode(answer: &ReachAnswer, asked: u8) -> Result<Bytes, EncodeError> {
                 return body.finish_with(Some((EXTENSION_ALSO, &extension.into_part())));
             }
         }
-        ReachAnswer::Done => {}
-        ReachAnswer::Reserved { lifetime, limits } => {
+        NatResponse::Done => {}
+        NatResponse::Reserved { lifetime, limits } => {
             body.value(&lifetime.as_secs())?;
             body.value(limits)?;
         }
-        ReachAnswer::Kept { observed } => write_socket(&mut body, *observed)?,
-        ReachAnswer::Opened {
+        NatResponse::Refreshed { observed } => write_socket(&mut body, *observed)?,
+        NatResponse::Opened {
             session,
             peer_host,
-            seen,
+            observed: seen,
             limits,
         } => {
             write_session(&mut body, *session)?;
@@ -123,9 +123,9 @@ fn encode(answer: &ReachAnswer, asked: u8) -> Result<Bytes, EncodeError> {
             write_socket(&mut body, *seen)?;
             body.value(limits)?;
         }
-        ReachAnswer::Meet { wait } => write_wait(&mut body, *wait)?,
-        ReachAnswer::Candidates { class, candidates } => write_candidates(&mut body, *class, candidates)?,
-        ReachAnswer::Refused(why) => body.value(&(*why as u8))?,
+        NatResponse::Sync { wait } => write_wait(&mut body, *wait)?,
+        NatResponse::Candidates { class, candidates } => write_candidates(&mut body, *class, candidates)?,
+        NatResponse::Refused(why) => body.value(&(*why as u8))?,
     }
     body.finish()
 }

@@ -5,7 +5,7 @@ use crate::wire::DecodeError;
 /// Why a node refuses a NAT traversal request. The discriminant is the number on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum ReachRefusal {
+pub enum NatRefusal {
     /// The request is unknown, or the node does not offer this service.
     #[error("the peer does not support this request")]
     Unsupported = 0,
@@ -44,7 +44,7 @@ pub enum ReachRefusal {
     AddressChanged = 11,
 }
 
-impl ReachRefusal {
+impl NatRefusal {
     /// An unknown reason counts as [`Unsupported`](Self::Unsupported), which is permanent.
     pub(super) const fn of_number(number: u8) -> Self {
         match number {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kad_core::NodeId;
 
 use super::{
-    ReachRequest, begin, kind, read_host, read_session, read_wait, write_host, write_session, write_wait,
+    NatRequest, begin, kind, read_host, read_session, read_wait, write_host, write_session, write_wait,
 };
 use crate::nat::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES};
 use crate::wire::body::{BodyReader, BodyWriter};
@@ -16,24 +16,24 @@ use crate::wire::{DecodeError, EncodeError, Scope, read_socket, write_socket};
 /// Enough for all requests; the padded ones are the largest.
 const SIZE_HINT: usize = CHECK_BYTES;
 
-pub(super) const fn kind(request: &ReachRequest) -> u8 {
+pub(super) const fn kind(request: &NatRequest) -> u8 {
     match request {
-        ReachRequest::Hello => kind::HELLO,
-        ReachRequest::Check { .. } => kind::CHECK,
-        ReachRequest::DialBack { .. } => kind::DIAL_BACK,
-        ReachRequest::Reserve => kind::RESERVE,
-        ReachRequest::Keep => kind::KEEP,
-        ReachRequest::Release => kind::RELEASE,
-        ReachRequest::Open { .. } => kind::OPEN,
-        ReachRequest::Incoming { .. } => kind::INCOMING,
-        ReachRequest::Close { .. } => kind::CLOSE,
-        ReachRequest::Meet { .. } => kind::MEET,
-        ReachRequest::Go { .. } => kind::GO,
-        ReachRequest::Candidates { .. } => kind::CANDIDATES,
+        NatRequest::Hello => kind::HELLO,
+        NatRequest::Check { .. } => kind::CHECK,
+        NatRequest::DialBack { .. } => kind::DIAL_BACK,
+        NatRequest::Reserve => kind::RESERVE,
+        NatRequest::Refresh => kind::KEEP,
+        NatRequest::Release => kind::RELEASE,
+        NatRequest::Open { .. } => kind::OPEN,
+        NatRequest::Incoming { .. } => kind::INCOMING,
+        NatRequest::Close { .. } => kind::CLOSE,
+        NatRequest::SyncRequest { .. } => kind::MEET,
+        NatRequest::Sync { .. } => kind::GO,
+        NatRequest::Candidates { .. } => kind::CANDIDATES,
     }
 }
 
-impl ReachRequest {
+impl NatRequest {
     /// Encodes the request. CHECK and DIAL_BACK are padded to the size of the packets that they cause.
     ///
     /// # Errors
@@ -48,7 +48,7 @@ impl ReachRequest {
     /// check all other addresses.
     ///
     /// # Errors
-    /// If the frame is not a valid request; answer with [`ReachRefusal::of_error`](super::ReachRefusal::of_error).
+    /// If the frame is not a valid request; answer with [`NatRefusal::of_error`](super::NatRefusal::of_error).
     pub fn decode(frame: &Bytes, scope: Scope) -> Result<Self, DecodeError> {
         let (kind, mut body) = begin(frame)?;
         let request = read(kind, &mut body, scope)?;
@@ -71,17 +71,17 @@ fn write_padded(
     body.bytes(&vec![0; padding])
 }
 
-fn write(body: &mut BodyWriter, request: &ReachRequest) -> Result<(), EncodeError> {
+fn write(body: &mut BodyWriter, request: &NatRequest) -> Result<(), EncodeError> {
     match request {
-        ReachRequest::Hello | ReachRequest::Reserve | ReachRequest::Keep | ReachRequest::Release => Ok(()),
-        ReachRequest::Check { address, nonce } => write_padded(body, *address, nonce, CHECK_BYTES),
-        ReachRequest::DialBack { address, nonce } => write_padded(body, *address, nonce, DIAL_BACK_BYTES),
-        ReachRequest::Open { to } => body.value(&to.to_bytes()),
-        ReachRequest::Incoming {
+        NatRequest::Hello | NatRequest::Reserve | NatRequest::Refresh | NatRequest::Release => Ok(()),
+        NatRequest::Check { address, nonce } => write_padded(body, *address, nonce, CHECK_BYTES),
+        NatRequest::DialBack { address, nonce } => write_padded(body, *address, nonce, DIAL_BACK_BYTES),
+        NatRequest::Open { to } => body.value(&to.to_bytes()),
+        NatRequest::Incoming {
             session,
             from,
             from_host,
-            seen,
+            observed: seen,
             limits,
         } => {
             write_session(body, *session)?;
@@ -90,52 +90,52 @@ fn write(body: &mut BodyWriter, request: &ReachRequest) -> Result<(), EncodeErro
             write_socket(body, *seen)?;
             body.value(limits)
         }
-        ReachRequest::Close { session } | ReachRequest::Meet { session } => write_session(body, *session),
-        ReachRequest::Go { session, wait } => {
+        NatRequest::Close { session } | NatRequest::SyncRequest { session } => write_session(body, *session),
+        NatRequest::Sync { session, wait } => {
             write_session(body, *session)?;
             write_wait(body, *wait)
         }
-        ReachRequest::Candidates { class, candidates } => write_candidates(body, *class, candidates),
+        NatRequest::Candidates { class, candidates } => write_candidates(body, *class, candidates),
     }
 }
 
-fn read(kind: u8, body: &mut BodyReader<'_>, scope: Scope) -> Result<ReachRequest, DecodeError> {
+fn read(kind: u8, body: &mut BodyReader<'_>, scope: Scope) -> Result<NatRequest, DecodeError> {
     Ok(match kind {
-        kind::HELLO => ReachRequest::Hello,
+        kind::HELLO => NatRequest::Hello,
         kind::CHECK | kind::DIAL_BACK => {
             let (address, nonce) = (read_socket(body)?, body.value()?);
             let _padding = body.bytes()?;
             match kind {
-                kind::CHECK => ReachRequest::Check { address, nonce },
-                _ => ReachRequest::DialBack { address, nonce },
+                kind::CHECK => NatRequest::Check { address, nonce },
+                _ => NatRequest::DialBack { address, nonce },
             }
         }
-        kind::RESERVE => ReachRequest::Reserve,
-        kind::KEEP => ReachRequest::Keep,
-        kind::RELEASE => ReachRequest::Release,
-        kind::OPEN => ReachRequest::Open {
+        kind::RESERVE => NatRequest::Reserve,
+        kind::KEEP => NatRequest::Refresh,
+        kind::RELEASE => NatRequest::Release,
+        kind::OPEN => NatRequest::Open {
             to: NodeId::from_bytes(body.value()?),
         },
-        kind::INCOMING => ReachRequest::Incoming {
+        kind::INCOMING => NatRequest::Incoming {
             session: read_session(body)?,
             from: NodeId::from_bytes(body.value()?),
             from_host: read_host(body)?,
-            seen: read_socket(body)?,
+            observed: read_socket(body)?,
             limits: body.value()?,
         },
-        kind::CLOSE => ReachRequest::Close {
+        kind::CLOSE => NatRequest::Close {
             session: read_session(body)?,
         },
-        kind::MEET => ReachRequest::Meet {
+        kind::MEET => NatRequest::SyncRequest {
             session: read_session(body)?,
         },
-        kind::GO => ReachRequest::Go {
+        kind::GO => NatRequest::Sync {
             session: read_session(body)?,
             wait: read_wait(body)?,
         },
         kind::CANDIDATES => {
             let (class, candidates) = read_candidates(body, scope)?;
-            ReachRequest::Candidates { class, candidates }
+            NatRequest::Candidates { class, candidates }
         }
         unknown => return Err(DecodeError::UnknownKind(unknown)),
     })

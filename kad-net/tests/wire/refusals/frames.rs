@@ -167,7 +167,7 @@ fn an_answer_to_another_request_is_refused() {
         .unwrap();
     assert_eq!(
         answer(&nodes, &Request::Ping),
-        Err(DecodeError::UnexpectedAnswer(0x82))
+        Err(DecodeError::UnexpectedResponse(0x82))
     );
     let store = Request::Store { entries: Vec::new() };
     let verdicts = vec![Verdict::Stored];

@@ -5,7 +5,7 @@ use std::fmt;
 use clap::Args;
 use futures::stream::{self, StreamExt as _};
 use kad_core::{Holder, Key, Kind, ReplicaClass, UnixTime};
-use kad_node::files::holdings::{Forgotten, Holding, HoldingKind, Holdings, HoldingsError, Listing};
+use kad_node::files::holdings::{OfflinePins, OfflinePinsError, PinInfo, PinKind, PinListing, Unpinned};
 use kad_node::{Node, NodeError};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -20,10 +20,10 @@ use crate::cli::progress::Progress;
 /// Records whose replicas are counted at a time: a sixteenth of the queries of an application.
 const MAX_CENSUSES: usize = 16;
 
-impl From<HoldingsError> for Failure {
-    fn from(error: HoldingsError) -> Self {
+impl From<OfflinePinsError> for Failure {
+    fn from(error: OfflinePinsError) -> Self {
         match error {
-            HoldingsError::NoRecords { .. } | HoldingsError::Directory(_) => {
+            OfflinePinsError::NoRecords { .. } | OfflinePinsError::Directory(_) => {
                 Self::usage(error).with_hint("give the directory of a node with --data")
             }
             _ => Self::usage(error),
@@ -52,8 +52,8 @@ pub(crate) async fn list(args: ListArgs) -> CommandResult {
     let mut pinned = match ControlClient::connect(&data).await {
         Ok(mut node) => node.query(Request::Pinned).await?,
         Err(_) => {
-            let holdings = Holdings::open(&data, &settings.network, &settings.parameters)?;
-            PinList::new(&holdings.list(UnixTime::system())?, k)
+            let holdings = OfflinePins::open(&data, &settings.network, &settings.parameters)?;
+            PinReport::new(&holdings.list(UnixTime::system())?, k)
         }
     };
     if join.has_bootstrap()? {
@@ -72,8 +72,8 @@ pub(crate) async fn list(args: ListArgs) -> CommandResult {
 }
 
 /// The answer to `pin rm`.
-pub(crate) fn unpinned(key: Key, removed: Option<Forgotten>) -> CommandResult {
-    let Some(Forgotten { records, shared, .. }) = removed else {
+pub(crate) fn unpinned(key: Key, removed: Option<Unpinned>) -> CommandResult {
+    let Some(Unpinned { records, shared, .. }) = removed else {
         return Err(Failure::new(format!(
             "{key} is not pinned here; 'kad-node pin ls' lists what is"
         )));
@@ -90,7 +90,7 @@ pub(crate) fn unpinned(key: Key, removed: Option<Forgotten>) -> CommandResult {
 
 /// The pinned files and records of a node, as `--json` prints them.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct PinList {
+pub(crate) struct PinReport {
     pinned: Vec<PinEntry>,
     /// Number of further entries that are not listed.
     more: u64,
@@ -102,7 +102,7 @@ pub(crate) struct PinList {
 struct PinEntry {
     key: String,
     #[serde(flatten)]
-    what: PinKind,
+    what: EntryKind,
     bytes: u64,
     records: u64,
     /// Records that are not on this disk.
@@ -120,7 +120,7 @@ struct PinEntry {
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "what", rename_all = "lowercase")]
-enum PinKind {
+enum EntryKind {
     File {
         encrypted: bool,
         code: Option<String>,
@@ -149,13 +149,13 @@ struct ReplicaCounts {
     records_counted: usize,
 }
 
-impl PinList {
+impl PinReport {
     /// `k` is the number of replicas of a record in this network.
-    pub(crate) fn new(listing: &Listing, k: usize) -> Self {
-        let rows = listing.holdings.iter().map(|holding| PinEntry::new(holding, k));
+    pub(crate) fn new(listing: &PinListing, k: usize) -> Self {
+        let rows = listing.pins.iter().map(|holding| PinEntry::new(holding, k));
         Self {
             pinned: rows.collect(),
-            more: listing.more,
+            more: listing.omitted,
             damaged: listing.damaged,
         }
     }
@@ -176,7 +176,7 @@ impl PinList {
         let (mut counts, total) = (vec![Vec::new(); self.pinned.len()], records.len());
         let progress = Progress::items("counting replicas", total);
         let counting = stream::iter(records)
-            .map(|(index, key, kind, seq)| async move { (index, seq, node.census(key, kind).await) })
+            .map(|(index, key, kind, seq)| async move { (index, seq, node.holders(key, kind).await) })
             .buffer_unordered(MAX_CENSUSES);
         let mut counting = std::pin::pin!(counting.enumerate());
         while let Some((done, (index, seq, census))) = counting.next().await {
@@ -216,31 +216,31 @@ impl ReplicaCounts {
 }
 
 impl PinEntry {
-    fn new(holding: &Holding, k: usize) -> Self {
+    fn new(holding: &PinInfo, k: usize) -> Self {
         let class = match holding.kind {
-            HoldingKind::File { replicas, .. } => replicas,
+            PinKind::File { replicas, .. } => replicas,
             _ => ReplicaClass::All,
         };
         let what = match holding.kind {
-            HoldingKind::File {
+            PinKind::File {
                 is_encrypted, code, ..
-            } => PinKind::File {
+            } => EntryKind::File {
                 encrypted: is_encrypted,
                 code: code.map(|code| code.to_string()),
             },
-            HoldingKind::Wanted => PinKind::Wanted,
-            HoldingKind::Mutable { seq, is_deleted } => PinKind::Mutable {
+            PinKind::Pending => EntryKind::Wanted,
+            PinKind::Mutable { seq, is_deleted } => EntryKind::Mutable {
                 seq,
                 deleted: is_deleted,
             },
-            HoldingKind::Provider {
+            PinKind::Provider {
                 provider,
                 is_withdrawn,
-            } => PinKind::Provider {
+            } => EntryKind::Provider {
                 provider: provider.to_string(),
                 withdrawn: is_withdrawn,
             },
-            _ => PinKind::Value,
+            _ => EntryKind::Value,
         };
         Self {
             key: holding.key.to_string(),
@@ -248,8 +248,8 @@ impl PinEntry {
             bytes: holding.bytes,
             records: holding.records,
             missing: holding.missing,
-            expires: holding.until.map(date),
-            expires_unix: holding.until.map(UnixTime::as_secs),
+            expires: holding.expires.map(date),
+            expires_unix: holding.expires.map(UnixTime::as_secs),
             replicas: class.of(k),
             copies: None,
             sample: holding.sample.iter().map(ToString::to_string).collect(),
@@ -257,7 +257,7 @@ impl PinEntry {
     }
 }
 
-impl PinKind {
+impl EntryKind {
     /// Kind and oldest version of the records that count as replicas. `None` for announcements: a holder reports that
     /// it has providers of a key, but not which.
     const fn counted(&self) -> Option<(Kind, u64)> {
@@ -269,7 +269,7 @@ impl PinKind {
     }
 }
 
-impl fmt::Display for PinList {
+impl fmt::Display for PinReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let replicas = "replicas (min / median / max)";
         let mut table = table(&["key", "what", "bytes", "records", "expires", replicas]);
@@ -316,7 +316,7 @@ impl fmt::Display for ReplicaCounts {
     }
 }
 
-impl fmt::Display for PinKind {
+impl fmt::Display for EntryKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File { encrypted, code } => {

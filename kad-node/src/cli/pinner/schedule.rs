@@ -50,7 +50,7 @@ impl Schedule {
         let is_due = |file: &&PinnedFile| {
             let entry = self.files.get(&file.key);
             // A complete file that is marked as incomplete in the list was unpinned and pinned again.
-            entry.is_none_or(|entry| entry.at <= now || entry.last == Outcome::Complete && !file.is_whole)
+            entry.is_none_or(|entry| entry.at <= now || entry.last == Outcome::Complete && !file.is_complete)
         };
         files.iter().filter(is_due).copied().collect()
     }
@@ -83,7 +83,7 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use kad_core::{NetworkId, Parameters, UnixTime};
-    use kad_node::files::pinned::PinnedFiles;
+    use kad_node::files::pinned::PinList;
 
     use super::*;
 
@@ -94,9 +94,9 @@ mod tests {
     fn files(count: u64) -> Vec<PinnedFile> {
         let dir = tempfile::tempdir().unwrap();
         let network = NetworkId::new("test", &Parameters::default());
-        let mut list = PinnedFiles::open(dir.path(), network).unwrap();
+        let mut list = PinList::open(dir.path(), network).unwrap();
         list.add((0..count).map(key), UnixTime::from_secs(1)).unwrap();
-        (0..count).for_each(|number| list.note(key(number), true).unwrap());
+        (0..count).for_each(|number| list.set_complete(key(number), true).unwrap());
         list.files().to_vec()
     }
 
@@ -146,7 +146,7 @@ mod tests {
         let (mut schedule, mut files, start) = (Schedule::default(), files(1), Instant::now());
         schedule.record(key(0), Outcome::Complete, start);
         assert!(schedule.due(&files, start).is_empty());
-        files[0].is_whole = false;
+        files[0].is_complete = false;
         assert_eq!(keys(&schedule.due(&files, start)), [key(0)]);
     }
 

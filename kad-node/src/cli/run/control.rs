@@ -16,7 +16,7 @@ use crate::cli::arguments::{Membership, NetworkArgs};
 use crate::cli::control::{NEW_SOCKET, Request, SOCKET, read_line, write_line};
 use crate::cli::output::{CommandResult, Failure, Output};
 use crate::cli::parse::parse_key;
-use crate::cli::pin::list::{PinList, unpinned};
+use crate::cli::pin::list::{PinReport, unpinned};
 use crate::cli::pinner::Pinner;
 use crate::cli::proxy;
 use crate::cli::status::RunningNode;
@@ -105,7 +105,7 @@ impl Control {
             Request::Pinned => {
                 let wanted = pinner()?.files().keys();
                 let listing = node.files().pinned(wanted).await?;
-                Ok(Output::json_only(json!(PinList::new(&listing, self.k))))
+                Ok(Output::json_only(json!(PinReport::new(&listing, self.k))))
             }
             Request::Pin(keys) => {
                 let keys: Vec<Key> = keys.iter().map(key).collect::<Result<_, _>>()?;

@@ -121,7 +121,7 @@ async fn text(running: &RunningNode) -> Result<String, NodeError> {
         ("kad_repair_fetched_total", "Missing records fetched from other holders", number(core.records_pulled)),
         ("kad_repair_sent_total", "Missing records sent to other holders", number(core.records_pushed)),
         ("kad_repair_bytes_total", "Bytes sent and received for repairs", number(stats.repair_bytes)),
-        ("kad_republish_delay_seconds", "Delay of the most overdue own record", Some(core.late_by.as_secs_f64())),
+        ("kad_republish_delay_seconds", "Delay of the most overdue own record", Some(core.republish_lag.as_secs_f64())),
         ("kad_disk_free_bytes", "Free space on the disk of the store", disk.and_then(|disk| number(disk.free))),
         ("kad_disk_size_bytes", "Size of the disk of the store", disk.and_then(|disk| number(disk.size))),
         ("kad_uptime_seconds", "Time since the start", Some(running.started.elapsed().as_secs_f64())),

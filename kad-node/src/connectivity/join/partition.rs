@@ -41,7 +41,7 @@ pub(crate) async fn merge_partitions<A: WireAddress>(
     own: NodeId,
     contact: Contact<A>,
 ) {
-    let ask = Command::Ask {
+    let ask = Command::QueryPeer {
         contact: contact.clone(),
         target: own.to_key(),
     };

@@ -125,7 +125,7 @@ impl<A: WireAddress> ReachabilityCheck<A> {
         let mut dials: FuturesUnordered<_> = first.map(|contact| dial(transport, contact)).collect();
         dialled += dials.len();
         let mut started = Instant::now();
-        let (mut last_activity, mut last_progress) = (started, ProbeProgress::Unclear);
+        let (mut last_activity, mut last_progress) = (started, ProbeProgress::NoHelpers);
         let mut is_first_round = true;
         loop {
             let progress = match &*self.reachability.borrow_and_update() {
@@ -135,7 +135,7 @@ impl<A: WireAddress> ReachabilityCheck<A> {
             let now = Instant::now();
             let is_extended = matches!(
                 progress,
-                ProbeProgress::TooFew | ProbeProgress::Asked | ProbeProgress::Heard
+                ProbeProgress::TooFewProbes | ProbeProgress::Pending | ProbeProgress::Confirmed
             );
             if !is_extended && now >= started + self.timeout {
                 return false;
@@ -143,7 +143,7 @@ impl<A: WireAddress> ReachabilityCheck<A> {
             if progress != last_progress {
                 (last_progress, last_activity) = (progress, now);
             }
-            let needs_helpers = matches!(progress, ProbeProgress::Unclear | ProbeProgress::TooFew);
+            let needs_helpers = matches!(progress, ProbeProgress::NoHelpers | ProbeProgress::TooFewProbes);
             let may_dial = needs_helpers && dials.is_empty() && dialled < MAX_DIALS;
             tokio::select! {
                 changed = self.reachability.changed() => {

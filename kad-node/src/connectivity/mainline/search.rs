@@ -283,7 +283,7 @@ impl<A: WireAddress> Search<A> {
         if self.is_isolated() && self.role_choice == RoleChoice::Auto && !self.is_server() {
             tracing::info!("no other member was found in the Mainline DHT; this node waits for them");
             // This makes the node a server, unless it is known to be unreachable.
-            self.transport.reach().presume_reachable();
+            self.transport.reachability().assume_reachable();
             let is_server = |report: &NetworkReport| report.role == Role::Server;
             let _ = timeout(ROLE_SWITCH_TIMEOUT, wait_until(&self.report(), is_server)).await;
         }
@@ -477,7 +477,7 @@ impl<A: WireAddress> Search<A> {
     }
 
     fn report(&self) -> watch::Receiver<NetworkReport> {
-        self.transport.reach().network_report()
+        self.transport.reachability().network_report()
     }
 
     fn is_isolated(&self) -> bool {

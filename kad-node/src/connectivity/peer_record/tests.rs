@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use kad_net::memory::{Conditions, Network};
 use kad_net::nat::candidates::Candidate;
-use kad_net::nat::observation::NatClass;
+use kad_net::nat::observation::NatMapping;
 use kad_net::nat::reachability::ProbeProgress;
 
 use super::*;
@@ -63,10 +63,10 @@ fn relayed(relay: u8) -> Reachability<SocketAddr> {
     };
     Reachability {
         role: Role::Client,
-        probe_progress: ProbeProgress::Unclear,
+        probe_progress: ProbeProgress::NoHelpers,
         peer_record: PeerRecord {
             candidates: vec![observed],
-            class: NatClass::EndpointDependent,
+            class: NatMapping::EndpointDependent,
             relays: vec![kad_core::Contact::new(keypair(relay).node_id(), address(relay))],
             is_server: false,
         },
@@ -133,7 +133,7 @@ async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
     // A shutdown withdraws the record.
     client.shutdown().await.unwrap();
     let stopped = |found: Option<&NodeAddresses<SocketAddr>>| {
-        found.is_some_and(|found| found.peer_record.as_ref().is_some_and(PeerRecord::is_nowhere))
+        found.is_some_and(|found| found.peer_record.as_ref().is_some_and(PeerRecord::is_unreachable))
     };
     for node in &nodes {
         wait_until_found(node, keypair(9).node_id(), stopped).await;
@@ -184,7 +184,7 @@ async fn changed_addresses_are_published() {
 async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
     let unproven = Reachability {
         role: Role::Server,
-        probe_progress: ProbeProgress::Unclear,
+        probe_progress: ProbeProgress::NoHelpers,
         peer_record: PeerRecord {
             candidates: vec![Candidate {
                 address: address(200),
@@ -196,7 +196,7 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
     };
     let nothing = Reachability {
         role: Role::Client,
-        probe_progress: ProbeProgress::Unclear,
+        probe_progress: ProbeProgress::NoHelpers,
         peer_record: PeerRecord::default(),
     };
     let (network, nodes) = network(8).await;
@@ -260,7 +260,7 @@ async fn a_server_without_a_verified_address_publishes_no_record() {
             is_server,
             ..PeerRecord::default()
         };
-        let (role, probe_progress) = (Role::Server, ProbeProgress::Heard);
+        let (role, probe_progress) = (Role::Server, ProbeProgress::Confirmed);
         let reachability = Reachability {
             role,
             probe_progress,
@@ -282,11 +282,11 @@ async fn peer_records_of_denied_nodes_are_not_returned() {
     wait_until_found(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
     let list: DenyList = format!("node {}", client.id()).parse().unwrap();
     // Responses of others are filtered too.
-    nodes[1].deny(list.clone()).await.unwrap();
+    nodes[1].set_deny_list(list.clone()).await.unwrap();
     assert_eq!(nodes[1].find_node(client.id()).await.unwrap(), None);
     wait_until_found(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
     for node in [&nodes[0], &nodes[2], &nodes[3]] {
-        node.deny(list.clone()).await.unwrap();
+        node.set_deny_list(list.clone()).await.unwrap();
     }
     let other = node(&network, 10, Node::builder()).await;
     assert_eq!(other.find_node(client.id()).await.unwrap(), None);
@@ -298,7 +298,7 @@ async fn the_role_follows_reachability_and_others_notice() {
     let (sender, reachability) = watch::channel(relayed(2));
     let node = started(&network, 9, Node::builder(), Some(reachability)).await;
     let mut role = node.role();
-    assert!(node.is_client() && !node.stores());
+    assert!(node.is_client() && !node.is_storing());
     let is_known = async |wanted: bool| {
         let polling = async {
             loop {
@@ -318,7 +318,7 @@ async fn the_role_follows_reachability_and_others_notice() {
         });
         let wanted = if is_server { Role::Server } else { Role::Client };
         role.wait_for(|role| *role == wanted).await.unwrap();
-        assert_eq!((node.is_client(), node.stores()), (!is_server, is_server));
+        assert_eq!((node.is_client(), node.is_storing()), (!is_server, is_server));
         is_known(is_server).await;
     }
 }
@@ -336,7 +336,7 @@ async fn a_configured_role_does_not_follow_reachability() {
     .await;
     assert!(!node.is_client());
     sender.send_modify(|reachability| reachability.role = Role::Client);
-    sender.send_modify(|reachability| reachability.peer_record.class = NatClass::Unknown);
+    sender.send_modify(|reachability| reachability.peer_record.class = NatMapping::Unknown);
     tokio::task::yield_now().await;
     assert!(!node.is_client());
 }

@@ -68,7 +68,7 @@ impl<T: Transport> Driver<T> {
 
     fn respond(&mut self, reply_to: ReplyId, mut response: Response<T::Address>) {
         for contact in response.contacts_mut() {
-            self.parts.rpc.transport.complete(contact);
+            self.parts.rpc.transport.add_confirmed_addresses(contact);
         }
         match self.replies.remove(&reply_to) {
             Some(Requester::Peer(reply)) => {
@@ -194,12 +194,12 @@ impl<T: Transport> Driver<T> {
             };
             let reading = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
-                read().map(|reply| policy.of_reply(reply, unix_now()))
+                read().map(|reply| policy.filter_reply(reply, unix_now()))
             });
             let reply = match reading.await {
                 Ok(Ok(reply)) => reply,
                 Ok(Err(error)) => {
-                    storage.note_unreadable(&error);
+                    storage.on_read_error(&error);
                     StoreReply::Failed
                 }
                 Err(error) => {
@@ -242,14 +242,14 @@ impl<T: Transport> Driver<T> {
                     self.parts.table_state.send_replace(TableState::HasContacts);
                 }
             }
-            Event::ClockOff { offset } => {
+            Event::ClockSkewed { offset } => {
                 let (seconds, side) = (offset.unsigned_abs(), if offset > 0 { "ahead" } else { "behind" });
                 tracing::warn!(
                     "this machine's clock is wrong: those of its contacts are {seconds} seconds {side}; set it, or records \
                      are refused, and expire too early or too late"
                 );
             }
-            Event::ClockRight => {
+            Event::ClockRecovered => {
                 tracing::info!("this machine's clock agrees with those of its contacts again");
             }
             Event::ContactRemoved(id) => tracing::debug!(%id, "contact removed"),
@@ -275,8 +275,8 @@ impl<T: Transport> Driver<T> {
             // Needs a new handshake, as a request could use the connection to the other address.
             let found = identify_at(&*transport, &contact.address).await;
             let input = match found {
-                Ok(found) if found.id == contact.id => Input::Stays { contact, not_at },
-                _ => Input::Gone { contact },
+                Ok(found) if found.id == contact.id => Input::DuplicateKey { contact, not_at },
+                _ => Input::AddressLost { contact },
             };
             // The driver may have stopped.
             let _ = completions.send(Completion::Input(input)).await;

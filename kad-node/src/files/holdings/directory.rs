@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 use kad_core::{Key, NetworkId, Parameters, Rules, UnixTime};
 use kad_store::{Limits, RedbBackend, RedbConfig, Store, StoreError};
 
-use super::{Listing, OwnRecords};
+use super::{OwnRecords, PinListing};
 use crate::error::SpawnError;
-use crate::files::pinned::{PinError, PinnedFiles};
+use crate::files::pinned::{PinList, PinListError};
 use crate::storage::data_directory::DataDirectory;
 
 /// A data directory, locked while this value exists.
-pub struct Holdings {
+pub struct OfflinePins {
     rules: Rules,
-    pinned: PinnedFiles,
+    pinned: PinList,
     store: Store,
     _directory: DataDirectory,
 }
@@ -21,7 +21,7 @@ pub struct Holdings {
 /// Result of unpinning.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Forgotten {
+pub struct Unpinned {
     /// Number of removed records.
     pub records: u64,
     /// Number of records that remain because another pinned file contains them.
@@ -30,7 +30,7 @@ pub struct Forgotten {
     pub was_listed: bool,
 }
 
-impl Forgotten {
+impl Unpinned {
     /// `None` if nothing was pinned.
     pub(super) fn new(records: u64, shared: u64, was_listed: bool) -> Option<Self> {
         (records > 0 || shared > 0 || was_listed).then_some(Self {
@@ -44,7 +44,7 @@ impl Forgotten {
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum HoldingsError {
+pub enum OfflinePinsError {
     /// The directory has no records.
     #[error("{path} is no data directory of a node: it has no records", path = .path.display())]
     NoRecords {
@@ -65,29 +65,29 @@ pub enum HoldingsError {
     Store(#[from] StoreError),
     /// The list of pinned files cannot be used.
     #[error(transparent)]
-    PinList(#[from] PinError),
+    PinList(#[from] PinListError),
 }
 
-impl Holdings {
+impl OfflinePins {
     /// Opens and locks the data directory of a node of this network.
     ///
     /// # Errors
-    /// [`HoldingsError`], in particular [`HoldingsError::Running`].
-    pub fn open(data: &Path, network: &str, parameters: &Parameters) -> Result<Self, HoldingsError> {
+    /// [`OfflinePinsError`], in particular [`OfflinePinsError::Running`].
+    pub fn open(data: &Path, network: &str, parameters: &Parameters) -> Result<Self, OfflinePinsError> {
         let records = data.join("records.redb");
         if !records.is_file() {
-            return Err(HoldingsError::NoRecords {
+            return Err(OfflinePinsError::NoRecords {
                 path: data.to_owned(),
             });
         }
         let directory = DataDirectory::open(data).map_err(|error| match error {
-            SpawnError::InUse { path } => HoldingsError::Running { path },
-            other => HoldingsError::Directory(other),
+            SpawnError::InUse { path } => OfflinePinsError::Running { path },
+            other => OfflinePinsError::Directory(other),
         })?;
         let network = NetworkId::new(network, parameters);
         Ok(Self {
             rules: Rules::new(network, parameters),
-            pinned: PinnedFiles::open(data, network)?,
+            pinned: PinList::open(data, network)?,
             store: Store::open(
                 RedbBackend::open(records, &RedbConfig::default())?,
                 Limits::default(),
@@ -100,16 +100,16 @@ impl Holdings {
     /// 100 bytes of memory for each pinned record.
     ///
     /// # Errors
-    /// [`HoldingsError::Store`].
-    pub fn list(&self, now: UnixTime) -> Result<Listing, HoldingsError> {
+    /// [`OfflinePinsError::Store`].
+    pub fn list(&self, now: UnixTime) -> Result<PinListing, OfflinePinsError> {
         Ok(OwnRecords::read(&self.store.reader(), &self.rules, now)?.list(&self.pinned.keys())?)
     }
 
     /// As [`Files::unpin`](crate::files::Files::unpin); also removes the key from the list of pinned files.
     ///
     /// # Errors
-    /// [`HoldingsError`]; some records may have been removed. Repeat the call to remove the others.
-    pub fn unpin(&mut self, key: Key, now: UnixTime) -> Result<Option<Forgotten>, HoldingsError> {
+    /// [`OfflinePinsError`]; some records may have been removed. Repeat the call to remove the others.
+    pub fn unpin(&mut self, key: Key, now: UnixTime) -> Result<Option<Unpinned>, OfflinePinsError> {
         let reader = self.store.reader();
         let own = OwnRecords::read(&reader, &self.rules, now)?;
         let (slots, shared) = own.slots_of(key, &self.pinned.keys())?;
@@ -122,6 +122,6 @@ impl Holdings {
             });
         }
         self.store.flush()?;
-        Ok(Forgotten::new(removed, shared, was_listed))
+        Ok(Unpinned::new(removed, shared, was_listed))
     }
 }

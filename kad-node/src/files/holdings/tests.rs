@@ -14,7 +14,7 @@ fn rules(network: &str) -> Rules {
     Rules::new(NetworkId::new(network, &parameters), &parameters)
 }
 
-fn listing(store: &Store, network: &str) -> Listing {
+fn listing(store: &Store, network: &str) -> PinListing {
     let reader = store.reader();
     let own = OwnRecords::read(&reader, &rules(network), NOW);
     own.unwrap().list(&[]).unwrap()
@@ -39,8 +39,8 @@ fn pins_beyond_the_limit_of_a_listing_are_counted() {
     put(&mut store, &of_others, false);
     store.flush().unwrap();
     let listing = listing(&store, "test");
-    assert_eq!((listing.holdings.len(), listing.more), (MAX_LISTED, 7));
-    assert!(listing.holdings.is_sorted_by_key(|holding| holding.key));
+    assert_eq!((listing.pins.len(), listing.omitted), (MAX_LISTED, 7));
+    assert!(listing.pins.is_sorted_by_key(|holding| holding.key));
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn unreadable_records_are_counted_as_damaged() {
     let damaged = keys.iter().step_by(500);
     damaged.for_each(|key| crate::observed::damage(&backend, *key));
     let listing = listing(&store, "test");
-    assert_eq!((listing.damaged, listing.holdings.len()), (5, 2 * PAGE_SIZE - 5));
+    assert_eq!((listing.damaged, listing.pins.len()), (5, 2 * PAGE_SIZE - 5));
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn the_sample_of_a_file_is_limited_sorted_and_begins_with_its_root() {
             keys: keys.into_iter().chain([root]).collect(),
             is_complete: true,
         };
-        let holding = Holding::file(root, &tree, |_| false);
+        let holding = PinInfo::file(root, &tree, |_| false);
         assert_eq!((holding.records, holding.missing), (count + 1, count + 1));
         assert_eq!(holding.sample[0], root);
         let (sample, most) = (holding.sample.len() as u64, MAX_SAMPLE + 1);

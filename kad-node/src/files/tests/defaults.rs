@@ -15,14 +15,14 @@ fn plan() -> Plan {
 }
 
 async fn store(map: &Map, bytes: &[u8]) -> StoredFile<u32> {
-    let options = FileOptions::default();
+    let options = PutFileOptions::default();
     let stored = put::store(map, plan(), options, None, Pipe(bytes), |_| ()).await;
     stored.unwrap()
 }
 
 async fn fetch(map: &Map, file: &Reference) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
     let mut sink = Vec::new();
-    let fetched = fetch_with(map, plan(), FetchOptions::default(), file, &mut sink, |_| ()).await;
+    let fetched = fetch_with(map, plan(), GetFileOptions::default(), file, &mut sink, |_| ()).await;
     (fetched, sink)
 }
 
@@ -54,7 +54,7 @@ async fn a_file_of_one_chunk_has_all_replicas_and_no_parity() {
         limits: limits(32, 80),
         ..plan()
     };
-    let options = FileOptions::default().encrypt(true);
+    let options = PutFileOptions::default().encrypt(true);
     let stored = put::store(&map, plan, options, Some(secret), &b"one"[..], |_| ())
         .await
         .unwrap();

@@ -29,7 +29,7 @@ async fn store(map: &Map, bytes: &[u8], secret: &Secret) -> StoredFile<u32> {
 
 async fn fetch(map: &Map, file: &Reference) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
     let mut sink = Vec::new();
-    let fetched = fetch_with(map, plan(4), FetchOptions::default(), file, &mut sink, |_| ()).await;
+    let fetched = fetch_with(map, plan(4), GetFileOptions::default(), file, &mut sink, |_| ()).await;
     (fetched, sink)
 }
 
@@ -104,7 +104,7 @@ proptest! {
                 }
             }
             let (mut sink, mut seen) = (Vec::new(), Vec::new());
-            let options = FetchOptions::default();
+            let options = GetFileOptions::default();
             let file = stored.reference();
             fetch_with(&map, plan(parallel), options, &file, &mut sink, |at| seen.push(at)).await.unwrap();
             prop_assert!(sink == bytes);
@@ -209,7 +209,7 @@ async fn an_encrypted_file_above_the_size_limit_is_refused_at_its_root_or_at_its
     let map = Map::default();
     let stored = store(&map, &contents(5 * PAYLOAD + 7), &secret(1)).await;
     let limited = async |most: u64| {
-        let options = FetchOptions::default().max_bytes(most);
+        let options = GetFileOptions::default().max_bytes(most);
         map.calls.lock().unwrap().gets = 0;
         let file = stored.reference();
         let fetched = fetch_with(&map, plan(4), options, &file, tokio::io::sink(), |_| ()).await;

@@ -90,7 +90,7 @@ impl Map {
             .unwrap()
             .is_some_and(|capacity| pinned.len() >= capacity);
         if is_full && !pinned.contains(&key) {
-            return Err(NodeError::NoRoom);
+            return Err(NodeError::StoreFull);
         }
         pinned.insert(key);
         Ok(())
@@ -125,7 +125,7 @@ impl ChunkStore for Map {
         if fails(&self.put_failures, key) {
             return Err(NodeError::QuorumNotMet {
                 acknowledged: 1,
-                wanted: options.quorum,
+                quorum: options.quorum,
             });
         }
         self.replace(key, content, value.clone());
@@ -141,7 +141,7 @@ impl ChunkStore for Map {
             refused: 0,
             seq: 0,
             expires: UnixTime::from_secs(1000),
-            effort: QueryStats {
+            stats: QueryStats {
                 requests: 2,
                 ..QueryStats::default()
             },
@@ -164,7 +164,7 @@ impl ChunkStore for Map {
             bytes,
             content,
             expires: UnixTime::from_secs(1000),
-            effort: QueryStats {
+            stats: QueryStats {
                 requests: 1,
                 ..QueryStats::default()
             },

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::sample::subsequence;
 
 use super::super::encryption::tests::secret;
-use super::super::{Code, Repair};
+use super::super::{ErasureCode, RepairOptions};
 use super::*;
 
 /// Two stripes of ten chunks and six parity chunks per index node, so that trees have several levels.
@@ -18,8 +18,8 @@ fn plan(parallel: usize) -> Plan {
     }
 }
 
-fn code() -> Code {
-    Code::new(10, 6).unwrap()
+fn code() -> ErasureCode {
+    ErasureCode::new(10, 6).unwrap()
 }
 
 async fn store(map: &Map, bytes: &[u8]) -> StoredFile<u32> {
@@ -31,7 +31,7 @@ async fn store(map: &Map, bytes: &[u8]) -> StoredFile<u32> {
 async fn fetch(
     map: &Map,
     file: &Reference,
-    options: FetchOptions,
+    options: GetFileOptions,
 ) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
     let mut sink = Vec::new();
     let fetched = fetch_with(map, plan(4), options, file, &mut sink, |_| ()).await;
@@ -74,7 +74,7 @@ async fn erasure_coded_files_of_every_length_are_stored_and_fetched() {
             chunks + parity,
             "all keys differ"
         );
-        let (fetched, sink) = fetch(&map, &stored.key.into(), FetchOptions::default()).await;
+        let (fetched, sink) = fetch(&map, &stored.key.into(), GetFileOptions::default()).await;
         assert!(sink == bytes, "{length}");
         let fetched = fetched.unwrap();
         assert_eq!(
@@ -82,7 +82,7 @@ async fn erasure_coded_files_of_every_length_are_stored_and_fetched() {
             (chunks, indexes, 0)
         );
         assert_eq!(
-            fetched.rpcs,
+            fetched.requests,
             chunks + indexes,
             "parity is fetched only if it is needed"
         );
@@ -95,7 +95,7 @@ async fn a_stripe_of_any_code_and_length_survives_the_loss_of_as_many_chunks_as_
         // A last chunk of a few bytes may equal one of its parity chunks by chance.
         for length in (1..3 * CHUNK * u64::from(data)).filter(|length| length % CHUNK > 3) {
             let (map, bytes) = (Map::default(), contents(length));
-            let options = plain().code(Code::new(data, parity).unwrap());
+            let options = plain().code(ErasureCode::new(data, parity).unwrap());
             let stored = put::store(&map, plan(3), options, None, &bytes[..], |_| ())
                 .await
                 .unwrap();
@@ -108,7 +108,8 @@ async fn a_stripe_of_any_code_and_length_survives_the_loss_of_as_many_chunks_as_
             }
             let mut sink = Vec::new();
             let file = stored.reference();
-            let fetched = fetch_with(&map, plan(3), FetchOptions::default(), &file, &mut sink, |_| ()).await;
+            let fetched =
+                fetch_with(&map, plan(3), GetFileOptions::default(), &file, &mut sink, |_| ()).await;
             fetched.unwrap();
             assert!(sink == bytes, "{length} bytes with {data}+{parity}");
         }
@@ -146,7 +147,7 @@ proptest! {
             map.calls.lock().unwrap().most_in_flight = 0;
             let mut sink = Vec::new();
             let file = stored.reference();
-            let fetched = fetch_with(&map, plan, FetchOptions::default(), &file, &mut sink, |_| ()).await;
+            let fetched = fetch_with(&map, plan, GetFileOptions::default(), &file, &mut sink, |_| ()).await;
             prop_assert!(map.most_in_flight() <= parallel);
             let lost_data = lost.iter().filter(|position| **position < 10).count() as u64;
             match fetched {
@@ -182,7 +183,7 @@ proptest! {
             }
             map.lacking.lock().unwrap().extend(lacking.iter().map(|position| keys[*position]));
             map.lacking.lock().unwrap().insert(stored.key);
-            let options = FetchOptions::default().repair(Repair::default());
+            let options = GetFileOptions::default().repair(RepairOptions::default());
             let fetched = fetch(&map, &stored.key.into(), options).await.0.unwrap();
             let incomplete: HashSet<_> = lost.iter().chain(&lacking).collect();
             prop_assert_eq!(fetched.repair.checked, 17);
@@ -201,7 +202,7 @@ async fn chunks_are_looked_up_again_only_if_parity_cannot_restore_them() {
     let stored = store(&map, &bytes).await;
     let keys = keys(&map, stored.key);
     map.hidden.lock().unwrap().insert(keys[3], 1);
-    let (fetched, sink) = fetch(&map, &stored.key.into(), FetchOptions::default()).await;
+    let (fetched, sink) = fetch(&map, &stored.key.into(), GetFileOptions::default()).await;
     let fetched = fetched.unwrap();
     assert_eq!((fetched.restored, sink == bytes), (1, true));
     assert_eq!(
@@ -213,7 +214,7 @@ async fn chunks_are_looked_up_again_only_if_parity_cannot_restore_them() {
     for key in &keys[..7] {
         map.hidden.lock().unwrap().insert(*key, 2);
     }
-    let (fetched, sink) = fetch(&map, &stored.key.into(), FetchOptions::default()).await;
+    let (fetched, sink) = fetch(&map, &stored.key.into(), GetFileOptions::default()).await;
     assert!(
         fetched.unwrap().restored >= 6 && sink == bytes,
         "the third lookup finds the seventh chunk"
@@ -226,15 +227,15 @@ async fn parity_also_replaces_chunks_whose_lookups_fail() {
     let stored = store(&map, &bytes).await;
     let keys = keys(&map, stored.key);
     let silent = |count: usize| {
-        let often = ATTEMPTS + 1;
+        let often = CHUNK_ATTEMPTS + 1;
         let silent = keys.iter().take(count).map(|key| (*key, often));
         *map.unanswered.lock().unwrap() = silent.collect();
     };
     silent(6);
-    let (fetched, sink) = fetch(&map, &stored.key.into(), FetchOptions::default()).await;
+    let (fetched, sink) = fetch(&map, &stored.key.into(), GetFileOptions::default()).await;
     assert!(fetched.unwrap().restored == 6 && sink == bytes);
     silent(7);
-    let error = fetch(&map, &stored.key.into(), FetchOptions::default())
+    let error = fetch(&map, &stored.key.into(), GetFileOptions::default())
         .await
         .0
         .unwrap_err();
@@ -256,10 +257,10 @@ async fn wrong_parity_is_reported_only_if_it_is_needed() {
         index[at..at + 32].copy_from_slice(&other.to_bytes());
         let root = immutable_key(Content::FileIndex, &index);
         map.replace(root, Content::FileIndex, index);
-        let (fetched, sink) = fetch(&map, &root.into(), FetchOptions::default()).await;
+        let (fetched, sink) = fetch(&map, &root.into(), GetFileOptions::default()).await;
         assert!(fetched.is_ok() && sink == bytes, "all data chunks are there");
         let held = map.holds(Content::PLAIN);
-        let options = FetchOptions::default().repair(Repair::default());
+        let options = GetFileOptions::default().repair(RepairOptions::default());
         let repaired = fetch(&map, &root.into(), options).await.0.unwrap().repair;
         assert_eq!(
             (repaired.checked, repaired.stored, repaired.failed),
@@ -267,8 +268,8 @@ async fn wrong_parity_is_reported_only_if_it_is_needed() {
             "wrong parity cannot be restored"
         );
         assert_eq!(map.holds(Content::PLAIN), held);
-        map.hidden.lock().unwrap().insert(keys[0], ATTEMPTS);
-        let (fetched, sink) = fetch(&map, &root.into(), FetchOptions::default()).await;
+        map.hidden.lock().unwrap().insert(keys[0], CHUNK_ATTEMPTS);
+        let (fetched, sink) = fetch(&map, &root.into(), GetFileOptions::default()).await;
         assert!(
             matches!(fetched, Err(GetFileError::BadParity { stripe: 0, offset: 0 })),
             "{fetched:?}"
@@ -284,8 +285,8 @@ async fn files_without_parity_are_repaired_and_failed_repairs_are_counted() {
     let stored = super::store(&map, &bytes).await.unwrap();
     let (two, three) = (chunk_key(&bytes, 2), chunk_key(&bytes, 3));
     map.lacking.lock().unwrap().extend([two, three, stored.key]);
-    map.put_failures.lock().unwrap().insert(three, ATTEMPTS);
-    let options = FetchOptions::default().repair(Repair::default());
+    map.put_failures.lock().unwrap().insert(three, CHUNK_ATTEMPTS);
+    let options = GetFileOptions::default().repair(RepairOptions::default());
     let mut sink = Vec::new();
     let file = stored.reference();
     let fetched = fetch_with(&map, super::plan(4), options, &file, &mut sink, |_| ())
@@ -315,7 +316,7 @@ async fn files_without_parity_are_repaired_and_failed_repairs_are_counted() {
 
 #[tokio::test]
 async fn a_code_too_wide_for_the_index_nodes_of_the_network_is_refused() {
-    let options = plain().code(Code::new(20, 20).unwrap());
+    let options = plain().code(ErasureCode::new(20, 20).unwrap());
     let map = Map::default();
     let stored = async |length| put::store(&map, plan(4), options, None, &contents(length)[..], |_| ()).await;
     let error = stored(CHUNK + 1).await.unwrap_err().to_string();

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use super::super::encryption::tests::secret;
 use super::super::fetcher::Maintenance;
-use super::super::{Code, Repair, repair};
+use super::super::{ErasureCode, RepairOptions, repair};
 use super::*;
 
 /// Chunks of 32 bytes in stripes of four data and two parity chunks, two stripes per index node.
@@ -16,7 +16,7 @@ fn plan() -> Plan {
     }
 }
 
-async fn store(map: &Map, encrypted: bool, code: Option<Code>, length: u64) -> StoredFile<u32> {
+async fn store(map: &Map, encrypted: bool, code: Option<ErasureCode>, length: u64) -> StoredFile<u32> {
     let options = plain().encrypt(encrypted).code(code);
     let secret = encrypted.then(|| secret(1));
     let stored = put::store(map, plan(), options, secret, Pipe(&contents(length)), |_| ()).await;
@@ -24,8 +24,8 @@ async fn store(map: &Map, encrypted: bool, code: Option<Code>, length: u64) -> S
 }
 
 async fn pin(map: &Map, key: Key) -> Result<FetchedFile, GetFileError> {
-    let maintenance = Maintenance::Pin(Repair::default());
-    repair::maintain(map, plan(), key, FetchOptions::default(), maintenance, |_| ()).await
+    let maintenance = Maintenance::Pin(RepairOptions::default());
+    repair::maintain(map, plan(), key, GetFileOptions::default(), maintenance, |_| ()).await
 }
 
 fn all(map: &Map) -> HashSet<Key> {
@@ -34,18 +34,18 @@ fn all(map: &Map) -> HashSet<Key> {
 
 #[tokio::test]
 async fn all_records_of_any_file_are_pinned_without_its_secret() {
-    let code = Code::new(4, 2).ok();
+    let code = ErasureCode::new(4, 2).ok();
     for (encrypted, code) in [(false, None), (true, None), (false, code), (true, code)] {
         for length in [0, 1, 32, 33, 100, 1000] {
             let map = Map::default();
             let stored = store(&map, encrypted, code, length).await;
             let mut seen = Vec::new();
-            let maintenance = Maintenance::Pin(Repair::default());
+            let maintenance = Maintenance::Pin(RepairOptions::default());
             let pinned = repair::maintain(
                 &map,
                 plan(),
                 stored.key,
-                FetchOptions::default(),
+                GetFileOptions::default(),
                 maintenance,
                 |at| {
                     seen.push(at);
@@ -76,7 +76,7 @@ async fn all_records_of_any_file_are_pinned_without_its_secret() {
 #[tokio::test]
 async fn pinning_a_file_restores_its_missing_chunks_and_replicas() {
     let map = Map::default();
-    let stored = store(&map, true, Code::new(4, 2).ok(), 28 * 8).await;
+    let stored = store(&map, true, ErasureCode::new(4, 2).ok(), 28 * 8).await;
     let whole = all(&map);
     let chunks: Vec<Key> = {
         let values = map.values.lock().unwrap();
@@ -125,19 +125,19 @@ async fn repeated_pinning_fetches_only_the_records_that_failed_before() {
 #[tokio::test]
 async fn an_encrypted_file_is_repaired_without_its_secret_and_not_pinned() {
     let map = Map::default();
-    let stored = store(&map, true, Code::new(4, 2).ok(), 500).await;
+    let stored = store(&map, true, ErasureCode::new(4, 2).ok(), 500).await;
     let whole = all(&map);
     let lost = *whole
         .iter()
         .find(|key| **key != stored.key && is_chunk(&map, key))
         .unwrap();
     map.values.lock().unwrap().remove(&lost);
-    let maintenance = Maintenance::Repair(Repair::default());
+    let maintenance = Maintenance::Repair(RepairOptions::default());
     let repaired = repair::maintain(
         &map,
         plan(),
         stored.key,
-        FetchOptions::default(),
+        GetFileOptions::default(),
         maintenance,
         |_| (),
     )
@@ -167,12 +167,12 @@ async fn files_that_are_too_large_or_missing_are_reported_before_anything_is_pin
     let map = Map::default();
     for length in [20, 500] {
         let stored = store(&map, false, None, length).await;
-        let maintenance = Maintenance::Pin(Repair::default());
+        let maintenance = Maintenance::Pin(RepairOptions::default());
         let error = repair::maintain(
             &map,
             plan(),
             stored.key,
-            FetchOptions::default().max_bytes(length - 1),
+            GetFileOptions::default().max_bytes(length - 1),
             maintenance,
             |_| (),
         )
@@ -194,7 +194,7 @@ async fn pinning_stops_once_the_own_records_have_reached_their_limit() {
     for tries in 1..4 {
         let error = pin(&map, stored.key).await.unwrap_err();
         assert!(
-            matches!(error, GetFileError::NoRoom { key } if key == stored.key),
+            matches!(error, GetFileError::PinLimit { key } if key == stored.key),
             "{error}"
         );
         assert_eq!(map.pinned.lock().unwrap().len(), 20);
@@ -219,7 +219,7 @@ async fn records_that_are_stored_but_not_pinned_count_as_failed() {
     map.pin_failures
         .lock()
         .unwrap()
-        .extend(lacking.iter().map(|key| (*key, ATTEMPTS)));
+        .extend(lacking.iter().map(|key| (*key, CHUNK_ATTEMPTS)));
     let repair = pin(&map, stored.key).await.unwrap().repair;
     assert_eq!(
         (repair.checked, repair.pinned, repair.failed),

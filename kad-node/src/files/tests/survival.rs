@@ -1,6 +1,6 @@
 //! Which losses of records a file survives, with random losses.
 
-use super::super::Code;
+use super::super::ErasureCode;
 use super::*;
 
 #[tokio::test]
@@ -9,7 +9,7 @@ async fn a_file_is_fetched_if_and_only_if_all_index_nodes_and_enough_chunks_of_e
         limits: super::super::tree::shape::tests::limits(CHUNK, 32),
         ..plan(8)
     };
-    let options = plain().code(Code::new(10, 6).unwrap());
+    let options = plain().code(ErasureCode::new(10, 6).unwrap());
     let (mut whole, mut runs) = (0, 0);
     for seed in 0_u64..60 {
         let map = Map::default();
@@ -38,7 +38,7 @@ async fn a_file_is_fetched_if_and_only_if_all_index_nodes_and_enough_chunks_of_e
                 .chunks(CHUNK as usize)
                 .map(|chunk| Vec::from(chunk).into())
                 .collect();
-            let parity = Code::new(10, 6).unwrap().encode(&chunks);
+            let parity = ErasureCode::new(10, 6).unwrap().encode(&chunks);
             let keys = chunks
                 .iter()
                 .chain(&parity)
@@ -53,7 +53,7 @@ async fn a_file_is_fetched_if_and_only_if_all_index_nodes_and_enough_chunks_of_e
         }
         let mut sink = Vec::new();
         let file = stored.reference();
-        let fetched = fetch_with(&map, plan, FetchOptions::default(), &file, &mut sink, |_| ()).await;
+        let fetched = fetch_with(&map, plan, GetFileOptions::default(), &file, &mut sink, |_| ()).await;
         assert_eq!(
             fetched.is_ok(),
             lost_indexes == 0 && enough,

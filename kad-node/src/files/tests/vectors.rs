@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 
-use super::super::Code;
+use super::super::ErasureCode;
 use super::super::encryption::tests::secret;
 use super::super::tree::SizeLimits;
 use super::*;
@@ -42,7 +42,7 @@ fn usual() -> Plan {
 }
 
 /// The stored records of a file, in order.
-async fn stored(options: FileOptions, bytes: &[u8]) -> (StoredFile<u32>, Vec<(Key, Bytes)>) {
+async fn stored(options: PutFileOptions, bytes: &[u8]) -> (StoredFile<u32>, Vec<(Key, Bytes)>) {
     let map = Map::default();
     let given = options.encrypt.then(|| secret(5));
     let stored = put::store(&map, usual(), options, given, bytes, |_| ())
@@ -64,12 +64,12 @@ async fn the_documented_test_vectors_match_the_stored_records() {
     let mut vector = |name: &str, value: String| vectors.insert(name.to_owned(), value);
 
     let words = ["hello ", "world,", "again."].map(|word| Bytes::from(word.as_bytes()));
-    for (i, parity) in (0..).zip(Code::new(3, 3).unwrap().encode(&words)) {
+    for (i, parity) in (0..).zip(ErasureCode::new(3, 3).unwrap().encode(&words)) {
         vector(&format!("parity {i} of hello world again"), hex(&parity));
     }
 
     let pattern: Vec<u8> = (0_u32..61_441).map(|i| (i % 251) as u8).collect();
-    let erasure_coded = plain().code(Code::new(2, 2).unwrap());
+    let erasure_coded = plain().code(ErasureCode::new(2, 2).unwrap());
     let (file, records) = stored(erasure_coded, &pattern).await;
     vector("key of the coded file", file.key.to_string());
     vector("root of the coded file", hex(&records[4].1));

@@ -141,7 +141,7 @@ mod tests {
 
     use super::super::shape::tests::{limits, shape};
     use super::*;
-    use crate::files::Code;
+    use crate::files::ErasureCode;
 
     /// A key that contains the number of its chunk.
     fn key(chunk: u64) -> Key {
@@ -259,7 +259,7 @@ mod tests {
             data in 1_u8..5,
             parity in 1_u8..4,
         ) {
-            let format = Format { code: Code::new(data, parity).ok(), ..Format::default() };
+            let format = Format { code: ErasureCode::new(data, parity).ok(), ..Format::default() };
             let shape = limits(chunk, fan_out).shape(format).unwrap();
             let lengths = lengths(total, shape.chunk);
             let (mut given, root) = build(&lengths, shape).unwrap();
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn no_stripe_may_follow_one_that_is_not_full() {
         let format = Format {
-            code: Code::new(3, 1).ok(),
+            code: ErasureCode::new(3, 1).ok(),
             commitment: None,
             ..Format::default()
         };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kad_core::{ID_BYTES, Key, ReplicaClass};
 
-use super::super::code::Code;
+use super::super::code::ErasureCode;
 use super::super::encryption::{COMMITMENT_BYTES, Commitment};
 use super::{Format, HEADER_BYTES, IndexError, MAX_LEVEL, Shape, SizeLimits};
 
@@ -33,7 +33,7 @@ impl Index {
         }
         let code = match (data, parity) {
             (0, 0) => None,
-            _ => Some(Code::new(data, parity).map_err(|_| IndexError::Code { data, parity })?),
+            _ => Some(ErasureCode::new(data, parity).map_err(|_| IndexError::Code { data, parity })?),
         };
         let commitment = match scheme {
             0 => None,
@@ -51,7 +51,7 @@ impl Index {
         if level == 0 || level > MAX_LEVEL {
             return Err(IndexError::Level(level));
         }
-        let shape = limits.shape(format).ok_or(IndexError::TinyValues)?;
+        let shape = limits.shape(format).ok_or(IndexError::MaxValueTooSmall)?;
         if total == 0
             || total > shape.capacity(level)
             || (format.commitment.is_some() && !total.is_multiple_of(shape.chunk))
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn the_code_and_the_commitment_of_a_file_precede_the_keys() {
         let format = Format {
-            code: Code::new(10, 6).ok(),
+            code: ErasureCode::new(10, 6).ok(),
             commitment: Some(Commitment([9; COMMITMENT_BYTES])),
             replicas: ReplicaClass::Quarter,
         };
@@ -269,7 +269,7 @@ mod tests {
     fn malformed_index_nodes_of_erasure_coded_or_encrypted_files_are_refused_with_the_reason() {
         let limits = limits(10, 8);
         let erasure_coded = Format {
-            code: Code::new(3, 2).ok(),
+            code: ErasureCode::new(3, 2).ok(),
             commitment: None,
             ..Format::default()
         };
@@ -290,7 +290,7 @@ mod tests {
         let others = [
             (neither, IndexError::Children { found, expected: 3 }),
             (changed(&good, 12, 2), IndexError::Encryption(2)),
-            (changed(&good, 10, 7), IndexError::TinyValues),
+            (changed(&good, 10, 7), IndexError::MaxValueTooSmall),
             (good.slice(..13), IndexError::Length(13)),
             (changed(&good, 12, 1).slice(..45), IndexError::Length(45)),
             (changed(&good, 9, 11), IndexError::Children { found, expected }),
@@ -299,7 +299,10 @@ mod tests {
                 Index::write(erasure_coded, 1, 10, &keys(3)),
                 IndexError::Total { total: 10, level: 1 },
             ),
-            (Index::write(encrypted, 1, 10, &keys(1)), IndexError::TinyValues),
+            (
+                Index::write(encrypted, 1, 10, &keys(1)),
+                IndexError::MaxValueTooSmall,
+            ),
         ];
         for (bytes, refusal) in codes.into_iter().chain(others) {
             assert_eq!(Index::parse_root(&bytes, limits), Err(refusal), "{bytes:?}");

@@ -189,7 +189,7 @@ mod tests {
     use super::super::shape::tests::{limits, shape};
     use super::super::{Format, MAX_LEVEL, TreeBuilder};
     use super::*;
-    use crate::files::Code;
+    use crate::files::ErasureCode;
 
     /// The key of a numbered chunk; `parity` is 0 for data chunks.
     fn key(parity: u64, number: u64) -> Key {
@@ -259,7 +259,7 @@ mod tests {
             data in 1_u8..5,
             parity in 1_u8..4,
         ) {
-            let format = Format { code: Code::new(data, parity).ok(), ..Format::default() };
+            let format = Format { code: ErasureCode::new(data, parity).ok(), ..Format::default() };
             let limits = limits(chunk, fan_out);
             let shape = limits.shape(format).unwrap();
             let Some((nodes, root)) = build(total, shape) else {
@@ -334,7 +334,7 @@ mod tests {
     #[test]
     fn skipped_nodes_do_not_change_the_numbers_and_offsets_of_later_stripes() {
         let format = Format {
-            code: Code::new(2, 1).ok(),
+            code: ErasureCode::new(2, 1).ok(),
             commitment: None,
             ..Format::default()
         };

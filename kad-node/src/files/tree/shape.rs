@@ -2,7 +2,7 @@
 
 use kad_core::{Content, ID_BYTES, ReplicaClass};
 
-use super::super::code::Code;
+use super::super::code::ErasureCode;
 use super::super::encryption::{self, Commitment};
 use super::{HEADER_BYTES, MAX_CHUNK, MAX_LEVEL};
 
@@ -10,7 +10,7 @@ use super::{HEADER_BYTES, MAX_CHUNK, MAX_LEVEL};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Format {
     /// The erasure code, if there is parity.
-    pub(crate) code: Option<Code>,
+    pub(crate) code: Option<ErasureCode>,
     /// Commitment to the secret that encrypts the chunks, if they are encrypted.
     pub(crate) commitment: Option<Commitment>,
     /// How many nodes hold each chunk.
@@ -168,7 +168,7 @@ pub(crate) mod tests {
     #[test]
     fn codes_and_encryption_reduce_the_keys_that_fit_into_an_index_node() {
         let commitment = Some(Commitment([7; encryption::COMMITMENT_BYTES]));
-        let code = Some(Code::new(10, 6).unwrap());
+        let code = Some(ErasureCode::new(10, 6).unwrap());
         let erasure_coded = SizeLimits::of_network(64 * 1024)
             .shape(Format {
                 code,
@@ -193,7 +193,7 @@ pub(crate) mod tests {
             })
             .unwrap();
         assert_eq!((both.payload(), both.max_children(2)), (61_424, 1918));
-        let widest = Some(Code::new(128, 128).unwrap());
+        let widest = Some(ErasureCode::new(128, 128).unwrap());
         let widest = SizeLimits::of_network(64 * 1024)
             .shape(Format {
                 code: widest,
@@ -222,7 +222,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_level_1_node_lists_its_data_chunks_and_the_parity_of_each_stripe() {
-        let code = Code::new(3, 2);
+        let code = ErasureCode::new(3, 2);
         let format = Format {
             code: code.ok(),
             commitment: None,

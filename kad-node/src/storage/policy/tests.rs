@@ -31,7 +31,7 @@ impl Validator for Short {
         }
     }
 
-    fn choose(&self, held: &Record, _: &Record) -> bool {
+    fn may_replace(&self, held: &Record, _: &Record) -> bool {
         held.value() != "final"
     }
 }
@@ -39,7 +39,7 @@ impl Validator for Short {
 fn policy(denied: &str) -> Policy {
     Policy::new(
         rules(),
-        Registered(Some(Arc::new(Short))),
+        OptionalValidator(Some(Arc::new(Short))),
         denied.parse().unwrap(),
     )
 }
@@ -55,7 +55,7 @@ fn refused_records_are_removed_from_a_store_request() {
     let request = Request::Store {
         entries: entries.iter().cloned().map(Into::into).collect(),
     };
-    let Request::Store { entries: filtered } = policy.of_request(request) else {
+    let Request::Store { entries: filtered } = policy.filter_request(request) else {
         panic!("it is another request now")
     };
     assert_eq!(filtered[0].record, Ok(entries[0].clone()));
@@ -77,7 +77,7 @@ fn refused_records_are_removed_from_responses() {
         next: None,
         closer: Vec::new(),
     };
-    let Response::Values { found, .. } = policy.of_response(values) else {
+    let Response::Values { found, .. } = policy.filter_response(values) else {
         panic!("it is another answer now")
     };
     assert_eq!(found, [Found::Record(fine.clone())]);
@@ -85,7 +85,7 @@ fn refused_records_are_removed_from_responses() {
         records: all.into_iter().cloned().collect(),
     };
     assert_eq!(
-        policy.of_response(fetched),
+        policy.filter_response(fetched),
         Response::Fetched {
             records: vec![fine.clone()]
         }
@@ -97,9 +97,12 @@ fn refused_records_are_removed_from_responses() {
         StoreReply::Missing(marks) => marks,
         other => panic!("{other:?}"),
     };
-    assert_eq!(wanted(policy.of_reply(missing(), NOW)), [fine.as_raw().mark()]);
+    assert_eq!(
+        wanted(policy.filter_reply(missing(), NOW)),
+        [fine.as_raw().mark()]
+    );
     policy.deny(DenyList::default());
-    assert_eq!(wanted(policy.of_reply(missing(), NOW)).len(), 3);
+    assert_eq!(wanted(policy.filter_reply(missing(), NOW)).len(), 3);
 }
 
 #[test]
@@ -111,16 +114,16 @@ fn denied_records_still_in_the_store_are_neither_returned_nor_published() {
         found: records.iter().cloned().map(Found::Record).collect(),
         next: None,
     };
-    let found = policy.of_reply(found, NOW);
+    let found = policy.filter_reply(found, NOW);
     assert!(matches!(found, StoreReply::Found { found, .. } if found == [Found::Record(fine.clone())]));
     let due = |record: &Record| DueRecord {
         record: record.clone(),
         due: NOW,
         own: true,
     };
-    let due = policy.of_reply(StoreReply::Due(records.iter().map(due).collect()), NOW);
+    let due = policy.filter_reply(StoreReply::Due(records.iter().map(due).collect()), NOW);
     assert!(matches!(due, StoreReply::Due(due) if due.len() == 1 && due[0].record == fine));
-    let fetched = policy.of_reply(StoreReply::Fetched { records, more: false }, NOW);
+    let fetched = policy.filter_reply(StoreReply::Fetched { records, more: false }, NOW);
     assert!(matches!(fetched, StoreReply::Fetched { records, .. } if records == [fine]));
     assert!(policy.denies_key(denied.key()));
 }
@@ -149,7 +152,7 @@ impl Validator for Panicking {
         Ok(())
     }
 
-    fn choose(&self, _: &Record, new: &Record) -> bool {
+    fn may_replace(&self, _: &Record, new: &Record) -> bool {
         new.value() == "fine" || panic!("another value")
     }
 }
@@ -158,7 +161,7 @@ impl Validator for Panicking {
 fn a_panic_of_the_validator_is_a_refusal() {
     let policy = Policy::new(
         rules(),
-        Registered(Some(Arc::new(Panicking))),
+        OptionalValidator(Some(Arc::new(Panicking))),
         DenyList::default(),
     );
     let (fine, held, newer) = (version(1, 3, b"fine"), version(1, 1, b"x"), version(1, 2, b"y"));

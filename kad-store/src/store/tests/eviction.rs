@@ -66,7 +66,7 @@ fn records_removed_since_the_last_flush_cost_at_most_one_flush() {
         .collect();
     let limits = Limits {
         max_records: 300,
-        around: Some(node),
+        local_id: Some(node),
         ..Limits::default()
     };
     let mut store = opened(limits, &holding(&held));
@@ -96,7 +96,7 @@ fn a_large_record_fits_although_the_farthest_records_are_small() {
     let room = bytes(&records);
     let limits = Limits {
         max_bytes: room,
-        around: Some(node),
+        local_id: Some(node),
         ..Limits::default()
     };
     let mut store = opened(limits, &base);
@@ -129,7 +129,7 @@ fn a_put_evicts_the_maximum_number_of_records_if_that_suffices() {
         let newcomer = record(10_000, size);
         let limits = Limits {
             max_bytes: bytes(&records),
-            around: Some(newcomer.key().to_node_id()),
+            local_id: Some(newcomer.key().to_node_id()),
             ..Limits::default()
         };
         let mut store = opened(limits, &base);
@@ -147,7 +147,7 @@ fn a_store_beyond_lowered_limits_takes_nearer_records_without_growing() {
         let limits = Limits {
             max_records,
             max_bytes,
-            around: Some(newcomer.key().to_node_id()),
+            local_id: Some(newcomer.key().to_node_id()),
             ..Limits::default()
         };
         let mut store = opened(limits, &base);
@@ -187,7 +187,7 @@ fn a_record_to_evict_is_found_in_two_reads() {
     };
     let limits = Limits {
         max_records: 500,
-        around: Some(node),
+        local_id: Some(node),
         ..Limits::default()
     };
     let backend = holding(&records);
@@ -209,7 +209,7 @@ fn left_of_honest(hostile: impl Fn(u8) -> IpAddr) -> Vec<u64> {
     let honest = |n: u8| at([45, n, 0, 1].into());
     let mut store = Store::in_memory(Limits {
         max_records: 1000,
-        around: Some(node),
+        local_id: Some(node),
         ..Limits::default()
     });
     let mut number = 0;

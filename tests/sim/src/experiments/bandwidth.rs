@@ -193,7 +193,7 @@ impl Load {
         if right && query_stats.nearest_after <= LOOKUP_TIMEOUT {
             self.nearest
                 .push(1000.0 * query_stats.nearest_after.as_secs_f64());
-            self.end.push(1000.0 * query_stats.took.as_secs_f64());
+            self.end.push(1000.0 * query_stats.elapsed.as_secs_f64());
         } else {
             self.failed += 1;
         }

@@ -169,7 +169,7 @@ impl Defence {
         let mut config = Config::default();
         config.tuning.sybil_defence &= self == Self::Default;
         // Hand-offs would be counted as stores of the put, and would add holders after it.
-        config.repair = Duration::from_secs(7 * 86_400);
+        config.repair_interval = Duration::from_secs(7 * 86_400);
         Arc::new(config)
     }
 }
@@ -288,7 +288,7 @@ fn put_and_read(world: &mut World, records: &[Record], defence: Defence, round: 
             record,
             expected: None,
             pin: false,
-            enough: usize::MAX,
+            quorum: usize::MAX,
         };
         (writer, command, ())
     };

@@ -103,7 +103,7 @@ fn run(setup: &Setup<'_>) -> Report {
 fn simulate(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, repair: bool) -> Survival {
     let mut config = Config::default();
     if !repair {
-        config.repair = Duration::from_secs(30 * 86_400);
+        config.repair_interval = Duration::from_secs(30 * 86_400);
     }
     let mut world = setup.world(Links::quick());
     world.grow(setup.nodes, Site::Private, &Arc::new(config), Growth::default());
@@ -121,7 +121,7 @@ fn simulate(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, rep
             record,
             expected: None,
             pin: false,
-            enough: usize::MAX,
+            quorum: usize::MAX,
         };
         let _ = world.ask::<outcome::Stored<_>>(writer, command);
     }

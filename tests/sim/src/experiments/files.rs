@@ -142,7 +142,7 @@ fn publish(world: &mut World, class: ReplicaClass, count: usize) -> Vec<Slot> {
             record,
             expected: None,
             pin: false,
-            enough: usize::MAX,
+            quorum: usize::MAX,
         };
         let writer = world.random_server();
         let _ = world.ask::<outcome::Stored<_>>(writer, command);

@@ -111,7 +111,7 @@ fn publish(world: &mut World, publisher: usize) -> Slot {
         record,
         expected: None,
         pin: true,
-        enough: usize::MAX,
+        quorum: usize::MAX,
     };
     let _ = world.ask::<outcome::Stored<_>>(publisher, command);
     slot

@@ -98,7 +98,7 @@ fn run(setup: &Setup<'_>) -> Report {
     let lost = roles::lose(&mut world);
     watch.run(&mut world, WATCH_DURATION);
     roles::add_lost_rows(&mut report, &world, &lost);
-    watch.add_rows(&mut report, &world, config.refresh);
+    watch.add_rows(&mut report, &world, config.refresh_interval);
     report.notes.push(format!(
         "{:.0} % of all nodes are behind a NAT or firewall: {}; of these {:.0} % have a port forwarded. Peer records \
          are taken from their nodes directly, not read from the network.",

@@ -155,7 +155,7 @@ fn publish(world: &mut World, count: usize, enough: usize) -> Round {
             let succeeded =
                 matches!(done.outcome(), Some(outcome::Stored { holders, .. }) if holders.len() >= enough);
             round.done.push(if succeeded { 100.0 } else { 0.0 });
-            round.took.push(done.query_stats.took.as_secs_f64() * 1000.0);
+            round.took.push(done.query_stats.elapsed.as_secs_f64() * 1000.0);
         },
     );
     // Lets background work finish.
@@ -202,7 +202,7 @@ fn retrieve(world: &mut World, slots: &[Slot]) -> Round {
         |_, done| {
             let found = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
             round.done.push(if found { 100.0 } else { 0.0 });
-            round.took.push(done.query_stats.took.as_secs_f64() * 1000.0);
+            round.took.push(done.query_stats.elapsed.as_secs_f64() * 1000.0);
         },
     );
     round

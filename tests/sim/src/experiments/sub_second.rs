@@ -140,7 +140,7 @@ struct Round {
 impl Round {
     fn add(&mut self, good: bool, query_stats: &QueryStats) {
         self.good.push(if good { 100.0 } else { 0.0 });
-        self.took.push(query_stats.took.as_secs_f64() * 1000.0);
+        self.took.push(query_stats.elapsed.as_secs_f64() * 1000.0);
         self.requests.push(f64::from(query_stats.requests));
     }
 }

@@ -49,7 +49,10 @@ fn run(setup: &Setup<'_>) -> Report {
     let keys = KEYS_PER_NODE * setup.nodes;
     let few = cycle(setup, &mut report, keys / FEWER);
     let many = cycle(setup, &mut report, keys);
-    let (lookups, fewer) = (many.stats.sweeps as f64, few.stats.sweeps as f64);
+    let (lookups, fewer) = (
+        many.stats.regions_republished as f64,
+        few.stats.regions_republished as f64,
+    );
     report.push(
         Row::new(format!("lookups of a cycle, {} keys", many.keys), "", lookups)
             .reference(3_000.0)
@@ -76,12 +79,12 @@ fn run(setup: &Setup<'_>) -> Report {
         "bytes",
         per_key(many.store_bytes as f64),
     ));
-    let swept = 100.0 * per_key(many.stats.records_swept as f64);
+    let swept = 100.0 * per_key(many.stats.records_republished as f64);
     report.push(Row::new("keys stored again in the cycle", "%", swept));
     report.push(Row::new(
         "the last region was late by",
         "s",
-        many.stats.late_by.as_secs_f64(),
+        many.stats.republish_lag.as_secs_f64(),
     ));
     report.notes.push(format!(
         "The owner has at most one page of 64 records in memory for each of {} regions. Published one by one, each \
@@ -95,9 +98,9 @@ fn cycle(setup: &Setup<'_>, report: &mut Report, keys: usize) -> Cycle {
     let mut config = Config::default();
     // No other node moves records meanwhile, so all traffic is the owner's.
     let never = Duration::from_secs(30 * 86_400);
-    config.repair = never;
+    config.repair_interval = never;
     let mut owner = config.clone();
-    owner.republish = CYCLE;
+    owner.republish_interval = CYCLE;
     let mut world = setup.world(Links::quick());
     setup.progress.stage("joining", setup.nodes as u64);
     world.grow_with_progress(
@@ -132,8 +135,8 @@ fn cycle(setup: &Setup<'_>, report: &mut Report, keys: usize) -> Cycle {
     let (before, traffic) = (stats(&world, owner), world.traffic());
     world.run_for(CYCLE);
     let (mut after, sent) = (stats(&world, owner), world.traffic() - traffic);
-    after.sweeps -= before.sweeps;
-    after.records_swept -= before.records_swept;
+    after.regions_republished -= before.regions_republished;
+    after.records_republished -= before.records_republished;
     let holders = |slot: &Slot| {
         let nearest = world.serving().closest(slot.key, 20).into_iter();
         nearest

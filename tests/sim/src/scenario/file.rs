@@ -61,7 +61,7 @@ pub(super) struct ConfigTable {
     pub(super) republish: Option<HumanDuration>,
     pub(super) max_queries: Option<Count>,
     pub(super) max_pending_requests: Option<Count>,
-    pub(super) rewrite_every: Option<HumanDuration>,
+    pub(super) rewrite_interval: Option<HumanDuration>,
     pub(super) failed_peer_timeout: Option<HumanDuration>,
     pub(super) table: TableTable,
     pub(super) timeouts: TimeoutsTable,

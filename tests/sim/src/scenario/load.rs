@@ -68,7 +68,7 @@ impl Tally {
         self.requests.push(query_stats.requests.into());
         self.failures.push(query_stats.failures.into());
         if succeeded {
-            self.milliseconds.push(query_stats.took.as_secs_f64() * 1000.0);
+            self.milliseconds.push(query_stats.elapsed.as_secs_f64() * 1000.0);
         }
     }
 
@@ -170,7 +170,7 @@ impl Driver {
             record,
             expected: None,
             pin: false,
-            enough: self.write_quorum,
+            quorum: self.write_quorum,
         };
         self.ask(world, what, store);
     }

@@ -91,7 +91,7 @@ fn store_values(world: &mut World, driver: &mut Driver, progress: &dyn Progress)
             record,
             expected: None,
             pin: false,
-            enough: usize::MAX,
+            quorum: usize::MAX,
         };
         let (outcome, _) = world.ask(node, store);
         if let Ok(outcome::Stored { holders, .. }) = outcome

@@ -183,13 +183,13 @@ mod tests {
             record,
             expected: None,
             pin: false,
-            enough: usize::MAX,
+            quorum: usize::MAX,
         };
         let (outcome, query_stats) = world.ask(node, store);
         let Ok(outcome::Stored { holders, .. }) = outcome else {
             panic!("{outcome:?}")
         };
-        (query_stats.took.as_secs_f64(), holders.len())
+        (query_stats.elapsed.as_secs_f64(), holders.len())
     }
 
     #[test]

@@ -15,11 +15,11 @@ use std::net::SocketAddr;
 
 use kad_core::{Input, Instant};
 use kad_net::nat::agent::{Agent, AgentConfig, Event, LocalNetwork};
-use kad_net::nat::contacted::Contacted;
+use kad_net::nat::contacted::ContactedHosts;
 use kad_net::nat::model::{Mapping, Nat, PORT};
-use kad_net::nat::observation::{Family, NatClass};
+use kad_net::nat::observation::{Family, NatMapping};
 use kad_net::nat::reachability::ReachabilityConfig;
-use kad_net::nat::relay::{Relay, RelayConfig, RelayStats, SessionId};
+use kad_net::nat::relay::{CircuitId, Relay, RelayConfig, RelayStats};
 use kad_net::wire::Scope;
 
 use self::agent::Pending;
@@ -43,7 +43,7 @@ pub(super) struct Home {
     choice: RoleChoice,
     agent: Agent,
     relay: Relay,
-    contacted: Contacted,
+    contacted: ContactedHosts,
     network: LocalNetwork,
     /// Peers to which it has opened a connection.
     dialled: BTreeSet<u32>,
@@ -51,7 +51,7 @@ pub(super) struct Home {
     pending: BTreeMap<u64, Pending>,
     next_request: u64,
     /// Sessions that it relays, and their connection attempts.
-    sessions: BTreeMap<SessionId, u32>,
+    sessions: BTreeMap<CircuitId, u32>,
     attempts: BTreeMap<u32, Attempt>,
     timer: Instant,
     served: Served,
@@ -153,10 +153,10 @@ impl World {
 
     /// The NAT class that a node has detected.
     #[must_use]
-    pub fn class_of(&self, number: usize) -> NatClass {
+    pub fn class_of(&self, number: usize) -> NatMapping {
         self.homes
             .get(number)
-            .map_or(NatClass::Unknown, |home| home.agent.nat_class(Family::V4))
+            .map_or(NatMapping::Unknown, |home| home.agent.nat_mapping(Family::V4))
     }
 
     /// All connection attempts, with their outcomes so far.
@@ -208,7 +208,7 @@ impl World {
             Role::Client => self.serving.remove(contact.id),
             Role::Server => self.serving.insert(contact),
         }
-        self.feed(number, Input::Role { client_mode });
+        self.feed(number, Input::SetMode { client_mode });
     }
 
     /// Arms the one timer of a node for its agent, its relay, its requests and its hole punching.
@@ -264,9 +264,9 @@ impl Home {
         let config = AgentConfig {
             scope: SCOPE,
             reachability,
-            alone: false,
-            quiet: false,
-            refresh: REFRESH,
+            is_first_node: false,
+            is_passive: false,
+            refresh_interval: REFRESH,
             idle_timeout: links.idle,
         };
         // Each reservation keeps a connection; half of them are for other uses, as in the transport.
@@ -279,7 +279,7 @@ impl Home {
             choice,
             agent: Agent::new(config, vec![SocketAddr::from(([0; 4], PORT))], &seed),
             relay: Relay::new(relay, &seed),
-            contacted: Contacted::default(),
+            contacted: ContactedHosts::default(),
             network: local_network(front, number),
             dialled: BTreeSet::new(),
             pending: BTreeMap::new(),

@@ -99,9 +99,9 @@ fn both_peers_keep_the_same_connection() {
         let mut pair = Pair::new([Cone, Cone], swap, 1).unwrap();
         pair.run(SECOND).unwrap();
         let expected = if swap {
-            [Dialler::Peer, Dialler::Us]
+            [Dialler::Remote, Dialler::Local]
         } else {
-            [Dialler::Us, Dialler::Peer]
+            [Dialler::Local, Dialler::Remote]
         };
         assert_eq!(pair.settle(), expected.map(Some));
     }
@@ -135,7 +135,7 @@ proptest! {
             let used = pair.settle();
             let agreed = matches!(
                 used[..],
-                [Some(Dialler::Us), Some(Dialler::Peer)] | [Some(Dialler::Peer), Some(Dialler::Us)]
+                [Some(Dialler::Local), Some(Dialler::Remote)] | [Some(Dialler::Remote), Some(Dialler::Local)]
             );
             prop_assert!(agreed, "{:?}", used);
         }

@@ -40,7 +40,7 @@ enum Step {
 
 struct End {
     nat: Nat,
-    machine: Punch,
+    machine: HolePunch,
     dialling: bool,
 }
 
@@ -83,17 +83,17 @@ impl Pair {
         let id = |end: usize| NodeId::from_limbs([u64::from((end == 0) == swap), 0, 0, 0]);
         let mut ends = Vec::new();
         for (end, nat) in nats.into_iter().enumerate() {
-            let setup = Setup {
+            let setup = PunchConfig {
                 local: id(end),
                 peer: id(1 - end),
-                asks: end == 0,
+                is_initiator: end == 0,
                 own_class: classes[end],
                 peer_class: classes[1 - end],
                 targets: vec![seen[1 - end]],
             };
             ends.push(End {
                 nat,
-                machine: Punch::new(setup, Instant::ZERO)?,
+                machine: HolePunch::new(setup, Instant::ZERO)?,
                 dialling: false,
             });
         }
@@ -161,7 +161,7 @@ impl Pair {
         assert!(out.len() <= 8);
         for action in out {
             match action {
-                Action::Ask => self.ask(),
+                Action::RequestSync => self.ask(),
                 Action::Punch { to } => {
                     self.punches.push((self.now, end));
                     self.send(end, to, Packet::Punch);
@@ -172,15 +172,15 @@ impl Pair {
                     self.later(Duration::ZERO, Step::Resend { end, to, after });
                 }
                 Action::StopDial => self.ends[end].dialling = false,
-                Action::Missed if end == 0 => self.failed_rounds += 1,
-                Action::Missed => {}
+                Action::RoundFailed if end == 0 => self.failed_rounds += 1,
+                Action::RoundFailed => {}
             }
         }
     }
 
     fn perform(&mut self, step: Step) {
         match step {
-            Step::Go { end } => self.feed(end, Event::Go { wait: Duration::ZERO }),
+            Step::Go { end } => self.feed(end, Event::Sync { wait: Duration::ZERO }),
             Step::Resend { end, to, after } if self.ends[end].dialling => {
                 self.send(end, to, Packet::Initial);
                 let after_next = after * 2;
@@ -215,9 +215,9 @@ impl Pair {
                     return;
                 }
                 match packet {
-                    Packet::Punch => self.feed(at, Event::Heard { from }),
+                    Packet::Punch => self.feed(at, Event::PunchReceived { from }),
                     Packet::Initial => {
-                        self.feed(at, Event::Arriving);
+                        self.feed(at, Event::HandshakeReceived);
                         self.send(at, from, Packet::Answer);
                     }
                     Packet::Answer if self.ends[at].dialling => {
@@ -227,10 +227,10 @@ impl Pair {
                             to: from,
                             left: 5,
                         });
-                        self.feed(at, Event::Connected { by: Dialler::Us });
+                        self.feed(at, Event::Connected { by: Dialler::Local });
                     }
                     Packet::Answer => {}
-                    Packet::Finished => self.feed(at, Event::Connected { by: Dialler::Peer }),
+                    Packet::Finished => self.feed(at, Event::Connected { by: Dialler::Remote }),
                 }
             }
         }

@@ -66,7 +66,7 @@ fn the_first_helper_starts_a_waiting_check() {
 #[test]
 fn without_presumption_a_node_in_a_private_network_needs_a_proof() {
     let config = ReachabilityConfig {
-        presume: false,
+        assume_reachable: false,
         ..ReachabilityConfig::default()
     };
     let mut node = Node::with(config, Scope::Any, false, 3);
@@ -157,7 +157,7 @@ fn a_helper_that_cannot_complete_the_proof_is_not_asked_again() {
     assert_eq!(node.machine.reachable().count(), 0);
     // Three targets are enough; a helper in another subnet is missing.
     assert_eq!(node.checks, 3);
-    assert_eq!(node.machine.probe_progress(at(120)), ProbeProgress::TooFew);
+    assert_eq!(node.machine.probe_progress(at(120)), ProbeProgress::TooFewProbes);
     let ip = [20, 9, 0, 1].into();
     node.add_helper(id(9), ip);
     node.run(at(121), OPEN);
@@ -194,7 +194,7 @@ fn a_connection_to_the_internet_ends_presumed_reachability() {
 fn proofs_of_a_private_network_do_not_hold_in_the_internet() {
     let mut node = Node::with(
         ReachabilityConfig {
-            presume: false,
+            assume_reachable: false,
             ..ReachabilityConfig::default()
         },
         Scope::Any,
@@ -253,20 +253,20 @@ fn probe_progress_follows_the_checks() {
     let mut node = Node::new(0);
     assert_eq!(
         node.machine.probe_progress(at(0)),
-        ProbeProgress::Asked,
+        ProbeProgress::Pending,
         "the first check is due"
     );
     node.run(at(0), OPEN);
-    assert_eq!(node.machine.probe_progress(at(0)), ProbeProgress::Unclear);
+    assert_eq!(node.machine.probe_progress(at(0)), ProbeProgress::NoHelpers);
     let ip = [20, 1, 0, 1].into();
     node.add_helper(id(1), ip);
     let checked = node.timeout();
     assert!(matches!(checked[..], [_]));
-    assert_eq!(node.machine.probe_progress(at(0)), ProbeProgress::Asked);
+    assert_eq!(node.machine.probe_progress(at(0)), ProbeProgress::Pending);
 
     let mut behind = Node::new(4);
     behind.run(at(5), FILTERED);
-    assert_eq!(behind.machine.probe_progress(at(5)), ProbeProgress::Silent);
+    assert_eq!(behind.machine.probe_progress(at(5)), ProbeProgress::NoProbe);
     let mut reached = Node::new(4);
     while reached.checks == 0 {
         let due = reached.machine.poll_timeout().unwrap();
@@ -274,7 +274,7 @@ fn probe_progress_follows_the_checks() {
     }
     let now = reached.now;
     assert_eq!(reached.machine.reachable().count(), 0);
-    assert_eq!(reached.machine.probe_progress(now), ProbeProgress::Heard);
+    assert_eq!(reached.machine.probe_progress(now), ProbeProgress::Confirmed);
     reached.run(at(2), OPEN);
-    assert_eq!(reached.machine.probe_progress(at(2)), ProbeProgress::Heard);
+    assert_eq!(reached.machine.probe_progress(at(2)), ProbeProgress::Confirmed);
 }

@@ -38,7 +38,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// A session as the oracle knows it.
 struct Known {
-    id: SessionId,
+    id: CircuitId,
     peers: [u64; 2],
     addresses: [SocketAddr; 2],
     began: u64,
@@ -109,7 +109,7 @@ proptest! {
                 }
                 Step::Made { session, from } => {
                     let before = (relay.stats().sessions, relay.stats().reservations);
-                    let verdict = relay.forward(at(millis), SessionId(session), address(from), 100);
+                    let verdict = relay.forward(at(millis), CircuitId(session), address(from), 100);
                     prop_assert_eq!(verdict, Err(DropReason::NoSession));
                     prop_assert_eq!(before, (relay.stats().sessions, relay.stats().reservations));
                 }

@@ -8,7 +8,7 @@ use crate::wire::Scope;
 
 /// A node in the internet, as far as it knows; the addresses of these tests lead nowhere, and nothing is sent to them.
 fn in_the_internet(n: u8) -> Arc<QuicTransport> {
-    let config = ReachConfig {
+    let config = NatConfig {
         scope: Scope::Global,
         ..config(RoleChoice::Client)
     };
@@ -17,9 +17,9 @@ fn in_the_internet(n: u8) -> Arc<QuicTransport> {
 
 #[test]
 fn dials_in_a_private_network_are_not_limited() {
-    let connector = Connector::new(&ReachConfig {
+    let connector = Connector::new(&NatConfig {
         scope: Scope::Any,
-        ..ReachConfig::default()
+        ..NatConfig::default()
     });
     let now = kad_core::Instant::ZERO;
     assert!((0..1000).all(|_| connector.may_dial(now, [10, 0, 0, 1].into())));

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, UdpSocket};
 
 use super::*;
 use crate::nat::reachability::Role;
-use crate::nat::relay::SessionId;
+use crate::nat::relay::CircuitId;
 use crate::peer::reachability::tests::{host, server};
 use crate::peer::sideband::{Packet, PunchKey, Side};
 use crate::quic::SocketStats;
@@ -83,8 +83,8 @@ fn from(node: &QuicTransport, packet: &[u8], to: &QuicTransport) {
     }
 }
 
-fn session_of(packet: &[u8]) -> SessionId {
-    SessionId(u64::from_be_bytes(packet[1..9].try_into().unwrap()))
+fn session_of(packet: &[u8]) -> CircuitId {
+    CircuitId(u64::from_be_bytes(packet[1..9].try_into().unwrap()))
 }
 
 #[tokio::test]
@@ -101,7 +101,7 @@ async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
         .is_filtering
         .store(false, std::sync::atomic::Ordering::Relaxed);
     path(&connection, "has a reason", |report| {
-        report.why.contains("no packet came through")
+        report.reason.contains("no packet came through")
     })
     .await;
     let stats = || topology.one.quic_stats().socket;
@@ -196,9 +196,7 @@ async fn replayed_probes_prove_nothing() {
         }
     }
     eventually("they have exchanged HELLO", || {
-        servers
-            .iter()
-            .all(|server| server.quic_stats().reach_requests >= 3)
+        servers.iter().all(|server| server.quic_stats().nat_requests >= 3)
     })
     .await;
     let subject = node(254, config(RoleChoice::Auto));
@@ -228,7 +226,7 @@ async fn replayed_probes_prove_nothing() {
     processed(before, REPLAYS * (1 + servers.len() as u64)).await;
     // The service handles this dial after the probes.
     dial(&subject, &servers[1]).await;
-    let network_report = subject.reach().network_report().borrow().clone();
+    let network_report = subject.reachability().network_report().borrow().clone();
     assert_eq!(
         (network_report.role, network_report.reachable),
         (Role::Client, Vec::new())

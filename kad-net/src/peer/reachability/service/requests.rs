@@ -10,33 +10,33 @@ use crate::nat::agent::{NoAnswer, Response, delegated};
 use crate::peer::reachability::circuits::{Circuit, CircuitInfo};
 use crate::peer::reachability::client::{REQUEST_TIMEOUT, ask};
 use crate::peer::sideband::Side;
-use crate::quic::pool::InUse;
+use crate::quic::pool::ConnectionGuard;
 use crate::quic::state::Request;
-use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
+use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
 
 impl Service {
     /// Handles a request. It is refused if the address of the peer has changed, as packets to third parties may depend
     /// on the address.
     pub(super) fn on_inbound(&mut self, inbound: Request) {
-        match ReachRequest::decode(&inbound.frame, self.agent.scope()) {
-            Ok(request) if request.depends_on_address() && inbound.reply.link.link().has_moved() => {
-                self.refuse(inbound, &request, ReachRefusal::AddressChanged);
+        match NatRequest::decode(&inbound.frame, self.agent.scope()) {
+            Ok(request) if request.depends_on_address() && inbound.reply.link.link().has_migrated() => {
+                self.refuse(inbound, &request, NatRefusal::AddressChanged);
             }
             Ok(request) => self.on_request(inbound, &request),
-            Err(error) => self.reply(inbound, ReachAnswer::refusal(ReachRefusal::of_error(&error)).ok()),
+            Err(error) => self.reply(inbound, NatResponse::refusal(NatRefusal::of_error(&error)).ok()),
         }
     }
 
     /// Handles requests about circuits that end at this node, and passes all others to the agent.
-    fn on_request(&mut self, inbound: Request, request: &ReachRequest) {
+    fn on_request(&mut self, inbound: Request, request: &NatRequest) {
         let link = inbound.reply.link.clone();
         let find_circuit = |session| self.network.circuits.find(link.link().peer, session);
         let result = match *request {
-            ReachRequest::Incoming {
+            NatRequest::Incoming {
                 session,
                 from,
                 from_host,
-                seen,
+                observed: seen,
                 limits,
             } => {
                 let info = CircuitInfo {
@@ -49,32 +49,32 @@ impl Service {
                 };
                 self.accept_circuit(&link, info)
             }
-            ReachRequest::Go { session, wait } => find_circuit(session)
+            NatRequest::Sync { session, wait } => find_circuit(session)
                 .map(|circuit| circuit.on_start_signal(wait))
-                .ok_or(ReachRefusal::NoSession),
-            ReachRequest::Close { session } if let Some(circuit) = find_circuit(session) => {
+                .ok_or(NatRefusal::NoSession),
+            NatRequest::Close { session } if let Some(circuit) = find_circuit(session) => {
                 circuit.on_closed_by_relay();
                 Ok(())
             }
             _ => return self.ask_agent(inbound, request),
         };
         match result {
-            Ok(()) => self.answer(inbound, request, &ReachAnswer::Done),
+            Ok(()) => self.answer(inbound, request, &NatResponse::Done),
             Err(refusal) => self.refuse(inbound, request, refusal),
         }
     }
 
     /// Accepts a circuit that a peer has opened, if this node has a reservation at its relay.
-    fn accept_circuit(&self, link: &InUse, info: CircuitInfo) -> Result<(), ReachRefusal> {
+    fn accept_circuit(&self, link: &ConnectionGuard, info: CircuitInfo) -> Result<(), NatRefusal> {
         if !self.relays.contains_key(&link.link().peer) {
-            return Err(ReachRefusal::NoReservation);
+            return Err(NatRefusal::NoReservation);
         }
-        let circuit = Circuit::register(&self.network, link, info).ok_or(ReachRefusal::Full)?;
+        let circuit = Circuit::register(&self.network, link, info).ok_or(NatRefusal::Full)?;
         circuit.hold_for_handshake();
         Ok(())
     }
 
-    fn ask_agent(&mut self, inbound: Request, request: &ReachRequest) {
+    fn ask_agent(&mut self, inbound: Request, request: &NatRequest) {
         let (mut out, network) = (Vec::new(), self.network.clone());
         let link = inbound.reply.link.clone();
         let from = connection(link.link());
@@ -88,7 +88,7 @@ impl Service {
             &mut out,
         );
         // INCOMING has to take the connection at whose address the relay expects the peer.
-        if relay.is_some_and(|relay| relay.knows(from.peer) && request.depends_on_address()) {
+        if relay.is_some_and(|relay| relay.has_client(from.peer) && request.depends_on_address()) {
             self.clients.insert(from.peer, link);
         }
         match response {
@@ -102,15 +102,15 @@ impl Service {
     }
 
     /// Asks the target to probe the client, and reports to the client whether it does.
-    fn delegate(&self, inbound: Request, request: ReachRequest, target: NodeId, dial_back: ReachRequest) {
+    fn delegate(&self, inbound: Request, request: NatRequest, target: NodeId, dial_back: NatRequest) {
         if self.is_full() {
-            return self.refuse(inbound, &request, ReachRefusal::Busy);
+            return self.refuse(inbound, &request, NatRefusal::Busy);
         }
-        let (network, link) = (self.network.clone(), self.network.transport.pool.open(&target));
+        let (network, link) = (self.network.clone(), self.network.transport.pool.get(&target));
         self.pending.push(Box::pin(async move {
             let answer = match link {
                 Some(link) => ask(&network, &link, &dial_back, REQUEST_TIMEOUT).await,
-                None => Err(NoAnswer::Silent),
+                None => Err(NoAnswer::NoResponse),
             };
             if let Ok(frame) = delegated(&answer).encode(&request) {
                 inbound.reply.send(frame).await;
@@ -124,11 +124,11 @@ impl Service {
         }));
     }
 
-    fn refuse(&self, inbound: Request, request: &ReachRequest, refusal: ReachRefusal) {
-        self.answer(inbound, request, &ReachAnswer::Refused(refusal));
+    fn refuse(&self, inbound: Request, request: &NatRequest, refusal: NatRefusal) {
+        self.answer(inbound, request, &NatResponse::Refused(refusal));
     }
 
-    fn answer(&self, inbound: Request, request: &ReachRequest, answer: &ReachAnswer) {
+    fn answer(&self, inbound: Request, request: &NatRequest, answer: &NatResponse) {
         self.reply(inbound, answer.encode(request).ok());
     }
 

@@ -3,19 +3,19 @@
 use std::sync::Mutex;
 
 use super::*;
-use crate::nat::observation::NatClass;
+use crate::nat::observation::NatMapping;
 use crate::nat::reachability::Role;
 use crate::peer::sideband::Packet;
 use crate::quic::rpc;
-use crate::quic::rpc::STREAM_REACH;
-use crate::wire::reach::{ReachRefusal, SessionLimits};
+use crate::quic::rpc::STREAM_NAT;
+use crate::wire::reach::{CircuitLimits, NatRefusal};
 
-const fn refused(why: ReachRefusal) -> Result<ReachAnswer, NoAnswer> {
+const fn refused(why: NatRefusal) -> Result<NatResponse, NoAnswer> {
     Err(NoAnswer::Refused(why))
 }
 
-fn check(address: SocketAddr) -> ReachRequest {
-    ReachRequest::Check {
+fn check(address: SocketAddr) -> NatRequest {
+    NatRequest::Check {
         address,
         nonce: [7; 16],
     }
@@ -27,11 +27,11 @@ async fn a_peer_can_have_only_its_own_address_probed() {
     let victim: SocketAddr = "127.0.250.1:4000".parse().unwrap();
     for address in [victim, "224.0.0.1:4000".parse().unwrap()] {
         let answer = request_once(&client, &helper.local(), &check(address)).await;
-        assert_eq!(answer, refused(ReachRefusal::BadAddress));
+        assert_eq!(answer, refused(NatRefusal::BadAddress));
     }
     // Its own address is allowed, but no node is available to probe it.
     let answer = request_once(&client, &helper.local(), &check(socket_of(&client))).await;
-    assert_eq!(answer, refused(ReachRefusal::NoTarget));
+    assert_eq!(answer, refused(NatRefusal::NoTarget));
 }
 
 #[tokio::test]
@@ -59,14 +59,14 @@ async fn a_check_that_is_smaller_than_what_it_causes_is_refused() {
     let mut small = whole[..used - 1].to_vec();
     small.extend([0, 0]);
     let small = Bytes::from(small);
-    assert!(ReachRequest::decode(&small, Scope::Any).is_ok(), "{small:?}");
-    let answer = soon(rpc::ask(&client.state, &link, STREAM_REACH, small)).await;
+    assert!(NatRequest::decode(&small, Scope::Any).is_ok(), "{small:?}");
+    let answer = soon(rpc::request(&client.state, &link, STREAM_NAT, small)).await;
     let Ok((frame, _)) = answer else {
         panic!("no answer");
     };
     assert_eq!(
-        ReachAnswer::decode(&frame, &request, Scope::Any),
-        Ok(ReachAnswer::Refused(ReachRefusal::TooSmall))
+        NatResponse::decode(&frame, &request, Scope::Any),
+        Ok(NatResponse::Refused(NatRefusal::TooSmall))
     );
 }
 
@@ -77,13 +77,13 @@ async fn one_peer_has_few_probes_in_a_minute() {
     let victim = SocketAddr::new(victim.ip(), 4000);
     let mut granted = 0;
     for nonce in 0..20 {
-        let request = ReachRequest::DialBack {
+        let request = NatRequest::DialBack {
             address: victim,
             nonce: [nonce; 16],
         };
         match request_once(&client, &target.local(), &request).await {
-            Ok(ReachAnswer::Done) => granted += 1,
-            other => assert_eq!(other, refused(ReachRefusal::Busy)),
+            Ok(NatResponse::Done) => granted += 1,
+            other => assert_eq!(other, refused(NatRefusal::Busy)),
         }
     }
     assert_eq!(granted, 12);
@@ -94,7 +94,7 @@ async fn a_peer_has_eight_requests_under_way_and_others_have_theirs() {
     // A target that never says whether it probes.
     let mute = Scripted::new(
         118,
-        Arc::new(|request, from, _| matches!(request, ReachRequest::Hello).then(|| honest(from))),
+        Arc::new(|request, from, _| matches!(request, NatRequest::Hello).then(|| honest(from))),
     );
     let helper = server(119);
     link(&helper, &mute.contact).await;
@@ -108,10 +108,10 @@ async fn a_peer_has_eight_requests_under_way_and_others_have_theirs() {
     loop {
         let link = link(&other, &to).await;
         let answer = ask(&other.peers, &link, &request, Duration::from_millis(100)).await;
-        if answer == Err(NoAnswer::Silent) {
+        if answer == Err(NoAnswer::NoResponse) {
             break;
         }
-        assert_eq!(answer, refused(ReachRefusal::NoTarget));
+        assert_eq!(answer, refused(NatRefusal::NoTarget));
     }
     let request = check(socket_of(&hog));
     let link = link(&hog, &to).await;
@@ -119,10 +119,10 @@ async fn a_peer_has_eight_requests_under_way_and_others_have_theirs() {
     let answers = soon(asked).await;
     let busy = answers
         .iter()
-        .filter(|answer| **answer == refused(ReachRefusal::Busy))
+        .filter(|answer| **answer == refused(NatRefusal::Busy))
         .count();
     assert_eq!(busy, 4, "{answers:?}");
-    let hello = request_once(&other, &to, &ReachRequest::Hello).await;
+    let hello = request_once(&other, &to, &NatRequest::Hello).await;
     assert!(hello.is_ok(), "{hello:?}");
 }
 
@@ -137,8 +137,8 @@ async fn nonces_that_are_seen_again_prove_nothing() {
     let seen: Arc<Mutex<Vec<[u8; 16]>>> = Arc::default();
     let script = |accomplices: Arc<Vec<Scripted>>, seen: Arc<Mutex<Vec<[u8; 16]>>>| -> Script {
         Arc::new(move |request, from, _| match request {
-            ReachRequest::Hello => Some(honest(from)),
-            ReachRequest::Check { address, nonce } => {
+            NatRequest::Hello => Some(honest(from)),
+            NatRequest::Check { address, nonce } => {
                 let mut seen = seen.lock().unwrap();
                 seen.push(*nonce);
                 for nonce in seen.iter() {
@@ -148,7 +148,7 @@ async fn nonces_that_are_seen_again_prove_nothing() {
                             .send(*address, Packet::Probe { nonce: *nonce });
                     }
                 }
-                Some(ReachAnswer::Done)
+                Some(NatResponse::Done)
             }
             _ => None,
         })
@@ -158,7 +158,7 @@ async fn nonces_that_are_seen_again_prove_nothing() {
     link(&subject, &helper.contact).await;
     eventually("four checks", || seen.lock().unwrap().len() >= 4).await;
     // Probes came from three hosts, many with old nonces, but a single helper is no proof.
-    let network_report = subject.reach().network_report().borrow().clone();
+    let network_report = subject.reachability().network_report().borrow().clone();
     assert_eq!(
         (network_report.role, network_report.reachable),
         (Role::Client, Vec::new())
@@ -170,7 +170,7 @@ async fn nonces_that_are_seen_again_prove_nothing() {
             .enumerate()
             .all(|(n, nonce)| !nonces[..n].contains(nonce))
     );
-    assert_eq!(network_report.class, NatClass::Unknown);
+    assert_eq!(network_report.class, NatMapping::Unknown);
 }
 
 #[tokio::test]
@@ -180,43 +180,43 @@ async fn only_the_relays_of_a_node_can_announce_sessions_to_it() {
         node(128, config(RoleChoice::Client)),
     );
     let host = host(129).ip();
-    let incoming = ReachRequest::Incoming {
-        session: crate::nat::relay::SessionId(5),
+    let incoming = NatRequest::Incoming {
+        session: crate::nat::relay::CircuitId(5),
         from: key(130).node_id(),
         from_host: host,
-        seen: std::net::SocketAddr::new(host, 4001),
-        limits: SessionLimits::of(&RelayConfig::default()),
+        observed: std::net::SocketAddr::new(host, 4001),
+        limits: CircuitLimits::of(&RelayConfig::default()),
     };
     let answer = request_once(&outsider, &subject.local(), &incoming).await;
-    assert_eq!(answer, refused(ReachRefusal::NoReservation));
-    let go = ReachRequest::Go {
-        session: crate::nat::relay::SessionId(5),
+    assert_eq!(answer, refused(NatRefusal::NoReservation));
+    let go = NatRequest::Sync {
+        session: crate::nat::relay::CircuitId(5),
         wait: Duration::ZERO,
     };
     let answer = request_once(&outsider, &subject.local(), &go).await;
-    assert_eq!(answer, refused(ReachRefusal::NoSession));
-    let meet = ReachRequest::Meet {
-        session: crate::nat::relay::SessionId(5),
+    assert_eq!(answer, refused(NatRefusal::NoSession));
+    let meet = NatRequest::SyncRequest {
+        session: crate::nat::relay::CircuitId(5),
     };
     let answer = request_once(&outsider, &subject.local(), &meet).await;
-    assert_eq!(answer, refused(ReachRefusal::NoSession));
+    assert_eq!(answer, refused(NatRefusal::NoSession));
 }
 
 #[tokio::test]
 async fn a_relay_has_no_more_sessions_arrive_than_it_may() {
     let script: Script = Arc::new(|request, from, _| match request {
-        ReachRequest::Hello => Some(ReachAnswer::Hello {
+        NatRequest::Hello => Some(NatResponse::Hello {
             observed: from,
             is_server: true,
             relays: true,
-            also: None,
+            other_address: None,
         }),
-        ReachRequest::Reserve => Some(ReachAnswer::Reserved {
+        NatRequest::Reserve => Some(NatResponse::Reserved {
             lifetime: Duration::from_secs(3600),
-            limits: SessionLimits::of(&RelayConfig::default()),
+            limits: CircuitLimits::of(&RelayConfig::default()),
         }),
-        ReachRequest::Keep => Some(ReachAnswer::Kept { observed: from }),
-        _ => Some(ReachAnswer::Done),
+        NatRequest::Refresh => Some(NatResponse::Refreshed { observed: from }),
+        _ => Some(NatResponse::Done),
     });
     let relay = Scripted::new(131, script);
     let subject = node(132, config(RoleChoice::Client));
@@ -228,14 +228,14 @@ async fn a_relay_has_no_more_sessions_arrive_than_it_may() {
     .await;
     drop(link);
     let offer = |session| CircuitInfo {
-        session: crate::nat::relay::SessionId(session),
+        session: crate::nat::relay::CircuitId(session),
         peer: key(133).node_id(),
         side: crate::peer::sideband::Side::Responder,
         peer_host: host(133).ip(),
         seen: host(132),
-        limits: SessionLimits::of(&RelayConfig::default()),
+        limits: CircuitLimits::of(&RelayConfig::default()),
     };
-    let link = subject.state.pool.open(&relay.contact.id).unwrap();
+    let link = subject.state.pool.get(&relay.contact.id).unwrap();
     let mut opened: Vec<_> = (0..20)
         .filter_map(|session| Circuit::register(&subject.peers, &link, offer(session)))
         .collect();

@@ -4,13 +4,13 @@ use super::*;
 use crate::nat::relay::RelayConfig;
 use crate::peer::reachability::circuits::RelayError;
 use crate::peer::sideband::Side;
-use crate::wire::reach::ReachRefusal;
+use crate::wire::reach::NatRefusal;
 
 /// A relay, and two clients that have a reservation there.
 async fn relay_and_clients(first: u8, relay: RelayConfig) -> [Arc<QuicTransport>; 3] {
     let relay = node(
         first,
-        ReachConfig {
+        NatConfig {
             relay: Some(relay),
             ..config(RoleChoice::Server)
         },
@@ -76,11 +76,11 @@ async fn two_clients_share_a_circuit_at_a_relay() {
     })
     .await;
     let session = opened.info.session;
-    for request in [ReachRequest::Meet { session }, ReachRequest::Close { session }] {
+    for request in [NatRequest::SyncRequest { session }, NatRequest::Close { session }] {
         let answer = request_once(&outsider, &relay.local(), &request).await;
         match request {
-            ReachRequest::Close { .. } => assert_eq!(answer, Ok(ReachAnswer::Done)),
-            _ => assert_eq!(answer, Err(NoAnswer::Refused(ReachRefusal::NoSession))),
+            NatRequest::Close { .. } => assert_eq!(answer, Ok(NatResponse::Done)),
+            _ => assert_eq!(answer, Err(NoAnswer::Refused(NatRefusal::NoSession))),
         }
     }
     assert_eq!(relay.quic_stats().relay.sessions, 1);
@@ -95,7 +95,7 @@ async fn two_clients_share_a_circuit_at_a_relay() {
     assert!(wait < Duration::from_millis(500) && others < Duration::from_millis(500));
     assert_eq!(
         soon(opened.request_round()).await,
-        Err(RelayError::Refused(ReachRefusal::Busy))
+        Err(RelayError::Refused(NatRefusal::Busy))
     );
 
     // Closing it at one end closes it for both.
@@ -173,13 +173,13 @@ async fn no_session_opens_to_a_peer_that_has_no_reservation_or_accepts_no_sessio
         soon(Circuit::open(&one.peers, &relay.local(), absent))
             .await
             .unwrap_err(),
-        RelayError::Refused(ReachRefusal::NoReservation)
+        RelayError::Refused(NatRefusal::NoReservation)
     );
     assert_eq!(
         soon(Circuit::open(&one.peers, &relay.local(), one.local().id))
             .await
             .unwrap_err(),
-        RelayError::Refused(ReachRefusal::Same)
+        RelayError::Refused(NatRefusal::Same)
     );
     // A peer has two with one other at a time, and others when those are over.
     let _waiting = other.peers.circuits.intercept();
@@ -196,7 +196,7 @@ async fn no_session_opens_to_a_peer_that_has_no_reservation_or_accepts_no_sessio
         soon(Circuit::open(&outsider.peers, &relay.local(), other.local().id))
             .await
             .unwrap_err(),
-        RelayError::Refused(ReachRefusal::Full)
+        RelayError::Refused(NatRefusal::Full)
     );
     drop(opened);
     eventually("they are gone", || relay.quic_stats().relay.sessions == 0).await;
@@ -256,8 +256,8 @@ async fn a_client_that_releases_its_reservation_keeps_its_sessions() {
         .await
         .unwrap();
     let arrived = arrival(&mut arrivals).await;
-    let released = request_once(&other, &relay.local(), &ReachRequest::Release).await;
-    assert_eq!(released, Ok(ReachAnswer::Done));
+    let released = request_once(&other, &relay.local(), &NatRequest::Release).await;
+    assert_eq!(released, Ok(NatResponse::Done));
     one.peers
         .sideband
         .send_relayed(opened.route.virtual_address(), b"\x40 still");

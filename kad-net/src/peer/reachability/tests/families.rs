@@ -7,7 +7,7 @@ use crate::quic::dual_stack;
 /// A server on host `n` and on the loopback of IPv6.
 fn of_both(n: u8) -> Arc<QuicTransport> {
     let config = QuicConfig {
-        reach: config(RoleChoice::Server),
+        nat: config(RoleChoice::Server),
         ..QuicConfig::new(key(n), network(), vec![host(n), "[::1]:0".parse().unwrap()])
     };
     Arc::new(QuicTransport::bind(config).unwrap())
@@ -33,7 +33,7 @@ async fn a_server_dials_the_claimed_address_of_a_peer_in_the_other_family() {
     let v6 = socket(&other, Family::V6);
     let reached = || {
         let now = subject.peers.now();
-        subject.state.reached.place(now, &known.id, Family::V6) == Some(v6)
+        subject.state.address_book.get(now, &known.id, Family::V6) == Some(v6)
     };
     eventually("the other address was dialled", reached).await;
     let met = subject.state.with_other_family(&known.id, known.address.clone());
@@ -49,10 +49,10 @@ async fn a_false_claim_about_a_peer_is_not_passed_on() {
     // Another node has that address.
     subject
         .state
-        .reached
+        .address_book
         .claim(now, known.id, socket(&third, Family::V6));
     eventually("it is processed", || subject.stats().wrong_identity > 0).await;
-    let reached = subject.state.reached.place(now, &known.id, Family::V6);
+    let reached = subject.state.address_book.get(now, &known.id, Family::V6);
     assert_eq!(reached, None);
 }
 
@@ -60,17 +60,26 @@ async fn a_false_claim_about_a_peer_is_not_passed_on() {
 async fn a_connection_in_the_wanted_family_replaces_another() {
     let (subject, relay) = (of_both(206), of_both(207));
     for family in [Family::V4, Family::V6] {
-        let met = soon(dial::link_at(&subject.state, &contact_in(&relay, family))).await;
+        let met = soon(dial::get_or_dial_in_family(
+            &subject.state,
+            &contact_in(&relay, family),
+        ))
+        .await;
         let at = met.unwrap().link().connection.remote_address();
         assert_eq!(at, socket(&relay, family));
     }
     // One that fits is used again.
     let before = subject.stats().dialled;
     let both = relay.local();
-    soon(dial::link_at(&subject.state, &both)).await.unwrap();
-    soon(dial::link_at(&subject.state, &contact_in(&relay, Family::V6)))
+    soon(dial::get_or_dial_in_family(&subject.state, &both))
         .await
         .unwrap();
+    soon(dial::get_or_dial_in_family(
+        &subject.state,
+        &contact_in(&relay, Family::V6),
+    ))
+    .await
+    .unwrap();
     assert_eq!(subject.stats().dialled, before);
 }
 
@@ -85,7 +94,7 @@ async fn dual_stack_peers_are_dialled_in_both_families() {
             .link()
             .connection
             .remote_address();
-        let first = dual_stack::first_for(subject.local().id, peer.local().id);
+        let first = dual_stack::preferred_family(subject.local().id, peer.local().id);
         assert_eq!(Family::of(at.ip()), first);
         met.push(first);
     }

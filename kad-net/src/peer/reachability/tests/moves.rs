@@ -8,7 +8,7 @@ use tokio::net::UdpSocket;
 use super::*;
 use crate::Reply;
 
-use crate::wire::reach::ReachRefusal;
+use crate::wire::reach::NatRefusal;
 
 /// What an on-path attacker does with the QUIC packets of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,7 +136,7 @@ struct Topology {
     client: Arc<QuicTransport>,
     other: Arc<QuicTransport>,
     router: Arc<Router>,
-    link: InUse,
+    link: ConnectionGuard,
 }
 
 impl Topology {
@@ -145,7 +145,7 @@ impl Topology {
         Self::with(first, config(RoleChoice::Client)).await
     }
 
-    async fn with(first: u8, clients: ReachConfig) -> Self {
+    async fn with(first: u8, clients: NatConfig) -> Self {
         let relay = node(first, config(RoleChoice::Server));
         let [client, other] = [first + 1, first + 2].map(|n| node(n, clients.clone()));
         let router = Router::new(first + 3, socket_of(&relay)).await;
@@ -174,11 +174,11 @@ impl Topology {
     }
 
     /// The client's connection, as the relay has it.
-    fn link_at_relay(&self) -> InUse {
-        self.relay.state.pool.open(&self.client.id).unwrap()
+    fn link_at_relay(&self) -> ConnectionGuard {
+        self.relay.state.pool.get(&self.client.id).unwrap()
     }
 
-    async fn ask(&self, request: &ReachRequest) -> Result<ReachAnswer, NoAnswer> {
+    async fn ask(&self, request: &NatRequest) -> Result<NatResponse, NoAnswer> {
         soon(ask(&self.client.peers, &self.link, request, TIMEOUT)).await
     }
 }
@@ -213,7 +213,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
         let (client, link, other) = (client.clone(), topology.link.clone(), other.local().id);
         let to_contact = router.contact(relay);
         tokio::spawn(async move {
-            let request = ReachRequest::Open { to: other };
+            let request = NatRequest::Open { to: other };
             let asked = ask(&client.peers, &link, &request, TIMEOUT);
             let rpc = client.request(&to_contact, Bytes::from_static(b"who is there"));
             tokio::join!(asked, rpc)
@@ -230,7 +230,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
         // Others receive the proven address, or none while the client has to connect again.
         assert!(
             relay
-                .proven(&claimed)
+                .confirmed_address(&claimed)
                 .is_none_or(|address| address == genuine.into())
         );
         if link_at_relay.link().connection.remote_address() == victim {
@@ -262,12 +262,12 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
     let (asked, answered) = soon(asking).await.unwrap();
     assert_eq!(answered.unwrap().frame, "it is us");
     match asked {
-        Ok(ReachAnswer::Opened { seen, .. }) => assert_eq!(seen, genuine),
-        other => assert_eq!(other, Err(NoAnswer::Refused(ReachRefusal::AddressChanged))),
+        Ok(NatResponse::Opened { observed: seen, .. }) => assert_eq!(seen, genuine),
+        other => assert_eq!(other, Err(NoAnswer::Refused(NatRefusal::AddressChanged))),
     }
-    let hello = topology.ask(&ReachRequest::Hello).await;
-    assert!(matches!(hello, Ok(ReachAnswer::Hello { .. })), "{hello:?}");
-    assert!(!link_at_relay.link().has_moved() && link_at_relay.link().connection.close_reason().is_none());
+    let hello = topology.ask(&NatRequest::Hello).await;
+    assert!(matches!(hello, Ok(NatResponse::Hello { .. })), "{hello:?}");
+    assert!(!link_at_relay.link().has_migrated() && link_at_relay.link().connection.close_reason().is_none());
 
     // All that the victim was sent are packets of the connection itself, and not more than QUIC allows for each move.
     received.extend(router.at_victim());
@@ -354,20 +354,20 @@ async fn a_session_end_follows_its_peer_without_a_request() {
 
 #[tokio::test]
 async fn a_silent_path_triggers_an_immediate_keep_alive_to_the_relays() {
-    let patient = ReachConfig {
-        keep: 10 * TIMEOUT,
+    let patient = NatConfig {
+        refresh_interval: 10 * TIMEOUT,
         ..config(RoleChoice::Client)
     };
     let topology = Topology::with(30, patient).await;
     let sessions = &topology.client.peers.sessions;
-    let asked = || topology.relay.quic_stats().reach_requests;
+    let asked = || topology.relay.quic_stats().nat_requests;
     for n in [37, 38] {
         topology.router.rebind(n).await;
         let before = asked();
         sessions.report_silence();
         eventually("the relay gets a request", || asked() > before).await;
         eventually("the relay has the new address", || {
-            let link_at_relay = topology.relay.state.pool.open(&topology.client.id);
+            let link_at_relay = topology.relay.state.pool.get(&topology.client.id);
             link_at_relay.is_some_and(|link_at_relay| link_at_relay.link().at == topology.router.address())
         })
         .await;

@@ -1,7 +1,7 @@
 //! Reservations at relays: requested, refreshed, lost and replaced.
 
 use super::*;
-use crate::wire::reach::{ReachRefusal, SessionLimits};
+use crate::wire::reach::{CircuitLimits, NatRefusal};
 
 /// A client of all these servers.
 async fn client_of(n: u8, servers: &[Arc<QuicTransport>]) -> Arc<QuicTransport> {
@@ -46,7 +46,7 @@ async fn a_relay_that_falls_silent_is_replaced_by_another() {
     .await;
     let lost = relays(&before)[2];
     let silent = servers.iter().find(|server| server.local().id == lost).unwrap();
-    silent.silence();
+    silent.blackhole();
     wait_for_report(&client, "has another", |network_report| {
         network_report.relays.len() == 3 && !relays(network_report).contains(&lost)
     })
@@ -54,18 +54,18 @@ async fn a_relay_that_falls_silent_is_replaced_by_another() {
 }
 
 /// A relay that grants a reservation and gives this response to keep-alives.
-fn scripted_relay(n: u8, to_keep: impl Fn() -> ReachAnswer + Send + Sync + 'static) -> Scripted {
+fn scripted_relay(n: u8, to_keep: impl Fn() -> NatResponse + Send + Sync + 'static) -> Scripted {
     let script: Script = Arc::new(move |request, from, _| {
         Some(match request {
-            ReachRequest::Hello => ReachAnswer::Hello {
+            NatRequest::Hello => NatResponse::Hello {
                 observed: from,
                 is_server: true,
                 relays: true,
-                also: None,
+                other_address: None,
             },
-            ReachRequest::Reserve => ReachAnswer::Reserved {
+            NatRequest::Reserve => NatResponse::Reserved {
                 lifetime: Duration::from_secs(3600),
-                limits: SessionLimits::of(&RelayConfig::default()),
+                limits: CircuitLimits::of(&RelayConfig::default()),
             },
             _ => to_keep(),
         })
@@ -75,7 +75,7 @@ fn scripted_relay(n: u8, to_keep: impl Fn() -> ReachAnswer + Send + Sync + 'stat
 
 #[tokio::test]
 async fn a_relay_that_has_lost_a_reservation_is_left() {
-    let relay = scripted_relay(73, || ReachAnswer::Refused(ReachRefusal::NoReservation));
+    let relay = scripted_relay(73, || NatResponse::Refused(NatRefusal::NoReservation));
     let client = node(74, config(RoleChoice::Client));
     link(&client, &relay.contact).await;
     wait_for_report(&client, "has a reservation", |network_report| {
@@ -94,7 +94,7 @@ async fn a_relay_that_is_busy_for_a_while_is_kept() {
     let counting = refreshes.clone();
     let relay = scripted_relay(80, move || {
         counting.fetch_add(1, Relaxed);
-        ReachAnswer::Refused(ReachRefusal::Busy)
+        NatResponse::Refused(NatRefusal::Busy)
     });
     let client = node(81, config(RoleChoice::Client));
     link(&client, &relay.contact).await;
@@ -104,7 +104,7 @@ async fn a_relay_that_is_busy_for_a_while_is_kept() {
     .await;
     eventually("four refreshes have arrived", || refreshes.load(Relaxed) >= 4).await;
     assert_eq!(
-        client.reach().network_report().borrow().relays,
+        client.reachability().network_report().borrow().relays,
         network_report.relays
     );
 }
@@ -129,7 +129,7 @@ async fn a_client_that_leaves_loses_its_reservation() {
 async fn clients_and_nodes_that_do_not_relay_refuse_to_help() {
     let none = node(
         77,
-        ReachConfig {
+        NatConfig {
             relay: None,
             ..config(RoleChoice::Server)
         },
@@ -137,21 +137,21 @@ async fn clients_and_nodes_that_do_not_relay_refuse_to_help() {
     let asks = node(78, config(RoleChoice::Client));
     let client = node(79, config(RoleChoice::Client));
     for relay in [&none, &asks] {
-        let refused = request_once(&client, &relay.local(), &ReachRequest::Reserve).await;
-        assert_eq!(refused, Err(NoAnswer::Refused(ReachRefusal::Unsupported)));
-        let hello = request_once(&client, &relay.local(), &ReachRequest::Hello).await;
+        let refused = request_once(&client, &relay.local(), &NatRequest::Reserve).await;
+        assert_eq!(refused, Err(NoAnswer::Refused(NatRefusal::Unsupported)));
+        let hello = request_once(&client, &relay.local(), &NatRequest::Hello).await;
         assert!(
-            matches!(hello, Ok(ReachAnswer::Hello { relays: false, .. })),
+            matches!(hello, Ok(NatResponse::Hello { relays: false, .. })),
             "{hello:?}"
         );
     }
     // A node in client mode does not arrange probes for others either.
-    let check = ReachRequest::Check {
+    let check = NatRequest::Check {
         address: socket_of(&client),
         nonce: [1; 16],
     };
     let refused = request_once(&client, &asks.local(), &check).await;
-    assert_eq!(refused, Err(NoAnswer::Refused(ReachRefusal::Unsupported)));
-    let kept = request_once(&client, &none.local(), &ReachRequest::Keep).await;
-    assert_eq!(kept, Err(NoAnswer::Refused(ReachRefusal::NoReservation)));
+    assert_eq!(refused, Err(NoAnswer::Refused(NatRefusal::Unsupported)));
+    let kept = request_once(&client, &none.local(), &NatRequest::Refresh).await;
+    assert_eq!(kept, Err(NoAnswer::Refused(NatRefusal::NoReservation)));
 }

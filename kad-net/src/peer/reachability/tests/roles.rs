@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::nat::reachability::Role;
-use crate::wire::reach::ReachRefusal;
+use crate::wire::reach::NatRefusal;
 
 #[tokio::test]
 async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
-    let all: Vec<_> = (1..5).map(|n| node(n, ReachConfig::default())).collect();
+    let all: Vec<_> = (1..5).map(|n| node(n, NatConfig::default())).collect();
     for (index, one) in all.iter().enumerate() {
         for other in &all[index + 1..] {
             dial(one, other).await;
@@ -20,13 +20,13 @@ async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
     })
     .await;
     for one in &all {
-        let network_report = one.reach().network_report().borrow().clone();
+        let network_report = one.reachability().network_report().borrow().clone();
         assert_eq!(network_report.role, Role::Server);
         assert!(network_report.relays.is_empty());
         assert!(network_report.peer_record().is_server);
     }
     for silent in &all[1..] {
-        assert_eq!(silent.quic_stats().reach_requests, 0);
+        assert_eq!(silent.quic_stats().nat_requests, 0);
     }
 }
 
@@ -41,15 +41,15 @@ async fn only_peers_that_a_node_has_dialled_are_asked() {
         network_report.relays.len() == 1
     })
     .await;
-    assert_eq!(dialler.quic_stats().reach_requests, 0);
+    assert_eq!(dialler.quic_stats().nat_requests, 0);
 }
 
 #[tokio::test]
 async fn a_quiet_node_asks_no_peer_even_if_it_cannot_be_reached() {
     let quiet = node(
         9,
-        ReachConfig {
-            quiet: true,
+        NatConfig {
+            is_passive: true,
             ..config(RoleChoice::Client)
         },
     );
@@ -62,22 +62,25 @@ async fn a_quiet_node_asks_no_peer_even_if_it_cannot_be_reached() {
         network_report.relays.len() == 1
     })
     .await;
-    assert_eq!(left_alone.quic_stats().reach_requests, 0);
-    assert!(quiet.reach().network_report().borrow().relays.is_empty());
+    assert_eq!(left_alone.quic_stats().nat_requests, 0);
+    assert!(quiet.reachability().network_report().borrow().relays.is_empty());
 }
 
 #[tokio::test]
 async fn unsolicited_connections_put_a_node_into_server_mode() {
     let subject = node(10, config(RoleChoice::Auto));
-    assert_eq!(subject.reach().network_report().borrow().role, Role::Client);
-    let diallers: Vec<_> = (11..14).map(|n| node(n, ReachConfig::default())).collect();
+    assert_eq!(
+        subject.reachability().network_report().borrow().role,
+        Role::Client
+    );
+    let diallers: Vec<_> = (11..14).map(|n| node(n, NatConfig::default())).collect();
     for dialler in &diallers[..2] {
         dial(dialler, &subject).await;
     }
     // Twice from one host is once.
-    let again = node(11, ReachConfig::default());
+    let again = node(11, NatConfig::default());
     dial(&again, &subject).await;
-    assert_eq!(subject.reach().network_report().borrow().reachable, []);
+    assert_eq!(subject.reachability().network_report().borrow().reachable, []);
     dial(&diallers[2], &subject).await;
     let network_report = wait_for_report(&subject, "enters server mode", |network_report| {
         network_report.role == Role::Server
@@ -85,15 +88,15 @@ async fn unsolicited_connections_put_a_node_into_server_mode() {
     .await;
     assert_eq!(network_report.reachable, [socket_of(&subject)]);
     // From now on it reports server mode to others.
-    let hello = request_once(&again, &subject.local(), &ReachRequest::Hello).await;
+    let hello = request_once(&again, &subject.local(), &NatRequest::Hello).await;
     let observed = socket_of(&again);
     assert_eq!(
         hello,
-        Ok(ReachAnswer::Hello {
+        Ok(NatResponse::Hello {
             observed,
             is_server: true,
             relays: true,
-            also: None
+            other_address: None
         })
     );
 }
@@ -101,7 +104,7 @@ async fn unsolicited_connections_put_a_node_into_server_mode() {
 #[tokio::test]
 async fn connections_from_contacted_hosts_prove_no_reachability() {
     let subject = node(15, config(RoleChoice::Auto));
-    let diallers: Vec<_> = (16..20).map(|n| node(n, ReachConfig::default())).collect();
+    let diallers: Vec<_> = (16..20).map(|n| node(n, NatConfig::default())).collect();
     for dialler in &diallers {
         dial(&subject, dialler).await;
         // Another node on the same host.
@@ -114,19 +117,19 @@ async fn connections_from_contacted_hosts_prove_no_reachability() {
                 .unwrap()
                 .parse()
                 .unwrap(),
-            ReachConfig::default(),
+            NatConfig::default(),
         );
         dial(&host, &subject).await;
     }
     // One unsolicited connection is no proof, but it is processed after the others.
-    let last = node(20, ReachConfig::default());
+    let last = node(20, NatConfig::default());
     dial(&last, &subject).await;
-    let hello = request_once(&last, &subject.local(), &ReachRequest::Hello).await;
+    let hello = request_once(&last, &subject.local(), &NatRequest::Hello).await;
     assert!(
-        matches!(hello, Ok(ReachAnswer::Hello { is_server: false, .. })),
+        matches!(hello, Ok(NatResponse::Hello { is_server: false, .. })),
         "{hello:?}"
     );
-    assert_eq!(subject.reach().network_report().borrow().reachable, []);
+    assert_eq!(subject.reachability().network_report().borrow().reachable, []);
 }
 
 #[tokio::test]
@@ -164,7 +167,7 @@ async fn a_node_behind_a_firewall_is_a_client_with_three_reservations() {
     assert_eq!(network_report.role, Role::Client);
     // The firewall has dropped the probes of two checks; it is still no server.
     eventually("probes were sent", || subject.quic_stats().socket.strays >= 6).await;
-    let network_report = subject.reach().network_report().borrow().clone();
+    let network_report = subject.reachability().network_report().borrow().clone();
     assert_eq!(
         (network_report.role, network_report.reachable.len()),
         (Role::Client, 0)
@@ -194,7 +197,7 @@ async fn liars_among_the_observers_are_outvoted() {
         link(&subject, &peer.contact).await;
     }
     let network_report = wait_for_report(&subject, "has an observed address", |network_report| {
-        network_report.class == crate::nat::observation::NatClass::EndpointIndependent
+        network_report.class == crate::nat::observation::NatMapping::EndpointIndependent
     })
     .await;
     assert_eq!(network_report.observed, [socket_of(&subject)]);
@@ -203,9 +206,9 @@ async fn liars_among_the_observers_are_outvoted() {
 #[tokio::test]
 async fn another_network_voids_what_was_proven_in_the_old_one() {
     let subject = node(50, config(RoleChoice::Auto));
-    let diallers: Vec<_> = (51..54).map(|n| node(n, ReachConfig::default())).collect();
+    let diallers: Vec<_> = (51..54).map(|n| node(n, NatConfig::default())).collect();
     // The first report to a node does not count as a change.
-    subject.reach().network_changed(vec![host(50).ip()]);
+    subject.reachability().network_changed(vec![host(50).ip()]);
     for dialler in &diallers {
         dial(dialler, &subject).await;
     }
@@ -213,7 +216,7 @@ async fn another_network_voids_what_was_proven_in_the_old_one() {
         network_report.role == Role::Server
     })
     .await;
-    subject.reach().network_changed(vec![host(51).ip()]);
+    subject.reachability().network_changed(vec![host(51).ip()]);
     let network_report = wait_for_report(&subject, "enters client mode", |network_report| {
         network_report.role == Role::Client
     })
@@ -223,9 +226,9 @@ async fn another_network_voids_what_was_proven_in_the_old_one() {
 
 #[tokio::test]
 async fn a_port_mapping_is_reported_as_such() {
-    let subject = node(55, ReachConfig::default());
+    let subject = node(55, NatConfig::default());
     let mapped: Vec<SocketAddr> = (1..=40).map(|port| ([8, 8, 8, 8], 4000 + port).into()).collect();
-    subject.reach().set_mapped(mapped.clone());
+    subject.reachability().set_mapped(mapped.clone());
     let network_report = wait_for_report(&subject, "is mapped", |network_report| {
         !network_report.mapped.is_empty()
     })
@@ -247,18 +250,18 @@ async fn a_server_behind_a_nat_keeps_its_mapping_alive() {
     let script = || -> Script {
         let (inside, hellos, probers) = (inside.clone(), hellos.clone(), probers.clone());
         Arc::new(move |request, _, _| match request {
-            ReachRequest::Hello => {
+            NatRequest::Hello => {
                 hellos.fetch_add(1, Relaxed);
                 Some(honest(outside))
             }
-            ReachRequest::Check { address, nonce } => {
+            NatRequest::Check { address, nonce } => {
                 // The first byte of the nonce selects the prober.
                 let prober = &probers[usize::from(nonce[0]) % probers.len()];
                 if *address == outside {
                     let packet = crate::peer::sideband::Packet::Probe { nonce: *nonce };
                     prober.sideband.send(*inside.get()?, packet);
                 }
-                Some(ReachAnswer::Done)
+                Some(NatResponse::Done)
             }
             _ => None,
         })
@@ -282,8 +285,8 @@ async fn a_server_behind_a_nat_keeps_its_mapping_alive() {
 #[tokio::test]
 async fn a_relay_that_becomes_a_client_drops_its_reservations() {
     let relay = node(183, config(RoleChoice::Auto));
-    relay.reach().network_changed(vec![host(183).ip()]);
-    let diallers: Vec<_> = (184..187).map(|n| node(n, ReachConfig::default())).collect();
+    relay.reachability().network_changed(vec![host(183).ip()]);
+    let diallers: Vec<_> = (184..187).map(|n| node(n, NatConfig::default())).collect();
     for dialler in &diallers {
         dial(dialler, &relay).await;
     }
@@ -291,23 +294,23 @@ async fn a_relay_that_becomes_a_client_drops_its_reservations() {
         network_report.role == Role::Server
     })
     .await;
-    let reserved = request_once(&diallers[0], &relay.local(), &ReachRequest::Reserve).await;
+    let reserved = request_once(&diallers[0], &relay.local(), &NatRequest::Reserve).await;
     assert!(
-        matches!(reserved, Ok(ReachAnswer::Reserved { .. })),
+        matches!(reserved, Ok(NatResponse::Reserved { .. })),
         "{reserved:?}"
     );
-    let kept = request_once(&diallers[0], &relay.local(), &ReachRequest::Keep).await;
-    assert!(matches!(kept, Ok(ReachAnswer::Kept { .. })), "{kept:?}");
-    relay.reach().network_changed(vec![host(184).ip()]);
+    let kept = request_once(&diallers[0], &relay.local(), &NatRequest::Refresh).await;
+    assert!(matches!(kept, Ok(NatResponse::Refreshed { .. })), "{kept:?}");
+    relay.reachability().network_changed(vec![host(184).ip()]);
     wait_for_report(&relay, "enters client mode", |network_report| {
         network_report.role == Role::Client
     })
     .await;
-    let none = Err(NoAnswer::Refused(ReachRefusal::NoReservation));
+    let none = Err(NoAnswer::Refused(NatRefusal::NoReservation));
     let to = diallers[0].local().id;
-    let opened = request_once(&diallers[1], &relay.local(), &ReachRequest::Open { to }).await;
+    let opened = request_once(&diallers[1], &relay.local(), &NatRequest::Open { to }).await;
     assert_eq!(opened, none);
-    let kept = request_once(&diallers[0], &relay.local(), &ReachRequest::Keep).await;
+    let kept = request_once(&diallers[0], &relay.local(), &NatRequest::Refresh).await;
     assert_eq!(kept, none);
     assert_eq!(relay.quic_stats().relay.reservations, 0);
 }

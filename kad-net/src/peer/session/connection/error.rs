@@ -26,7 +26,7 @@ pub enum ConnectError {
     },
     /// The id is that of this node.
     #[error("this is our own id")]
-    Ourselves,
+    SelfDial,
     /// This node has sessions with too many peers, or too many connections to this one.
     #[error("this node has too many connections: close some")]
     TooMany,
@@ -57,10 +57,10 @@ pub enum ConnectionError {
     ClosedByPeer,
     /// This node closed or dropped it.
     #[error("the connection was closed")]
-    ClosedHere,
+    LocallyClosed,
     /// The peer does not know it, because it restarted or had no path for too long.
     #[error("the peer does not know the connection any more: it was restarted, or had given it up")]
-    Forgotten,
+    Reset,
     /// The last path was lost, and no other one was found in time.
     #[error("the peer was lost, and not found again within {waited:?}")]
     NoPath {
@@ -75,8 +75,8 @@ pub enum ConnectionError {
 impl From<ConnectionError> for io::Error {
     fn from(error: ConnectionError) -> Self {
         let kind = match error {
-            ConnectionError::ClosedByPeer | ConnectionError::Forgotten => io::ErrorKind::ConnectionReset,
-            ConnectionError::ClosedHere | ConnectionError::TransportClosed => {
+            ConnectionError::ClosedByPeer | ConnectionError::Reset => io::ErrorKind::ConnectionReset,
+            ConnectionError::LocallyClosed | ConnectionError::TransportClosed => {
                 io::ErrorKind::ConnectionAborted
             }
             ConnectionError::NoPath { .. } => io::ErrorKind::TimedOut,
@@ -93,11 +93,11 @@ pub enum DatagramError {
     #[error(transparent)]
     Closed(#[from] ConnectionError),
     /// It does not fit into a packet of the path.
-    #[error("the datagram has {size} bytes, and the path takes {most}")]
+    #[error("the datagram has {size} bytes, and the path takes {limit}")]
     TooLarge {
         /// Its size in bytes.
         size: usize,
         /// The current limit in bytes.
-        most: usize,
+        limit: usize,
     },
 }

@@ -119,9 +119,9 @@ impl ConnectionState {
             quinn::ConnectionError::ApplicationClosed(close) if close.error_code != code::SHUTDOWN => {
                 ConnectionError::ClosedByPeer
             }
-            quinn::ConnectionError::LocallyClosed => ConnectionError::ClosedHere,
+            quinn::ConnectionError::LocallyClosed => ConnectionError::LocallyClosed,
             // The peer may restart, and does not know the connection then.
-            _ => ConnectionError::Forgotten,
+            _ => ConnectionError::Reset,
         };
         self.end(by_quic.clone());
         self.check_open().err().unwrap_or(by_quic)
@@ -134,7 +134,7 @@ impl ConnectionState {
             biased;
             error = self.closed() => Err(error),
             quic = quic.wait_for(Option::is_some) => {
-                quic.ok().and_then(|quic| quic.clone()).ok_or(ConnectionError::ClosedHere)
+                quic.ok().and_then(|quic| quic.clone()).ok_or(ConnectionError::LocallyClosed)
             }
         }
     }
@@ -199,7 +199,7 @@ impl ConnectionState {
         if self.dialled {
             let endpoint = self.session.all.endpoints.migrating(path.target());
             // Too many connections, or the transport is closed.
-            let endpoint = migrating.insert(endpoint.map_err(|_| ConnectionError::ClosedHere)?);
+            let endpoint = migrating.insert(endpoint.map_err(|_| ConnectionError::LocallyClosed)?);
             let handshake = endpoint.connect(&self.id.name());
             connecting = Some(handshake.map_err(|_| ConnectionError::TransportClosed)?);
         }
@@ -220,7 +220,7 @@ impl ConnectionState {
                         continue;
                     }
                     let closed = tokio::time::timeout(CLOSE_GRACE_PERIOD, &mut serving).await;
-                    return closed.unwrap_or(Err(ConnectionError::Forgotten));
+                    return closed.unwrap_or(Err(ConnectionError::Reset));
                 }
                 error = self.closed() => return Err(error),
                 Ok(()) = best.changed() => {
@@ -267,7 +267,7 @@ impl ConnectionState {
             && permit.send(Connection::new(self.clone())).is_closed()
         {
             // The listener is gone.
-            return Err(ConnectionError::ClosedHere);
+            return Err(ConnectionError::LocallyClosed);
         }
         loop {
             let mut report = quic

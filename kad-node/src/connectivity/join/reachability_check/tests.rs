@@ -7,7 +7,7 @@ use kad_core::{Keypair, NetworkId, Parameters, Rules};
 use kad_net::memory::{Conditions, MemoryTransport, Network};
 use kad_net::nat::reachability::{ReachabilityConfig, RoleChoice};
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::{QuicAddress, QuicConfig, QuicTransport, ReachConfig};
+use kad_net::quic::{NatConfig, QuicAddress, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;
 
 use super::*;
@@ -26,13 +26,13 @@ fn key(n: u8) -> Keypair {
 fn transport(n: u8, role: RoleChoice) -> Arc<QuicTransport> {
     let mut reachability = ReachabilityConfig::default();
     reachability.role = role;
-    reachability.hold = kad_core::Duration::from_millis(100);
+    reachability.server_delay = kad_core::Duration::from_millis(100);
     // As in the internet.
-    reachability.presume = false;
+    reachability.assume_reachable = false;
     let config = QuicConfig {
-        reach: ReachConfig {
+        nat: NatConfig {
             reachability,
-            ..ReachConfig::default()
+            ..NatConfig::default()
         },
         ..QuicConfig::new(
             key(n),
@@ -44,7 +44,7 @@ fn transport(n: u8, role: RoleChoice) -> Arc<QuicTransport> {
 }
 
 async fn node(n: u8, transport: &Arc<QuicTransport>, builder: Builder) -> Node {
-    let reachability = Reachability::follow(transport.reach().network_report());
+    let reachability = Reachability::follow(transport.reachability().network_report());
     let builder = builder.network("proof").scope(Scope::Any);
     let node = builder.assemble(key(n), transport.clone(), None, Some(reachability), None);
     node.await.unwrap()
@@ -66,7 +66,7 @@ async fn network(first: u8) -> (Vec<Arc<QuicTransport>>, Vec<Node>) {
     }
     // Waits until each has greeted the nodes that it dialled, which makes them available for probes.
     let end = tokio::time::Instant::now() + TIMEOUT;
-    while transports.iter().any(|one| one.quic_stats().reach_requests < 5) {
+    while transports.iter().any(|one| one.quic_stats().nat_requests < 5) {
         assert!(tokio::time::Instant::now() < end, "greetings are missing");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -106,7 +106,11 @@ async fn a_reachable_node_becomes_a_server_although_joining_contacts_all_others(
     newcomer.joined().await.unwrap();
     let mut role = newcomer.role();
     let is_server = tokio::time::timeout(TIMEOUT, role.wait_for(|role| *role == Role::Server)).await;
-    assert!(is_server.is_ok(), "still a client: {:?}", transport.reach());
+    assert!(
+        is_server.is_ok(),
+        "still a client: {:?}",
+        transport.reachability()
+    );
     drop(nodes);
 }
 
@@ -123,7 +127,7 @@ async fn a_node_without_a_proof_joins_after_the_timeout_in_client_mode() {
     newcomer.joined().await.unwrap();
     assert!(began.elapsed() >= Duration::from_secs(2), "it did not wait");
     assert_eq!(*newcomer.role().borrow(), Role::Client);
-    assert_eq!(transport.reach().network_report().borrow().reachable, []);
+    assert_eq!(transport.reachability().network_report().borrow().reachable, []);
     assert!(transport.quic_stats().socket.probes > 0);
     drop(nodes);
 }
@@ -145,7 +149,7 @@ impl Fixture {
             .collect();
         let (sender, reachability) = watch::channel(Reachability {
             role: Role::Client,
-            probe_progress: ProbeProgress::Unclear,
+            probe_progress: ProbeProgress::NoHelpers,
             peer_record: PeerRecord::default(),
         });
         let rules = Rules::new(
@@ -189,13 +193,13 @@ impl Fixture {
 #[tokio::test(start_paused = true)]
 async fn without_arriving_probes_a_node_joins_after_five_seconds() {
     let (fixture, check) = Fixture::new();
-    fixture.probe_progress(ProbeProgress::Silent);
+    fixture.probe_progress(ProbeProgress::NoProbe);
     assert_eq!(fixture.wait(check).await, (false, 5, 2));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_waits_longer_while_there_is_progress() {
-    for probe_progress in [ProbeProgress::Heard, ProbeProgress::Asked] {
+    for probe_progress in [ProbeProgress::Confirmed, ProbeProgress::Pending] {
         let (fixture, check) = Fixture::new();
         fixture.probe_progress(probe_progress);
         let proven = async {
@@ -208,7 +212,7 @@ async fn a_node_waits_longer_while_there_is_progress() {
         fixture.probe_progress(probe_progress);
         let silent = async {
             tokio::time::sleep(Duration::from_secs(12)).await;
-            fixture.probe_progress(ProbeProgress::Silent);
+            fixture.probe_progress(ProbeProgress::NoProbe);
         };
         assert_eq!(tokio::join!(fixture.wait(check), silent).0, (false, 12, 2));
     }

@@ -57,7 +57,7 @@ impl Setting {
         config.table.bucket_size = self.bucket;
         config.table.neighbourhood = self.bucket;
         config.table.wide = self.wide.to_vec();
-        config.refresh = Duration::from_secs(60 * self.refresh);
+        config.refresh_interval = Duration::from_secs(60 * self.refresh);
         config
     }
 }
@@ -82,8 +82,8 @@ mod tests {
         let last = SETTINGS.last().expect("there are some").config();
         let default = Config::default();
         assert_eq!(
-            (last.k, last.alpha, last.refresh),
-            (default.k, default.alpha, default.refresh)
+            (last.k, last.alpha, last.refresh_interval),
+            (default.k, default.alpha, default.refresh_interval)
         );
         assert_eq!(last.table, default.table);
     }

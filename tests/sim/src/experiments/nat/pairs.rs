@@ -58,7 +58,7 @@ fn add_rows(world: &World, report: &mut Report) {
                 direct.push(1000.0 * since(at));
             }
         }
-        let is_hidden = |front: Front| !front.admits_strangers();
+        let is_hidden = |front: Front| !front.admits_unsolicited();
         if is_hidden(one) && is_hidden(other) {
             punched.push(percent(meeting.direct.is_some()));
             if meeting.direct.is_some() {
@@ -112,7 +112,7 @@ fn add_rows(world: &World, report: &mut Report) {
 
 /// Publicly reachable nodes count as open.
 const fn as_seen(front: Front) -> Kind {
-    if front.admits_strangers() {
+    if front.admits_unsolicited() {
         Kind::Open
     } else {
         front.kind

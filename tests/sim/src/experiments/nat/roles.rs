@@ -2,7 +2,7 @@
 
 use kad_core::Instant;
 use kad_net::nat::model::Kind;
-use kad_net::nat::observation::NatClass;
+use kad_net::nat::observation::NatMapping;
 
 use super::at_scale;
 use crate::World;
@@ -32,7 +32,7 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
     for node in 0..world.len() {
         let (front, served) = (world.front(node), world.served(node));
         let server = world.role(node) == Role::Server;
-        if front.admits_strangers() {
+        if front.admits_unsolicited() {
             if let Some(since) = served.server {
                 times.push(since.since(served.up).as_secs_f64());
             }
@@ -44,7 +44,7 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
             let class = world.class_of(node);
             classed.push(if class == expected { 100.0 } else { 0.0 });
             assert!(
-                class == expected || class == NatClass::Unknown,
+                class == expected || class == NatMapping::Unknown,
                 "{front:?}: {class:?}"
             );
         }
@@ -68,7 +68,7 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
 /// For each publicly reachable node, whether it is a server: 100 or 0.
 pub(super) fn serving(world: &World) -> Samples {
     let mut serve = Samples::default();
-    for node in (0..world.len()).filter(|&node| world.front(node).admits_strangers()) {
+    for node in (0..world.len()).filter(|&node| world.front(node).admits_unsolicited()) {
         serve.push(if world.role(node) == Role::Server {
             100.0
         } else {

@@ -49,7 +49,7 @@ impl TableScans {
             for entry in kademlia.table().contacts() {
                 self.contacts += 1;
                 let contact = entry.contact.address.number();
-                if world.front(contact).admits_strangers() {
+                if world.front(contact).admits_unsolicited() {
                     continue;
                 }
                 let pair = (owner as u32, contact as u32);

@@ -8,8 +8,8 @@ use kad_net::nat::dial_back::{CHECK_BYTES, Probe};
 use kad_net::nat::model::PORT;
 use kad_net::nat::observation::Family;
 use kad_net::nat::punch;
-use kad_net::nat::relay::{RelayStats, SessionId};
-use kad_net::wire::reach::{ReachAnswer, ReachRequest};
+use kad_net::nat::relay::{CircuitId, RelayStats};
+use kad_net::wire::reach::{NatRequest, NatResponse};
 
 use super::World;
 use super::words::Word;
@@ -31,7 +31,7 @@ const LONG_ANSWER_WITHIN: Duration = Duration::from_secs(9);
 /// A request that waits for its answer.
 pub(super) struct Pending {
     peer: NodeId,
-    request: ReachRequest,
+    request: NatRequest,
     pub(super) until: Instant,
     for_whom: For,
 }
@@ -102,12 +102,12 @@ impl World {
     pub(super) fn on_call(&mut self, to: u32, by: u32) {
         let from = SocketAddr::from((host(by), PORT));
         let is_unsolicited = self.is_unsolicited(to, from);
-        self.feed_agent(to, Event::Called { from, is_unsolicited });
+        self.feed_agent(to, Event::InboundConnection { from, is_unsolicited });
     }
 
     pub(super) fn note_sent(&mut self, from: u32, to: u32) {
         let contacted = &mut self.homes[from as usize].contacted;
-        contacted.note(self.now, host(to).into());
+        contacted.insert(self.now, host(to).into());
     }
 
     /// Whether a node has sent nothing to a host lately.
@@ -127,16 +127,16 @@ impl World {
     fn act(&mut self, number: u32, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Ask { peer, request } => self.request(number, peer, request, For::Agent),
+                Action::Request { peer, request } => self.request(number, peer, request, For::Agent),
                 Action::Reserve { relay, .. } => {
-                    self.request(number, relay, ReachRequest::Reserve, For::Agent);
+                    self.request(number, relay, NatRequest::Reserve, For::Agent);
                 }
                 Action::Probe(Probe { to, nonce }) => self.post_to(number, to, Word::Probe { nonce }),
                 Action::Role(role) => self.change_role(number, role),
                 Action::Claimed { .. }
                 | Action::Discard { .. }
                 | Action::NetworkChanged
-                | Action::WentPublic => {}
+                | Action::EnteredGlobalScope => {}
             }
         }
         let home = &mut self.homes[number as usize];
@@ -164,9 +164,9 @@ impl World {
     }
 
     /// Sends a request to a peer, at the port from which it was last heard.
-    pub(super) fn request(&mut self, by: u32, peer: NodeId, request: ReachRequest, for_whom: For) {
+    pub(super) fn request(&mut self, by: u32, peer: NodeId, request: NatRequest, for_whom: For) {
         let within = match request {
-            ReachRequest::Check { .. } | ReachRequest::Reserve => LONG_ANSWER_WITHIN,
+            NatRequest::Check { .. } | NatRequest::Reserve => LONG_ANSWER_WITHIN,
             _ => ANSWER_WITHIN,
         };
         let until = self.now + within;
@@ -194,11 +194,11 @@ impl World {
         let pending = &self.homes[number as usize].pending;
         let due = pending.iter().filter(|(_, request)| request.until <= self.now);
         for id in due.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.end_request(number, id, Err(NoAnswer::Silent));
+            self.end_request(number, id, Err(NoAnswer::NoResponse));
         }
     }
 
-    pub(super) fn end_request(&mut self, number: u32, id: u64, answer: Result<ReachAnswer, NoAnswer>) {
+    pub(super) fn end_request(&mut self, number: u32, id: u64, answer: Result<NatResponse, NoAnswer>) {
         let Some(ended) = self.homes[number as usize].pending.remove(&id) else {
             return;
         };
@@ -229,23 +229,23 @@ impl World {
         seen: SocketAddr,
         to: u32,
         id: u64,
-        request: &ReachRequest,
+        request: &NatRequest,
     ) {
         let answer = match *request {
-            ReachRequest::Incoming {
+            NatRequest::Incoming {
                 session,
                 from_host,
-                seen,
+                observed: seen,
                 ..
             } => {
                 self.on_session(from, session, (from_host, seen));
-                ReachAnswer::Done
+                NatResponse::Done
             }
-            ReachRequest::Go { session, wait } => {
+            NatRequest::Sync { session, wait } => {
                 if let Some(meeting) = self.meeting_at(from, session) {
-                    self.tell_attempt(to, meeting, punch::Event::Go { wait });
+                    self.tell_attempt(to, meeting, punch::Event::Sync { wait });
                 }
-                ReachAnswer::Done
+                NatResponse::Done
             }
             _ => {
                 let (mut out, from_peer) = (Vec::new(), self.connection(to, from, seen));
@@ -254,7 +254,7 @@ impl World {
                 let response = home
                     .agent
                     .answer(self.now, relay, &from_peer, request, CHECK_BYTES, &mut out);
-                if let Response::Ready(ReachAnswer::Opened { session, .. }) = response {
+                if let Response::Ready(NatResponse::Opened { session, .. }) = response {
                     self.note_session(from, id, to, session);
                 }
                 self.act(to, out);
@@ -271,7 +271,7 @@ impl World {
     }
 
     /// A relay has opened a session for a request.
-    fn note_session(&mut self, from: u32, request: u64, relay: u32, session: SessionId) {
+    fn note_session(&mut self, from: u32, request: u64, relay: u32, session: CircuitId) {
         let pending = self.homes[from as usize].pending.get(&request);
         let for_whom = pending.map(|request| request.for_whom);
         let home = &mut self.homes[relay as usize];

@@ -12,8 +12,8 @@ use kad_core::{Duration, NodeId};
 use kad_net::nat::agent::NoAnswer;
 use kad_net::nat::model::PORT;
 use kad_net::nat::punch::{Dialler, Event};
-use kad_net::nat::relay::SessionId;
-use kad_net::wire::reach::{ReachAnswer, ReachRequest};
+use kad_net::nat::relay::CircuitId;
+use kad_net::wire::reach::{NatRequest, NatResponse};
 
 use super::World;
 use super::agent::For;
@@ -55,7 +55,7 @@ pub(in crate::world) struct Talk {
     relays: Vec<u32>,
     asked: usize,
     stage: Stage,
-    pub(super) session: Option<(u32, SessionId)>,
+    pub(super) session: Option<(u32, CircuitId)>,
     /// The observed addresses that the relay reported to each end: the peer's and its own.
     pub(super) told: [Option<(IpAddr, SocketAddr)>; 2],
 }
@@ -140,7 +140,7 @@ impl World {
             talk.asked += 1;
             if relay != from {
                 let to = self.nodes[to as usize].id;
-                self.request_of(from, relay, ReachRequest::Open { to }, For::Meeting(meeting));
+                self.request_of(from, relay, NatRequest::Open { to }, For::Meeting(meeting));
                 self.later(meeting, 2 * ALONE, Errand::Impatient);
                 return;
             }
@@ -190,24 +190,24 @@ impl World {
                     self.homes[end as usize].attempts.remove(&meeting);
                 }
                 if let Some((relay, session)) = self.talks[meeting as usize].session.take() {
-                    self.request_of(from, relay, ReachRequest::Close { session }, For::Agent);
+                    self.request_of(from, relay, NatRequest::Close { session }, For::Agent);
                 }
             }
         }
     }
 
-    pub(super) fn request_of(&mut self, by: u32, to: u32, request: ReachRequest, for_whom: For) {
+    pub(super) fn request_of(&mut self, by: u32, to: u32, request: NatRequest, for_whom: For) {
         let peer = self.nodes[to as usize].id;
         self.request(by, peer, request, for_whom);
     }
 
     /// The connection attempt of a session at a relay.
-    pub(super) fn meeting_at(&self, relay: u32, session: SessionId) -> Option<u32> {
+    pub(super) fn meeting_at(&self, relay: u32, session: CircuitId) -> Option<u32> {
         self.homes[relay as usize].sessions.get(&session).copied()
     }
 
     /// Handles a relay's notification of a session, with the observed addresses of the peer and of the node.
-    pub(super) fn on_session(&mut self, relay: u32, session: SessionId, told: (IpAddr, SocketAddr)) {
+    pub(super) fn on_session(&mut self, relay: u32, session: CircuitId, told: (IpAddr, SocketAddr)) {
         if let Some(meeting) = self.meeting_at(relay, session) {
             self.talks[meeting as usize].told[1] = Some(told);
         }
@@ -219,8 +219,8 @@ impl World {
         at: u32,
         meeting: u32,
         relay: NodeId,
-        request: &ReachRequest,
-        answer: Result<ReachAnswer, NoAnswer>,
+        request: &NatRequest,
+        answer: Result<NatResponse, NoAnswer>,
     ) {
         let (Some(&relay), is_asking) = (
             self.numbers.get(&relay),
@@ -229,10 +229,10 @@ impl World {
             return;
         };
         match answer {
-            Ok(ReachAnswer::Opened {
+            Ok(NatResponse::Opened {
                 session,
                 peer_host,
-                seen,
+                observed: seen,
                 ..
             }) if is_asking => {
                 let talk = &mut self.talks[meeting as usize];
@@ -245,11 +245,11 @@ impl World {
                 self.later(meeting, HANG_UP, Errand::HangUp);
             }
             // Another relay was faster.
-            Ok(ReachAnswer::Opened { session, .. }) => {
-                self.request_of(at, relay, ReachRequest::Close { session }, For::Agent);
+            Ok(NatResponse::Opened { session, .. }) => {
+                self.request_of(at, relay, NatRequest::Close { session }, For::Agent);
             }
-            Ok(ReachAnswer::Meet { wait }) => self.tell_attempt(at, meeting, Event::Go { wait }),
-            Err(NoAnswer::Refused(_)) if matches!(request, ReachRequest::Meet { .. }) => {
+            Ok(NatResponse::Sync { wait }) => self.tell_attempt(at, meeting, Event::Sync { wait }),
+            Err(NoAnswer::Refused(_)) if matches!(request, NatRequest::SyncRequest { .. }) => {
                 self.tell_attempt(at, meeting, Event::Busy);
             }
             // After silence the next relay was asked already.
@@ -291,14 +291,14 @@ impl World {
                     self.post_to(to, other, word);
                 }
             }
-            Word::Punch { meeting } => self.tell_attempt(to, meeting, Event::Heard { from: seen }),
+            Word::Punch { meeting } => self.tell_attempt(to, meeting, Event::PunchReceived { from: seen }),
             Word::Initial { meeting } => {
-                self.tell_attempt(to, meeting, Event::Arriving);
+                self.tell_attempt(to, meeting, Event::HandshakeReceived);
                 self.post_to(to, seen, Word::Answer { meeting });
             }
             Word::Answer { meeting } => self.on_answer(seen, to, meeting),
             Word::Finished { meeting } => {
-                self.tell_attempt(to, meeting, Event::Connected { by: Dialler::Peer });
+                self.tell_attempt(to, meeting, Event::Connected { by: Dialler::Remote });
             }
             _ => {}
         }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use kad_net::nat::agent::{Event, NoAnswer};
 use kad_net::nat::model::PORT;
-use kad_net::wire::reach::ReachAnswer;
+use kad_net::wire::reach::NatResponse;
 
 use super::words::Word;
 use crate::nat::{host, number};
@@ -121,7 +121,7 @@ impl World {
             Word::Response { id, answer } => {
                 self.note_dialled(to, from);
                 let answer = match *answer {
-                    ReachAnswer::Refused(why) => Err(NoAnswer::Refused(why)),
+                    NatResponse::Refused(why) => Err(NoAnswer::Refused(why)),
                     answer => Ok(answer),
                 };
                 self.end_request(to, id, answer);
@@ -131,7 +131,7 @@ impl World {
                 let from = seen;
                 self.feed_agent(
                     to,
-                    Event::Probed {
+                    Event::ProbeReceived {
                         from,
                         nonce,
                         is_unsolicited,

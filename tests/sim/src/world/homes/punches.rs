@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 
 use kad_core::{Duration, Instant};
-use kad_net::nat::candidates::{Candidate, CandidateKind, Meeting as Encounter};
+use kad_net::nat::candidates::{Candidate, CandidateKind, PeerPair as Encounter};
 use kad_net::nat::observation::Family;
-use kad_net::nat::punch::{Action, DIAL_RTT, Dialler, Event, Punch, Setup};
-use kad_net::wire::reach::ReachRequest;
+use kad_net::nat::punch::{Action, DIAL_RTT, Dialler, Event, HolePunch, PunchConfig};
+use kad_net::wire::reach::NatRequest;
 
 use super::agent::For;
 use super::meet::Errand;
@@ -18,7 +18,7 @@ const DRAINING: Duration = Duration::from_secs(1);
 
 /// One end's attempt to get a direct path.
 pub(super) struct Attempt {
-    machine: Punch,
+    machine: HolePunch,
     /// Where it sends first packets of a handshake to.
     pub(super) dialling: bool,
 }
@@ -59,15 +59,15 @@ impl World {
             peer_host,
         };
         let ranked = encounter.rank(&self.candidates(peer, peer_own));
-        let setup = Setup {
+        let setup = PunchConfig {
             local: self.nodes[at as usize].id,
             peer: self.nodes[peer as usize].id,
-            asks,
-            own_class: self.homes[at as usize].agent.nat_class(Family::V4),
-            peer_class: self.homes[peer as usize].agent.nat_class(Family::V4),
+            is_initiator: asks,
+            own_class: self.homes[at as usize].agent.nat_mapping(Family::V4),
+            peer_class: self.homes[peer as usize].agent.nat_mapping(Family::V4),
             targets: encounter.targets(&ranked),
         };
-        let Ok(machine) = Punch::new(setup, self.now) else {
+        let Ok(machine) = HolePunch::new(setup, self.now) else {
             return false;
         };
         let attempt = Attempt {
@@ -83,7 +83,7 @@ impl World {
     /// Asks the relay to coordinate a round.
     pub(super) fn ask_to_meet(&mut self, at: u32, meeting: u32) {
         if let Some((relay, session)) = self.talks[meeting as usize].session {
-            let request = ReachRequest::Meet { session };
+            let request = NatRequest::SyncRequest { session };
             self.request_of(at, relay, request, For::Meeting(meeting));
         }
     }
@@ -94,7 +94,7 @@ impl World {
             Some(attempt) if attempt.dialling => {
                 attempt.dialling = false;
                 self.post_to(at, seen, Word::Finished { meeting });
-                self.tell_attempt(at, meeting, Event::Connected { by: Dialler::Us });
+                self.tell_attempt(at, meeting, Event::Connected { by: Dialler::Local });
             }
             Some(_) => {}
             None => {
@@ -129,7 +129,7 @@ impl World {
         }
         for action in out {
             match action {
-                Action::Ask => self.ask_to_meet(number, meeting),
+                Action::RequestSync => self.ask_to_meet(number, meeting),
                 Action::Punch { to } => self.post_to(number, to, Word::Punch { meeting }),
                 Action::Dial { to } => {
                     self.set_dialling(number, meeting, true);
@@ -138,8 +138,8 @@ impl World {
                     self.later(meeting, after, Errand::Redial { node, to, after });
                 }
                 Action::StopDial => self.set_dialling(number, meeting, false),
-                Action::Missed if asks => self.meetings[meeting as usize].missed += 1,
-                Action::Missed => {}
+                Action::RoundFailed if asks => self.meetings[meeting as usize].missed += 1,
+                Action::RoundFailed => {}
             }
         }
         self.arm_home(number);

@@ -1,21 +1,21 @@
 //! Packets between nodes behind NATs.
 
-use kad_net::nat::relay::SessionId;
-use kad_net::wire::reach::{ReachAnswer, ReachRequest};
+use kad_net::nat::relay::CircuitId;
+use kad_net::wire::reach::{NatRequest, NatResponse};
 
 /// One message over a connection, or one raw packet.
 #[derive(Debug)]
 pub(in crate::world) enum Word {
     /// A request about NAT traversal.
-    Request { id: u64, request: Box<ReachRequest> },
+    Request { id: u64, request: Box<NatRequest> },
     /// The answer to the request with this id.
-    Response { id: u64, answer: Box<ReachAnswer> },
+    Response { id: u64, answer: Box<NatResponse> },
     /// A reachability probe.
     Probe { nonce: [u8; 16] },
     /// A datagram for the other end of a session.
     Relay {
         meeting: u32,
-        session: SessionId,
+        session: CircuitId,
         bytes: u16,
         flight: Flight,
     },

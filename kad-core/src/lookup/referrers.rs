@@ -7,9 +7,9 @@ use crate::Address;
 /// The address groups ([`narrow`](crate::AddressGroups::narrow)) of the first three peers that returned an address.
 /// Empty if the address comes from the routing table, or from a peer whose own address has no groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Namers([Option<NonZeroU64>; 3]);
+pub(crate) struct Referrers([Option<NonZeroU64>; 3]);
 
-impl Namers {
+impl Referrers {
     /// A peer at this address, which the transport has proven.
     pub(super) fn peer<A: Address>(at: &A) -> Self {
         let group = at.groups().and_then(|groups| NonZeroU64::new(groups.narrow));
