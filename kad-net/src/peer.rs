@@ -116,7 +116,7 @@ impl PeerNetwork {
             transport: transport.clone(),
             path_config,
             sideband: hooks.sideband.clone(),
-            reach: ReachabilityHandle::new(config.first_role()),
+            reach: ReachabilityHandle::new(config.first_mode()),
             circuits,
             connector: Connector::new(&config),
             endpoints: Mutex::new(vec![server.clone(), relayed]),

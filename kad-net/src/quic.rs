@@ -80,7 +80,7 @@ use self::socket::{DemuxSocket, Socket};
 use self::state::{Queues, Request, TransportState};
 use self::tasks::TaskTracker;
 use crate::mutex::Mutex;
-use crate::nat::reachability::Role;
+use crate::nat::reachability::Mode;
 use crate::nat::relay::RelayStats;
 use crate::peer::{self, PeerExtension, PeerNetwork};
 use crate::semaphore::FairSemaphore;
@@ -399,7 +399,7 @@ impl Transport for QuicTransport {
     /// The addresses at which this node has reached the peer. `None` in client mode, where no contacts are passed on,
     /// and in private networks.
     fn confirmed_address(&self, to: &Contact<QuicAddress>) -> Option<QuicAddress> {
-        let is_server = self.peers.reach.network_report().borrow().role == Role::Server;
+        let is_server = self.peers.reach.network_report().borrow().mode == Mode::Server;
         if !is_server || self.peers.connector.scope() == Scope::Any {
             return None;
         }

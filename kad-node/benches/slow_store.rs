@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future;
 use kad_core::Key;
-use kad_node::{Node, PutOptions, RoleChoice, WireAddress as _};
+use kad_node::{ModePolicy, Node, PutOptions, WireAddress as _};
 use kad_store::{Backend, Change, MemoryBackend, Pair, StoreError, Table};
 
 const GETS: usize = 40;
@@ -46,7 +46,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let builder = || Node::builder().network("bench").listen(listen);
     let server = builder().store(Slow::default()).spawn().await?;
     let address = server.local().address.sockets()[0];
-    let client = || builder().role(RoleChoice::Client).bootstrap(address).spawn();
+    let client = || builder().mode(ModePolicy::Client).bootstrap(address).spawn();
     let (reader, pinger) = (client().await?, client().await?);
     reader.joined().await?;
     pinger.joined().await?;

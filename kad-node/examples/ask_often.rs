@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use kad_core::Key;
-use kad_node::{Node, Peer, RoleChoice};
+use kad_node::{ModePolicy, Node, Peer};
 use serde_json::json;
 
 /// Sends repeated FIND_NODE requests to one node.
@@ -38,7 +38,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
     let node = Node::builder()
         .network(&args.network)
-        .role(RoleChoice::Client)
+        .mode(ModePolicy::Client)
         .listen(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))
         .bootstrap(args.peer.clone())
         .spawn()

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use kad_core::Key;
 use kad_node::files::PutFileOptions;
-use kad_node::{Mdns, Node, Peer, PutOptions, RoleChoice};
+use kad_node::{Mdns, ModePolicy, Node, Peer, PutOptions};
 use serde_json::{Value, json};
 
 /// Lookups of an idle node.
@@ -43,7 +43,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
     let builder = Node::builder()
         .network(&args.network)
-        .role(RoleChoice::Client)
+        .mode(ModePolicy::Client)
         .mdns(Mdns::Off)
         .port_mapping(false)
         .listen(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));

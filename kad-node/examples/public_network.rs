@@ -17,7 +17,7 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use kad_core::AddressGroups;
 use kad_net::WireAddress as _;
 use kad_net::wire::Scope;
-use kad_node::{Builder, JoinError, Mdns, Node, Peer, RoleChoice};
+use kad_node::{Builder, JoinError, Mdns, ModePolicy, Node, Peer};
 use serde_json::json;
 use tokio::io::AsyncReadExt as _;
 
@@ -151,7 +151,7 @@ fn builder(network: &str, scope: Scope, listen: &ListenAddresses) -> Builder {
     let builder = Node::builder()
         .network(network)
         .scope(scope)
-        .role(RoleChoice::Server)
+        .mode(ModePolicy::Server)
         .mdns(Mdns::Off)
         .port_mapping(false);
     listen.0.iter().fold(builder, |builder, at| builder.listen(*at))

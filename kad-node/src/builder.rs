@@ -27,11 +27,11 @@ pub use self::local_network::Mdns;
 use self::mainline::MainlineSettings;
 use self::scope::automatic_scope;
 use crate::connectivity::join::CHECK_TIMEOUT;
-use crate::connectivity::role::Reachability;
+use crate::connectivity::mode::Reachability;
 use crate::connectivity::saved_contacts;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::OptionalValidator;
-use crate::{DenyList, Node, Peer, RoleChoice, SpawnError, TableMode, Validator, identity};
+use crate::{DenyList, ModePolicy, Node, Peer, SpawnError, TableMode, Validator, identity};
 
 /// The name of the default network.
 pub const DEFAULT_NETWORK: &str = "nautilus";
@@ -63,7 +63,7 @@ pub struct Builder {
     socket: Option<Arc<dyn DatagramSocket>>,
     peers: Vec<Peer>,
     data: Option<PathBuf>,
-    role: RoleChoice,
+    mode: ModePolicy,
     peer_record: bool,
     nat: bool,
     relay: bool,
@@ -95,7 +95,7 @@ impl Default for Builder {
             socket: None,
             peers: Vec::new(),
             data: None,
-            role: RoleChoice::Auto,
+            mode: ModePolicy::Auto,
             peer_record: true,
             nat: true,
             relay: true,
@@ -189,12 +189,12 @@ impl Builder {
     }
 
     /// Server or client mode. A client is in no routing table, and stores nothing for others. Default
-    /// [`RoleChoice::Auto`]: the node is a server while nodes that it has never contacted can reach it. In private
+    /// [`ModePolicy::Auto`]: the node is a server while nodes that it has never contacted can reach it. In private
     /// networks ([`Scope::Any`]) it is a server until it dials an address of the internet, and with a transport that
     /// does not detect reachability always.
     #[must_use]
-    pub fn role(mut self, choice: RoleChoice) -> Self {
-        self.role = choice;
+    pub fn mode(mut self, choice: ModePolicy) -> Self {
+        self.mode = choice;
         self
     }
 
@@ -286,7 +286,7 @@ impl Builder {
     }
 
     /// The configuration of the state machine; start from [`Config::for_network`] with the same parameters. Its
-    /// `client_mode` is replaced by [`role`](Self::role).
+    /// `client_mode` is replaced by [`mode`](Self::mode).
     #[must_use]
     pub fn config(mut self, config: Config) -> Self {
         self.config = Some(config);
@@ -445,7 +445,7 @@ impl Builder {
     /// The reachability settings of the QUIC transport. `has_contacts` says whether the last run has saved any.
     fn reach_config(&self, scope: Scope, has_contacts: bool) -> NatConfig {
         let mut reachability = ReachabilityConfig::default();
-        reachability.role = self.role;
+        reachability.mode = self.mode;
         NatConfig {
             scope,
             reachability,

@@ -7,8 +7,8 @@ pub(crate) mod join;
 pub(crate) mod mainline;
 #[cfg(feature = "mdns")]
 pub(crate) mod mdns;
+pub(crate) mod mode;
 pub(crate) mod peer_record;
 #[cfg(feature = "port-mapping")]
 pub(crate) mod port_mapping;
-pub(crate) mod role;
 pub(crate) mod saved_contacts;

@@ -86,7 +86,7 @@ mod private;
 mod storage;
 
 pub use self::builder::{Builder, DEFAULT_NETWORK, Mdns};
-pub use self::connectivity::role::{Role, RoleChoice};
+pub use self::connectivity::mode::{Mode, ModePolicy};
 pub use self::crawl::full_table::{FullTable, TableMode};
 pub use self::crawl::{CrawlOptions, CrawlReport};
 pub use self::engine::membership::JoinState;

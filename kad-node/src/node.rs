@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::{Command, Contact, Event, Kademlia, Key, Keypair, NetworkId, NodeId, Rules, Stats, outcome};
-use kad_net::nat::reachability::Role;
+use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::QuicAddress;
 use kad_net::wire::Scope;
@@ -40,7 +40,7 @@ pub use self::results::{Closest, MutableValue, PeerContacts, Pong, Provider, Sto
 pub(crate) use self::version_cache::VersionCache;
 pub use self::watch::{Change, Watch, WatchOptions};
 pub use self::write::PutOptions;
-use crate::connectivity::role::Reachability;
+use crate::connectivity::mode::Reachability;
 use crate::engine::driver::DriverCommand;
 use crate::engine::handle::DriverHandle;
 use crate::engine::membership::JoinState;
@@ -79,7 +79,7 @@ pub(crate) struct Inner<A> {
     pub(crate) k: usize,
     /// Holders that a read of a mutable record waits for.
     pub(crate) read_quorum: usize,
-    pub(crate) role: Receiver<Role>,
+    pub(crate) mode: Receiver<Mode>,
     /// `None` if the transport does not detect how the node can be reached.
     pub(crate) reachability: Option<Receiver<Reachability<A>>>,
     /// Whether the peer record was published. This and `withdraw_record` are `None` if the node publishes none.
@@ -178,14 +178,14 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Whether the node is in client mode: other nodes do not route through it, and it stores nothing for them.
     #[must_use]
     pub fn is_client(&self) -> bool {
-        *self.inner.role.borrow() == Role::Client
+        *self.inner.mode.borrow() == Mode::Client
     }
 
-    /// Server or client mode, now and after each change. The role changes only with
-    /// [`RoleChoice::Auto`](crate::RoleChoice); the log gives the reason.
+    /// Server or client mode, now and after each change. The mode changes only with
+    /// [`ModePolicy::Auto`](crate::ModePolicy); the log gives the reason.
     #[must_use]
-    pub fn role(&self) -> Receiver<Role> {
-        self.inner.role.clone()
+    pub fn mode(&self) -> Receiver<Mode> {
+        self.inner.mode.clone()
     }
 
     /// The addresses at which peers reach this node, its relays and the class of its NAT, as detected so far. `None`

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use kad_core::{Key, Keypair, Parameters};
 use kad_net::quic::QuicAddress;
 use kad_node::files::{GetFileOptions, PutFileOptions};
-use kad_node::{Node, Peer, RoleChoice};
+use kad_node::{ModePolicy, Node, Peer};
 use serde_json::{Value, json};
 
 use crate::check::{History, Promise, check, tally};
@@ -194,7 +194,7 @@ async fn client(entry_points: Vec<String>) -> Node {
         k: K,
         ..Parameters::default()
     };
-    let mut builder = Node::builder().parameters(parameters).role(RoleChoice::Client);
+    let mut builder = Node::builder().parameters(parameters).mode(ModePolicy::Client);
     for entry_point in entry_points {
         builder = builder.bootstrap(entry_point.parse::<Peer>().unwrap());
     }

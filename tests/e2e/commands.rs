@@ -351,7 +351,7 @@ fn live_providers_are_found_after_half_of_the_nodes_were_killed() {
 fn a_client_is_found_by_its_peer_record_until_it_stops() {
     let daemons = Daemon::network(3);
     let at = format!("--bootstrap={}", daemons[0].address);
-    let asking = |more: &[&str]| Daemon::start(&[&["--role", "client", &at], more].concat());
+    let asking = |more: &[&str]| Daemon::start(&[&["--mode", "client", &at], more].concat());
     let hidden = asking(&["--no-peer-record"]);
     let client = asking(&[]);
     let find = ["find-node", &client.id, &at, "--json"];
@@ -360,7 +360,7 @@ fn a_client_is_found_by_its_peer_record_until_it_stops() {
         found.status.success() && !found.json()["relays"].as_array().unwrap().is_empty()
     });
     let found = run(&find).json();
-    assert_eq!(found["role"], "client");
+    assert_eq!(found["mode"], "client");
     assert_eq!(found["addresses"], serde_json::json!([]));
     assert_eq!(found["candidates"][0]["address"], client.address.as_str());
     let table = run(&["find-node", &client.id, &at]).text();
@@ -381,7 +381,7 @@ fn nodes_are_found_listed_and_pinged() {
     let found = run(&["find-node", &daemons[2].id, &at, "--json"]).json();
     assert_eq!(found["id"], daemons[2].id.as_str());
     assert_eq!(found["addresses"][0], daemons[2].address.as_str());
-    assert_eq!(found["role"], "server");
+    assert_eq!(found["mode"], "server");
     let table = run(&["find-node", &daemons[2].id, &at]).text();
     assert!(
         table.contains("server") && table.contains(&daemons[2].address),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::Key;
-use kad_node::{Node, PutOptions, RoleChoice};
+use kad_node::{ModePolicy, Node, PutOptions};
 
 use crate::process::{DEADLINE, Daemon};
 
@@ -23,7 +23,7 @@ fn value(n: usize) -> Vec<u8> {
 
 async fn client(bootstrap: &str) -> Node {
     let builder = Node::builder()
-        .role(RoleChoice::Client)
+        .mode(ModePolicy::Client)
         .bootstrap(bootstrap.parse::<kad_node::Peer>().unwrap());
     let node = builder.spawn().await.unwrap();
     tokio::time::timeout(DEADLINE, node.joined())

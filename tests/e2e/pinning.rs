@@ -79,7 +79,7 @@ fn a_pinned_file_is_republished_before_other_replicas_expire() {
     let (key, ends) = (text(&put["key"]), put["expires_unix"].as_u64().unwrap());
     let data = dir.path().join("data");
     // A client stores nothing for other nodes, so the only other node has the only other replica.
-    let mut daemon = pinning(&[&key, "--role", "client", "--config", path(&config)], &data, &at);
+    let mut daemon = pinning(&[&key, "--mode", "client", "--config", path(&config)], &data, &at);
     let report = daemon.next_json();
     assert_eq!((&report["fetched"], &report["stored"]), (&json!(1), &json!(0)));
     until("the first replicas have expired", || {
@@ -277,10 +277,10 @@ fn a_running_node_pins_further_files_and_refuses_malformed_requests() {
     assert_eq!(run(&pin).json(), json!({ "running": true, "added": 1 }));
     assert_eq!(daemon.next_json()["pinned"], key.as_str());
     assert_eq!(run(&pin).json()["added"], 0);
-    let with_role = run(&["pin", "add", &key, "--data", path(&data), "--role", "client"]);
+    let with_mode = run(&["pin", "add", &key, "--data", path(&data), "--mode", "client"]);
     assert!(
-        with_role.status.success() && with_role.stderr.contains("keeps its options"),
-        "{with_role:?}"
+        with_mode.status.success() && with_mode.stderr.contains("keeps its options"),
+        "{with_mode:?}"
     );
     let sentence = run(&["pin", "add", &key, "--data", path(&data.join("key"))]).failure(2);
     assert!(sentence.contains("is a file"), "{sentence}");

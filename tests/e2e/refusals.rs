@@ -221,8 +221,8 @@ fn a_data_directory_in_use() {
 }
 
 #[test]
-fn an_unknown_role() {
-    let refused = run(&["run", "--role", "king"]);
+fn an_unknown_mode() {
+    let refused = run(&["run", "--mode", "king"]);
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
     assert!(refused.stderr.contains("auto, server, client"), "{refused:?}");
 }
@@ -235,7 +235,7 @@ fn a_config_file_with_mistakes() {
         ("relay = true\nport = 4000\n", ["line 2", "listen"]),
         ("[intervals]\nrefresh = \"soon\"\n", ["line 2", "24h"]),
         ("[parameters]\nk = 0\n", ["parameters.k", "1 to 32"]),
-        ("role = \"king\"\n", ["line 1", "`auto`, `server`, `client`"]),
+        ("mode = \"king\"\n", ["line 1", "`auto`, `server`, `client`"]),
         ("table = \"one-hop\"\n", ["line 1", "`kademlia` or `full`"]),
         (
             "[limits]\ntable_contacts = 0\n",

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use kad_core::{Key, Kind, NodeId, Parameters};
-use kad_node::{Node, PutOptions, RoleChoice};
+use kad_node::{ModePolicy, Node, PutOptions};
 use nix::sys::signal::Signal;
 
 use crate::process::{DEADLINE, Daemon};
@@ -70,7 +70,7 @@ impl Network {
         let peer = self.daemons[0].address.parse::<kad_node::Peer>().unwrap();
         let builder = Node::builder()
             .parameters(parameters)
-            .role(RoleChoice::Client)
+            .mode(ModePolicy::Client)
             .bootstrap(peer);
         let node = builder.spawn().await.unwrap();
         tokio::time::timeout(DEADLINE, node.joined())

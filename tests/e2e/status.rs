@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use kad_node::{Key, Mdns, Node, Peer, RoleChoice};
+use kad_node::{Key, Mdns, ModePolicy, Node, Peer};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
@@ -34,7 +34,7 @@ fn a_running_node_reports_its_health_and_its_peers() {
         (&json!("healthy"), &json!([]), &json!(1))
     );
     assert_eq!(
-        (&healthy["id"], &healthy["role"]),
+        (&healthy["id"], &healthy["mode"]),
         (&json!(first.id), &json!("server"))
     );
     assert!(healthy["free_bytes"].as_u64() > Some(0) && !text(&healthy["why"]).is_empty());
@@ -54,18 +54,18 @@ fn a_running_node_reports_its_health_and_its_peers() {
 }
 
 #[test]
-fn commands_use_a_running_node_in_either_role() {
+fn commands_use_a_running_node_in_either_mode() {
     let dir = tempfile::tempdir().unwrap();
     let server = Daemon::start(&["--network", "mine"]);
     let at = format!("--bootstrap={}", server.address);
-    for role in ["server", "client"] {
-        let data = dir.path().join(role);
-        let mut node = Daemon::start(&["--network", "mine", "--role", role, "--data", path(&data), &at]);
+    for mode in ["server", "client"] {
+        let data = dir.path().join(mode);
+        let mut node = Daemon::start(&["--network", "mine", "--mode", mode, "--data", path(&data), &at]);
         node.wait_for_log("joined the network");
-        let put = run_with_input(&["put", "--json", "--data", path(&data), "-"], role.as_bytes());
+        let put = run_with_input(&["put", "--json", "--data", path(&data), "-"], mode.as_bytes());
         let key = text(&put.json()["key"]);
         let got = finish(kad_node().env("KAD_DATA", &data).args(["get", &key]));
-        assert_eq!(got.stdout, role.as_bytes());
+        assert_eq!(got.stdout, mode.as_bytes());
         assert!(
             got.stderr.contains("using the node that runs with"),
             "{}",
@@ -79,7 +79,7 @@ fn commands_use_a_running_node_in_either_role() {
         assert!(elsewhere.failure(2).contains("belongs to the network mine"));
     }
     let alone = dir.path().join("alone");
-    let _alone = Daemon::start(&["--role", "client", "--no-mdns", "--data", path(&alone)]);
+    let _alone = Daemon::start(&["--mode", "client", "--no-mdns", "--data", path(&alone)]);
     until("the node without peers is named", || {
         let got = run(&["get", &"ab".repeat(32), "--data", path(&alone)]);
         got.status.code() == Some(2) && got.stderr.contains("reaches no peer; 'kad-node status --data")
@@ -125,7 +125,7 @@ async fn many_files_stored_through_a_running_node_reach_the_nodes_nearest_to_the
         let builder = builder
             .mdns(Mdns::Off)
             .peer_record(false)
-            .role(RoleChoice::Server);
+            .mode(ModePolicy::Server);
         let node = builder
             .bootstrap(daemon.address.parse::<Peer>().unwrap())
             .spawn()

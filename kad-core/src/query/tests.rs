@@ -191,7 +191,7 @@ impl World {
     }
 
     fn put(&mut self, network_size: Option<NetworkSize>) -> Activity {
-        let role = StoreReason::Publish { pin: false };
+        let reason = StoreReason::Publish { pin: false };
         let policy = PlacementPolicy {
             k: K,
             me: None,
@@ -200,7 +200,7 @@ impl World {
             offer_threshold: usize::MAX,
             quorum: K,
         };
-        let task = StoreTask::new(self.record.clone(), None, role, &policy, usize::MAX);
+        let task = StoreTask::new(self.record.clone(), None, reason, &policy, usize::MAX);
         self.run::<outcome::Stored<_>>(Task::Store(task)).0
     }
 

@@ -2,7 +2,7 @@
 //! at relays if they cannot.
 //!
 //! ```text
-//!   peers ─► HELLO ─► observation ─► reachability ─► role ─► reservations ─► RESERVE, KEEP
+//!   peers ─► HELLO ─► observation ─► reachability ─► mode ─► reservations ─► RESERVE, KEEP
 //!                                         │
 //!                                         └─► CHECK          dial_back ◄── CHECK, DIAL_BACK of other nodes
 //! ```
@@ -27,7 +27,7 @@ use self::relays::Refresh;
 use super::coordinator::Coordinator;
 use super::dial_back::{DialBack, Probe};
 use super::observation::{Family, Observations};
-use super::reachability::{CheckRequest, ProbeProgress, Reachability, ReachabilityConfig, Role, RoleChoice};
+use super::reachability::{CheckRequest, Mode, ModePolicy, ProbeProgress, Reachability, ReachabilityConfig};
 use super::relay::Relay;
 use super::reservations::Reservations;
 use crate::wire::Scope;
@@ -171,7 +171,7 @@ pub enum Action {
     /// The node has left its private network: from now on only global addresses count.
     EnteredGlobalScope,
     /// The node has changed its mode.
-    Role(Role),
+    Mode(Mode),
 }
 
 /// The answer to a request of another node.
@@ -280,7 +280,7 @@ impl Agent {
             Event::ClientGone { .. } => {}
             Event::Timeout => self.on_timeout(now, out),
         }
-        self.update_role(now, out);
+        self.update_mode(now, out);
     }
 
     /// When [`Event::Timeout`] is due.
@@ -301,8 +301,8 @@ impl Agent {
 
     /// Server or client mode.
     #[must_use]
-    pub const fn role(&self) -> Role {
-        self.reachability.role()
+    pub const fn mode(&self) -> Mode {
+        self.reachability.mode()
     }
 
     /// Which addresses count: [`Scope::Global`] once the node has connected to the internet.
@@ -314,7 +314,7 @@ impl Agent {
     /// Whether this node sends HELLO to its peers. A server in a private network does not, as it needs no proof.
     #[must_use]
     pub fn queries_peers(&self) -> bool {
-        !self.config.is_passive && (!self.reachability.needs_no_proof() || self.role() == Role::Client)
+        !self.config.is_passive && (!self.reachability.needs_no_proof() || self.mode() == Mode::Client)
     }
 
     /// Whether a check of reachability needs more servers. Then newly dialled ones are asked at once, as joining waits
@@ -327,8 +327,8 @@ impl Agent {
     /// Whether the choice of the mode waits for checks.
     #[must_use]
     pub fn is_undecided(&self) -> bool {
-        self.config.reachability.role == RoleChoice::Auto
-            && self.role() == Role::Client
+        self.config.reachability.mode == ModePolicy::Auto
+            && self.mode() == Mode::Client
             && !self.reachability.is_decided()
     }
 
@@ -349,7 +349,7 @@ impl Agent {
         bytes: usize,
         out: &mut Vec<Action>,
     ) -> Response {
-        let is_server = self.role() == Role::Server;
+        let is_server = self.mode() == Mode::Server;
         let answer = match *request {
             NatRequest::Check { address, nonce } if is_server => {
                 match self.dial_back.check(now, from.peer, from.at.ip(), address, bytes) {
@@ -389,7 +389,7 @@ impl Agent {
     }
 
     fn answer_hello(&self, from: &Connection, relays: bool) -> NatResponse {
-        let is_server = self.role() == Role::Server;
+        let is_server = self.mode() == Mode::Server;
         NatResponse::Hello {
             observed: from.at,
             is_server,
@@ -417,7 +417,7 @@ impl Agent {
                 request,
             });
         }
-        self.update_role(now, out);
+        self.update_mode(now, out);
         out.extend(self.dial_back.due_probes(now).into_iter().map(Action::Probe));
         if is_due(self.reservations.poll_timeout()) {
             self.reservations.on_timeout(now);
@@ -454,16 +454,16 @@ impl Agent {
     }
 
     /// Changes the mode if the reachability checks say so, and makes or releases reservations accordingly.
-    fn update_role(&mut self, now: Instant, out: &mut Vec<Action>) {
-        if let Some(role) = self.reachability.update_role(now) {
-            out.push(Action::Role(role));
+    fn update_mode(&mut self, now: Instant, out: &mut Vec<Action>) {
+        if let Some(mode) = self.reachability.update_mode(now) {
+            out.push(Action::Mode(mode));
             self.reservations.set_needed(self.needs_relays());
             self.update_reservations(now, out);
         }
     }
 
     fn needs_relays(&self) -> bool {
-        self.role() == Role::Client && !self.config.is_passive
+        self.mode() == Mode::Client && !self.config.is_passive
     }
 }
 

@@ -25,7 +25,7 @@ use kad_core::{Duration, Instant, NodeId};
 
 pub use self::address::ProbeProgress;
 use self::address::{AddressCheck, Check};
-pub use self::config::{ReachabilityConfig, Role, RoleChoice};
+pub use self::config::{Mode, ModePolicy, ReachabilityConfig};
 use self::grouping::Grouping;
 use super::keyed_rng::KeyedRng;
 use super::prefix::{Family, canonical};
@@ -72,7 +72,7 @@ pub(super) struct CheckRequest {
     pub(super) nonce: [u8; 16],
 }
 
-/// Tests the addresses of this node and chooses its role.
+/// Tests the addresses of this node and chooses its mode.
 #[derive(Debug)]
 pub(crate) struct Reachability {
     config: ReachabilityConfig,
@@ -81,7 +81,7 @@ pub(crate) struct Reachability {
     helpers: Vec<Helper>,
     addresses: Vec<AddressCheck>,
     asked: RateLimiter<NodeId>,
-    role: Role,
+    mode: Mode,
     /// Reachable without proof: the first node of a network, or a node outside of the internet.
     assumed_reachable: bool,
     /// Whether an unsolicited connection came from the internet.
@@ -93,10 +93,10 @@ impl Reachability {
     /// [not global](Scope::Any) and [`presume`](ReachabilityConfig::assume_reachable) is set.
     pub(crate) fn new(config: ReachabilityConfig, scope: Scope, alone: bool, seed: &[u8; 32]) -> Self {
         let assumed_reachable = alone || scope == Scope::Any && config.assume_reachable;
-        let role = match config.role {
-            RoleChoice::Server => Role::Server,
-            RoleChoice::Auto if assumed_reachable => Role::Server,
-            RoleChoice::Auto | RoleChoice::Client => Role::Client,
+        let mode = match config.mode {
+            ModePolicy::Server => Mode::Server,
+            ModePolicy::Auto if assumed_reachable => Mode::Server,
+            ModePolicy::Auto | ModePolicy::Client => Mode::Client,
         };
         Self {
             config,
@@ -105,32 +105,32 @@ impl Reachability {
             helpers: Vec::new(),
             addresses: Vec::new(),
             asked: RateLimiter::new(RATE_WINDOW, CHECKS_PER_WINDOW),
-            role,
+            mode,
             assumed_reachable,
             has_public_inbound: false,
         }
     }
 
-    pub(crate) const fn role(&self) -> Role {
-        self.role
+    pub(crate) const fn mode(&self) -> Mode {
+        self.mode
     }
 
-    /// Derives the role from the results so far, and returns it if it has changed. Due after each input.
-    pub(super) fn update_role(&mut self, now: Instant) -> Option<Role> {
-        if self.config.role != RoleChoice::Auto || self.needs_no_proof() {
+    /// Derives the mode from the results so far, and returns it if it has changed. Due after each input.
+    pub(super) fn update_mode(&mut self, now: Instant) -> Option<Mode> {
+        if self.config.mode != ModePolicy::Auto || self.needs_no_proof() {
             return None;
         }
         let since = self.reachable_since();
         // The assumption holds until there is a result.
         self.assumed_reachable &= !self.is_decided();
-        let role = match since {
-            _ if self.assumed_reachable => Role::Server,
-            Some(since) if now.since(since) >= self.config.server_delay => Role::Server,
+        let mode = match since {
+            _ if self.assumed_reachable => Mode::Server,
+            Some(since) if now.since(since) >= self.config.server_delay => Mode::Server,
             // A server stays one while any address is reachable.
-            Some(_) => self.role,
-            None => Role::Client,
+            Some(_) => self.mode,
+            None => Mode::Client,
         };
-        (std::mem::replace(&mut self.role, role) != role).then_some(role)
+        (std::mem::replace(&mut self.mode, mode) != mode).then_some(mode)
     }
 
     /// Addresses proven to accept unsolicited packets.
@@ -268,7 +268,7 @@ impl Reachability {
 
     /// When a check is due or times out, or the node becomes a server.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let may_change = self.role == Role::Client && self.config.role == RoleChoice::Auto;
+        let may_change = self.mode == Mode::Client && self.config.mode == ModePolicy::Auto;
         let since = self.reachable_since().filter(|_| may_change);
         let checks = self.addresses.iter().map(AddressCheck::due);
         checks

@@ -1,4 +1,4 @@
-//! Combines observation, reachability and dial-back behind each type of NAT: does the node choose the right role?
+//! Combines observation, reachability and dial-back behind each type of NAT: does the node choose the right mode?
 
 mod joining;
 
@@ -11,7 +11,7 @@ use super::contacted::ContactedHosts;
 use super::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES, DialBack, Probe};
 use super::model::{KINDS, Kind, Nat};
 use super::observation::{Family, NatMapping, Observations};
-use super::reachability::{CheckRequest, Reachability, ReachabilityConfig, Role};
+use super::reachability::{CheckRequest, Mode, Reachability, ReachabilityConfig};
 use crate::wire::Scope;
 
 /// Number of servers, and how many of them the node is connected to.
@@ -139,7 +139,7 @@ impl World {
                 Some((_, Some(n))) => self.probe(n),
                 _ => self.check(),
             }
-            self.reachability.update_role(self.now);
+            self.reachability.update_mode(self.now);
         }
     }
 }
@@ -150,12 +150,12 @@ fn only_reachable_nodes_are_servers_after_three_minutes() {
         let mut world = World::new(kind);
         world.run(Duration::from_secs(180));
         let expected = match kind {
-            Kind::Full | Kind::Open => Role::Server,
-            _ => Role::Client,
+            Kind::Full | Kind::Open => Mode::Server,
+            _ => Mode::Client,
         };
-        assert_eq!(world.reachability.role(), expected, "{kind:?}");
+        assert_eq!(world.reachability.mode(), expected, "{kind:?}");
         world.run(Duration::from_secs(6 * 3600));
-        assert_eq!(world.reachability.role(), expected, "{kind:?}, later");
+        assert_eq!(world.reachability.mode(), expected, "{kind:?}, later");
         // Probes from contacted hosts arrived and did not count.
         assert!(kind != Kind::Addr || world.solicited_probes > 3);
     }

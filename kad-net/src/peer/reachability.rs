@@ -25,7 +25,7 @@ pub use self::report::NetworkReport;
 
 use crate::mutex::Mutex;
 use crate::nat::agent::LocalNetwork;
-use crate::nat::reachability::Role;
+use crate::nat::reachability::Mode;
 use crate::wire::Scope;
 
 /// Interface addresses and port mappings that are accepted; further ones are ignored.
@@ -44,9 +44,9 @@ pub struct ReachabilityHandle {
 }
 
 impl ReachabilityHandle {
-    pub(crate) fn new(role: Role) -> Self {
+    pub(crate) fn new(mode: Mode) -> Self {
         Self {
-            network_report: watch::Sender::new(NetworkReport::new(role)),
+            network_report: watch::Sender::new(NetworkReport::new(mode)),
             local_network: Mutex::default(),
             wakeup: Notify::new(),
             is_eager: AtomicBool::new(false),
@@ -67,7 +67,7 @@ impl ReachabilityHandle {
         self.update(|network| network.mapped = mapped);
     }
 
-    /// Sets the interface addresses, at most 16. From the second call on, observed addresses, proofs and the role are
+    /// Sets the interface addresses, at most 16. From the second call on, observed addresses, proofs and the mode are
     /// checked again.
     pub fn network_changed(&self, mut lan: Vec<IpAddr>) {
         lan.truncate(MAX_LOCAL_ADDRESSES);
@@ -78,7 +78,7 @@ impl ReachabilityHandle {
     }
 
     /// Makes this node the first of its network, as [`NatConfig::is_first_node`] does at the start: it is a server until
-    /// checks show that it is unreachable, or its network changes. Has no effect with a fixed role.
+    /// checks show that it is unreachable, or its network changes. Has no effect with a fixed mode.
     pub fn assume_reachable(&self) {
         self.presumes_reachable.store(true, Ordering::Relaxed);
         self.wakeup.notify_one();

@@ -19,8 +19,8 @@ use crate::clock::Clock;
 use crate::connectivity::join::{Joiner, ReachabilityCheck};
 #[cfg(feature = "mainline")]
 use crate::connectivity::mainline::{Dht, Rendezvous, Search};
+use crate::connectivity::mode::{Reachability, initial_mode, update_mode};
 use crate::connectivity::peer_record::{MIN_WRITE_INTERVAL, PeerRecordPublisher};
-use crate::connectivity::role::{Reachability, initial_role, update_role};
 use crate::connectivity::saved_contacts;
 use crate::crawl::full_table::TableCrawler;
 use crate::engine::driver::{Driver, DriverParts};
@@ -32,7 +32,7 @@ use crate::peer::{MdnsAddresses, identify};
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::Policy;
 use crate::storage::{self, Storage};
-use crate::{Node, Role, RoleChoice, SpawnError, TableMode, private};
+use crate::{Mode, ModePolicy, Node, SpawnError, TableMode, private};
 
 /// Commands that wait for the driver; further callers wait until there is space.
 const MAX_COMMANDS: usize = 256;
@@ -54,8 +54,8 @@ impl Builder {
         let rules = Rules::new(network, &self.parameters);
         let scope = self.scope.unwrap_or(Scope::Any);
         let codec = Codec::new(rules, scope);
-        let initial_role = initial_role(self.role, reachability.as_ref());
-        let config = Arc::new(self.core_config(initial_role)?);
+        let initial_mode = initial_mode(self.mode, reachability.as_ref());
+        let config = Arc::new(self.core_config(initial_mode)?);
         let seed = getrandom::u64().map_err(|error| SpawnError::System(io::Error::other(error)))?;
         let deny_list = self.deny_list.take().unwrap_or_default();
         let policy = Arc::new(Policy::new(rules, self.validator.clone(), deny_list));
@@ -67,7 +67,7 @@ impl Builder {
         let (events, _) = broadcast::channel(MAX_EVENTS);
         let (table_state_sender, table_state) = watch::channel(TableState::Empty);
         let (join_sender, join) = watch::channel(JoinState::Joining);
-        let (role_sender, role) = watch::channel(initial_role);
+        let (mode_sender, mode) = watch::channel(initial_mode);
         let recent_contacts = RecentContacts::new(saved_contacts::load(files.as_ref(), &network));
         let repair_bytes = Arc::new(AtomicU64::new(0));
         let driver = tokio::spawn(Driver::run(DriverParts {
@@ -95,7 +95,7 @@ impl Builder {
 
         let local_network = match &quic {
             Some(quic) => {
-                LocalNetwork::start(&self, quic, &transport, engine.downgrade(), &table_state, &role)
+                LocalNetwork::start(&self, quic, &transport, engine.downgrade(), &table_state, &mode)
             }
             None => LocalNetwork::default(),
         };
@@ -115,13 +115,13 @@ impl Builder {
                     operators: self.mainline.operators,
                     keypair: self.peer_record.then(|| keypair.clone()),
                     scope,
-                    role_choice: self.role,
+                    mode_policy: self.mode,
                     transport: quic.clone(),
                     engine: engine.downgrade(),
                     table_state: table_state.clone(),
                     join: join_sender.clone(),
                 };
-                tokio::spawn(search.run(bootstrap_failed, role.clone(), local_network.changes()));
+                tokio::spawn(search.run(bootstrap_failed, mode.clone(), local_network.changes()));
                 Some(sender)
             }
             _ => None,
@@ -137,7 +137,7 @@ impl Builder {
             tokio::spawn(crawler.run());
         }
         // Only a client that may become a server has to check its reachability before it joins.
-        let needs_check = self.role == RoleChoice::Auto && initial_role == Role::Client;
+        let needs_check = self.mode == ModePolicy::Auto && initial_mode == Mode::Client;
         let check = reachability.clone().filter(|_| needs_check);
         let check = check.map(|reachability| ReachabilityCheck {
             reachability,
@@ -156,8 +156,8 @@ impl Builder {
             bootstrap_failed,
         };
         tokio::spawn(joiner.run(check, local_network.changes()));
-        if let (RoleChoice::Auto, Some(reachability)) = (self.role, &reachability) {
-            tokio::spawn(update_role(reachability.clone(), engine.downgrade(), role_sender));
+        if let (ModePolicy::Auto, Some(reachability)) = (self.mode, &reachability) {
+            tokio::spawn(update_mode(reachability.clone(), engine.downgrade(), mode_sender));
         }
         let publisher = reachability.clone().filter(|_| self.peer_record);
         let publisher = publisher.map(|reachability| PeerRecordPublisher {
@@ -193,7 +193,7 @@ impl Builder {
             read_quorum: config.read_quorum(),
             write_quorum: config.write_quorum(),
             k: config.k,
-            role,
+            mode,
             reachability,
             published,
             withdraw_record,
@@ -212,10 +212,10 @@ impl Builder {
     }
 
     /// The configuration of the state machine.
-    fn core_config(&self, role: Role) -> Result<Config, SpawnError> {
+    fn core_config(&self, mode: Mode) -> Result<Config, SpawnError> {
         let default = || Config::for_network(&self.parameters);
         let mut config = self.config.clone().unwrap_or_else(default);
-        config.client_mode = role == Role::Client;
+        config.client_mode = mode == Mode::Client;
         config.stores &= self.stores;
         if config.k != usize::from(self.parameters.k) {
             return Err(SpawnError::Parameters(

@@ -12,9 +12,9 @@ use super::Builder;
 use crate::connectivity::interfaces::Interfaces;
 #[cfg(feature = "mdns")]
 use crate::connectivity::mdns::{Announcement, Dialer, Discovery, MDNS_PORT};
+use crate::connectivity::mode::Mode;
 #[cfg(feature = "port-mapping")]
 use crate::connectivity::port_mapping::{LocalPort, PortMapping};
-use crate::connectivity::role::Role;
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::TableState;
 use crate::peer::{MdnsAddresses, Peer};
@@ -83,7 +83,7 @@ impl LocalNetwork {
         transport: &Arc<T>,
         engine: WeakDriverHandle<T::Address>,
         table_state: &watch::Receiver<TableState>,
-        role: &watch::Receiver<Role>,
+        mode: &watch::Receiver<Mode>,
     ) -> Self {
         let (listen, local) = (&builder.listen, quic.local());
         let bound = local.address.sockets();
@@ -104,7 +104,7 @@ impl LocalNetwork {
                 engine,
                 table_state: table_state.clone(),
             };
-            Discovery::start(MDNS_PORT, announcement, role.clone(), table_state.clone(), dialer)
+            Discovery::start(MDNS_PORT, announcement, mode.clone(), table_state.clone(), dialer)
         });
         #[cfg(feature = "port-mapping")]
         let mapping = match (&interfaces, builder.scope) {

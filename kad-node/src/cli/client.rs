@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::{Key, Keypair, NodeId, PublicKey};
-use kad_node::{Builder, Mdns, Node, Role, RoleChoice, Scope};
+use kad_node::{Builder, Mdns, Mode, ModePolicy, Node, Scope};
 
 use super::arguments::ClientArgs;
 use super::config::Settings;
@@ -45,10 +45,10 @@ pub(crate) async fn with_own_node<T>(
     let join = async {
         let _progress = Progress::waiting("joining the network");
         let node = builder.spawn().await?;
-        let mut role = node.role();
+        let mut mode = node.mode();
         tokio::select! {
             joined = node.joined() => joined?,
-            Ok(_) = role.wait_for(|role| *role == Role::Server) => {}
+            Ok(_) = mode.wait_for(|mode| *mode == Mode::Server) => {}
         }
         Ok(node)
     };
@@ -77,7 +77,7 @@ pub(crate) async fn run<T>(
 
 /// Selects client mode, without a published peer record, NAT traversal or port mapping.
 pub(crate) fn client(builder: Builder, keypair: Keypair) -> Builder {
-    let builder = builder.keypair(keypair).role(RoleChoice::Client);
+    let builder = builder.keypair(keypair).mode(ModePolicy::Client);
     builder.peer_record(false).reach(false).port_mapping(false)
 }
 
@@ -168,7 +168,7 @@ mod tests {
         };
         let first = local().spawn().await.unwrap();
         let client = local()
-            .role(RoleChoice::Client)
+            .mode(ModePolicy::Client)
             .bootstrap(first.local().address.sockets()[0]);
         let outcome = with_own_node(client, async |node: &Node| {
             node.shutdown().await.unwrap();

@@ -12,7 +12,7 @@ use clap::ValueEnum;
 use kad_core::table::MAX_FULL_CONTACTS;
 use kad_core::{Config, MAX_CLOSER, MAX_VALUE, Parameters};
 use kad_net::quic::{NetworkSecret, QuicLimits};
-use kad_node::{Builder, DEFAULT_NETWORK, FullTable, Mdns, Node, Peer, RoleChoice, TableMode};
+use kad_node::{Builder, DEFAULT_NETWORK, FullTable, Mdns, ModePolicy, Node, Peer, TableMode};
 use kad_store::Limits;
 use serde::{Deserialize, Deserializer, de};
 
@@ -39,7 +39,7 @@ pub(crate) struct Settings {
     pub(crate) key: Option<PathBuf>,
     pub(crate) network: String,
     pub(crate) network_secret_file: Option<PathBuf>,
-    pub(crate) role: Role,
+    pub(crate) mode: Mode,
     pub(crate) peer_record: bool,
     pub(crate) stores: bool,
     pub(crate) relay: bool,
@@ -70,7 +70,7 @@ impl Default for Settings {
             key: None,
             network: DEFAULT_NETWORK.to_owned(),
             network_secret_file: None,
-            role: Role::Auto,
+            mode: Mode::Auto,
             peer_record: true,
             stores: true,
             relay: true,
@@ -91,7 +91,7 @@ impl Default for Settings {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Role {
+pub(crate) enum Mode {
     /// Server mode while other nodes can reach this one
     Auto,
     /// Answer requests and store records, reachable or not
@@ -100,12 +100,12 @@ pub(crate) enum Role {
     Client,
 }
 
-impl From<Role> for RoleChoice {
-    fn from(role: Role) -> Self {
-        match role {
-            Role::Auto => Self::Auto,
-            Role::Server => Self::Server,
-            Role::Client => Self::Client,
+impl From<Mode> for ModePolicy {
+    fn from(mode: Mode) -> Self {
+        match mode {
+            Mode::Auto => Self::Auto,
+            Mode::Server => Self::Server,
+            Mode::Client => Self::Client,
         }
     }
 }
@@ -395,12 +395,12 @@ mod tests {
             (
                 format!(
                     "{:?}",
-                    (file.role, file.peer_record, file.stores, file.relay, &file.log)
+                    (file.mode, file.peer_record, file.stores, file.relay, &file.log)
                 ),
                 format!(
                     "{:?}",
                     (
-                        default.role,
+                        default.mode,
                         default.peer_record,
                         default.stores,
                         default.relay,

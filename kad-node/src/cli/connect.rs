@@ -9,7 +9,7 @@ use clap::Args;
 use futures::FutureExt as _;
 use kad_core::{Keypair, NodeId};
 use kad_net::quic::{self, Connection, ConnectionError, Protocol};
-use kad_node::{Builder, ConnectError, Mdns, Node, NodeError, RoleChoice};
+use kad_node::{Builder, ConnectError, Mdns, ModePolicy, Node, NodeError};
 use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -206,7 +206,7 @@ pub(crate) async fn listen(mut args: ListenArgs) -> CommandResult {
         .port_mapping(settings.port_mapping);
     if settings.mainline && settings.bootstrap.is_empty() {
         // This node may have to be the first server of its network.
-        builder = builder.role(RoleChoice::Auto);
+        builder = builder.mode(ModePolicy::Auto);
     }
     let builder = args.listen.iter().copied().fold(builder, Builder::listen);
     with_own_node(builder, async |node| {

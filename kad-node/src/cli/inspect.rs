@@ -48,7 +48,7 @@ fn describe_addresses(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Output 
     let (contact, record) = (found.contact.as_ref(), found.peer_record.as_ref());
     // Only servers answer, even if an older record says otherwise.
     let is_server = contact.is_some() || record.is_some_and(|record| record.is_server);
-    let role = if is_server { "server" } else { "client" };
+    let mode = if is_server { "server" } else { "client" };
     let kind = |kind| match kind {
         CandidateKind::Lan => "lan",
         CandidateKind::Verified => "verified",
@@ -64,7 +64,7 @@ fn describe_addresses(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Output 
     let candidates = record.map_or(&[][..], |record| &record.candidates);
     let relays = record.map_or(&[][..], |record| &record.relays);
     let mut table = table(&[]);
-    table.add_row(["role", role]);
+    table.add_row(["mode", mode]);
     for socket in contact.iter().flat_map(|contact| contact.address.sockets()) {
         table.add_row(["address", &socket.to_string(), "answers"]);
     }
@@ -79,7 +79,7 @@ fn describe_addresses(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Output 
         .map(|candidate| json!({ "address": candidate.address.to_string(), "kind": kind(candidate.kind) }));
     let fields = json!({
         "id": id.to_string(),
-        "role": role,
+        "mode": mode,
         "addresses": contact.map_or_else(Vec::new, |contact| addresses(&contact.address)),
         "candidates": candidates.collect::<Vec<_>>(),
         "relays": relays.iter().map(contact_json).collect::<Vec<_>>(),

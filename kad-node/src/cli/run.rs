@@ -20,7 +20,7 @@ use tokio::time::MissedTickBehavior;
 
 use self::control::Control;
 use super::arguments::JoinArgs;
-use super::config::{Role, Settings, Table, given_or};
+use super::config::{Mode, Settings, Table, given_or};
 use super::control::given_directory;
 use super::forward::serve::ForwardPolicy;
 use super::key::read_key;
@@ -54,8 +54,8 @@ pub(crate) struct Args {
     key: Option<PathBuf>,
     /// Server or client mode; `auto` becomes a server once other nodes can reach this one [default: that of the config
     /// file, or auto]
-    #[arg(long, value_enum, value_name = "ROLE")]
-    role: Option<Role>,
+    #[arg(long, value_enum, value_name = "MODE")]
+    mode: Option<Mode>,
     /// Routing table size: `kademlia`, or `full` to know every node and look up in one hop [default: that of the config
     /// file, or kademlia]
     #[arg(long, value_enum, value_name = "MODE")]
@@ -101,7 +101,7 @@ impl Args {
             self.no_store || self.no_peer_record || self.no_relay || self.no_port_mapping || self.mdns;
         let has_file = self.key.is_some() || self.deny.is_some();
         let has_address = !self.listen.is_empty() || self.metrics.is_some();
-        let has_mode = self.role.is_some() || self.table.is_some() || self.report.is_some();
+        let has_mode = self.mode.is_some() || self.table.is_some() || self.report.is_some();
         has_switch || has_file || has_address || has_mode || self.forward.is_given()
     }
 
@@ -113,7 +113,7 @@ impl Args {
         settings.key = self.key.clone().or(settings.key);
         settings.deny = self.deny.clone().or(settings.deny);
         settings.metrics = self.metrics.or(settings.metrics);
-        settings.role = self.role.unwrap_or(settings.role);
+        settings.mode = self.mode.unwrap_or(settings.mode);
         settings.table = self.table.unwrap_or(settings.table);
         settings.peer_record &= !self.no_peer_record;
         settings.relay &= !self.no_relay;
@@ -124,7 +124,7 @@ impl Args {
     fn builder(&self, settings: &Settings) -> Result<Builder, Failure> {
         let mut builder = settings
             .builder(if self.mdns { Mdns::Always } else { Mdns::Auto })?
-            .role(settings.role.into())
+            .mode(settings.mode.into())
             .table(settings.table())
             .stores(!self.no_store)
             .peer_record(settings.peer_record)
@@ -184,7 +184,7 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
         tasks.spawn(reload(node.clone(), settings.deny.clone(), hangup));
         let running = RunningNode {
             node: node.clone(),
-            role: settings.role.into(),
+            mode: settings.mode.into(),
             data: settings.data.clone(),
             started: Instant::now(),
         };

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use indicatif::DecimalBytes;
 use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
-use kad_node::{JoinError, JoinState, Node, NodeError, PeerRecord, Role, RoleChoice};
+use kad_node::{JoinError, JoinState, Mode, ModePolicy, Node, NodeError, PeerRecord};
 use serde_json::json;
 
 use super::format::{addresses, contact_list};
@@ -28,7 +28,7 @@ pub(crate) const PEERS_HELP: &str = "Example:\n  kad-node peers --data /var/lib/
 #[derive(Debug, Clone)]
 pub(crate) struct RunningNode {
     pub(crate) node: Node,
-    pub(crate) role: RoleChoice,
+    pub(crate) mode: ModePolicy,
     pub(crate) data: Option<PathBuf>,
     pub(crate) started: Instant,
 }
@@ -56,7 +56,7 @@ impl RunningNode {
         at.sort_unstable();
         at.dedup();
         let relays: Vec<_> = relays.map(|relay| relay.id.to_string()).collect();
-        let (role, why) = (role_name(node), role_reason(node, self.role, &reachability));
+        let (mode, why) = (mode_name(node), mode_reason(node, self.mode, &reachability));
         let size = core.network_size.map(|size| size.nodes);
         let uptime = Duration::from_secs(self.started.elapsed().as_secs());
         let version = env!("CARGO_PKG_VERSION");
@@ -70,7 +70,7 @@ impl RunningNode {
         if let Some(warning) = &warning {
             row("warning", warning.clone());
         }
-        row("role", format!("{role}: {why}"));
+        row("mode", format!("{mode}: {why}"));
         row("node id", node.id().to_string());
         row("addresses", at.join(", "));
         if !relays.is_empty() {
@@ -97,7 +97,7 @@ impl RunningNode {
             "problems": problems,
             "warnings": warning.as_slice(),
             "id": node.id().to_string(),
-            "role": role,
+            "mode": mode,
             "why": why,
             "addresses": at,
             "relays": relays,
@@ -179,26 +179,26 @@ pub(crate) fn problems(node: &Node, contacts: usize, disk: Option<Disk>) -> Vec<
     problems
 }
 
-/// Why the node is in its role, and how to change that.
-fn role_reason<A>(node: &Node, choice: RoleChoice, reachability: &PeerRecord<A>) -> String {
+/// Why the node is in its mode, and how to change that.
+fn mode_reason<A>(node: &Node, choice: ModePolicy, reachability: &PeerRecord<A>) -> String {
     let mut candidates = reachability.candidates.iter();
     let verified = candidates.find(|candidate| candidate.kind == CandidateKind::Verified);
-    match (choice, *node.role().borrow(), verified) {
-        (RoleChoice::Server | RoleChoice::Client, ..) => "by configuration".to_owned(),
-        (_, Role::Server, Some(verified)) => format!("peers have reached it at {}", verified.address),
-        (_, Role::Server, None) => {
+    match (choice, *node.mode().borrow(), verified) {
+        (ModePolicy::Server | ModePolicy::Client, ..) => "by configuration".to_owned(),
+        (_, Mode::Server, Some(verified)) => format!("peers have reached it at {}", verified.address),
+        (_, Mode::Server, None) => {
             "it is presumed reachable, as the first node or in a private network".to_owned()
         }
-        (_, Role::Client, _) => format!(
+        (_, Mode::Client, _) => format!(
             "no new peer has reached it yet; to make it a server, forward UDP port {} to this machine",
             node.local().address.sockets()[0].port()
         ),
     }
 }
 
-pub(crate) fn role_name(node: &Node) -> &'static str {
-    match *node.role().borrow() {
-        Role::Client => "client",
-        Role::Server => "server",
+pub(crate) fn mode_name(node: &Node) -> &'static str {
+    match *node.mode().borrow() {
+        Mode::Client => "client",
+        Mode::Server => "server",
     }
 }

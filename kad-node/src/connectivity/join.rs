@@ -19,7 +19,7 @@ use self::partition::{PARTITION_CHECK_INTERVAL, check_for_partition};
 use self::reachability_check::INITIAL_BOOTSTRAP_DIALS;
 pub(crate) use self::reachability_check::{CHECK_TIMEOUT, ReachabilityCheck};
 use super::backoff::Backoff;
-use super::role::Reachability;
+use super::mode::Reachability;
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::{JoinState, RecentContacts, TableState, wait_until};
 use crate::error::{JoinError, NodeError};

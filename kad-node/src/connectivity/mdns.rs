@@ -28,7 +28,7 @@ use self::local_peers::LocalPeers;
 pub(crate) use self::service::Announcement;
 use self::service::{Daemon, MdnsEvent};
 use crate::clock::Clock;
-use crate::connectivity::role::Role;
+use crate::connectivity::mode::Mode;
 use crate::engine::membership::TableState;
 
 /// RFC 6762, section 2.
@@ -45,12 +45,12 @@ pub(crate) struct Discovery {
 }
 
 impl Discovery {
-    /// Announces the node with its current role, and dials local peers, until it is closed. `port` is [`MDNS_PORT`]
+    /// Announces the node with its current mode, and dials local peers, until it is closed. `port` is [`MDNS_PORT`]
     /// except in tests.
     pub(crate) fn start(
         port: u16,
         announcement: Announcement,
-        role: watch::Receiver<Role>,
+        mode: watch::Receiver<Mode>,
         table_state: watch::Receiver<TableState>,
         dialer: impl Dial,
     ) -> Self {
@@ -59,7 +59,7 @@ impl Discovery {
         let (stop, stopped) = oneshot::channel();
         let task = Task {
             announcement,
-            role,
+            mode,
             table_state,
             peers: peers.clone(),
             stopped,
@@ -85,7 +85,7 @@ impl Discovery {
 
 struct Task {
     announcement: Announcement,
-    role: watch::Receiver<Role>,
+    mode: watch::Receiver<Mode>,
     table_state: watch::Receiver<TableState>,
     peers: Arc<Mutex<LocalPeers>>,
     stopped: oneshot::Receiver<()>,
@@ -95,8 +95,8 @@ struct Task {
 impl Task {
     async fn run(mut self, port: u16, dialer: impl Dial) {
         loop {
-            let role = *self.role.borrow_and_update();
-            match Daemon::start(&self.announcement, role, port) {
+            let mode = *self.mode.borrow_and_update();
+            match Daemon::start(&self.announcement, mode, port) {
                 Ok(mut daemon) => {
                     let is_stopped = self.listen(&mut daemon, &dialer).await;
                     daemon.close().await;
@@ -131,9 +131,9 @@ impl Task {
                         false => tracing::debug!(%id, "a node of the local network does not answer"),
                     }
                 }
-                Ok(()) = self.role.changed() => {
-                    let role = *self.role.borrow_and_update();
-                    if let Err(error) = daemon.announce(&self.announcement, role) {
+                Ok(()) = self.mode.changed() => {
+                    let mode = *self.mode.borrow_and_update();
+                    if let Err(error) = daemon.announce(&self.announcement, mode) {
                         tracing::debug!(%error, "the announcement could not be changed");
                     }
                 }

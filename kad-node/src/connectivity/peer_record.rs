@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use self::schedule::Schedule;
 use crate::clock::unix_now;
-use crate::connectivity::role::Reachability;
+use crate::connectivity::mode::Reachability;
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::JoinState;
 use crate::error::NodeError;

@@ -114,13 +114,13 @@ impl<A> StoredFile<A> {
 
     /// Counts a stored record. The last one is the root; an empty file has one empty chunk.
     fn add(&mut self, job: &Job, stored: Stored<A>) -> Progress {
-        match job.role {
-            Role::Chunk { length, .. } => {
+        match job.kind {
+            JobKind::Chunk { length, .. } => {
                 self.chunks += 1;
                 self.bytes += length;
             }
-            Role::Parity { .. } => self.parity += 1,
-            Role::Index { .. } => self.indexes += 1,
+            JobKind::Parity { .. } => self.parity += 1,
+            JobKind::Index { .. } => self.indexes += 1,
         }
         self.record_bytes += job.bytes.len() as u64;
         self.stored_bytes += (job.bytes.len() * stored.replicas()) as u64;
@@ -139,7 +139,7 @@ impl<A> StoredFile<A> {
 
 /// A record to store.
 struct Job {
-    role: Role,
+    kind: JobKind,
     content: Content,
     key: Key,
     bytes: Bytes,
@@ -147,7 +147,7 @@ struct Job {
 
 /// What a record is to its file.
 #[derive(Clone, Copy)]
-enum Role {
+enum JobKind {
     /// A data chunk with `length` bytes of the file, which begin at `offset`.
     Chunk {
         index: u64,
@@ -164,9 +164,9 @@ enum Role {
 }
 
 impl Job {
-    fn new(role: Role, content: Content, bytes: Bytes) -> Self {
+    fn new(kind: JobKind, content: Content, bytes: Bytes) -> Self {
         Self {
-            role,
+            kind,
             content,
             key: immutable_key(content, &bytes),
             bytes,
@@ -174,7 +174,11 @@ impl Job {
     }
 
     fn index(node: IndexNode) -> Self {
-        Self::new(Role::Index { level: node.level }, Content::FileIndex, node.bytes)
+        Self::new(
+            JobKind::Index { level: node.level },
+            Content::FileIndex,
+            node.bytes,
+        )
     }
 
     async fn store<C: ChunkStore>(
@@ -185,20 +189,20 @@ impl Job {
     ) -> Result<(Self, Stored<C::Address>), PutFileError> {
         let key = self.key;
         let stored = put_with_retries(chunks, self.content, &self.bytes, options, plan.retry_delay).await;
-        let stored = stored.map_err(|source| match self.role {
-            Role::Chunk { index, offset, .. } => PutFileError::Chunk {
+        let stored = stored.map_err(|source| match self.kind {
+            JobKind::Chunk { index, offset, .. } => PutFileError::Chunk {
                 index,
                 offset,
                 key,
                 source,
             },
-            Role::Parity { stripe, index } => PutFileError::Parity {
+            JobKind::Parity { stripe, index } => PutFileError::Parity {
                 stripe,
                 index,
                 key,
                 source,
             },
-            Role::Index { level } => PutFileError::Index { level, key, source },
+            JobKind::Index { level } => PutFileError::Index { level, key, source },
         })?;
         Ok((self, stored))
     }
@@ -281,12 +285,12 @@ impl Chunker {
         if let Some(cipher) = &self.cipher {
             cipher.encrypt(index, last, shape.payload() as usize, &mut bytes);
         }
-        let role = Role::Chunk {
+        let kind = JobKind::Chunk {
             index,
             offset,
             length,
         };
-        let job = Job::new(role, shape.format.chunks(), bytes.freeze());
+        let job = Job::new(kind, shape.format.chunks(), bytes.freeze());
         self.stripe.push((job.key, job.bytes.clone()));
         self.held_back.push(job);
         self.chunks += 1;
@@ -307,7 +311,7 @@ impl Chunker {
             // This takes some milliseconds, which would block a thread of the runtime.
             let encoded = tokio::task::spawn_blocking(move || code.encode(&chunks)).await;
             for (index, bytes) in (0..).zip(encoded.map_err(|error| PutFileError::Read(error.into()))?) {
-                let job = Job::new(Role::Parity { stripe, index }, format.chunks(), bytes);
+                let job = Job::new(JobKind::Parity { stripe, index }, format.chunks(), bytes);
                 parity.push(job.key);
                 self.queue.push_back(job);
             }
@@ -334,7 +338,7 @@ impl Chunker {
         }
         self.builder = TreeBuilder::new(self.short_shape);
         for job in std::mem::take(&mut self.held_back) {
-            let job = Job::new(job.role, self.short_shape.format.chunks(), job.bytes);
+            let job = Job::new(job.kind, self.short_shape.format.chunks(), job.bytes);
             self.add_to_tree(&[(job.key, job.bytes.len() as u64)], &[])?;
             self.queue.push_back(job);
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kad_net::quic;
-use kad_node::{ConnectError, Connection, Node, Peer, Protocol, RoleChoice};
+use kad_node::{ConnectError, Connection, ModePolicy, Node, Peer, Protocol};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -28,10 +28,10 @@ async fn joined(peer: &Peer, client_mode: bool) -> Node {
     let node = Node::builder()
         .listen("127.0.0.1:0".parse().unwrap())
         .bootstrap(peer.clone())
-        .role(if client_mode {
-            RoleChoice::Client
+        .mode(if client_mode {
+            ModePolicy::Client
         } else {
-            RoleChoice::Auto
+            ModePolicy::Auto
         })
         .spawn()
         .await
@@ -136,7 +136,7 @@ async fn a_peer_that_restarted_at_another_address_is_found_by_its_new_peer_recor
             .keypair(key.clone())
             .listen("127.0.0.1:0".parse().unwrap())
             .bootstrap(peer.clone())
-            .role(RoleChoice::Client)
+            .mode(ModePolicy::Client)
             .spawn()
             .await
             .unwrap();

@@ -9,7 +9,7 @@ use kad_net::WireAddress;
 use kad_node::files::{
     ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions, RepairOptions,
 };
-use kad_node::{Node, PutOptions, RoleChoice};
+use kad_node::{ModePolicy, Node, PutOptions};
 
 /// Nodes of which `k` hold each record.
 async fn network(size: usize, k: u16) -> Vec<Node> {
@@ -114,7 +114,7 @@ async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
             ..Parameters::default()
         })
         .bootstrap(nodes[0].local().address.sockets()[0])
-        .role(RoleChoice::Client);
+        .mode(ModePolicy::Client);
     let client = client.spawn().await.unwrap();
     client.joined().await.unwrap();
     let stored = client.files().put(&bytes[..], options, |_| ()).await.unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kad_core::{Key, Keypair, NodeId, QueryError};
 use kad_net::memory::{Conditions, Network};
-use kad_node::{JoinState, Node, NodeError, PutOptions, RoleChoice};
+use kad_node::{JoinState, ModePolicy, Node, NodeError, PutOptions};
 use tokio::time::{Instant, sleep, timeout};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -24,9 +24,9 @@ fn address(n: u8) -> SocketAddr {
 }
 
 /// Starts a node with key `n` at address `at`. Its bootstrap node is at address 1.
-async fn node_at(network: &Network, n: u8, at: u8, role: RoleChoice) -> Node<SocketAddr> {
+async fn node_at(network: &Network, n: u8, at: u8, mode: ModePolicy) -> Node<SocketAddr> {
     let transport = network.join(id(n), address(at));
-    let mut builder = Node::builder().role(role);
+    let mut builder = Node::builder().mode(mode);
     if at != 1 {
         builder = builder.bootstrap(address(1));
     }
@@ -35,7 +35,7 @@ async fn node_at(network: &Network, n: u8, at: u8, role: RoleChoice) -> Node<Soc
 }
 
 async fn server(network: &Network, n: u8) -> Node<SocketAddr> {
-    let node = node_at(network, n, n, RoleChoice::Server).await;
+    let node = node_at(network, n, n, ModePolicy::Server).await;
     if n != 1 {
         node.joined().await.unwrap();
     }
@@ -60,7 +60,7 @@ async fn knows(node: &Node<SocketAddr>, id: NodeId) -> bool {
 /// of the stores.
 async fn measure_client(network: &Network, n: u8) -> (Duration, Duration) {
     let began = Instant::now();
-    let client = node_at(network, n, n, RoleChoice::Client).await;
+    let client = node_at(network, n, n, ModePolicy::Client).await;
     client.joined().await.unwrap();
     let joined = began.elapsed();
     client.closest(Key::default()).await.unwrap();
@@ -101,7 +101,7 @@ async fn two_partitions_merge_after_their_bootstrap_node_restarted_without_conta
     let network = network();
     let old = servers(&network, 4).await;
     // Another node at its address has no contacts, so a node that joins through it finds none.
-    let first = node_at(&network, 9, 1, RoleChoice::Server).await;
+    let first = node_at(&network, 9, 1, ModePolicy::Server).await;
     let newcomer = server(&network, 10).await;
     assert!(!knows(&newcomer, id(2)).await);
     let began = Instant::now();
@@ -138,7 +138,7 @@ async fn queries_right_after_the_start_wait_for_the_first_contact() {
     let network = network();
     let nodes = servers(&network, 3).await;
     let stored = retry_until_answered(async || nodes[0].put("a value", PutOptions::default()).await).await;
-    let client = node_at(&network, 20, 20, RoleChoice::Client).await;
+    let client = node_at(&network, 20, 20, ModePolicy::Client).await;
     assert_eq!(client.join_state(), JoinState::Joining);
     let found = retry_until_answered(async || client.get(stored.key).await).await;
     let found = found.expect("it was stored");
@@ -160,7 +160,7 @@ async fn a_second_node_with_the_same_key_displaces_the_first_from_no_table() {
     let network = network();
     let nodes = servers(&network, 6).await;
     let (original, others) = nodes.split_last().unwrap();
-    let copy = node_at(&network, 6, 60, RoleChoice::Server).await;
+    let copy = node_at(&network, 6, 60, ModePolicy::Server).await;
     copy.joined().await.unwrap();
     copy.closest(Key::default()).await.unwrap();
     sleep(MINUTE).await;
@@ -177,7 +177,7 @@ async fn a_second_node_with_the_same_key_displaces_the_first_from_no_table() {
     all_have_the_original().await;
     // A node whose address really changes is found at the new one at once.
     assert!(network.disconnect(address(6)));
-    let moved = node_at(&network, 6, 61, RoleChoice::Server).await;
+    let moved = node_at(&network, 6, 61, ModePolicy::Server).await;
     moved.joined().await.unwrap();
     sleep(Duration::from_secs(10)).await;
     for node in others {

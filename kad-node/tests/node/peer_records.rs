@@ -6,15 +6,15 @@ use std::time::Duration;
 use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::quic::QuicAddress;
-use kad_node::{Node, NodeAddresses, Role, RoleChoice};
+use kad_node::{Mode, ModePolicy, Node, NodeAddresses};
 
 /// Long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn node(choice: RoleChoice, first: Option<&Node>) -> Node {
+async fn node(choice: ModePolicy, first: Option<&Node>) -> Node {
     let mut builder = Node::builder()
         .listen(SocketAddr::from(([127, 0, 0, 1], 0)))
-        .role(choice);
+        .mode(choice);
     if let Some(first) = first {
         builder = builder.bootstrap(first.local().address.sockets()[0]);
     }
@@ -46,15 +46,15 @@ async fn wait_until_found(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_is_found_with_its_relays_and_a_server_directly() {
-    let first = node(RoleChoice::Auto, None).await;
-    let second = node(RoleChoice::Auto, Some(&first)).await;
-    let third = node(RoleChoice::Server, Some(&first)).await;
+    let first = node(ModePolicy::Auto, None).await;
+    let second = node(ModePolicy::Auto, Some(&first)).await;
+    let third = node(ModePolicy::Server, Some(&first)).await;
     // In a private network every node is assumed to be reachable.
-    assert_eq!(*second.role().borrow(), Role::Server);
+    assert_eq!(*second.mode().borrow(), Mode::Server);
     let found_server = wait_until_found(&third, &second, |found| found.contact.is_some()).await;
     assert_eq!(found_server.peer_record, None);
 
-    let client = node(RoleChoice::Client, Some(&first)).await;
+    let client = node(ModePolicy::Client, Some(&first)).await;
     assert!(client.is_client());
     let found = wait_until_found(&third, &client, |found| {
         found

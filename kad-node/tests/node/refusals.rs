@@ -6,7 +6,7 @@ use std::time::Duration;
 use kad_core::{Key, Keypair, Kind, Parameters, Record};
 use kad_net::memory::{Conditions, Network};
 use kad_node::{
-    Builder, DenyList, MutableOptions, Node, NodeError, PutOptions, Refusal, RoleChoice, Validator,
+    Builder, DenyList, ModePolicy, MutableOptions, Node, NodeError, PutOptions, Refusal, Validator,
 };
 
 /// Long enough for a busy machine.
@@ -61,7 +61,7 @@ async fn until<F: Future<Output = bool>>(mut holds: impl FnMut() -> F) {
 async fn a_node_neither_stores_nor_reads_nor_publishes_what_its_application_refuses() {
     let network = Network::new(1, Conditions::default());
     let strict = node(&network, 1, Node::builder().validator(Strict)).await;
-    let client = node(&network, 2, Node::builder().role(RoleChoice::Client)).await;
+    let client = node(&network, 2, Node::builder().mode(ModePolicy::Client)).await;
     let put = client.put("bad", PutOptions::default()).await;
     assert!(
         matches!(put, Err(NodeError::QuorumNotMet { acknowledged: 0, .. })),
@@ -90,7 +90,7 @@ async fn a_node_neither_stores_nor_reads_nor_publishes_what_its_application_refu
 async fn a_version_that_the_validator_refuses_does_not_replace_the_stored_one() {
     let network = Network::new(2, Conditions::default());
     let strict = node(&network, 1, Node::builder().validator(Strict)).await;
-    let client = node(&network, 2, Node::builder().role(RoleChoice::Client)).await;
+    let client = node(&network, 2, Node::builder().mode(ModePolicy::Client)).await;
     let owner = client.keypair();
     let options = MutableOptions::default();
     for value in ["draft", "final"] {
@@ -186,7 +186,7 @@ async fn a_writer_that_exceeds_the_rate_limit_of_its_holders_is_notified() {
     for n in 1..=3 {
         holders.push(node(&network, n, Node::builder().config(config.clone())).await);
     }
-    let client = node(&network, 4, Node::builder().role(RoleChoice::Client)).await;
+    let client = node(&network, 4, Node::builder().mode(ModePolicy::Client)).await;
     let version = |seq| {
         let mut options = MutableOptions::default();
         options.put = options.put.wait_for_all(true);

@@ -7,7 +7,7 @@ use kad_core::{Keypair, ReplicaClass};
 use kad_net::line::Line;
 use kad_net::memory::{Conditions, Network};
 use kad_node::files::PutFileOptions;
-use kad_node::{Node, PutOptions, RoleChoice};
+use kad_node::{ModePolicy, Node, PutOptions};
 
 /// Nodes on fast lines.
 const HOLDERS: u8 = 9;
@@ -16,10 +16,10 @@ async fn node(network: &Network, n: u8, line: Line) -> Node<SocketAddr> {
     let keypair = Keypair::from_secret(&[n; 32]);
     let address = |n| SocketAddr::from((Ipv4Addr::new(10, 0, 0, n), 4000));
     let transport = network.join_over(keypair.node_id(), address(n), line);
-    let mut builder = Node::builder().role(if n > HOLDERS {
-        RoleChoice::Client
+    let mut builder = Node::builder().mode(if n > HOLDERS {
+        ModePolicy::Client
     } else {
-        RoleChoice::Auto
+        ModePolicy::Auto
     });
     if n > 1 {
         builder = builder.bootstrap(address(1));

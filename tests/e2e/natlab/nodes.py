@@ -22,7 +22,7 @@ from .tests import Failed
 NETWORK = "natlab"
 PORT = 4000
 
-# The log messages of a daemon when its role changes.
+# The log messages of a daemon when its mode changes.
 SERVES, ASKS = "switched to server mode", "switched to client mode"
 
 # A debug build with a hundred nodes starts slowly.
@@ -201,16 +201,16 @@ class Daemon(Process):
         self.id: str = started["id"]
         self.address: str = started["addresses"][0]
         # With public addresses, nodes start in client mode.
-        self.role: str = started.get("role", "client")
+        self.mode: str = started.get("mode", "client")
 
-    def roles(self) -> list[tuple[float, str]]:
-        """Its roles so far, with the seconds after its start."""
-        roles = [(0.0, self.role)]
+    def modes(self) -> list[tuple[float, str]]:
+        """Its modes so far, with the seconds after its start."""
+        modes = [(0.0, self.mode)]
         for at, line in self.errors.all():
-            for role, words in (("server", SERVES), ("client", ASKS)):
+            for mode, words in (("server", SERVES), ("client", ASKS)):
                 if words in line:
-                    roles.append((at - self.began, role))
-        return roles
+                    modes.append((at - self.began, mode))
+        return modes
 
     def reports(self) -> list[dict]:
         """The output of --report so far."""

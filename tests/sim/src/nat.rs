@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 
 use kad_core::{Duration, Instant};
 use kad_net::nat::model::Kind;
-pub use kad_net::nat::reachability::{Role, RoleChoice};
+pub use kad_net::nat::reachability::{Mode, ModePolicy};
 
 use crate::SimRng;
 

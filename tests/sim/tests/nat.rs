@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kad_core::{Command, Config, Duration, outcome};
 use kad_net::nat::model::{KINDS, Kind};
-use kad_sim::nat::{Front, Role, RoleChoice, meets_directly};
+use kad_sim::nat::{Front, Mode, ModePolicy, meets_directly};
 use kad_sim::{Links, Site, World};
 
 /// Just over the 30 s within which no node is introduced twice.
@@ -23,7 +23,7 @@ fn servers(count: usize, seed: u64) -> World {
     };
     let mut world = World::new(seed, links);
     for _ in 0..count {
-        let number = add(&mut world, Front::OPEN, RoleChoice::Server);
+        let number = add(&mut world, Front::OPEN, ModePolicy::Server);
         world.add_bootstrap_node(number);
         world.join(number);
         world.run_for(Duration::from_secs(1));
@@ -32,7 +32,7 @@ fn servers(count: usize, seed: u64) -> World {
     world
 }
 
-fn add(world: &mut World, front: Front, choice: RoleChoice) -> usize {
+fn add(world: &mut World, front: Front, choice: ModePolicy) -> usize {
     let mut config = Config::default();
     config.client_mode = true;
     let id = world.rng().key().to_node_id();
@@ -43,7 +43,7 @@ fn add(world: &mut World, front: Front, choice: RoleChoice) -> usize {
 
 /// A node that has its address checked before it joins.
 fn join(world: &mut World, front: Front) -> usize {
-    let number = add(world, front, RoleChoice::Auto);
+    let number = add(world, front, ModePolicy::Auto);
     world.join_after(number, 4, Duration::from_secs(90));
     world.run_for(Duration::from_secs(5));
     number
@@ -67,13 +67,13 @@ fn only_nodes_that_strangers_reach_serve_after_five_minutes() {
         }
     }
     // This node has contacted every server that could probe it, so its NAT admits them and probes prove nothing.
-    let met = add(&mut world, behind(Kind::Addr), RoleChoice::Auto);
+    let met = add(&mut world, behind(Kind::Addr), ModePolicy::Auto);
     world.join(met);
     nodes.push(met);
     world.run_for(Duration::from_secs(300));
     for node in nodes {
         let front = world.front(node);
-        let is_server = world.role(node) == Role::Server;
+        let is_server = world.mode(node) == Mode::Server;
         assert_eq!(is_server, front.admits_unsolicited(), "{front:?}");
         assert_eq!(world.serving().contains(world.contact(node).id), is_server);
         // Clients have relay reservations unless their UDP is blocked.
@@ -114,7 +114,7 @@ fn each_pair_of_nats_connects_as_in_the_laboratory() {
 #[test]
 fn a_request_gets_in_only_where_the_nat_has_a_hole_for_it() {
     let mut world = servers(1, 3);
-    let hidden = add(&mut world, behind(Kind::Cone), RoleChoice::Server);
+    let hidden = add(&mut world, behind(Kind::Cone), ModePolicy::Server);
     assert!(!answers(&mut world, 0, hidden), "nobody has asked for it");
     assert!(answers(&mut world, hidden, 0));
     assert!(answers(&mut world, 0, hidden), "there is a hole now");
@@ -146,7 +146,7 @@ fn a_server_whose_router_lets_nobody_in_any_more_finds_out_and_is_in_no_table() 
         let mut world = servers(40, 5);
         let node = join(&mut world, Front::OPEN);
         world.run_for(Duration::from_secs(400));
-        assert_eq!(world.role(node), Role::Server);
+        assert_eq!(world.mode(node), Mode::Server);
         let id = world.contact(node).id;
         let known = |world: &World| {
             let tables = (0..40).filter_map(|number| world.kademlia(number));
@@ -156,7 +156,7 @@ fn a_server_whose_router_lets_nobody_in_any_more_finds_out_and_is_in_no_table() 
         world.move_behind(node, behind(Kind::Cone), is_notified);
         // In a small network few servers are uncontacted, and those that could probe the node are found once an hour.
         world.run_for(Duration::from_secs(if is_notified { 30 } else { 4 * 3600 }));
-        assert_eq!(world.role(node), Role::Client, "told: {is_notified}");
+        assert_eq!(world.mode(node), Mode::Client, "told: {is_notified}");
         world.run_for(Duration::from_secs(2 * 3600));
         assert_eq!(known(&world), 0, "told: {is_notified}");
     }

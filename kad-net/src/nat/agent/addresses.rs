@@ -7,7 +7,7 @@ use kad_core::{Instant, NodeId};
 use super::{Action, Agent, Connection};
 use crate::nat::observation::{Change, Family, NatMapping, Observations};
 use crate::nat::prefix::canonical;
-use crate::nat::reachability::RoleChoice;
+use crate::nat::reachability::ModePolicy;
 use crate::wire::Scope;
 
 /// Addresses from the operating system and the router.
@@ -91,7 +91,7 @@ impl Agent {
             Family::of(address.ip()) != Family::of(from.ip()) && self.scope().admits(*address)
         };
         let local = || {
-            let is_chosen = self.config.reachability.role == RoleChoice::Server;
+            let is_chosen = self.config.reachability.mode == ModePolicy::Server;
             self.own_addresses().into_iter().find(fits).filter(|_| is_chosen)
         };
         self.reachability.reachable().find(fits).or_else(local)
@@ -141,7 +141,7 @@ impl Agent {
     /// Checks one address family or both again, and shows the relays the new address.
     fn on_network_change(&mut self, now: Instant, only: Option<Family>, out: &mut Vec<Action>) {
         self.reachability.on_network_change(only);
-        self.update_role(now, out);
+        self.update_mode(now, out);
         self.reservations.on_network_change(now);
         self.update_reservations(now, out);
         self.refresh_now(now);
@@ -169,7 +169,7 @@ impl Agent {
         self.dial_back.enter_global_scope();
         self.reachability.enter_global_scope();
         self.reservations.enter_global_scope();
-        self.update_role(now, out);
+        self.update_mode(now, out);
         self.update_reservations(now, out);
         self.update_addresses(now);
     }

@@ -15,7 +15,7 @@ use kad_core::{Duration, Instant, NodeId};
 
 use super::{Action, Agent, Connection, NoAnswer};
 use crate::nat::observation::Family;
-use crate::nat::reachability::Role;
+use crate::nat::reachability::Mode;
 use crate::wire::Scope;
 use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
 
@@ -81,7 +81,7 @@ impl Agent {
         let is_useful = |connection: &Connection| {
             let family = Family::of(connection.at.ip());
             if !connection.dialled {
-                return self.role() == Role::Server && self.dialled_servers(family) < WANTED_PEERS;
+                return self.mode() == Mode::Server && self.dialled_servers(family) < WANTED_PEERS;
             }
             let is_needed = if family == Family::V4 { v4 } else { v6 };
             is_needed || !connection.in_both_families && self.shares_contacts_in(family.other())
@@ -124,7 +124,7 @@ impl Agent {
     /// Whether this node needs the addresses of its peers in this family too: a dual-stack server passes both on.
     fn shares_contacts_in(&self, family: Family) -> bool {
         let is_dual_stack = self.has_socket(Family::V4) && self.has_socket(Family::V6);
-        self.role() == Role::Server && is_dual_stack && (self.scope() == Scope::Any || self.has_route(family))
+        self.mode() == Mode::Server && is_dual_stack && (self.scope() == Scope::Any || self.has_route(family))
     }
 
     /// Whether a relay for this address family is missing.
@@ -260,7 +260,7 @@ impl Agent {
 
     /// When a server has to send something to keep its connections to servers, or its NAT mapping.
     pub(super) fn next_keep_alive(&self) -> Option<Instant> {
-        if self.role() != Role::Server || !self.queries_peers() {
+        if self.mode() != Mode::Server || !self.queries_peers() {
             return None;
         }
         let servers = self.asked.values().filter(|asked| asked.is_server);

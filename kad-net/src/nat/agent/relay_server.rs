@@ -3,7 +3,7 @@
 use kad_core::{Instant, NodeId};
 
 use super::{Action, Agent, Connection, Event};
-use crate::nat::reachability::Role;
+use crate::nat::reachability::Mode;
 use crate::nat::relay::{CircuitId, ClosedSession, Relay};
 use crate::wire::reach::{CircuitLimits, NatRefusal, NatRequest, NatResponse};
 
@@ -21,7 +21,7 @@ impl Agent {
             relay.update_address(now, from.peer, from.at);
             notify_closed(relay, None, out);
         }
-        let is_serving = relay.config().reservations > 0 && self.role() == Role::Server;
+        let is_serving = relay.config().reservations > 0 && self.mode() == Mode::Server;
         let limits = CircuitLimits::of(relay.config());
         match *request {
             NatRequest::Hello => Ok(self.answer_hello(from, is_serving)),

@@ -100,7 +100,7 @@ fn a_client_learns_its_address_and_reserves_at_the_nearest_relays() {
     let node = Node::settled();
     assert_eq!(node.agent.observed(), [SocketAddr::from(([8, 8, 8, 8], 5000))]);
     assert_eq!(node.agent.servers(), 8);
-    assert_eq!(node.agent.role(), Role::Client);
+    assert_eq!(node.agent.mode(), Mode::Client);
 }
 
 #[test]
@@ -148,14 +148,14 @@ fn only_a_dial_into_the_internet_ends_the_private_scope() {
     };
     assert_eq!(node.report_connections(), []);
     assert_eq!(
-        (node.agent.role(), node.agent.scope()),
-        (Role::Server, Scope::Any)
+        (node.agent.mode(), node.agent.scope()),
+        (Mode::Server, Scope::Any)
     );
     node.open.push(connection(2));
     let actions = node.report_connections();
     assert_eq!(
         actions[..2],
-        [Action::EnteredGlobalScope, Action::Role(Role::Client)]
+        [Action::EnteredGlobalScope, Action::Mode(Mode::Client)]
     );
     assert_eq!(node.agent.scope(), Scope::Global);
 }

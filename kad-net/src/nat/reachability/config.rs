@@ -4,7 +4,7 @@ use kad_core::Duration;
 
 /// Mode of a node in the DHT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum Mode {
     /// Client mode: sends requests, and is in no routing table.
     Client,
     /// Server mode: can be reached, and answers requests.
@@ -13,7 +13,7 @@ pub enum Role {
 
 /// How the mode is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum RoleChoice {
+pub enum ModePolicy {
     /// By the result of the reachability checks.
     #[default]
     Auto,
@@ -28,7 +28,7 @@ pub enum RoleChoice {
 #[non_exhaustive]
 pub struct ReachabilityConfig {
     /// How the mode is chosen.
-    pub role: RoleChoice,
+    pub mode: ModePolicy,
     /// How long an address must be reachable before the node becomes a server, so that short-lived nodes do not enter
     /// routing tables. HyperDHT waits 20 minutes, longer than many nodes run.
     pub server_delay: Duration,
@@ -40,7 +40,7 @@ pub struct ReachabilityConfig {
 impl Default for ReachabilityConfig {
     fn default() -> Self {
         Self {
-            role: RoleChoice::Auto,
+            mode: ModePolicy::Auto,
             server_delay: Duration::from_secs(60),
             assume_reachable: true,
         }

@@ -43,7 +43,7 @@ struct Node {
     contacted: ContactedHosts,
     now: Instant,
     checks: u64,
-    roles: Vec<(Instant, Role)>,
+    modes: Vec<(Instant, Mode)>,
 }
 
 impl Node {
@@ -57,7 +57,7 @@ impl Node {
             contacted: ContactedHosts::default(),
             now: at(0),
             checks: 0,
-            roles: Vec::new(),
+            modes: Vec::new(),
         };
         for n in 0..helpers {
             let ip = [20, n as u8, 0, 1].into();
@@ -68,11 +68,11 @@ impl Node {
         node
     }
 
-    /// Passes an input to the state machine, and records a change of the role.
+    /// Passes an input to the state machine, and records a change of the mode.
     fn apply<T>(&mut self, input: impl FnOnce(&mut Reachability, Instant) -> T) -> T {
         let output = input(&mut self.machine, self.now);
-        let role = self.machine.update_role(self.now);
-        self.roles.extend(role.map(|role| (self.now, role)));
+        let mode = self.machine.update_mode(self.now);
+        self.modes.extend(mode.map(|mode| (self.now, mode)));
         output
     }
 
@@ -151,14 +151,14 @@ impl Node {
 #[test]
 fn a_reachable_node_becomes_a_server_after_a_minute() {
     let mut node = Node::new(4);
-    assert_eq!(node.machine.role(), Role::Client);
+    assert_eq!(node.machine.mode(), Mode::Client);
     node.run(at(30), OPEN);
     assert_eq!(node.machine.reachable().collect::<Vec<_>>(), [socket(US)]);
-    assert_eq!(node.machine.role(), Role::Client);
+    assert_eq!(node.machine.mode(), Mode::Client);
     node.run(at(120), OPEN);
-    assert_eq!(node.machine.role(), Role::Server);
-    let [(when, _)] = node.roles[..] else {
-        panic!("{:?}", node.roles)
+    assert_eq!(node.machine.mode(), Mode::Server);
+    let [(when, _)] = node.modes[..] else {
+        panic!("{:?}", node.modes)
     };
     assert!(when >= at(60) && when <= at(90), "{when:?}");
 }
@@ -167,12 +167,12 @@ fn a_reachable_node_becomes_a_server_after_a_minute() {
 fn a_node_behind_a_nat_stays_a_client_and_its_checks_become_rare() {
     let mut node = Node::new(4);
     node.run(at(180), FILTERED);
-    assert_eq!((node.machine.role(), &node.roles[..]), (Role::Client, &[][..]));
+    assert_eq!((node.machine.mode(), &node.modes[..]), (Mode::Client, &[][..]));
     let early = node.checks;
     assert!(early <= 8, "{early}");
     node.run(at(24 * 3600), FILTERED);
     assert!(node.checks - early <= 5 * 26, "{}", node.checks);
-    assert_eq!(node.roles, []);
+    assert_eq!(node.modes, []);
 }
 
 #[test]
@@ -186,8 +186,8 @@ fn probes_from_contacted_hosts_prove_nothing() {
         },
     );
     assert_eq!(
-        (node.machine.role(), node.machine.reachable().count()),
-        (Role::Client, 0)
+        (node.machine.mode(), node.machine.reachable().count()),
+        (Mode::Client, 0)
     );
     assert!(node.checks > 3 && !node.machine.is_decided());
 }
@@ -240,7 +240,7 @@ fn an_unexpected_probe_proves_nothing() {
 }
 
 #[test]
-fn helpers_in_one_subnet_cannot_decide_the_role() {
+fn helpers_in_one_subnet_cannot_decide_the_mode() {
     let mut node = Node::new(1);
     node.run(at(3600), OPEN);
     assert_eq!(
@@ -256,20 +256,20 @@ fn helpers_in_one_subnet_cannot_decide_the_role() {
     }
     node.run(at(4 * 3600), World { liars: 1, ..OPEN });
     assert_eq!(
-        node.machine.role(),
-        Role::Server,
+        node.machine.mode(),
+        Mode::Server,
         "one helper cannot disprove an address"
     );
     assert!(node.checks < 4 * 60, "{}", node.checks);
 }
 
 #[test]
-fn one_lying_helper_of_eight_does_not_change_the_role() {
+fn one_lying_helper_of_eight_does_not_change_the_mode() {
     let mut node = Node::new(8);
     node.run(at(12 * 3600), World { liars: 1, ..OPEN });
     assert_eq!(
-        node.roles.iter().map(|(_, role)| *role).collect::<Vec<_>>(),
-        [Role::Server]
+        node.modes.iter().map(|(_, mode)| *mode).collect::<Vec<_>>(),
+        [Mode::Server]
     );
 }
 
@@ -277,11 +277,11 @@ fn one_lying_helper_of_eight_does_not_change_the_role() {
 fn an_unreachable_server_becomes_a_client() {
     let mut node = Node::new(4);
     node.run(at(200), OPEN);
-    assert_eq!(node.machine.role(), Role::Server);
+    assert_eq!(node.machine.mode(), Mode::Server);
     node.run(at(200 + 6 * 60), FILTERED);
-    assert_eq!(node.machine.role(), Role::Client);
+    assert_eq!(node.machine.mode(), Mode::Client);
     node.run(at(4 * 3600), OPEN);
-    assert_eq!(node.machine.role(), Role::Server);
+    assert_eq!(node.machine.mode(), Mode::Server);
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn one_missing_probe_changes_nothing() {
         node.run(due, FILTERED);
     }
     node.run(at(3600), OPEN);
-    assert_eq!(node.roles.len(), 1);
+    assert_eq!(node.modes.len(), 1);
 }
 
 #[test]
@@ -333,8 +333,8 @@ fn a_server_stays_one_while_another_address_is_reachable() {
         node.machine.reachable().collect::<Vec<_>>(),
         [socket("[2001:db8::7]:4001")]
     );
-    assert_eq!(node.machine.role(), Role::Server);
-    assert_eq!(node.roles.len(), 1);
+    assert_eq!(node.machine.mode(), Mode::Server);
+    assert_eq!(node.modes.len(), 1);
 }
 
 #[test]
@@ -343,11 +343,11 @@ fn a_network_change_ends_server_mode_until_a_new_proof() {
     node.run(at(200), OPEN);
     node.change_network(None);
     assert_eq!(node.machine.reachable().count(), 0);
-    assert_eq!(node.roles.last(), Some(&(at(200), Role::Client)));
+    assert_eq!(node.modes.last(), Some(&(at(200), Mode::Client)));
     assert_eq!(node.machine.poll_timeout(), None);
     node.set_addresses(vec![socket(US)]);
     node.run(at(400), OPEN);
-    assert_eq!(node.machine.role(), Role::Server);
+    assert_eq!(node.machine.mode(), Mode::Server);
 }
 
 #[test]
@@ -360,7 +360,7 @@ fn unsolicited_connections_count_like_probes() {
     }
     assert_eq!(node.machine.reachable().count(), 1);
     node.run(at(61), FILTERED);
-    assert_eq!(node.machine.role(), Role::Server);
+    assert_eq!(node.machine.mode(), Mode::Server);
 
     let mut node = Node::new(0);
     node.set_addresses(vec![socket(US), socket("198.51.100.7:5000")]);
@@ -375,54 +375,54 @@ fn unsolicited_connections_count_like_probes() {
 }
 
 #[test]
-fn fixed_roles_and_the_first_node_need_no_proof() {
-    let fixed = |role| {
+fn fixed_modes_and_the_first_node_need_no_proof() {
+    let fixed = |mode| {
         let config = ReachabilityConfig {
-            role,
+            mode,
             ..ReachabilityConfig::default()
         };
         let mut node = Node::with(config, Scope::Global, false, 4);
-        let first = node.machine.role();
+        let first = node.machine.mode();
         node.run(
             at(300),
-            if role == RoleChoice::Client {
+            if mode == ModePolicy::Client {
                 OPEN
             } else {
                 FILTERED
             },
         );
-        (first, node.machine.role())
+        (first, node.machine.mode())
     };
-    assert_eq!(fixed(RoleChoice::Client), (Role::Client, Role::Client));
-    assert_eq!(fixed(RoleChoice::Server), (Role::Server, Role::Server));
+    assert_eq!(fixed(ModePolicy::Client), (Mode::Client, Mode::Client));
+    assert_eq!(fixed(ModePolicy::Server), (Mode::Server, Mode::Server));
 
     let mut alone = Node::with(ReachabilityConfig::default(), Scope::Global, true, 0);
     alone.run(at(3600), FILTERED);
     assert_eq!(
-        alone.machine.role(),
-        Role::Server,
+        alone.machine.mode(),
+        Mode::Server,
         "the presumption is not disproved"
     );
     for n in 0..4 {
         alone.add_helper(id(n), [20, n as u8, 0, 1].into());
     }
     alone.run(at(7200), FILTERED);
-    assert_eq!(alone.machine.role(), Role::Client);
+    assert_eq!(alone.machine.mode(), Mode::Client);
 
     let mut private = Node::with(ReachabilityConfig::default(), Scope::Any, false, 4);
     private.change_network(None);
     private.run(at(300), FILTERED);
-    assert_eq!(private.machine.role(), Role::Server);
+    assert_eq!(private.machine.mode(), Mode::Server);
 }
 
 #[test]
 fn a_lost_family_ends_server_mode_only_without_another_proven_address() {
-    for (family, left) in [(Family::V6, Role::Server), (Family::V4, Role::Client)] {
+    for (family, left) in [(Family::V6, Mode::Server), (Family::V4, Mode::Client)] {
         let mut node = Node::new(4);
         node.run(at(200), OPEN);
-        assert_eq!(node.machine.role(), Role::Server);
+        assert_eq!(node.machine.mode(), Mode::Server);
         node.change_network(Some(family));
-        assert_eq!(node.machine.role(), left, "{family:?}");
+        assert_eq!(node.machine.mode(), left, "{family:?}");
     }
 }
 
@@ -432,14 +432,14 @@ fn a_proven_address_stays_when_it_is_no_longer_observed() {
     node.run(at(200), OPEN);
     node.set_addresses(vec![]);
     assert_eq!(
-        (node.machine.role(), node.machine.reachable().count()),
-        (Role::Server, 1)
+        (node.machine.mode(), node.machine.reachable().count()),
+        (Mode::Server, 1)
     );
     node.run(at(900), FILTERED);
     node.set_addresses(vec![]);
     assert_eq!(
-        (node.machine.role(), node.machine.poll_timeout()),
-        (Role::Client, None)
+        (node.machine.mode(), node.machine.poll_timeout()),
+        (Mode::Client, None)
     );
 }
 
@@ -471,19 +471,19 @@ proptest! {
             node
         };
         let node = history();
-        prop_assert_eq!(&node.roles, &history().roles);
-        let is_server = node.machine.role() == Role::Server;
+        prop_assert_eq!(&node.modes, &history().modes);
+        let is_server = node.machine.mode() == Mode::Server;
         prop_assert!(!is_server || node.machine.reachable().count() == 1);
-        let mut before = (at(0), Role::Client);
-        for &(when, role) in &node.roles {
-            prop_assert!(role != before.1);
-            if role == Role::Server {
+        let mut before = (at(0), Mode::Client);
+        for &(when, mode) in &node.modes {
+            prop_assert!(mode != before.1);
+            if mode == Mode::Server {
                 prop_assert!(when.since(before.0) >= Duration::from_secs(60));
             }
-            before = (when, role);
+            before = (when, mode);
         }
         if phases.iter().all(|(_, open, ..)| !open) {
-            prop_assert_eq!(node.roles.len(), 0);
+            prop_assert_eq!(node.modes.len(), 0);
         }
     }
 }

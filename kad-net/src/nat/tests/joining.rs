@@ -234,7 +234,7 @@ impl Simulation {
                 for request in self.newcomers[node].reachability.on_timeout(self.now) {
                     self.check(node, number(request.helper), request.address, request.nonce);
                 }
-                self.newcomers[node].reachability.update_role(self.now);
+                self.newcomers[node].reachability.update_mode(self.now);
                 self.join(node);
             }
         }
@@ -247,10 +247,10 @@ fn join_at_once(count: usize, per_subnet: usize, seed: u8) -> Result<(), TestCas
     simulation.run(Duration::from_secs(180));
     for newcomer in &simulation.newcomers {
         let open = matches!(newcomer.kind, Kind::Open | Kind::Full);
-        let role = if open { Role::Server } else { Role::Client };
+        let mode = if open { Mode::Server } else { Mode::Client };
         prop_assert!(newcomer.joined && !newcomer.wrong, "{:?}", newcomer.kind);
         prop_assert_eq!(newcomer.proven_before, open, "{:?}", newcomer.kind);
-        prop_assert_eq!(newcomer.reachability.role(), role, "{:?}", newcomer.kind);
+        prop_assert_eq!(newcomer.reachability.mode(), mode, "{:?}", newcomer.kind);
     }
     Ok(())
 }
@@ -268,7 +268,7 @@ const FAILED_ONCE: [(usize, usize, u8); 8] = [
 ];
 
 #[test]
-fn simultaneous_joins_find_their_roles_in_networks_that_once_failed() {
+fn simultaneous_joins_find_their_modes_in_networks_that_once_failed() {
     for (count, per_subnet, seed) in FAILED_ONCE {
         if let Err(error) = join_at_once(count, per_subnet, seed) {
             panic!("{count} servers, {per_subnet} per subnet, seed {seed}: {error}");

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::*;
 use crate::nat::candidates::{Candidate, CandidateKind};
 use crate::nat::prefix::Family;
-use crate::nat::reachability::RoleChoice;
+use crate::nat::reachability::ModePolicy;
 use crate::nat::relay::RelayConfig;
 use crate::peer::reachability::NatConfig;
 use crate::peer::reachability::tests::{
@@ -20,10 +20,10 @@ use crate::peer::session::path::{PathKind, PathReport};
 use crate::quic::QuicTransport;
 use crate::transport::Transport;
 
-fn relaying(role: RoleChoice, relay: RelayConfig) -> NatConfig {
+fn relaying(mode: ModePolicy, relay: RelayConfig) -> NatConfig {
     NatConfig {
         relay: Some(relay),
-        ..config(role)
+        ..config(mode)
     }
 }
 
@@ -51,8 +51,8 @@ struct Topology {
 
 impl Topology {
     async fn new(first: u8, relay: RelayConfig) -> Self {
-        let client = || relaying(RoleChoice::Client, relay.clone());
-        let server = relaying(RoleChoice::Server, relay.clone());
+        let client = || relaying(ModePolicy::Client, relay.clone());
+        let server = relaying(ModePolicy::Server, relay.clone());
         let [relay, one, other] =
             [(0, server), (1, client()), (2, client())].map(|(n, config)| node(first + n, config));
         for client in [&one, &other] {
@@ -392,8 +392,8 @@ async fn failure(node: &QuicTransport, to: NodeId, peer_record: &PeerRecord<Quic
 
 #[tokio::test]
 async fn a_failed_connection_reports_the_reason() {
-    let one = node(142, relaying(RoleChoice::Server, generous_relay()));
-    let other = node(143, relaying(RoleChoice::Server, generous_relay()));
+    let one = node(142, relaying(ModePolicy::Server, generous_relay()));
+    let other = node(143, relaying(ModePolicy::Server, generous_relay()));
     let unknown = key(144).node_id();
     let nowhere = failure(&one, unknown, &PeerRecord::default()).await;
     assert!(nowhere.contains("neither an address nor a relay"), "{nowhere}");
@@ -418,7 +418,7 @@ async fn a_failed_connection_reports_the_reason() {
         "{no_reservation}"
     );
 
-    let gone = node(145, relaying(RoleChoice::Server, generous_relay()));
+    let gone = node(145, relaying(ModePolicy::Server, generous_relay()));
     let contact = gone.local();
     soon(gone.close()).await;
     let peer_record = PeerRecord {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::nat::reachability::{Reachability, ReachabilityConfig, Role};
+use crate::nat::reachability::{Mode, Reachability, ReachabilityConfig};
 use crate::nat::relay::RelayConfig;
 use crate::wire::Scope;
 
@@ -28,8 +28,8 @@ pub struct NatConfig {
 }
 
 impl NatConfig {
-    /// The role before any check.
-    pub(crate) fn first_role(&self) -> Role {
+    /// The mode before any check.
+    pub(crate) fn first_mode(&self) -> Mode {
         // The seed is not used.
         Reachability::new(
             self.reachability.clone(),
@@ -37,7 +37,7 @@ impl NatConfig {
             self.is_first_node,
             &[0; 32],
         )
-        .role()
+        .mode()
     }
 }
 

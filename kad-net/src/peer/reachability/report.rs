@@ -6,7 +6,7 @@ use kad_core::Contact;
 
 use crate::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
 use crate::nat::observation::{Family, NatMapping};
-use crate::nat::reachability::{ProbeProgress, Role};
+use crate::nat::reachability::{Mode, ProbeProgress};
 use crate::quic::address::QuicAddress;
 use crate::wire::peer_record::PeerRecord;
 
@@ -18,7 +18,7 @@ const MAX_LAN: usize = 2;
 #[non_exhaustive]
 pub struct NetworkReport {
     /// Server or client mode.
-    pub role: Role,
+    pub mode: Mode,
     /// Mapping behaviour of its IPv4 NAT.
     pub class: NatMapping,
     /// The same for IPv6, which rarely has a NAT.
@@ -38,9 +38,9 @@ pub struct NetworkReport {
 }
 
 impl NetworkReport {
-    pub(crate) const fn new(role: Role) -> Self {
+    pub(crate) const fn new(mode: Mode) -> Self {
         Self {
-            role,
+            mode,
             class: NatMapping::Unknown,
             class_v6: NatMapping::Unknown,
             observed: Vec::new(),
@@ -99,7 +99,7 @@ impl NetworkReport {
                 known => known,
             },
             relays: self.relays.clone(),
-            is_server: self.role == Role::Server,
+            is_server: self.mode == Mode::Server,
         }
     }
 }
@@ -121,7 +121,7 @@ mod tests {
                 socket("10.0.0.1:4001"),
                 socket("10.0.0.2:4001"),
             ],
-            ..NetworkReport::new(Role::Client)
+            ..NetworkReport::new(Mode::Client)
         };
         let peer_record = network_report.peer_record();
         let described: Vec<_> = peer_record

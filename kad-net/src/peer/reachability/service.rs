@@ -24,7 +24,7 @@ use crate::mutex::Mutex;
 use crate::nat::agent::{Action, Agent, AgentConfig, Connection, Event, NoAnswer};
 use crate::nat::dial_back::Probe;
 use crate::nat::observation::Family;
-use crate::nat::reachability::Role;
+use crate::nat::reachability::Mode;
 use crate::nat::relay::Relay;
 use crate::peer::PeerNetwork;
 use crate::peer::sideband::{AcceptedConnection, Packet, ReceivedProbe};
@@ -283,7 +283,7 @@ impl Service {
                     );
                     self.network.connector.enter_public_scope();
                 }
-                Action::Role(role) => tracing::info!(?role, "the reachability checks have chosen the mode"),
+                Action::Mode(mode) => tracing::info!(?mode, "the reachability checks have chosen the mode"),
             }
         }
         let agent = &self.agent;
@@ -448,7 +448,7 @@ impl Service {
         }
         let transport = &self.network.transport;
         let claims = transport.address_book.take_claims(CLAIMS_PER_TICK);
-        let is_server = self.agent.role() == Role::Server;
+        let is_server = self.agent.mode() == Mode::Server;
         for (peer, at) in claims.into_iter().filter(|_| is_server) {
             let is_usable = self.agent.scope().admits(at)
                 && transport.endpoint_for(at.ip()).is_some()
@@ -472,7 +472,7 @@ impl Service {
             Contact::new(relay, both.unwrap_or_else(|| at.into()))
         };
         let network_report = NetworkReport {
-            role: agent.role(),
+            mode: agent.mode(),
             class: agent.nat_mapping(Family::V4),
             class_v6: agent.nat_mapping(Family::V6),
             observed: agent.observed(),
@@ -496,7 +496,7 @@ impl Service {
         tracing::info!(
             servers = self.agent.servers(),
             "after {} minutes too few servers are known to find out whether others can reach this node, so it stays in \
-             client mode; if others can reach this machine, start it with --role server",
+             client mode; if others can reach this machine, start it with --mode server",
             UNDECIDED_HINT_DELAY.as_secs() / 60
         );
     }

@@ -3,9 +3,9 @@
 mod abuse;
 mod circuits;
 mod families;
+mod modes;
 mod moves;
 mod reservations;
-mod roles;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::circuits::{Circuit, CircuitInfo};
 use super::client::ask;
 use super::{NatConfig, NetworkReport};
 use crate::nat::agent::NoAnswer;
-use crate::nat::reachability::{ReachabilityConfig, RoleChoice};
+use crate::nat::reachability::{ModePolicy, ReachabilityConfig};
 use crate::nat::relay::RelayConfig;
 use crate::peer::PeerExtension;
 use crate::peer::sideband::Sideband;
@@ -52,10 +52,10 @@ pub(crate) fn key(n: u8) -> Keypair {
 }
 
 /// Reachability has to be proven, with short timers.
-pub(crate) fn config(role: RoleChoice) -> NatConfig {
+pub(crate) fn config(mode: ModePolicy) -> NatConfig {
     NatConfig {
         reachability: ReachabilityConfig {
-            role,
+            mode,
             server_delay: Duration::from_millis(200),
             assume_reachable: false,
         },
@@ -79,7 +79,7 @@ pub(crate) fn node(n: u8, reach: NatConfig) -> Arc<QuicTransport> {
 }
 
 pub(crate) fn server(n: u8) -> Arc<QuicTransport> {
-    node(n, config(RoleChoice::Server))
+    node(n, config(ModePolicy::Server))
 }
 
 /// Servers on these hosts, each of which has dialled the next three, so that it knows targets for dial-backs.

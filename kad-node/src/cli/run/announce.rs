@@ -7,9 +7,9 @@ use kad_node::Node;
 use serde_json::json;
 
 use crate::cli::bootstrap::MAINLINE_PREFIX;
-use crate::cli::config::{Role, Settings, given_or};
+use crate::cli::config::{Mode, Settings, given_or};
 use crate::cli::output;
-use crate::cli::status::role_name;
+use crate::cli::status::mode_name;
 
 pub(super) fn announce(node: &Node, settings: &Settings) {
     let network = &settings.network;
@@ -35,10 +35,10 @@ pub(super) fn announce(node: &Node, settings: &Settings) {
         "listen": listen,
         "network": network,
         "network_id": network_id.to_string(),
-        "role": role_name(node),
+        "mode": mode_name(node),
     });
     // In server mode, such a node stores its peer record in the Mainline DHT.
-    if settings.mainline && settings.peer_record && settings.role != Role::Client {
+    if settings.mainline && settings.peer_record && settings.mode != Mode::Client {
         let bootstrap = format!("{MAINLINE_PREFIX}{}", node.keypair().public());
         text += &format!("\njoin it  --bootstrap {bootstrap}");
         fields["bootstrap"] = bootstrap.into();

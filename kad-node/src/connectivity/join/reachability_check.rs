@@ -28,7 +28,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::clock::unix_now;
-use crate::connectivity::role::{Reachability, Role};
+use crate::connectivity::mode::{Mode, Reachability};
 use crate::peer::identify_at;
 
 /// Bootstrap nodes that are dialled for the check: helpers in two address groups.
@@ -198,7 +198,7 @@ async fn dial<T: Transport>(transport: &T, contact: Contact<T::Address>) -> bool
 /// Whether uncontacted nodes have reached this node.
 fn is_proven<A>(reachability: &Reachability<A>) -> bool {
     let mut candidates = reachability.peer_record.candidates.iter();
-    reachability.role == Role::Server || candidates.any(|candidate| candidate.kind == CandidateKind::Verified)
+    reachability.mode == Mode::Server || candidates.any(|candidate| candidate.kind == CandidateKind::Verified)
 }
 
 /// The known contacts that were not contacted, without duplicates.

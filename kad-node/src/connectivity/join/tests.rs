@@ -28,7 +28,7 @@ fn fixture(remembers_contact: bool, uses_mdns: bool) -> Fixture {
     let engine = DriverHandle::new(command_sender, None);
     let (table_state, table_states) = watch::channel(TableState::Empty);
     let reachability = watch::Sender::new(Reachability {
-        role: crate::Role::Client,
+        mode: crate::Mode::Client,
         probe_progress: Default::default(),
         peer_record: Default::default(),
     });

@@ -33,7 +33,7 @@ use super::rendezvous::Rendezvous;
 use crate::clock::unix_now;
 use crate::connectivity::backoff::Backoff;
 use crate::connectivity::join::partition::{merge_partitions, random_below};
-use crate::connectivity::role::{Role, RoleChoice};
+use crate::connectivity::mode::{Mode, ModePolicy};
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::{JoinState, TableState, wait_until};
 use crate::error::JoinError;
@@ -56,7 +56,7 @@ const FIRST_POLL_DELAY: Duration = Duration::from_secs(1);
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time for the transport to switch to server mode, on a busy machine.
-const ROLE_SWITCH_TIMEOUT: Duration = Duration::from_secs(1);
+const MODE_SWITCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Batches of dials after a lookup. The rest of the limit is for entries that polls find.
 const MAX_BATCHES: usize = 3;
@@ -82,7 +82,7 @@ pub(crate) struct Search<A> {
     /// Signs the peer record; `None` if none is published.
     pub(crate) keypair: Option<Keypair>,
     pub(crate) scope: Scope,
-    pub(crate) role_choice: RoleChoice,
+    pub(crate) mode_policy: ModePolicy,
     pub(crate) transport: Arc<QuicTransport>,
     pub(crate) engine: WeakDriverHandle<A>,
     pub(crate) table_state: watch::Receiver<TableState>,
@@ -132,10 +132,10 @@ impl<A: WireAddress> Search<A> {
     pub(crate) async fn run(
         self,
         bootstrap_failed: watch::Receiver<bool>,
-        role: watch::Receiver<Role>,
+        mode: watch::Receiver<Mode>,
         network_changes: watch::Receiver<()>,
     ) {
-        let rounds = self.run_rounds(bootstrap_failed.clone(), role, network_changes);
+        let rounds = self.run_rounds(bootstrap_failed.clone(), mode, network_changes);
         tokio::select! {
             // The channel closes with the driver.
             _ = wait_until(&self.table_state, |_| false) => {}
@@ -167,7 +167,7 @@ impl<A: WireAddress> Search<A> {
     async fn run_rounds(
         &self,
         mut bootstrap_failed: watch::Receiver<bool>,
-        role: watch::Receiver<Role>,
+        mode: watch::Receiver<Mode>,
         mut network_changes: watch::Receiver<()>,
     ) {
         let mut state = RoundState::default();
@@ -175,8 +175,8 @@ impl<A: WireAddress> Search<A> {
         let mut offline_retry = Backoff::new(OFFLINE_RETRY_DELAY, RETRY_DELAY);
         loop {
             let needs_member = *bootstrap_failed.borrow_and_update();
-            let initial_role = *role.borrow();
-            let is_server = initial_role == Role::Server;
+            let initial_mode = *mode.borrow();
+            let is_server = initial_mode == Mode::Server;
             state.holders.clear();
             let outcome = match needs_member || is_server && self.announces {
                 true => self.round(&mut state, needs_member).await,
@@ -202,7 +202,7 @@ impl<A: WireAddress> Search<A> {
                 () = self.poll(&mut state) => {}
                 Ok(()) = bootstrap_failed.changed() => {}
                 // A node that has become a server for lack of a member has just announced itself.
-                true = wait_until(&role, |role| *role != initial_role), if !needs_member || is_server => {}
+                true = wait_until(&mode, |mode| *mode != initial_mode), if !needs_member || is_server => {}
                 Ok(()) = network_changes.changed() => {}
             }
         }
@@ -280,12 +280,12 @@ impl<A: WireAddress> Search<A> {
                 break;
             }
         }
-        if self.is_isolated() && self.role_choice == RoleChoice::Auto && !self.is_server() {
+        if self.is_isolated() && self.mode_policy == ModePolicy::Auto && !self.is_server() {
             tracing::info!("no other member was found in the Mainline DHT; this node waits for them");
             // This makes the node a server, unless it is known to be unreachable.
             self.transport.reachability().assume_reachable();
-            let is_server = |report: &NetworkReport| report.role == Role::Server;
-            let _ = timeout(ROLE_SWITCH_TIMEOUT, wait_until(&self.report(), is_server)).await;
+            let is_server = |report: &NetworkReport| report.mode == Mode::Server;
+            let _ = timeout(MODE_SWITCH_TIMEOUT, wait_until(&self.report(), is_server)).await;
         }
         // The entry of a client would soon be one more address to dial in vain.
         if self.is_server() {
@@ -485,12 +485,12 @@ impl<A: WireAddress> Search<A> {
     }
 
     fn is_server(&self) -> bool {
-        self.report().borrow().role == Role::Server
+        self.report().borrow().mode == Mode::Server
     }
 
     /// Whether this node is a server only because it was the first.
     fn may_be_behind_nat(&self) -> bool {
-        self.role_choice == RoleChoice::Auto
+        self.mode_policy == ModePolicy::Auto
             && self.is_server()
             && self.report().borrow().reachable.is_empty()
     }

@@ -8,7 +8,7 @@ use kad_core::{NetworkId, NodeId};
 use mdns_sd::{IfKind, Receiver, ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 
 use super::local_peers::LocalPeer;
-use crate::connectivity::role::Role;
+use crate::connectivity::mode::Mode;
 
 /// The name of the service.
 const SERVICE: &str = "_nkad._udp.local.";
@@ -49,7 +49,7 @@ impl Announcement {
         same.map(SocketAddr::port)
     }
 
-    fn service(&self, role: Role) -> Result<ServiceInfo, mdns_sd::Error> {
+    fn service(&self, mode: Mode) -> Result<ServiceInfo, mdns_sd::Error> {
         let id = self.id.to_string();
         // The id has 64 digits, and a DNS label at most 63 octets. The TXT record has the whole id.
         let name = &id[..32];
@@ -58,7 +58,7 @@ impl Announcement {
         let mut properties = vec![
             (ID, id.clone()),
             (NETWORK, self.network.to_string()),
-            (SERVER_MODE, u8::from(role == Role::Server).to_string()),
+            (SERVER_MODE, u8::from(mode == Mode::Server).to_string()),
         ];
         if let Some(port) = port_v6 {
             properties.push((PORT_V6, port.to_string()));
@@ -101,7 +101,7 @@ pub(super) struct Daemon {
 
 impl Daemon {
     /// Listens for announcements, and announces this node if configured.
-    pub(super) fn start(announcement: &Announcement, role: Role, port: u16) -> Result<Self, mdns_sd::Error> {
+    pub(super) fn start(announcement: &Announcement, mode: Mode, port: u16) -> Result<Self, mdns_sd::Error> {
         let daemon = ServiceDaemon::new_with_port(port)?;
         // The default is all interfaces, loopback included.
         daemon.disable_interface(IfKind::All)?;
@@ -113,14 +113,14 @@ impl Daemon {
             network: announcement.network.to_string(),
             names: BTreeMap::new(),
         };
-        mdns.announce(announcement, role)?;
+        mdns.announce(announcement, mode)?;
         Ok(mdns)
     }
 
     /// Announces the node; replaces an earlier announcement.
-    pub(super) fn announce(&mut self, announcement: &Announcement, role: Role) -> Result<(), mdns_sd::Error> {
+    pub(super) fn announce(&mut self, announcement: &Announcement, mode: Mode) -> Result<(), mdns_sd::Error> {
         if announcement.announces {
-            let service = announcement.service(role)?;
+            let service = announcement.service(mode)?;
             self.announced = Some(service.get_fullname().to_owned());
             self.daemon.register(service)?;
         }

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::local_peers::LocalPeer;
 use super::{Announcement, Dial, Discovery};
-use crate::connectivity::role::Role;
+use crate::connectivity::mode::Mode;
 use crate::engine::membership::TableState;
 
 /// Timeout, long enough for a busy machine.
@@ -26,7 +26,7 @@ struct TestNode {
     id: NodeId,
     discovery: Discovery,
     dialled: mpsc::Receiver<LocalPeer>,
-    role: watch::Sender<Role>,
+    mode: watch::Sender<Mode>,
     _table_state: watch::Sender<TableState>,
 }
 
@@ -41,13 +41,13 @@ fn node(n: u8, network: &str, port: u16, listens: u16) -> TestNode {
         announces: true,
     };
     let (dialled, dials) = mpsc::channel(64);
-    let (role, role_receiver) = watch::channel(Role::Server);
+    let (mode, mode_receiver) = watch::channel(Mode::Server);
     let (table_state, table_states) = watch::channel(TableState::Empty);
     TestNode {
         id,
-        discovery: Discovery::start(port, announcement, role_receiver, table_states, Recorder(dialled)),
+        discovery: Discovery::start(port, announcement, mode_receiver, table_states, Recorder(dialled)),
         dialled: dials,
-        role,
+        mode,
         _table_state: table_state,
     }
 }
@@ -96,10 +96,10 @@ async fn nodes_find_each_other_only_within_their_network() {
 async fn a_client_that_becomes_a_server_is_dialled() {
     let port = free_port();
     let one = node(4, "this network", port, 5004);
-    one.role.send_replace(Role::Client);
+    one.mode.send_replace(Mode::Client);
     let mut two = node(5, "this network", port, 5005);
     let mut one = one;
     assert_eq!(dialled(&mut one).await.id, two.id);
-    one.role.send_replace(Role::Server);
+    one.mode.send_replace(Mode::Server);
     assert_eq!(dialled(&mut two).await.id, one.id);
 }

@@ -7,7 +7,7 @@ use kad_net::nat::observation::NatMapping;
 use kad_net::nat::reachability::ProbeProgress;
 
 use super::*;
-use crate::connectivity::role::{Role, RoleChoice};
+use crate::connectivity::mode::{Mode, ModePolicy};
 use crate::{Builder, DenyList, MutableOptions, Node, NodeAddresses};
 
 /// Timeout, long enough for a busy machine.
@@ -62,7 +62,7 @@ fn relayed(relay: u8) -> Reachability<SocketAddr> {
         kind: CandidateKind::Observed,
     };
     Reachability {
-        role: Role::Client,
+        mode: Mode::Client,
         probe_progress: ProbeProgress::NoHelpers,
         peer_record: PeerRecord {
             candidates: vec![observed],
@@ -118,7 +118,7 @@ async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
     let client = started(
         &network,
         9,
-        Node::builder().role(RoleChoice::Client),
+        Node::builder().mode(ModePolicy::Client),
         Some(reachability),
     )
     .await;
@@ -144,14 +144,14 @@ async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
 async fn a_node_without_a_peer_record_is_not_found() {
     let (network, nodes) = network(2).await;
     let (_sender, reachability) = watch::channel(relayed(2));
-    let without_record = Node::builder().role(RoleChoice::Client).peer_record(false);
+    let without_record = Node::builder().mode(ModePolicy::Client).peer_record(false);
     let client = started(&network, 9, without_record, Some(reachability)).await;
     // When the record of a node that was started later is found, the first one has had enough time.
     let (_sender, reachability) = watch::channel(relayed(3));
     let other = started(
         &network,
         10,
-        Node::builder().role(RoleChoice::Client),
+        Node::builder().mode(ModePolicy::Client),
         Some(reachability),
     )
     .await;
@@ -162,7 +162,7 @@ async fn a_node_without_a_peer_record_is_not_found() {
 #[tokio::test]
 async fn changed_addresses_are_published() {
     let (network, nodes) = network(3).await;
-    let client = node(&network, 9, Node::builder().role(RoleChoice::Client)).await;
+    let client = node(&network, 9, Node::builder().mode(ModePolicy::Client)).await;
     let (sender, reachability) = watch::channel(relayed(2));
     let handle = publisher(&client, reachability).start();
     wait_until_found(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
@@ -183,7 +183,7 @@ async fn changed_addresses_are_published() {
 #[tokio::test]
 async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
     let unproven = Reachability {
-        role: Role::Server,
+        mode: Mode::Server,
         probe_progress: ProbeProgress::NoHelpers,
         peer_record: PeerRecord {
             candidates: vec![Candidate {
@@ -195,13 +195,13 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
         },
     };
     let nothing = Reachability {
-        role: Role::Client,
+        mode: Mode::Client,
         probe_progress: ProbeProgress::NoHelpers,
         peer_record: PeerRecord::default(),
     };
     let (network, nodes) = network(8).await;
-    let client = node(&network, 9, Node::builder().role(RoleChoice::Client)).await;
-    let other = node(&network, 10, Node::builder().role(RoleChoice::Client)).await;
+    let client = node(&network, 9, Node::builder().mode(ModePolicy::Client)).await;
+    let other = node(&network, 10, Node::builder().mode(ModePolicy::Client)).await;
     let (sender, reachability) = watch::channel(relayed(2));
     let handle = publisher(&client, reachability).start();
     let (other_sender, reachability) = watch::channel(relayed(2));
@@ -243,7 +243,7 @@ async fn a_node_whose_clock_was_set_back_is_found() {
         .put_mutable(&keypair(9), b"", value, ahead)
         .await
         .unwrap();
-    let client = node(&network, 9, Node::builder().role(RoleChoice::Client)).await;
+    let client = node(&network, 9, Node::builder().mode(ModePolicy::Client)).await;
     let (_sender, reachability) = watch::channel(relayed(2));
     let _publisher = publisher(&client, reachability).start();
     wait_until_found(&nodes[1], client.id(), peer_record_is(&relayed(2).peer_record)).await;
@@ -260,9 +260,9 @@ async fn a_server_without_a_verified_address_publishes_no_record() {
             is_server,
             ..PeerRecord::default()
         };
-        let (role, probe_progress) = (Role::Server, ProbeProgress::Confirmed);
+        let (mode, probe_progress) = (Mode::Server, ProbeProgress::Confirmed);
         let reachability = Reachability {
-            role,
+            mode,
             probe_progress,
             peer_record,
         };
@@ -276,7 +276,7 @@ async fn a_server_without_a_verified_address_publishes_no_record() {
 #[tokio::test]
 async fn peer_records_of_denied_nodes_are_not_returned() {
     let (network, nodes) = network(5).await;
-    let client = node(&network, 9, Node::builder().role(RoleChoice::Client)).await;
+    let client = node(&network, 9, Node::builder().mode(ModePolicy::Client)).await;
     let (_sender, reachability) = watch::channel(relayed(2));
     let _publisher = publisher(&client, reachability).start();
     wait_until_found(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
@@ -293,11 +293,11 @@ async fn peer_records_of_denied_nodes_are_not_returned() {
 }
 
 #[tokio::test]
-async fn the_role_follows_reachability_and_others_notice() {
+async fn the_mode_follows_reachability_and_others_notice() {
     let (network, nodes) = network(6).await;
     let (sender, reachability) = watch::channel(relayed(2));
     let node = started(&network, 9, Node::builder(), Some(reachability)).await;
-    let mut role = node.role();
+    let mut mode = node.mode();
     assert!(node.is_client() && !node.is_storing());
     let is_known = async |wanted: bool| {
         let polling = async {
@@ -314,28 +314,28 @@ async fn the_role_follows_reachability_and_others_notice() {
     };
     for is_server in [true, false, true, false] {
         sender.send_modify(|reachability| {
-            reachability.role = if is_server { Role::Server } else { Role::Client }
+            reachability.mode = if is_server { Mode::Server } else { Mode::Client }
         });
-        let wanted = if is_server { Role::Server } else { Role::Client };
-        role.wait_for(|role| *role == wanted).await.unwrap();
+        let wanted = if is_server { Mode::Server } else { Mode::Client };
+        mode.wait_for(|mode| *mode == wanted).await.unwrap();
         assert_eq!((node.is_client(), node.is_storing()), (!is_server, is_server));
         is_known(is_server).await;
     }
 }
 
 #[tokio::test]
-async fn a_configured_role_does_not_follow_reachability() {
+async fn a_configured_mode_does_not_follow_reachability() {
     let (network, _nodes) = network(7).await;
     let (sender, reachability) = watch::channel(relayed(2));
     let node = started(
         &network,
         9,
-        Node::builder().role(RoleChoice::Server),
+        Node::builder().mode(ModePolicy::Server),
         Some(reachability),
     )
     .await;
     assert!(!node.is_client());
-    sender.send_modify(|reachability| reachability.role = Role::Client);
+    sender.send_modify(|reachability| reachability.mode = Mode::Client);
     sender.send_modify(|reachability| reachability.peer_record.class = NatMapping::Unknown);
     tokio::task::yield_now().await;
     assert!(!node.is_client());

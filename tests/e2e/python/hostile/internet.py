@@ -28,7 +28,7 @@ COMMAND_SECONDS = 15
 # For one scenario.
 LIMIT_SECONDS = 100
 
-SERVER = ("--role", "server")
+SERVER = ("--mode", "server")
 
 
 class Internet(Lab):
@@ -53,10 +53,10 @@ class Internet(Lab):
             found = daemon.errors.wait(lambda line: JOINED in line, START_SECONDS)
             expect(found, f"a daemon has not joined: {daemon.said()}")
 
-    def start(self, *role: str) -> Daemon:
-        """Starts a daemon at the next address, which begins with the first ones. Without a role it is a server."""
+    def start(self, *mode: str) -> Daemon:
+        """Starts a daemon at the next address, which begins with the first ones. Without a mode it is a server."""
         v4, v6 = self.addresses.pop(0)
-        options = ["--listen", f"[{v6}]:{PORT}", "--no-mdns", "--no-port-mapping", *(role or SERVER), *self.config]
+        options = ["--listen", f"[{v6}]:{PORT}", "--no-mdns", "--no-port-mapping", *(mode or SERVER), *self.config]
         daemon = Daemon(self.internet, self.bootstrap, *options, listen=f"{v4}:{PORT}")
         daemon.v4, daemon.v6 = Socket.of(v4, PORT), Socket.of(v6, PORT)
         self.daemons.append(daemon)

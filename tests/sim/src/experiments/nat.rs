@@ -8,9 +8,9 @@
 //! Clients then look up keys and read values, and pairs of nodes connect. Finally some servers become unreachable, half
 //! of them without notification. After the joins, all tables are scanned once a minute for unreachable contacts.
 
+mod modes;
 mod pairs;
 mod relays;
-mod roles;
 mod tables;
 
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use kad_net::nat::model::Kind;
 use self::tables::TableScans;
 use super::{Experiment, Setup, node_bytes};
 use crate::load::{drive, random_put};
-use crate::nat::{Front, Mix, Role, RoleChoice};
+use crate::nat::{Front, Mix, Mode, ModePolicy};
 use crate::report::{Report, Row, Samples, Target};
 use crate::{Links, Site, World};
 
@@ -47,7 +47,7 @@ const CONNECTIONS: usize = 128;
 const HOME_BYTES: u64 = 60_000;
 /// Joins per second as a share of the servers, low enough for them to check every new node.
 const JOINS: f64 = 0.03;
-/// From the last join to the first sample of roles: reachable nodes have been reachable for a minute.
+/// From the last join to the first sample of modes: reachable nodes have been reachable for a minute.
 const SETTLE_TIME: Duration = Duration::from_secs(600);
 /// Lookups, and values that are read, by clients; fewer in networks of fewer nodes.
 const LOOKUPS: usize = 5_000;
@@ -65,7 +65,7 @@ fn run(setup: &Setup<'_>) -> Report {
     let mut world = join(setup, setup.nodes, configured_servers(setup.nodes), None, &config);
     let mut watch = TableScans::default();
     watch.run(&mut world, SETTLE_TIME);
-    roles::add_rows(&mut report, &world);
+    modes::add_rows(&mut report, &world);
 
     setup.progress.stage("lookups", 2);
     look_up(setup, &mut world, &mut report, config.k);
@@ -95,9 +95,9 @@ fn run(setup: &Setup<'_>) -> Report {
         watch = TableScans::default();
     }
     setup.progress.stage("losing servers", 1);
-    let lost = roles::lose(&mut world);
+    let lost = modes::lose(&mut world);
     watch.run(&mut world, WATCH_DURATION);
-    roles::add_lost_rows(&mut report, &world, &lost);
+    modes::add_lost_rows(&mut report, &world, &lost);
     watch.add_rows(&mut report, &world, config.refresh_interval);
     report.notes.push(format!(
         "{:.0} % of all nodes are behind a NAT or firewall: {}; of these {:.0} % have a port forwarded. Peer records \
@@ -124,7 +124,7 @@ fn few_servers(setup: &Setup<'_>, report: &mut Report, config: &Arc<Config>) {
         let mut world = join(setup, 300, 12, first, config);
         world.run_for(SETTLE_TIME);
         let name = format!("300 nodes and 12 servers, joining {name}: reachable nodes that serve");
-        report.push(Row::new(name, "%", roles::serving(&world).mean()));
+        report.push(Row::new(name, "%", modes::serving(&world).mean()));
         report.close(&world);
     }
 }
@@ -135,7 +135,7 @@ fn configured_servers(nodes: usize) -> usize {
 }
 
 fn shares(mix: &Mix) -> String {
-    let share = |(kind, share): &(Kind, f64)| format!("{} {:.0} %", roles::name(*kind), 100.0 * share);
+    let share = |(kind, share): &(Kind, f64)| format!("{} {:.0} %", modes::name(*kind), 100.0 * share);
     mix.kinds.iter().map(share).collect::<Vec<_>>().join(", ")
 }
 
@@ -157,8 +157,8 @@ fn join(
     for added in 0..nodes {
         let is_bootstrap_node = added < configured_servers;
         let (front, choice) = match is_bootstrap_node {
-            true => (Front::OPEN, RoleChoice::Server),
-            false => (mix.sample(world.rng()), RoleChoice::Auto),
+            true => (Front::OPEN, ModePolicy::Server),
+            false => (mix.sample(world.rng()), ModePolicy::Auto),
         };
         let id = world.rng().key().to_node_id();
         let number = world.add(id, Site::Scattered, config);
@@ -194,7 +194,7 @@ fn random_client(world: &mut World) -> usize {
     loop {
         let nodes = world.len();
         let number = world.rng().below(nodes);
-        if world.role(number) == Role::Client && world.front(number).kind != Kind::Block {
+        if world.mode(number) == Mode::Client && world.front(number).kind != Kind::Block {
             return number;
         }
     }

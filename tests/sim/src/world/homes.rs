@@ -27,7 +27,7 @@ pub(super) use self::meet::{Errand, Talk};
 use self::punches::Attempt;
 pub(super) use self::words::Word;
 use super::{Handler, SimEvent, World};
-use crate::nat::{Front, MAX_HOSTS, Meeting, Role, RoleChoice, host};
+use crate::nat::{Front, MAX_HOSTS, Meeting, Mode, ModePolicy, host};
 use crate::{Links, SimRng};
 
 /// All nodes have global addresses.
@@ -40,7 +40,7 @@ const REFRESH: kad_core::Duration = kad_core::Duration::from_secs(15);
 pub(super) struct Home {
     nat: Nat,
     front: Front,
-    choice: RoleChoice,
+    choice: ModePolicy,
     agent: Agent,
     relay: Relay,
     contacted: ContactedHosts,
@@ -66,7 +66,7 @@ pub struct Served {
     pub server: Option<Instant>,
     /// When it last ceased to be one.
     pub client: Option<Instant>,
-    /// How often its role changed.
+    /// How often its mode changed.
     pub changes: u32,
     /// Sessions that were opened through it.
     pub sessions: u32,
@@ -82,7 +82,7 @@ impl World {
     /// # Panics
     /// If nodes are not settled in the order of their numbers, if there are too many, or if the world's links have no
     /// connections: bugs of the experiment.
-    pub fn settle(&mut self, number: usize, front: Front, choice: RoleChoice) {
+    pub fn settle(&mut self, number: usize, front: Front, choice: ModePolicy) {
         assert_eq!(number, self.homes.len(), "nodes are settled one after the other");
         assert!((number as u32) < MAX_HOSTS, "there are {MAX_HOSTS} hosts");
         assert!(!self.pools.is_empty(), "nodes behind NATs have connections");
@@ -117,10 +117,10 @@ impl World {
 
     /// The current mode of a node: server or client.
     #[must_use]
-    pub fn role(&self, number: usize) -> Role {
+    pub fn mode(&self, number: usize) -> Mode {
         match self.nodes[number].client_mode {
-            true => Role::Client,
-            false => Role::Server,
+            true => Mode::Client,
+            false => Mode::Server,
         }
     }
 
@@ -182,31 +182,31 @@ impl World {
         self.adopt(number);
     }
 
-    fn make_home(&mut self, number: u32, front: Front, choice: RoleChoice) -> Home {
+    fn make_home(&mut self, number: u32, front: Front, choice: ModePolicy) -> Home {
         Home::new(number, front, choice, &self.links, self.now, &mut self.rng)
     }
 
-    /// The role with which the agent begins becomes that of the node.
+    /// The mode with which the agent begins becomes that of the node.
     fn adopt(&mut self, number: u32) {
         let home = &self.homes[number as usize];
-        let (role, network) = (home.agent.role(), home.network.clone());
-        self.take_role(number, role);
+        let (mode, network) = (home.agent.mode(), home.network.clone());
+        self.take_mode(number, mode);
         self.feed_agent(number, Event::LocalNetwork(network));
         self.tick_later(number, agent::TICK);
     }
 
     /// Switches a node to server or client mode.
-    fn take_role(&mut self, number: u32, role: Role) {
+    fn take_mode(&mut self, number: u32, mode: Mode) {
         let contact = self.nodes[number as usize].contact();
-        let client_mode = role == Role::Client;
+        let client_mode = mode == Mode::Client;
         let node = &mut self.nodes[number as usize];
         node.client_mode = client_mode;
         if matches!(node.handler, Handler::Down) {
             return;
         }
-        match role {
-            Role::Client => self.serving.remove(contact.id),
-            Role::Server => self.serving.insert(contact),
+        match mode {
+            Mode::Client => self.serving.remove(contact.id),
+            Mode::Server => self.serving.insert(contact),
         }
         self.feed(number, Input::SetMode { client_mode });
     }
@@ -250,7 +250,7 @@ impl Home {
     fn new(
         number: u32,
         front: Front,
-        choice: RoleChoice,
+        choice: ModePolicy,
         links: &Links,
         now: Instant,
         rng: &mut SimRng,
@@ -260,7 +260,7 @@ impl Home {
             part.copy_from_slice(&rng.next_u64().to_be_bytes());
         }
         let mut reachability = ReachabilityConfig::default();
-        reachability.role = choice;
+        reachability.mode = choice;
         let config = AgentConfig {
             scope: SCOPE,
             reachability,

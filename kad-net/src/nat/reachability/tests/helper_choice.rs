@@ -70,13 +70,13 @@ fn without_presumption_a_node_in_a_private_network_needs_a_proof() {
         ..ReachabilityConfig::default()
     };
     let mut node = Node::with(config, Scope::Any, false, 3);
-    assert_eq!(node.machine.role(), Role::Client);
+    assert_eq!(node.machine.mode(), Mode::Client);
     assert!(!node.machine.is_decided());
     node.run(at(70), OPEN);
-    assert_eq!(node.machine.role(), Role::Server);
+    assert_eq!(node.machine.mode(), Mode::Server);
     assert!(node.machine.is_decided());
     node.change_network(None);
-    assert_eq!(node.machine.role(), Role::Client);
+    assert_eq!(node.machine.mode(), Mode::Client);
 }
 
 /// A node whose helpers are all in 20.0.0.0/24, with the given targets.
@@ -176,9 +176,9 @@ fn assumed_reachable(called_by: &[&str]) -> Node {
 #[test]
 fn a_connection_to_the_internet_ends_presumed_reachability() {
     let mut node = assumed_reachable(&["192.168.1.8:4001"]);
-    assert_eq!((node.machine.role(), &node.roles[..]), (Role::Server, &[][..]));
+    assert_eq!((node.machine.mode(), &node.modes[..]), (Mode::Server, &[][..]));
     node.enter_global_scope();
-    assert_eq!(node.roles, [(at(0), Role::Client)]);
+    assert_eq!(node.modes, [(at(0), Mode::Client)]);
     assert_eq!(node.machine.scope, Scope::Global);
     for n in 0..4 {
         let ip = [20, n as u8, 0, 1].into();
@@ -187,7 +187,7 @@ fn a_connection_to_the_internet_ends_presumed_reachability() {
     // The private address is not checked.
     node.run(at(70), OPEN);
     assert_eq!(node.machine.reachable().collect::<Vec<_>>(), [socket(US)]);
-    assert_eq!(node.machine.role(), Role::Server);
+    assert_eq!(node.machine.mode(), Mode::Server);
 }
 
 #[test]
@@ -207,24 +207,24 @@ fn proofs_of_a_private_network_do_not_hold_in_the_internet() {
         node.call(SocketAddr::from(([192, 168, 1, 10 + n], 9)));
     }
     node.run(at(61), FILTERED);
-    assert_eq!(node.machine.role(), Role::Server);
+    assert_eq!(node.machine.mode(), Mode::Server);
     node.enter_global_scope();
     assert_eq!(node.machine.reachable().count(), 0);
-    assert_eq!(node.roles.last(), Some(&(at(61), Role::Client)));
+    assert_eq!(node.modes.last(), Some(&(at(61), Mode::Client)));
 }
 
 #[test]
 fn a_first_node_with_unsolicited_connections_stays_a_server_until_disproved() {
     let mut node = assumed_reachable(&["40.1.0.1:9"]);
     node.enter_global_scope();
-    assert_eq!(node.roles, []);
-    assert_eq!(node.machine.role(), Role::Server);
+    assert_eq!(node.modes, []);
+    assert_eq!(node.machine.mode(), Mode::Server);
     for n in 0..4 {
         let ip = [20, n as u8, 0, 1].into();
         node.add_helper(id(n), ip);
     }
     node.run(at(60), FILTERED);
-    assert_eq!(node.machine.role(), Role::Client);
+    assert_eq!(node.machine.mode(), Mode::Client);
 }
 
 #[test]

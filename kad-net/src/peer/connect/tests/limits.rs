@@ -10,7 +10,7 @@ use crate::wire::Scope;
 fn in_the_internet(n: u8) -> Arc<QuicTransport> {
     let config = NatConfig {
         scope: Scope::Global,
-        ..config(RoleChoice::Client)
+        ..config(ModePolicy::Client)
     };
     node(n, config)
 }
@@ -73,7 +73,7 @@ async fn hole_punching_attempts_begin_within_the_rate_limits() {
     let with_another = ["192.0.2.1:4001", "198.51.100.1:4001"];
     assert_eq!(begin(&with_another).unwrap(), ["198.51.100.1:4001"]);
     // Where no third party can be harmed, the limits do not apply.
-    let private = node(164, config(RoleChoice::Client));
+    let private = node(164, config(ModePolicy::Client));
     for _ in 0..100 {
         let target = vec!["10.0.0.1:4001".parse().unwrap()];
         assert!(hole_punch::within_rate_limits(&private.peers, target).is_some());

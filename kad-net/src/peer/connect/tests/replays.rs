@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, UdpSocket};
 
 use super::*;
-use crate::nat::reachability::Role;
+use crate::nat::reachability::Mode;
 use crate::nat::relay::CircuitId;
 use crate::peer::reachability::tests::{host, server};
 use crate::peer::sideband::{Packet, PunchKey, Side};
@@ -199,7 +199,7 @@ async fn replayed_probes_prove_nothing() {
         servers.iter().all(|server| server.quic_stats().nat_requests >= 3)
     })
     .await;
-    let subject = node(254, config(RoleChoice::Auto));
+    let subject = node(254, config(ModePolicy::Auto));
     // One helper alone makes no proof, so whatever is counted as another one shows.
     dial(&subject, &servers[0]).await;
     let probes = || -> Vec<_> {
@@ -228,8 +228,8 @@ async fn replayed_probes_prove_nothing() {
     dial(&subject, &servers[1]).await;
     let network_report = subject.reachability().network_report().borrow().clone();
     assert_eq!(
-        (network_report.role, network_report.reachable),
-        (Role::Client, Vec::new())
+        (network_report.mode, network_report.reachable),
+        (Mode::Client, Vec::new())
     );
     let at_attacker = attacker.0.local_addr().unwrap();
     let has_sent = |node: &QuicTransport| node.peers.sideband.test_nat.has_sent_to(at_attacker);

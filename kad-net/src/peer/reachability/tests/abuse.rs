@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use super::*;
 use crate::nat::observation::NatMapping;
-use crate::nat::reachability::Role;
+use crate::nat::reachability::Mode;
 use crate::peer::sideband::Packet;
 use crate::quic::rpc;
 use crate::quic::rpc::STREAM_NAT;
@@ -23,7 +23,7 @@ fn check(address: SocketAddr) -> NatRequest {
 
 #[tokio::test]
 async fn a_peer_can_have_only_its_own_address_probed() {
-    let (helper, client) = (server(111), node(112, config(RoleChoice::Client)));
+    let (helper, client) = (server(111), node(112, config(ModePolicy::Client)));
     let victim: SocketAddr = "127.0.250.1:4000".parse().unwrap();
     for address in [victim, "224.0.0.1:4000".parse().unwrap()] {
         let answer = request_once(&client, &helper.local(), &check(address)).await;
@@ -36,7 +36,7 @@ async fn a_peer_can_have_only_its_own_address_probed() {
 
 #[tokio::test]
 async fn a_node_that_moves_from_a_private_network_to_the_internet_limits_its_dials() {
-    let node = node(134, config(RoleChoice::Client));
+    let node = node(134, config(ModePolicy::Client));
     let (now, connector) = (node.peers.now(), &node.peers.connector);
     let dialled = || {
         (0..100)
@@ -50,7 +50,7 @@ async fn a_node_that_moves_from_a_private_network_to_the_internet_limits_its_dia
 
 #[tokio::test]
 async fn a_check_that_is_smaller_than_what_it_causes_is_refused() {
-    let (helper, client) = (server(113), node(114, config(RoleChoice::Client)));
+    let (helper, client) = (server(113), node(114, config(ModePolicy::Client)));
     let link = link(&client, &helper.local()).await;
     let request = check(socket_of(&client));
     let whole = request.encode().unwrap();
@@ -72,7 +72,7 @@ async fn a_check_that_is_smaller_than_what_it_causes_is_refused() {
 
 #[tokio::test]
 async fn one_peer_has_few_probes_in_a_minute() {
-    let (target, client) = (server(115), node(116, config(RoleChoice::Client)));
+    let (target, client) = (server(115), node(116, config(ModePolicy::Client)));
     let victim = host(117);
     let victim = SocketAddr::new(victim.ip(), 4000);
     let mut granted = 0;
@@ -99,8 +99,8 @@ async fn a_peer_has_eight_requests_under_way_and_others_have_theirs() {
     let helper = server(119);
     link(&helper, &mute.contact).await;
     let (hog, other) = (
-        node(120, config(RoleChoice::Client)),
-        node(121, config(RoleChoice::Client)),
+        node(120, config(ModePolicy::Client)),
+        node(121, config(ModePolicy::Client)),
     );
     let to = helper.local();
     // Until the helper knows the target, it has none.
@@ -154,14 +154,14 @@ async fn nonces_that_are_seen_again_prove_nothing() {
         })
     };
     let helper = Scripted::new(125, script(accomplices, seen.clone()));
-    let subject = node(126, config(RoleChoice::Auto));
+    let subject = node(126, config(ModePolicy::Auto));
     link(&subject, &helper.contact).await;
     eventually("four checks", || seen.lock().unwrap().len() >= 4).await;
     // Probes came from three hosts, many with old nonces, but a single helper is no proof.
     let network_report = subject.reachability().network_report().borrow().clone();
     assert_eq!(
-        (network_report.role, network_report.reachable),
-        (Role::Client, Vec::new())
+        (network_report.mode, network_report.reachable),
+        (Mode::Client, Vec::new())
     );
     let nonces = seen.lock().unwrap().clone();
     assert!(
@@ -176,8 +176,8 @@ async fn nonces_that_are_seen_again_prove_nothing() {
 #[tokio::test]
 async fn only_the_relays_of_a_node_can_announce_sessions_to_it() {
     let (subject, outsider) = (
-        node(127, config(RoleChoice::Client)),
-        node(128, config(RoleChoice::Client)),
+        node(127, config(ModePolicy::Client)),
+        node(128, config(ModePolicy::Client)),
     );
     let host = host(129).ip();
     let incoming = NatRequest::Incoming {
@@ -219,7 +219,7 @@ async fn a_relay_has_no_more_sessions_arrive_than_it_may() {
         _ => Some(NatResponse::Done),
     });
     let relay = Scripted::new(131, script);
-    let subject = node(132, config(RoleChoice::Client));
+    let subject = node(132, config(ModePolicy::Client));
     // Over a connection that this end can speak on as well.
     let link = link(&subject, &relay.contact).await;
     wait_for_report(&subject, "has a reservation", |network_report| {

@@ -12,10 +12,10 @@ async fn relay_and_clients(first: u8, relay: RelayConfig) -> [Arc<QuicTransport>
         first,
         NatConfig {
             relay: Some(relay),
-            ..config(RoleChoice::Server)
+            ..config(ModePolicy::Server)
         },
     );
-    let [one, other] = [first + 1, first + 2].map(|n| node(n, config(RoleChoice::Client)));
+    let [one, other] = [first + 1, first + 2].map(|n| node(n, config(ModePolicy::Client)));
     for client in [&one, &other] {
         dial(client, &relay).await;
         wait_for_report(client, "has a reservation", |network_report| {
@@ -69,7 +69,7 @@ async fn two_clients_share_a_circuit_at_a_relay() {
     assert_eq!(relay.quic_stats().relay.forwarded, 2);
 
     // A third client cannot control the session, even with a reservation there.
-    let outsider = node(159, config(RoleChoice::Client));
+    let outsider = node(159, config(ModePolicy::Client));
     dial(&outsider, &relay).await;
     wait_for_report(&outsider, "has a reservation", |network_report| {
         network_report.relays.len() == 1
@@ -155,7 +155,7 @@ async fn a_circuit_closes_when_an_end_or_the_relay_shuts_down() {
     soon(arrived.closed()).await;
     drop(opened);
 
-    let third = node(103, config(RoleChoice::Client));
+    let third = node(103, config(ModePolicy::Client));
     let opened = soon(Circuit::open(&third.peers, &relay.local(), other.local().id))
         .await
         .unwrap();
@@ -183,7 +183,7 @@ async fn no_session_opens_to_a_peer_that_has_no_reservation_or_accepts_no_sessio
     );
     // A peer has two with one other at a time, and others when those are over.
     let _waiting = other.peers.circuits.intercept();
-    let outsider = node(107, config(RoleChoice::Client));
+    let outsider = node(107, config(ModePolicy::Client));
     let mut opened = Vec::new();
     for _ in 0..2 {
         opened.push(

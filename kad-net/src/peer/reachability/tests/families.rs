@@ -7,7 +7,7 @@ use crate::quic::dual_stack;
 /// A server on host `n` and on the loopback of IPv6.
 fn of_both(n: u8) -> Arc<QuicTransport> {
     let config = QuicConfig {
-        nat: config(RoleChoice::Server),
+        nat: config(ModePolicy::Server),
         ..QuicConfig::new(key(n), network(), vec![host(n), "[::1]:0".parse().unwrap()])
     };
     Arc::new(QuicTransport::bind(config).unwrap())

@@ -142,11 +142,11 @@ struct Topology {
 impl Topology {
     /// Takes six hosts.
     async fn new(first: u8) -> Self {
-        Self::with(first, config(RoleChoice::Client)).await
+        Self::with(first, config(ModePolicy::Client)).await
     }
 
     async fn with(first: u8, clients: NatConfig) -> Self {
-        let relay = node(first, config(RoleChoice::Server));
+        let relay = node(first, config(ModePolicy::Server));
         let [client, other] = [first + 1, first + 2].map(|n| node(n, clients.clone()));
         let router = Router::new(first + 3, socket_of(&relay)).await;
         let link = link(&client, &router.contact(&relay)).await;
@@ -356,7 +356,7 @@ async fn a_session_end_follows_its_peer_without_a_request() {
 async fn a_silent_path_triggers_an_immediate_keep_alive_to_the_relays() {
     let patient = NatConfig {
         refresh_interval: 10 * TIMEOUT,
-        ..config(RoleChoice::Client)
+        ..config(ModePolicy::Client)
     };
     let topology = Topology::with(30, patient).await;
     let sessions = &topology.client.peers.sessions;

@@ -5,7 +5,7 @@ use crate::wire::reach::{CircuitLimits, NatRefusal};
 
 /// A client of all these servers.
 async fn client_of(n: u8, servers: &[Arc<QuicTransport>]) -> Arc<QuicTransport> {
-    let client = node(n, config(RoleChoice::Client));
+    let client = node(n, config(ModePolicy::Client));
     for server in servers {
         dial(&client, server).await;
     }
@@ -76,7 +76,7 @@ fn scripted_relay(n: u8, to_keep: impl Fn() -> NatResponse + Send + Sync + 'stat
 #[tokio::test]
 async fn a_relay_that_has_lost_a_reservation_is_left() {
     let relay = scripted_relay(73, || NatResponse::Refused(NatRefusal::NoReservation));
-    let client = node(74, config(RoleChoice::Client));
+    let client = node(74, config(ModePolicy::Client));
     link(&client, &relay.contact).await;
     wait_for_report(&client, "has a reservation", |network_report| {
         network_report.relays.len() == 1
@@ -96,7 +96,7 @@ async fn a_relay_that_is_busy_for_a_while_is_kept() {
         counting.fetch_add(1, Relaxed);
         NatResponse::Refused(NatRefusal::Busy)
     });
-    let client = node(81, config(RoleChoice::Client));
+    let client = node(81, config(ModePolicy::Client));
     link(&client, &relay.contact).await;
     let network_report = wait_for_report(&client, "has a reservation", |network_report| {
         network_report.relays.len() == 1
@@ -131,11 +131,11 @@ async fn clients_and_nodes_that_do_not_relay_refuse_to_help() {
         77,
         NatConfig {
             relay: None,
-            ..config(RoleChoice::Server)
+            ..config(ModePolicy::Server)
         },
     );
-    let asks = node(78, config(RoleChoice::Client));
-    let client = node(79, config(RoleChoice::Client));
+    let asks = node(78, config(ModePolicy::Client));
+    let client = node(79, config(ModePolicy::Client));
     for relay in [&none, &asks] {
         let refused = request_once(&client, &relay.local(), &NatRequest::Reserve).await;
         assert_eq!(refused, Err(NoAnswer::Refused(NatRefusal::Unsupported)));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kad_core::{Keypair, NetworkId, Parameters, Rules};
 use kad_net::memory::{Conditions, MemoryTransport, Network};
-use kad_net::nat::reachability::{ReachabilityConfig, RoleChoice};
+use kad_net::nat::reachability::{ModePolicy, ReachabilityConfig};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{NatConfig, QuicAddress, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;
@@ -23,9 +23,9 @@ fn key(n: u8) -> Keypair {
     Keypair::from_secret(&[n; 32])
 }
 
-fn transport(n: u8, role: RoleChoice) -> Arc<QuicTransport> {
+fn transport(n: u8, mode: ModePolicy) -> Arc<QuicTransport> {
     let mut reachability = ReachabilityConfig::default();
-    reachability.role = role;
+    reachability.mode = mode;
     reachability.server_delay = kad_core::Duration::from_millis(100);
     // As in the internet.
     reachability.assume_reachable = false;
@@ -57,7 +57,7 @@ async fn identify(from: &QuicTransport, to: &QuicTransport) {
 /// Starts servers on separate addresses from 127.0.`first`.1 on. Each knows others that can probe.
 async fn network(first: u8) -> (Vec<Arc<QuicTransport>>, Vec<Node>) {
     let transports: Vec<_> = (first..first + SERVERS)
-        .map(|n| transport(n, RoleChoice::Server))
+        .map(|n| transport(n, ModePolicy::Server))
         .collect();
     for (index, one) in transports.iter().enumerate() {
         for other in transports.iter().cycle().skip(index + 1).take(5) {
@@ -73,7 +73,7 @@ async fn network(first: u8) -> (Vec<Arc<QuicTransport>>, Vec<Node>) {
     // The last transport starts the network. Each node joins through the one after it, which it has dialled anyway.
     let mut nodes: Vec<Node> = Vec::new();
     for (n, transport) in (first..first + SERVERS).zip(&transports).rev() {
-        let builder = Builder::default().role(RoleChoice::Server);
+        let builder = Builder::default().mode(ModePolicy::Server);
         match nodes.last() {
             None => nodes.push(node(n, transport, builder).await),
             Some(previous) => {
@@ -101,11 +101,11 @@ async fn newcomer(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reachable_node_becomes_a_server_although_joining_contacts_all_others() {
     let (transports, nodes) = network(60).await;
-    let transport = transport(90, RoleChoice::Auto);
+    let transport = transport(90, ModePolicy::Auto);
     let newcomer = newcomer(90, &transport, &transports[0], TIMEOUT).await;
     newcomer.joined().await.unwrap();
-    let mut role = newcomer.role();
-    let is_server = tokio::time::timeout(TIMEOUT, role.wait_for(|role| *role == Role::Server)).await;
+    let mut mode = newcomer.mode();
+    let is_server = tokio::time::timeout(TIMEOUT, mode.wait_for(|mode| *mode == Mode::Server)).await;
     assert!(
         is_server.is_ok(),
         "still a client: {:?}",
@@ -117,7 +117,7 @@ async fn a_reachable_node_becomes_a_server_although_joining_contacts_all_others(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_a_proof_joins_after_the_timeout_in_client_mode() {
     let (transports, nodes) = network(110).await;
-    let transport = transport(140, RoleChoice::Auto);
+    let transport = transport(140, ModePolicy::Auto);
     // Nodes that this one has dialled could reach it through a NAT, so they prove nothing.
     for other in &transports {
         identify(&transport, other).await;
@@ -126,7 +126,7 @@ async fn a_node_without_a_proof_joins_after_the_timeout_in_client_mode() {
     let began = tokio::time::Instant::now();
     newcomer.joined().await.unwrap();
     assert!(began.elapsed() >= Duration::from_secs(2), "it did not wait");
-    assert_eq!(*newcomer.role().borrow(), Role::Client);
+    assert_eq!(*newcomer.mode().borrow(), Mode::Client);
     assert_eq!(transport.reachability().network_report().borrow().reachable, []);
     assert!(transport.quic_stats().socket.probes > 0);
     drop(nodes);
@@ -148,7 +148,7 @@ impl Fixture {
             .map(|n| network.join(key(n).node_id(), address(n)))
             .collect();
         let (sender, reachability) = watch::channel(Reachability {
-            role: Role::Client,
+            mode: Mode::Client,
             probe_progress: ProbeProgress::NoHelpers,
             peer_record: PeerRecord::default(),
         });
@@ -177,7 +177,7 @@ impl Fixture {
 
     fn proven(&self) {
         self.sender
-            .send_modify(|reachability| reachability.role = Role::Server);
+            .send_modify(|reachability| reachability.mode = Mode::Server);
     }
 
     /// Runs the check after two dials. Returns whether the node was reached, the seconds until then, and further dials.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kad_core::Duration;
 use kad_net::nat::model::Kind;
 
-use super::roles::name;
+use super::modes::name;
 use crate::World;
 use crate::nat::{Front, Meeting, meets_directly};
 use crate::report::{Report, Row, Samples, Target};

@@ -1,7 +1,7 @@
 //! The load on relays and its distribution.
 
 use crate::World;
-use crate::nat::Role;
+use crate::nat::Mode;
 use crate::report::{Report, Row, Samples, Target};
 
 /// Maximum reservations per server: half of its connections.
@@ -9,10 +9,10 @@ const MAX_RESERVATIONS: f64 = (super::CONNECTIONS / 2) as f64;
 
 pub(super) fn add_rows(report: &mut Report, world: &World) {
     let servers: Vec<_> = (0..world.len())
-        .filter(|&node| world.role(node) == Role::Server)
+        .filter(|&node| world.mode(node) == Mode::Server)
         .collect();
     let clients = (0..world.len()).filter(|&node| {
-        world.role(node) == Role::Client && world.front(node).kind != kad_net::nat::model::Kind::Block
+        world.mode(node) == Mode::Client && world.front(node).kind != kad_net::nat::model::Kind::Block
     });
     let mut placed = Samples::default();
     for client in clients {

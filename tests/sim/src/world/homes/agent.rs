@@ -13,7 +13,7 @@ use kad_net::wire::reach::{NatRequest, NatResponse};
 
 use super::World;
 use super::words::Word;
-use crate::nat::{Role, host};
+use crate::nat::{Mode, host};
 use crate::world::SimEvent;
 
 /// Interval at which an agent that needs peers learns of the open connections.
@@ -132,7 +132,7 @@ impl World {
                     self.request(number, relay, NatRequest::Reserve, For::Agent);
                 }
                 Action::Probe(Probe { to, nonce }) => self.post_to(number, to, Word::Probe { nonce }),
-                Action::Role(role) => self.change_role(number, role),
+                Action::Mode(mode) => self.change_mode(number, mode),
                 Action::Claimed { .. }
                 | Action::Discard { .. }
                 | Action::NetworkChanged
@@ -150,16 +150,16 @@ impl World {
         self.arm_home(number);
     }
 
-    fn change_role(&mut self, number: u32, role: Role) {
+    fn change_mode(&mut self, number: u32, mode: Mode) {
         self.trace
-            .fold(u64::from(number) << 1 | u64::from(role == Role::Server));
-        self.take_role(number, role);
+            .fold(u64::from(number) << 1 | u64::from(mode == Mode::Server));
+        self.take_mode(number, mode);
         let now = self.now;
         let served = &mut self.homes[number as usize].served;
         served.changes += 1;
-        match role {
-            Role::Server => drop(served.server.get_or_insert(now)),
-            Role::Client => served.client = Some(now),
+        match mode {
+            Mode::Server => drop(served.server.get_or_insert(now)),
+            Mode::Client => served.client = Some(now),
         }
     }
 

@@ -18,7 +18,7 @@ use kad_net::wire::reach::{NatRequest, NatResponse};
 use super::World;
 use super::agent::For;
 use super::words::{Flight, Word};
-use crate::nat::{Meeting, Role, host};
+use crate::nat::{Meeting, Mode, host};
 use crate::world::SimEvent;
 
 /// The head start of a direct dial before relays are tried as well.
@@ -97,7 +97,7 @@ impl World {
             told: [None; 2],
         };
         let verified = peer_record.agent.reachable().next();
-        let chosen = (self.role(to) == Role::Server).then(|| SocketAddr::from((host(to as u32), PORT)));
+        let chosen = (self.mode(to) == Mode::Server).then(|| SocketAddr::from((host(to as u32), PORT)));
         let leg = self.homes[from].relay.address_of(self.nodes[to].id);
         let number = self.meetings.len();
         self.meetings.push(Meeting {

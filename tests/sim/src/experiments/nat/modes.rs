@@ -6,7 +6,7 @@ use kad_net::nat::observation::NatMapping;
 
 use super::at_scale;
 use crate::World;
-use crate::nat::{Front, Role};
+use crate::nat::{Front, Mode};
 use crate::report::{Report, Row, Samples, Target};
 
 /// The share of servers that become unreachable.
@@ -31,7 +31,7 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
     let (mut times, mut classed) = (Samples::default(), Samples::default());
     for node in 0..world.len() {
         let (front, served) = (world.front(node), world.served(node));
-        let server = world.role(node) == Role::Server;
+        let server = world.mode(node) == Mode::Server;
         if front.admits_unsolicited() {
             if let Some(since) = served.server {
                 times.push(since.since(served.up).as_secs_f64());
@@ -69,7 +69,7 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
 pub(super) fn serving(world: &World) -> Samples {
     let mut serve = Samples::default();
     for node in (0..world.len()).filter(|&node| world.front(node).admits_unsolicited()) {
-        serve.push(if world.role(node) == Role::Server {
+        serve.push(if world.mode(node) == Mode::Server {
             100.0
         } else {
             0.0
@@ -88,7 +88,7 @@ pub(super) struct Lost {
 pub(super) fn lose(world: &mut World) -> Lost {
     let fixed = super::configured_servers(world.len());
     let mut servers: Vec<_> = (fixed..world.len())
-        .filter(|&node| world.role(node) == Role::Server)
+        .filter(|&node| world.mode(node) == Mode::Server)
         .collect();
     world.rng().shuffle(&mut servers);
     servers.truncate(((servers.len() as f64 * LOST) as usize).max(2));
@@ -113,7 +113,7 @@ pub(super) fn add_lost_rows(report: &mut Report, world: &World, lost: &Lost) {
         let nodes = lost.nodes.iter().filter(|(_, of)| *of == is_notified);
         let (mut asks, mut times) = (Samples::default(), Samples::default());
         for &(node, _) in nodes {
-            asks.push(if world.role(node) == Role::Client {
+            asks.push(if world.mode(node) == Mode::Client {
                 100.0
             } else {
                 0.0

@@ -1,7 +1,7 @@
 //! Tests of which nodes detect that they are reachable.
 
 use super::*;
-use crate::nat::reachability::Role;
+use crate::nat::reachability::Mode;
 use crate::wire::reach::NatRefusal;
 
 #[tokio::test]
@@ -13,7 +13,7 @@ async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
         }
     }
     // One that came later and asks has had its answers, so the others had their time, too.
-    let asking = node(5, config(RoleChoice::Client));
+    let asking = node(5, config(ModePolicy::Client));
     dial(&asking, &all[0]).await;
     wait_for_report(&asking, "has a reservation", |network_report| {
         network_report.relays.len() == 1
@@ -21,7 +21,7 @@ async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
     .await;
     for one in &all {
         let network_report = one.reachability().network_report().borrow().clone();
-        assert_eq!(network_report.role, Role::Server);
+        assert_eq!(network_report.mode, Mode::Server);
         assert!(network_report.relays.is_empty());
         assert!(network_report.peer_record().is_server);
     }
@@ -32,7 +32,7 @@ async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
 
 #[tokio::test]
 async fn only_peers_that_a_node_has_dialled_are_asked() {
-    let subject = node(6, config(RoleChoice::Client));
+    let subject = node(6, config(ModePolicy::Client));
     let dialler = server(7);
     dial(&dialler, &subject).await;
     let dialled = server(8);
@@ -50,13 +50,13 @@ async fn a_quiet_node_asks_no_peer_even_if_it_cannot_be_reached() {
         9,
         NatConfig {
             is_passive: true,
-            ..config(RoleChoice::Client)
+            ..config(ModePolicy::Client)
         },
     );
     let left_alone = server(155);
     dial(&quiet, &left_alone).await;
     // One that came later and asks has had its answers.
-    let (asked, asking) = (server(156), node(157, config(RoleChoice::Client)));
+    let (asked, asking) = (server(156), node(157, config(ModePolicy::Client)));
     dial(&asking, &asked).await;
     wait_for_report(&asking, "has a reservation", |network_report| {
         network_report.relays.len() == 1
@@ -68,10 +68,10 @@ async fn a_quiet_node_asks_no_peer_even_if_it_cannot_be_reached() {
 
 #[tokio::test]
 async fn unsolicited_connections_put_a_node_into_server_mode() {
-    let subject = node(10, config(RoleChoice::Auto));
+    let subject = node(10, config(ModePolicy::Auto));
     assert_eq!(
-        subject.reachability().network_report().borrow().role,
-        Role::Client
+        subject.reachability().network_report().borrow().mode,
+        Mode::Client
     );
     let diallers: Vec<_> = (11..14).map(|n| node(n, NatConfig::default())).collect();
     for dialler in &diallers[..2] {
@@ -83,7 +83,7 @@ async fn unsolicited_connections_put_a_node_into_server_mode() {
     assert_eq!(subject.reachability().network_report().borrow().reachable, []);
     dial(&diallers[2], &subject).await;
     let network_report = wait_for_report(&subject, "enters server mode", |network_report| {
-        network_report.role == Role::Server
+        network_report.mode == Mode::Server
     })
     .await;
     assert_eq!(network_report.reachable, [socket_of(&subject)]);
@@ -103,7 +103,7 @@ async fn unsolicited_connections_put_a_node_into_server_mode() {
 
 #[tokio::test]
 async fn connections_from_contacted_hosts_prove_no_reachability() {
-    let subject = node(15, config(RoleChoice::Auto));
+    let subject = node(15, config(ModePolicy::Auto));
     let diallers: Vec<_> = (16..20).map(|n| node(n, NatConfig::default())).collect();
     for dialler in &diallers {
         dial(&subject, dialler).await;
@@ -135,11 +135,11 @@ async fn connections_from_contacted_hosts_prove_no_reachability() {
 #[tokio::test]
 async fn unsolicited_probes_put_a_node_into_server_mode() {
     let helpers = servers(21..29).await;
-    let subject = node(30, config(RoleChoice::Auto));
+    let subject = node(30, config(ModePolicy::Auto));
     dial(&subject, &helpers[0]).await;
     dial(&subject, &helpers[4]).await;
     let network_report = wait_for_report(&subject, "enters server mode", |network_report| {
-        network_report.role == Role::Server
+        network_report.mode == Mode::Server
     })
     .await;
     assert_eq!(network_report.reachable, [socket_of(&subject)]);
@@ -155,7 +155,7 @@ async fn unsolicited_probes_put_a_node_into_server_mode() {
 async fn a_node_behind_a_firewall_is_a_client_with_three_reservations() {
     // The node knows none of the targets of the three.
     let helpers = servers(141..153).await;
-    let subject = node(40, config(RoleChoice::Auto));
+    let subject = node(40, config(ModePolicy::Auto));
     enable_filtering(&subject);
     for helper in helpers.iter().step_by(4) {
         dial(&subject, helper).await;
@@ -164,13 +164,13 @@ async fn a_node_behind_a_firewall_is_a_client_with_three_reservations() {
         network_report.relays.len() == 3
     })
     .await;
-    assert_eq!(network_report.role, Role::Client);
+    assert_eq!(network_report.mode, Mode::Client);
     // The firewall has dropped the probes of two checks; it is still no server.
     eventually("probes were sent", || subject.quic_stats().socket.strays >= 6).await;
     let network_report = subject.reachability().network_report().borrow().clone();
     assert_eq!(
-        (network_report.role, network_report.reachable.len()),
-        (Role::Client, 0)
+        (network_report.mode, network_report.reachable.len()),
+        (Mode::Client, 0)
     );
     let peer_record = network_report.peer_record();
     assert_eq!((peer_record.is_server, peer_record.relays.len()), (false, 3));
@@ -192,7 +192,7 @@ async fn liars_among_the_observers_are_outvoted() {
     let fair: Vec<_> = (43..49)
         .map(|n| Scripted::new(n, Arc::new(|_, from, _| Some(honest(from)))))
         .collect();
-    let subject = node(49, config(RoleChoice::Client));
+    let subject = node(49, config(ModePolicy::Client));
     for peer in liars.iter().chain(&fair) {
         link(&subject, &peer.contact).await;
     }
@@ -205,7 +205,7 @@ async fn liars_among_the_observers_are_outvoted() {
 
 #[tokio::test]
 async fn another_network_voids_what_was_proven_in_the_old_one() {
-    let subject = node(50, config(RoleChoice::Auto));
+    let subject = node(50, config(ModePolicy::Auto));
     let diallers: Vec<_> = (51..54).map(|n| node(n, NatConfig::default())).collect();
     // The first report to a node does not count as a change.
     subject.reachability().network_changed(vec![host(50).ip()]);
@@ -213,12 +213,12 @@ async fn another_network_voids_what_was_proven_in_the_old_one() {
         dial(dialler, &subject).await;
     }
     wait_for_report(&subject, "enters server mode", |network_report| {
-        network_report.role == Role::Server
+        network_report.mode == Mode::Server
     })
     .await;
     subject.reachability().network_changed(vec![host(51).ip()]);
     let network_report = wait_for_report(&subject, "enters client mode", |network_report| {
-        network_report.role == Role::Client
+        network_report.mode == Mode::Client
     })
     .await;
     assert_eq!(network_report.reachable, []);
@@ -267,13 +267,13 @@ async fn a_server_behind_a_nat_keeps_its_mapping_alive() {
         })
     };
     let helpers: Vec<_> = (167..171).map(|n| Scripted::new(n, script())).collect();
-    let subject = node(171, config(RoleChoice::Auto));
+    let subject = node(171, config(ModePolicy::Auto));
     inside.set(socket_of(&subject)).unwrap();
     for helper in &helpers {
         link(&subject, &helper.contact).await;
     }
     let network_report = wait_for_report(&subject, "enters server mode", |network_report| {
-        network_report.role == Role::Server
+        network_report.mode == Mode::Server
     })
     .await;
     assert_eq!(network_report.reachable, [outside]);
@@ -284,14 +284,14 @@ async fn a_server_behind_a_nat_keeps_its_mapping_alive() {
 
 #[tokio::test]
 async fn a_relay_that_becomes_a_client_drops_its_reservations() {
-    let relay = node(183, config(RoleChoice::Auto));
+    let relay = node(183, config(ModePolicy::Auto));
     relay.reachability().network_changed(vec![host(183).ip()]);
     let diallers: Vec<_> = (184..187).map(|n| node(n, NatConfig::default())).collect();
     for dialler in &diallers {
         dial(dialler, &relay).await;
     }
     wait_for_report(&relay, "enters server mode", |network_report| {
-        network_report.role == Role::Server
+        network_report.mode == Mode::Server
     })
     .await;
     let reserved = request_once(&diallers[0], &relay.local(), &NatRequest::Reserve).await;
@@ -303,7 +303,7 @@ async fn a_relay_that_becomes_a_client_drops_its_reservations() {
     assert!(matches!(kept, Ok(NatResponse::Refreshed { .. })), "{kept:?}");
     relay.reachability().network_changed(vec![host(184).ip()]);
     wait_for_report(&relay, "enters client mode", |network_report| {
-        network_report.role == Role::Client
+        network_report.mode == Mode::Client
     })
     .await;
     let none = Err(NoAnswer::Refused(NatRefusal::NoReservation));

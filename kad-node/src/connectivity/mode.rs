@@ -7,7 +7,7 @@
 use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::reachability::ProbeProgress;
-pub use kad_net::nat::reachability::{Role, RoleChoice};
+pub use kad_net::nat::reachability::{Mode, ModePolicy};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{NetworkReport, QuicAddress};
 use tokio::sync::watch;
@@ -18,7 +18,7 @@ use crate::engine::handle::WeakDriverHandle;
 /// The reachability of the node, as detected by the transport.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reachability<A> {
-    pub(crate) role: Role,
+    pub(crate) mode: Mode,
     /// The progress of the detection.
     pub(crate) probe_progress: ProbeProgress,
     /// The addresses for the node's peer record.
@@ -28,7 +28,7 @@ pub(crate) struct Reachability<A> {
 impl Reachability<QuicAddress> {
     fn of(network_report: &NetworkReport) -> Self {
         Self {
-            role: network_report.role,
+            mode: network_report.mode,
             probe_progress: network_report.probe_progress,
             peer_record: network_report.peer_record(),
         }
@@ -49,33 +49,33 @@ impl Reachability<QuicAddress> {
     }
 }
 
-/// The initial role. With a transport without detection, all nodes are reachable.
-pub(crate) fn initial_role<A>(
-    choice: RoleChoice,
+/// The initial mode. With a transport without detection, all nodes are reachable.
+pub(crate) fn initial_mode<A>(
+    choice: ModePolicy,
     reachability: Option<&watch::Receiver<Reachability<A>>>,
-) -> Role {
+) -> Mode {
     match (choice, reachability) {
-        (RoleChoice::Client, _) => Role::Client,
-        (RoleChoice::Server, _) | (RoleChoice::Auto, None) => Role::Server,
-        (RoleChoice::Auto, Some(reachability)) => reachability.borrow().role,
+        (ModePolicy::Client, _) => Mode::Client,
+        (ModePolicy::Server, _) | (ModePolicy::Auto, None) => Mode::Server,
+        (ModePolicy::Auto, Some(reachability)) => reachability.borrow().mode,
     }
 }
 
-/// Passes changes of role from the transport to the driver, until one of them stops.
-pub(crate) async fn update_role<A: WireAddress>(
+/// Passes changes of mode from the transport to the driver, until one of them stops.
+pub(crate) async fn update_mode<A: WireAddress>(
     mut reachability: watch::Receiver<Reachability<A>>,
     engine: WeakDriverHandle<A>,
-    role: watch::Sender<Role>,
+    mode: watch::Sender<Mode>,
 ) {
     loop {
         let current = reachability.borrow_and_update().clone();
-        if current.role != *role.borrow() {
-            let client_mode = current.role == Role::Client;
+        if current.mode != *mode.borrow() {
+            let client_mode = current.mode == Mode::Client;
             if engine.send(DriverCommand::SetMode { client_mode }).await.is_err() {
                 return;
             }
-            tracing::info!(role = ?current.role, "{}", explain(&current));
-            role.send_replace(current.role);
+            tracing::info!(mode = ?current.mode, "{}", explain(&current));
+            mode.send_replace(current.mode);
         }
         if reachability.changed().await.is_err() {
             return;
@@ -83,20 +83,20 @@ pub(crate) async fn update_role<A: WireAddress>(
     }
 }
 
-/// The reason for the current role, for the log.
+/// The reason for the current mode, for the log.
 fn explain<A>(reachability: &Reachability<A>) -> String {
     let candidates = reachability.peer_record.candidates.iter();
     let verified = candidates.filter(|candidate| candidate.kind == CandidateKind::Verified);
     let verified: Vec<_> = verified.map(|candidate| candidate.address.to_string()).collect();
-    match (reachability.role, verified.join(", ").as_str()) {
-        (Role::Client, _) => {
+    match (reachability.mode, verified.join(", ").as_str()) {
+        (Mode::Client, _) => {
             "switched to client mode: it is no longer proven that others can reach it".into()
         }
-        (Role::Server, "") => {
+        (Mode::Server, "") => {
             "switched to server mode: it is presumed reachable, as the first node or in a private network"
                 .into()
         }
-        (Role::Server, addresses) => {
+        (Mode::Server, addresses) => {
             format!(
                 "switched to server mode: nodes that it had never contacted have reached it at {addresses}"
             )
@@ -116,25 +116,25 @@ mod tests {
     fn the_operators_choice_overrides_the_transport() {
         let peer_record = PeerRecord::<SocketAddr>::default();
         let (sender, reachability) = watch::channel(Reachability {
-            role: Role::Client,
+            mode: Mode::Client,
             probe_progress: ProbeProgress::NoHelpers,
             peer_record,
         });
-        let first = |choice| initial_role(choice, Some(&reachability));
-        assert_eq!(first(RoleChoice::Auto), Role::Client);
-        assert_eq!(first(RoleChoice::Server), Role::Server);
-        sender.send_modify(|reachability| reachability.role = Role::Server);
-        assert_eq!(first(RoleChoice::Auto), Role::Server);
-        assert_eq!(first(RoleChoice::Client), Role::Client);
-        assert_eq!(initial_role::<SocketAddr>(RoleChoice::Auto, None), Role::Server);
+        let first = |choice| initial_mode(choice, Some(&reachability));
+        assert_eq!(first(ModePolicy::Auto), Mode::Client);
+        assert_eq!(first(ModePolicy::Server), Mode::Server);
+        sender.send_modify(|reachability| reachability.mode = Mode::Server);
+        assert_eq!(first(ModePolicy::Auto), Mode::Server);
+        assert_eq!(first(ModePolicy::Client), Mode::Client);
+        assert_eq!(initial_mode::<SocketAddr>(ModePolicy::Auto, None), Mode::Server);
     }
 
     #[test]
-    fn the_log_gives_the_reason_for_a_role() {
+    fn the_log_gives_the_reason_for_a_mode() {
         let address = "192.0.2.7:4000".parse().unwrap();
         let kind = CandidateKind::Verified;
         let mut reachability = Reachability {
-            role: Role::Server,
+            mode: Mode::Server,
             probe_progress: ProbeProgress::Confirmed,
             peer_record: PeerRecord::<SocketAddr> {
                 candidates: vec![Candidate { address, kind }],
@@ -142,7 +142,7 @@ mod tests {
             },
         };
         assert!(explain(&reachability).ends_with("have reached it at 192.0.2.7:4000"));
-        reachability.role = Role::Client;
+        reachability.mode = Mode::Client;
         assert!(explain(&reachability).starts_with("switched to client mode"));
     }
 }
