@@ -39,6 +39,7 @@ pub(crate) struct Settings {
     pub(crate) key: Option<PathBuf>,
     pub(crate) network: String,
     pub(crate) network_secret_file: Option<PathBuf>,
+    #[serde(alias = "role")]
     pub(crate) mode: Mode,
     pub(crate) peer_record: bool,
     pub(crate) stores: bool,

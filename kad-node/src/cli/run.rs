@@ -54,7 +54,7 @@ pub(crate) struct Args {
     key: Option<PathBuf>,
     /// Server or client mode; `auto` becomes a server once other nodes can reach this one [default: that of the config
     /// file, or auto]
-    #[arg(long, value_enum, value_name = "MODE")]
+    #[arg(long, alias = "role", value_enum, value_name = "MODE")]
     mode: Option<Mode>,
     /// Routing table size: `kademlia`, or `full` to know every node and look up in one hop [default: that of the config
     /// file, or kademlia]
