@@ -49,6 +49,13 @@ pub struct GroupLimits {
 }
 
 impl GroupLimits {
+    const DEFAULT: Self = Self {
+        narrow_per_bucket: 2,
+        narrow_per_table: 10,
+        wide_per_bucket: 5,
+        wide_per_table: 30,
+    };
+
     /// No limits.
     pub const NONE: Self = Self {
         narrow_per_bucket: usize::MAX,
@@ -60,19 +67,14 @@ impl GroupLimits {
 
 impl Default for GroupLimits {
     fn default() -> Self {
-        Self {
-            narrow_per_bucket: 2,
-            narrow_per_table: 10,
-            wide_per_bucket: 5,
-            wide_per_table: 30,
-        }
+        Self::DEFAULT
     }
 }
 
 impl TableConfig {
     /// The defaults for buckets of k.
     #[must_use]
-    pub fn new(k: usize, puzzle_bits: u32) -> Self {
+    pub const fn new(k: usize, puzzle_bits: u32) -> Self {
         Self {
             bucket_size: k,
             wide: Vec::new(),
@@ -81,7 +83,7 @@ impl TableConfig {
             fill_gaps: true,
             replacements: 4,
             failures: 2,
-            groups: GroupLimits::default(),
+            groups: GroupLimits::DEFAULT,
             puzzle_bits,
         }
     }
