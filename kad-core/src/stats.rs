@@ -47,9 +47,7 @@ pub struct Stats {
     pub invalid_responses: u64,
     /// Records that peers stored here.
     pub records_stored: u64,
-    /// Records of peers that were refused: the sum of [`refused`](Self::refused).
-    pub records_refused: u64,
-    /// The same by reason.
+    /// Records of peers that were refused, by reason.
     pub refused: Refused,
     /// Contacts that entered the table.
     pub contacts_added: u64,
@@ -136,7 +134,7 @@ impl Refused {
         ]
     }
 
-    /// Counts a verdict, unless it is an acknowledgement.
+    /// Counts a verdict, if it is a refusal.
     pub(crate) const fn count(&mut self, verdict: Verdict) {
         let reason = match verdict {
             Verdict::Stored | Verdict::Unchanged | Verdict::Wanted => return,

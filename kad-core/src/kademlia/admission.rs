@@ -214,12 +214,8 @@ impl<A: Address> Kademlia<A> {
         target: Option<Key>,
     ) -> Response<A> {
         for &verdict in &verdicts {
-            if verdict.is_acknowledgement() {
-                self.stats.records_stored += 1;
-            } else if verdict != Verdict::Wanted {
-                self.stats.records_refused += 1;
-                self.stats.refused.count(verdict);
-            }
+            self.stats.records_stored += u64::from(verdict.is_acknowledgement());
+            self.stats.refused.count(verdict);
         }
         let closer = target.map_or_else(Vec::new, |target| self.closer(target, from));
         Response::Stored { verdicts, closer }
