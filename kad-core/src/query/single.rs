@@ -52,17 +52,12 @@ impl<A: Address> QueryTask<A> for SingleRequest<A> {
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         Some(match self.response.clone() {
             Some(Response::Pong { unix, observed }) => {
-                let took = end.stats.elapsed;
-                Event::Pong(end.with(Some(outcome::Pong {
-                    unix,
-                    observed,
-                    rtt: took,
-                })))
+                let rtt = end.stats.elapsed;
+                Event::Pong(end.with(Some(outcome::Pong { unix, observed, rtt })))
             }
             Some(Response::Nodes { mut closer, .. }) => {
                 closer.truncate(MAX_CLOSER);
-                let took = end.rtt;
-                Event::Contacts(end.with(Some(outcome::Contacts { closer, rtt: took })))
+                Event::Contacts(end.with(Some(outcome::Contacts { closer, rtt: end.rtt })))
             }
             _ if self.request == Request::Ping => Event::Pong(end.with(None)),
             _ => Event::Contacts(end.with(None)),

@@ -23,10 +23,6 @@ pub(crate) struct StoreTask<A> {
     expected: Option<u64>,
     reason: StoreReason,
     local: LocalOp,
-    /// The verdict of the local store, if it was asked.
-    local_verdict: Option<Verdict>,
-    /// Whether this node is one of the k nearest; known once the lookup is done.
-    is_holder: bool,
     /// This node's id, if this node stores for others.
     me: Option<NodeId>,
     /// The number of replicas that the record should have.
@@ -68,8 +64,6 @@ impl<A: Address> StoreTask<A> {
             expected,
             reason,
             local: LocalOp::NotStarted,
-            local_verdict: None,
-            is_holder: false,
             me: policy.me,
             wanted,
             recipients: Vec::new(),
@@ -97,8 +91,7 @@ impl<A: Address> StoreTask<A> {
 
     /// Whether the local store has acknowledged the record and its next due time.
     pub(crate) fn is_stored_locally(&self) -> bool {
-        self.local_verdict
-            .is_some_and(|verdict| verdict.is_acknowledgement())
+        self.replicas.is_stored_locally()
     }
 
     /// Whether enough of the k nearest hold the record. If these are a Sybil cluster, the application has to wait for
@@ -137,13 +130,13 @@ impl<A: Address> StoreTask<A> {
         if let Some(action) = lookup.results().find_map(|contact| self.follow_up_offer(contact)) {
             return action;
         }
-        self.is_holder = self.me.is_some_and(|me| {
+        self.replicas.is_local_holder = self.me.is_some_and(|me| {
             let own = me.distance(lookup.target());
             let is_nearer = |contact: &Contact<A>| contact.id.distance(lookup.target()) < own;
             lookup.results().filter(is_nearer).count() < self.wanted
         });
         if self.local == LocalOp::NotStarted {
-            if self.is_own() || self.is_holder {
+            if self.is_own() || self.replicas.is_local_holder {
                 return self.put_locally();
             }
             self.local = LocalOp::Done;
@@ -182,7 +175,7 @@ impl<A: Address> StoreTask<A> {
     fn put_locally(&mut self) -> QueryAction<A> {
         self.local = LocalOp::Pending;
         // If this node is no holder, its copy proves nothing about other versions.
-        let entries = vec![self.entry(self.expected.filter(|_| self.is_holder))];
+        let entries = vec![self.entry(self.expected.filter(|_| self.replicas.is_local_holder))];
         let when = NextRepublish::Normal;
         match self.is_own() {
             true => QueryAction::PutOwn { entries, when },
@@ -270,7 +263,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
 
     fn on_store_reply(&mut self, reply: StoreReply) {
         self.local = LocalOp::Done;
-        self.local_verdict = reply.verdicts().next();
+        self.replicas.local_verdict = reply.verdicts().next();
     }
 
     /// A few responses do not show whether the others are late.
@@ -279,10 +272,10 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
     }
 
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let local = self.is_stored_locally() && self.is_holder;
-        let pinned = self.local_verdict.filter(|_| self.pins());
-        let has_result = local || self.replicas.has_verdicts();
-        let outcome = has_result.then(|| self.replicas.outcome(local, pinned));
+        let outcome = self
+            .replicas
+            .has_outcome()
+            .then(|| self.replicas.outcome(self.pins()));
         Some(Event::Stored(end.with(outcome)))
     }
 }

@@ -68,10 +68,6 @@ pub(super) struct PlacedRecord<A> {
     pub(super) replicas: Replicas<A>,
     /// The number of other nodes that should store it; 1 if no node is known, so that the record counts as not stored.
     wanted: usize,
-    /// Whether this node is one of the k nearest.
-    pub(super) is_holder: bool,
-    /// The verdict of the local store.
-    pub(super) stored: Option<Verdict>,
 }
 
 /// What was done with a record.
@@ -155,11 +151,6 @@ impl<A: Address> Recipient<A> {
 }
 
 impl<A: Address> PlacedRecord<A> {
-    /// Whether the local store has acknowledged it.
-    pub(super) fn is_stored(&self) -> bool {
-        self.stored.is_some_and(|verdict| verdict.is_acknowledgement())
-    }
-
     /// Whether all of its nodes have replied or failed, and the local store has yet to write it.
     pub(super) fn is_settled(&self) -> bool {
         self.progress == Progress::Assigned && self.replicas.is_settled()
@@ -247,8 +238,6 @@ impl<A: Address> RegionPlacement<A> {
             record,
             progress: Progress::Unassigned,
             wanted: 0,
-            is_holder: false,
-            stored: None,
         });
     }
 
@@ -289,7 +278,7 @@ impl<A: Address> RegionPlacement<A> {
         nearest.truncate(replicas - usize::from(is_holder));
         let placed = &mut self.records[index];
         placed.progress = Progress::Assigned;
-        placed.is_holder = is_holder;
+        placed.replicas.is_local_holder = is_holder;
         placed.wanted = nearest.len().max(at_least);
         for node in nearest {
             self.assign_to(index, node);

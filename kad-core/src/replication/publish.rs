@@ -188,8 +188,8 @@ impl<A: Address> Publish<A> {
     /// Whether the local store has to write a record once all of its nodes have replied.
     fn must_write(&self, placed: &PlacedRecord<A>) -> bool {
         match self.origin {
-            Origin::Application { pin: true } => placed.is_stored(),
-            Origin::Application { pin: false } => placed.is_holder,
+            Origin::Application { pin: true } => placed.replicas.is_stored_locally(),
+            Origin::Application { pin: false } => placed.replicas.is_local_holder,
             Origin::Due(_) => true,
         }
     }
@@ -295,7 +295,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 State::Pinning if !self.storing.is_empty() => return QueryAction::Wait,
                 State::Pinning => {
                     let records = self.placement.records.iter().enumerate();
-                    let unasked = records.filter(|(_, placed)| placed.stored.is_none());
+                    let unasked = records.filter(|(_, placed)| placed.replicas.local_verdict.is_none());
                     let indexes: Vec<usize> = unasked.map(|(index, _)| index).take(MAX_RECORDS).collect();
                     if !indexes.is_empty() {
                         return self.store(indexes, NextRepublish::Retry);
@@ -381,8 +381,8 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 continue;
             };
             // A pinned record stays pinned, even if the store failed to write its next due time.
-            if !placed.is_stored() {
-                placed.stored = Some(verdict);
+            if !placed.replicas.is_stored_locally() {
+                placed.replicas.local_verdict = Some(verdict);
             }
             if placed.progress == Progress::Assigned {
                 placed.progress = Progress::Written;
@@ -400,18 +400,15 @@ impl<A: Address> QueryTask<A> for Publish<A> {
             return None;
         };
         let records = &self.placement.records;
-        let is_local = |placed: &PlacedRecord<A>| placed.is_holder && placed.is_stored();
         let placement = |placed: &PlacedRecord<A>| Placement {
-            stored: placed
-                .replicas
-                .outcome(is_local(placed), placed.stored.filter(|_| pin)),
+            stored: placed.replicas.outcome(pin),
             needs_lookup: matches!(placed.progress, Progress::Unassigned | Progress::NeedsLookup),
         };
         let placements = records.iter().map(placement).collect();
-        let has_result = records.is_empty()
-            || records.iter().any(|placed| {
-                is_local(placed) || placed.replicas.has_verdicts() || placed.progress == Progress::NeedsLookup
-            });
+        let has_outcome = |placed: &PlacedRecord<A>| {
+            placed.replicas.has_outcome() || placed.progress == Progress::NeedsLookup
+        };
+        let has_result = records.is_empty() || records.iter().any(has_outcome);
         let outcome = has_result.then_some(outcome::StoredMany { placements });
         Some(Event::StoredMany(end.with(outcome)))
     }

@@ -26,6 +26,10 @@ pub(crate) struct Replicas<A> {
     /// Whether the record is offered before it is sent.
     is_offered: bool,
     replicas: Vec<Replica<A>>,
+    /// Whether this node is one of the nearest, so that its copy counts as a replica.
+    pub(crate) is_local_holder: bool,
+    /// The verdict of the local store, once it has replied.
+    pub(crate) local_verdict: Option<Verdict>,
 }
 
 /// A replica at a node, or one that is being created.
@@ -79,6 +83,8 @@ impl<A: Address> Replicas<A> {
         Self {
             is_offered: record.kind() == Kind::Immutable && record.as_bytes().len() >= offer_threshold,
             replicas: Vec::new(),
+            is_local_holder: false,
+            local_verdict: None,
         }
     }
 
@@ -120,22 +126,32 @@ impl<A: Address> Replicas<A> {
         stored.map(|replica| &replica.node)
     }
 
-    /// The result for the application, with what the local store has done.
-    pub(crate) fn outcome(&self, local: bool, pinned: Option<Verdict>) -> outcome::Stored<A> {
+    /// Whether the local store has acknowledged the record.
+    pub(crate) fn is_stored_locally(&self) -> bool {
+        self.local_verdict
+            .is_some_and(|verdict| verdict.is_acknowledgement())
+    }
+
+    fn has_local_replica(&self) -> bool {
+        self.is_local_holder && self.is_stored_locally()
+    }
+
+    /// The result for the application, which may have asked to `pin` the record.
+    pub(crate) fn outcome(&self, pin: bool) -> outcome::Stored<A> {
         let refused = self
             .verdicts()
             .filter(|(_, verdict)| !verdict.is_acknowledgement());
         outcome::Stored {
             holders: self.holders().cloned().collect(),
-            local,
-            pinned,
+            local: self.has_local_replica(),
+            pinned: self.local_verdict.filter(|_| pin),
             refused: refused.map(|(node, verdict)| (node.clone(), verdict)).collect(),
         }
     }
 
-    /// Whether any node has given its final answer.
-    pub(crate) fn has_verdicts(&self) -> bool {
-        self.verdicts().next().is_some()
+    /// Whether this node holds a replica, or any other node has sent its verdict.
+    pub(crate) fn has_outcome(&self) -> bool {
+        self.has_local_replica() || self.verdicts().next().is_some()
     }
 
     /// Whether each node has given its final answer or failed.

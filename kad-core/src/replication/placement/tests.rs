@@ -122,7 +122,7 @@ proptest! {
         }
         prop_assert!(is_settled(&placement));
         for placed in &placement.records {
-            let mut asked = placed.replicas.outcome(false, None).holders;
+            let mut asked = placed.replicas.outcome(false).holders;
             let key = placed.record.key();
             let living = (0..nodes).filter(|&node| abilities[node].0).count();
             prop_assert_eq!(asked.len(), living.min(K));
@@ -172,7 +172,7 @@ proptest! {
             .filter(|(address, _)| !dead[*address as usize])
             .collect();
         for placed in &placement.records {
-            let asked = placed.replicas.outcome(false, None).holders;
+            let asked = placed.replicas.outcome(false).holders;
             let key = placed.record.key();
             let mut nearest = living.clone();
             nearest.sort_by_key(|(_, id)| id.distance(key));
@@ -243,7 +243,7 @@ fn a_node_has_one_store_at_a_time_and_its_late_answer_counts() {
     assert!(placement.next().is_none() && !is_settled(&placement));
     placement.on_failure(first.id);
     placement.on_verdicts(first.id, &[Verdict::Stored, Verdict::Full]);
-    let replies = |index: usize| placement.records[index].replicas.outcome(false, None);
+    let replies = |index: usize| placement.records[index].replicas.outcome(false);
     assert_eq!(replies(0).holders, [first]);
     assert_eq!(replies(1).refused, [(first, Verdict::Full)]);
     placement.on_verdicts(second.id, &[Verdict::Stored; MAX_RECORDS]);
