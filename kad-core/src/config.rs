@@ -1,7 +1,7 @@
 //! The settings of the core, with units, defaults and their sources.
 
 use crate::table::TableConfig;
-use crate::{Duration, Parameters, UnixTime};
+use crate::{Duration, Parameters};
 
 /// The configuration of a node: [`Config::for_network`] has the defaults. Any number of nodes can share one
 /// `Arc<Config>`.
@@ -82,9 +82,6 @@ pub const RENEWED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// Regions of the key space in which a node republishes its own records at once.
 pub const MAX_REPUBLISHED_REGIONS: usize = 4;
 
-/// Interval at which a node removes expired records, unless it repairs more often.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
-
 impl Default for Config {
     fn default() -> Self {
         Self::for_network(&Parameters::default())
@@ -133,36 +130,6 @@ impl Config {
     pub fn read_quorum(&self) -> usize {
         let overlap = self.k + 1 - self.write_quorum();
         overlap.max(6).min(self.k)
-    }
-
-    /// The time from the start to the first comparison of records. With the default, a node with 1,000 large records is
-    /// complete after 10 min.
-    pub(crate) fn first_repair(&self) -> Duration {
-        self.repair_interval / 12
-    }
-
-    /// The interval at which records are checked for which this node is no longer responsible.
-    pub(crate) fn stray_check(&self) -> Duration {
-        self.repair_interval.saturating_mul(4)
-    }
-
-    /// The same after a check in which the responsible nodes had the record. Repeating it at the first interval caused
-    /// a fifth of all bytes of repair (`kad-sim run durability`).
-    pub(crate) fn stray_recheck(&self) -> Duration {
-        self.repair_interval.saturating_mul(12)
-    }
-
-    /// The interval at which expired records are removed.
-    pub(crate) fn expire(&self) -> Duration {
-        self.repair_interval.min(EXPIRY_INTERVAL)
-    }
-
-    /// The latest possible due time of a record that is stored now; see [`Due::or_from`](crate::Due::or_from).
-    pub(crate) fn latest_due(&self, now: UnixTime) -> UnixTime {
-        now + self
-            .republish_interval
-            .max(self.stray_recheck())
-            .max(RENEWED_LIFETIME)
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) use self::publish::{Publish, Republish};
 pub(crate) use self::repair::Planner;
 use crate::rng::Rng;
 use crate::task::NextRepublish;
-use crate::{Config, Duration, Instant, MAX_RECORD_BYTES, Now, StoreEntry, UnixTime};
+use crate::{Config, Duration, Instant, MAX_RECORD_BYTES, Now, RENEWED_LIFETIME, StoreEntry, UnixTime};
 
 /// Bytes of own records in flight to the nodes of a region when they are republished: one of the largest is sent while
 /// another is acknowledged.
@@ -56,6 +56,9 @@ const MIN_REPUBLISH_DELAY: Duration = Duration::from_secs(5);
 /// interval, three hours by default.
 const EXPIRING_DIVISOR: u32 = 8;
 
+/// Interval at which a node removes expired records, unless it repairs more often.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+
 /// When records expire, and are scanned and repaired. Each `poll_*` method returns whether its work is due, and then
 /// schedules the next time.
 #[derive(Debug)]
@@ -77,9 +80,9 @@ pub(crate) struct Replication {
 impl Replication {
     pub(crate) fn new(config: &Config, rng: &mut Rng, now: Instant) -> Self {
         Self {
-            next_expiry: now + rng.shortened(config.expire()),
+            next_expiry: now + rng.shortened(expiry_interval(config)),
             next_scan: now + rng.shortened(scan_interval(config)),
-            next_repair: now + rng.shortened(config.first_repair()),
+            next_repair: now + rng.shortened(first_repair_delay(config)),
             early_scans: BTreeSet::new(),
             is_scanning: false,
             more_due: false,
@@ -94,7 +97,7 @@ impl Replication {
     }
 
     pub(crate) fn poll_expiry(&mut self, config: &Config, rng: &mut Rng, now: Instant) -> bool {
-        poll(&mut self.next_expiry, config.expire(), rng, now)
+        poll(&mut self.next_expiry, expiry_interval(config), rng, now)
     }
 
     pub(crate) fn poll_repair(&mut self, config: &Config, rng: &mut Rng, now: Instant) -> bool {
@@ -116,7 +119,7 @@ impl Replication {
 
     /// Schedules the first repair of a node that has become a server.
     pub(crate) fn repair_soon(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
-        let soon = now.after(rng.shortened(config.first_repair()));
+        let soon = now.after(rng.shortened(first_repair_delay(config)));
         self.next_repair = self.next_repair.min(soon);
     }
 
@@ -165,4 +168,30 @@ fn poll(next: &mut Instant, interval: Duration, rng: &mut Rng, now: Instant) -> 
 fn scan_interval(config: &Config) -> Duration {
     let limit = config.repair_interval.min(config.republish_interval / 4);
     Duration::from_secs(60).min(limit)
+}
+
+fn expiry_interval(config: &Config) -> Duration {
+    config.repair_interval.min(EXPIRY_INTERVAL)
+}
+
+/// The time from the start to the first repair. With the default, a node has 1,000 large records after 10 min.
+fn first_repair_delay(config: &Config) -> Duration {
+    config.repair_interval / 12
+}
+
+/// The interval at which a node checks whether it is still responsible for a record of another node.
+pub(crate) fn stray_check_interval(config: &Config) -> Duration {
+    config.repair_interval.saturating_mul(4)
+}
+
+/// The interval at which a stray record is compared again with a responsible node. At [`stray_check_interval`], these
+/// comparisons caused a fifth of all bytes of repair (`kad-sim run durability`).
+pub(crate) fn stray_recheck_interval(config: &Config) -> Duration {
+    config.repair_interval.saturating_mul(12)
+}
+
+/// No record that is stored now is due later than this. A later due time was written while the clock was ahead.
+pub(crate) fn max_due_time(config: &Config, now: UnixTime) -> UnixTime {
+    let longest = config.republish_interval.max(stray_recheck_interval(config));
+    now + longest.max(RENEWED_LIFETIME)
 }

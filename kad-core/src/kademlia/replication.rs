@@ -11,7 +11,8 @@ use crate::lookup::Lookup;
 use crate::query::{FindValueTask, Query, StoreReason, StoreTask, Task};
 use crate::replication::{
     AntiEntropy, Direction, MAX_REPUBLISH_BYTES, PlacementPolicy, Planner, Publish,
-    REPUBLISH_OFFER_THRESHOLD, RETRY_DELAY, Republish,
+    REPUBLISH_OFFER_THRESHOLD, RETRY_DELAY, Republish, max_due_time, stray_check_interval,
+    stray_recheck_interval,
 };
 use crate::task::{NextRepublish, record_query};
 use crate::{
@@ -63,7 +64,7 @@ impl<A: Address> Kademlia<A> {
             after: None,
             own: false,
             by: self.now.unix,
-            or_from: self.config.latest_due(self.now.unix),
+            or_from: max_due_time(&self.config, self.now.unix),
             limit: DUE_BATCH,
         };
         self.ask_store(Purpose::Scan, StoreOp::Due(due));
@@ -109,7 +110,7 @@ impl<A: Address> Kademlia<A> {
             after: None,
             own: true,
             by: now + self.config.republish_interval.min(lifetime) / EARLY_DIVISOR,
-            or_from: self.config.latest_due(now),
+            or_from: max_due_time(&self.config, now),
             limit: MAX_RECORDS,
         };
         let policy = self.policy(MAX_REPUBLISH_BYTES, REPUBLISH_OFFER_THRESHOLD);
@@ -248,8 +249,8 @@ impl<A: Address> Kademlia<A> {
         if let Some(task) = self.planner().push_strays(&strays) {
             self.start(None, Task::AntiEntropy(task), None);
         }
-        self.reschedule(held, self.config.stray_check());
-        self.reschedule(strays, self.config.stray_recheck());
+        self.reschedule(held, stray_check_interval(&self.config));
+        self.reschedule(strays, stray_recheck_interval(&self.config));
     }
 
     fn reschedule(&mut self, records: Vec<Record>, interval: Duration) {
@@ -262,7 +263,7 @@ impl<A: Address> Kademlia<A> {
 
     /// The due time of a record of others that is stored now.
     pub(super) fn next_stray_check(&mut self) -> UnixTime {
-        self.now.unix + self.rng.shortened(self.config.stray_check())
+        self.now.unix + self.rng.shortened(stray_check_interval(&self.config))
     }
 
     /// Whether this node is sending records to their new holders of its own accord.
