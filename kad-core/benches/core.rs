@@ -12,10 +12,10 @@ use kad_core::{
 };
 
 /// SplitMix64: the same ids in every run.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn roll(&mut self) -> u64 {
+impl Rng {
+    fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -23,7 +23,7 @@ impl Dice {
     }
 
     fn key(&mut self) -> Key {
-        Key::from_limbs([self.roll(), self.roll(), self.roll(), self.roll()])
+        Key::from_limbs([self.next_u64(), self.next_u64(), self.next_u64(), self.next_u64()])
     }
 }
 
@@ -35,11 +35,11 @@ fn now(micros: u64) -> Now {
 }
 
 /// A state machine that received requests from 100,000 nodes, each of which answered the resulting PING.
-fn full(dice: &mut Dice) -> Kademlia<u32> {
-    let mut machine = Kademlia::new(dice.key().to_node_id(), Arc::new(Config::default()), 1, now(0));
+fn full(rng: &mut Rng) -> Kademlia<u32> {
+    let mut machine = Kademlia::new(rng.key().to_node_id(), Arc::new(Config::default()), 1, now(0));
     let mut outbox = Outbox::new();
     for n in 0..100_000 {
-        let from = Contact::new(dice.key().to_node_id(), n);
+        let from = Contact::new(rng.key().to_node_id(), n);
         let (reply_to, request) = (ReplyId(n.into()), Request::Ping);
         let asked = Input::Request {
             from,
@@ -71,12 +71,12 @@ fn full(dice: &mut Dice) -> Kademlia<u32> {
 }
 
 fn closest(c: &mut Criterion) {
-    let mut dice = Dice(1);
+    let mut rng = Rng(1);
     let mut table = RoutingTable::new(NodeId::default(), TableConfig::new(20, 0));
     while table.len() < 266 {
-        let _ = table.on_response(Instant::ZERO, &Contact::new(dice.key().to_node_id(), 0u32), None);
+        let _ = table.on_response(Instant::ZERO, &Contact::new(rng.key().to_node_id(), 0u32), None);
     }
-    let targets: Vec<Key> = (0..1024).map(|_| dice.key()).collect();
+    let targets: Vec<Key> = (0..1024).map(|_| rng.key()).collect();
     let (mut scratch, mut turn) = (ClosestScratch::default(), 0);
     c.bench_function("closest 20 of 266", |b| {
         b.iter(|| {
@@ -90,11 +90,11 @@ fn closest(c: &mut Criterion) {
 
 /// The cost of a full table's size: each response and each request scans one bucket.
 fn full_table(c: &mut Criterion) {
-    let mut dice = Dice(4);
+    let mut rng = Rng(4);
     let config = TableConfig::new(20, 0).full(DEFAULT_FULL_CONTACTS);
     let mut table = RoutingTable::new(NodeId::default(), config);
     let contacts: Vec<_> = (0..DEFAULT_FULL_CONTACTS as u32)
-        .map(|n| Contact::new(dice.key().to_node_id(), n))
+        .map(|n| Contact::new(rng.key().to_node_id(), n))
         .collect();
     for contact in &contacts {
         let _ = table.on_response(Instant::ZERO, contact, None);
@@ -102,7 +102,7 @@ fn full_table(c: &mut Criterion) {
     let mut scratch = ClosestScratch::default();
     c.bench_function("closest 20 of a full table", |b| {
         b.iter(|| {
-            table.closest(dice.key(), 20, &mut scratch).for_each(|entry| {
+            table.closest(rng.key(), 20, &mut scratch).for_each(|entry| {
                 black_box(entry);
             });
         });
@@ -118,13 +118,13 @@ fn full_table(c: &mut Criterion) {
 }
 
 fn lookup(c: &mut Criterion) {
-    let mut dice = Dice(2);
-    let mut machine = full(&mut dice);
+    let mut rng = Rng(2);
+    let mut machine = full(&mut rng);
     let mut outbox = Outbox::new();
     // Each lookup is cancelled again, which costs its part of the time.
     c.bench_function("lookup started and drained", |b| {
         b.iter(|| {
-            let command = Command::FindNode { target: dice.key() };
+            let command = Command::FindNode { target: rng.key() };
             let query = machine.query(now(1_000_000), command, &mut outbox);
             while let Some(output) = outbox.pop() {
                 black_box(output);
@@ -136,8 +136,8 @@ fn lookup(c: &mut Criterion) {
 }
 
 fn serve(c: &mut Criterion) {
-    let mut dice = Dice(3);
-    let mut machine = full(&mut dice);
+    let mut rng = Rng(3);
+    let mut machine = full(&mut rng);
     let mut outbox = Outbox::new();
     let from = machine
         .table()
@@ -152,7 +152,7 @@ fn serve(c: &mut Criterion) {
             let (reply_to, request) = (
                 ReplyId(reply),
                 Request::FindNode {
-                    target: dice.key(),
+                    target: rng.key(),
                     peer_record: false,
                 },
             );

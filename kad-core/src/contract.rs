@@ -25,14 +25,14 @@ pub struct Checked<A> {
     checks_driver: bool,
     last: Now,
     deadline: Instant,
-    asked: BTreeMap<RequestId, Contact<A>>,
+    pending_requests: BTreeMap<RequestId, Contact<A>>,
     unanswered: BTreeSet<ReplyId>,
-    storing: BTreeMap<StoreId, (Instant, StoreOp)>,
-    running: BTreeSet<QueryId>,
+    pending_store_ops: BTreeMap<StoreId, (Instant, StoreOp)>,
+    running_queries: BTreeSet<QueryId>,
     /// The ids in the routing table, according to the events.
     contacts: BTreeSet<NodeId>,
     trace: Fnv,
-    most_outputs: usize,
+    max_outputs: usize,
 }
 
 impl<A: Address> Checked<A> {
@@ -45,13 +45,13 @@ impl<A: Address> Checked<A> {
             checks_driver: true,
             last: now,
             deadline: now.monotonic,
-            asked: BTreeMap::new(),
+            pending_requests: BTreeMap::new(),
             unanswered: BTreeSet::new(),
-            storing: BTreeMap::new(),
-            running: BTreeSet::new(),
+            pending_store_ops: BTreeMap::new(),
+            running_queries: BTreeSet::new(),
             contacts: BTreeSet::new(),
             trace: Fnv(0xcbf2_9ce4_8422_2325),
-            most_outputs: 0,
+            max_outputs: 0,
         }
     }
 
@@ -82,25 +82,25 @@ impl<A: Address> Checked<A> {
 
     /// The most outputs that one input had so far.
     #[must_use]
-    pub const fn most_outputs(&self) -> usize {
-        self.most_outputs
+    pub const fn max_outputs(&self) -> usize {
+        self.max_outputs
     }
 
     /// Requests without a response so far. The driver still has to end them.
     #[must_use]
-    pub const fn asked(&self) -> &BTreeMap<RequestId, Contact<A>> {
-        &self.asked
+    pub const fn pending_requests(&self) -> &BTreeMap<RequestId, Contact<A>> {
+        &self.pending_requests
     }
 
     /// Store operations without a reply so far. The driver still has to end them.
-    pub fn storing(&self) -> impl Iterator<Item = StoreId> {
-        self.storing.keys().copied()
+    pub fn pending_store_ops(&self) -> impl Iterator<Item = StoreId> {
+        self.pending_store_ops.keys().copied()
     }
 
     /// Queries that have not ended.
     #[must_use]
-    pub const fn running(&self) -> &BTreeSet<QueryId> {
-        &self.running
+    pub const fn running_queries(&self) -> &BTreeSet<QueryId> {
+        &self.running_queries
     }
 
     /// As [`Kademlia::query`].
@@ -111,7 +111,7 @@ impl<A: Address> Checked<A> {
         self.check_clock(now);
         let before = out.len();
         let query = self.machine.query(now, command, out);
-        assert!(self.running.insert(query), "{query:?} was used again");
+        assert!(self.running_queries.insert(query), "{query:?} was used again");
         self.check(out, before);
         query
     }
@@ -123,7 +123,7 @@ impl<A: Address> Checked<A> {
     pub fn handle(&mut self, now: Now, input: Input<A>, out: &mut Outbox<A>) {
         self.check_clock(now);
         let (before, is_timeout) = (out.len(), matches!(input, Input::Timeout));
-        self.note_input(&input);
+        self.track_input(&input);
         self.machine.handle(now, input, out);
         self.check(out, before);
         if is_timeout {
@@ -148,9 +148,9 @@ impl<A: Address> Checked<A> {
     fn check(&mut self, out: &Outbox<A>, before: usize) {
         let count = out.len() - before;
         assert!(count <= MAX_OUTPUTS, "{count} outputs of one input");
-        self.most_outputs = self.most_outputs.max(count);
+        self.max_outputs = self.max_outputs.max(count);
         let outputs = || out.iter().skip(before);
-        outputs().for_each(|output| self.note_output(output));
+        outputs().for_each(|output| self.track_output(output));
         assert_eq!(
             self.deadline,
             self.machine.next_deadline(),
@@ -169,18 +169,18 @@ impl<A: Address> Checked<A> {
         }
         assert_eq!(table.len(), self.contacts.len(), "a table change has no event");
         let stats = self.machine.stats();
-        assert_eq!(stats.in_flight, self.asked.len(), "requests in flight");
+        assert_eq!(stats.in_flight, self.pending_requests.len(), "requests in flight");
         // Operations without a reply for `QUERY_TIMEOUT` count as failed.
         let is_recent = |(since, _): &&(Instant, StoreOp)| self.last.monotonic.since(*since) < QUERY_TIMEOUT;
-        let recent = self.storing.values().filter(is_recent).count();
-        let operations = recent..=self.storing.len();
+        let recent = self.pending_store_ops.values().filter(is_recent).count();
+        let operations = recent..=self.pending_store_ops.len();
         assert!(operations.contains(&stats.pending), "operations of the store");
         // An OFFER is served by a query.
         assert!(
-            self.unanswered.len() <= self.storing.len() + stats.queries,
+            self.unanswered.len() <= self.pending_store_ops.len() + stats.queries,
             "a request was lost"
         );
-        assert!(self.running.len() <= stats.queries, "a query was lost");
+        assert!(self.running_queries.len() <= stats.queries, "a query was lost");
         // Twice those of the application with the repairs of its reads, republishing, one refresh, 64 OFFERs.
         let most = 2 * self.config.max_queries + MAX_REPUBLISHED_REGIONS + 1 + 64;
         assert!(stats.queries <= most, "{} queries", stats.queries);
@@ -191,19 +191,19 @@ impl<A: Address> Checked<A> {
         );
     }
 
-    fn note_input(&mut self, input: &Input<A>) {
+    fn track_input(&mut self, input: &Input<A>) {
         match input {
             Input::Cancel { query } => {
-                self.running.remove(query);
+                self.running_queries.remove(query);
             }
             Input::Request { reply_to, .. } => {
                 assert!(self.unanswered.insert(*reply_to), "{reply_to:?} was used again");
             }
             Input::Response { id, .. } | Input::Failure { id, .. } => {
-                self.asked.remove(id);
+                self.pending_requests.remove(id);
             }
             Input::Store { id, reply } => {
-                let operation = self.storing.remove(id);
+                let operation = self.pending_store_ops.remove(id);
                 assert!(
                     !self.checks_driver || operation.as_ref().is_some_and(|(_, op)| is_reply_to(op, reply)),
                     "{reply:?} does not answer {operation:?}"
@@ -218,7 +218,7 @@ impl<A: Address> Checked<A> {
         }
     }
 
-    fn note_output(&mut self, output: &Output<A>) {
+    fn track_output(&mut self, output: &Output<A>) {
         // Writing to a hash cannot fail.
         let _ = write!(self.trace, "{output:?}");
         match output {
@@ -226,10 +226,13 @@ impl<A: Address> Checked<A> {
                 // A node pings itself only if the application wants it.
                 let itself = to.id == self.machine.local_id();
                 assert!(!itself || *request == Request::Ping, "a request to itself");
-                let before = self.asked.insert(*id, to.clone());
+                let before = self.pending_requests.insert(*id, to.clone());
                 assert!(before.is_none(), "{id:?} is in flight twice");
             }
-            Output::Cancel { id } => assert!(self.asked.remove(id).is_some(), "{id:?} was not in flight"),
+            Output::Cancel { id } => assert!(
+                self.pending_requests.remove(id).is_some(),
+                "{id:?} was not in flight"
+            ),
             Output::Response { reply_to, .. } => {
                 assert!(
                     self.unanswered.remove(reply_to),
@@ -237,7 +240,9 @@ impl<A: Address> Checked<A> {
                 );
             }
             Output::Store { id, op } => {
-                let before = self.storing.insert(*id, (self.last.monotonic, op.clone()));
+                let before = self
+                    .pending_store_ops
+                    .insert(*id, (self.last.monotonic, op.clone()));
                 assert!(before.is_none(), "{id:?} is in progress twice");
             }
             Output::Deadline(at) => self.deadline = *at,
@@ -250,7 +255,7 @@ impl<A: Address> Checked<A> {
             }
             Output::Event(event) => {
                 if let Some(Finished { query, .. }) = event.ended() {
-                    assert!(self.running.remove(&query), "{query:?} had ended before");
+                    assert!(self.running_queries.remove(&query), "{query:?} had ended before");
                 }
             }
         }

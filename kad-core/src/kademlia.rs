@@ -30,7 +30,7 @@ use self::store::PendingStoreOp;
 use crate::clocks::Clocks;
 use crate::density::{Density, NetworkSize, Samples};
 use crate::maintenance::Maintenance;
-use crate::peers::{Liveness, PeerNotes};
+use crate::peers::{Liveness, PeerCache};
 use crate::query::Query;
 use crate::replication::Replication;
 use crate::requests::{Requests, TimeoutEstimator};
@@ -72,9 +72,9 @@ pub struct Kademlia<A> {
     uplink_progress: Instant,
     /// Until when small requests may have to wait behind large ones.
     uplink_busy_until: Instant,
-    liveness: PeerNotes<A, Liveness>,
+    liveness: PeerCache<A, Liveness>,
     /// Nodes that use the key of a contact at another address.
-    duplicates: PeerNotes<A, ()>,
+    duplicates: PeerCache<A, ()>,
     maintenance: Maintenance,
     replication: Replication,
     samples: Samples,
@@ -104,8 +104,8 @@ impl<A: Address> Kademlia<A> {
             timeouts: TimeoutEstimator::default(),
             uplink_progress: now.monotonic,
             uplink_busy_until: now.monotonic,
-            liveness: PeerNotes::new(),
-            duplicates: PeerNotes::new(),
+            liveness: PeerCache::new(),
+            duplicates: PeerCache::new(),
             replication: Replication::new(&config, &mut rng, now.monotonic),
             maintenance: Maintenance::new(&config, &mut rng, now.monotonic),
             samples: Samples::new(),
@@ -161,7 +161,9 @@ impl<A: Address> Kademlia<A> {
                 self.on_sender(&from, authenticated, client_mode);
                 self.on_request(from, authenticated, client_mode, reply_to, request);
             }
-            Input::AddressVerified { id, address } => self.on_proven(Handle::from_u64(id.0), address),
+            Input::AddressVerified { id, address } => {
+                self.on_address_verified(Handle::from_u64(id.0), address);
+            }
             Input::Progress { id, sent } => self.on_progress(Handle::from_u64(id.0), sent),
             Input::Response { id, response, rtt } => self.on_response(Handle::from_u64(id.0), response, rtt),
             Input::Failure { id, failure } => self.end_request(Handle::from_u64(id.0), failure.into()),

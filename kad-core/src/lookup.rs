@@ -206,7 +206,7 @@ impl<A: Address> Lookup<A> {
         loop {
             match self.step() {
                 Step::Done if self.open_path() => {}
-                Step::Done if self.results().next().is_none() && self.is_answer_overdue() => {
+                Step::Done if self.results().next().is_none() && self.is_response_overdue() => {
                     return Step::Wait;
                 }
                 step => return step,
@@ -284,17 +284,18 @@ impl<A: Address> Lookup<A> {
 
     /// A peer has answered with contacts nearer to the target. Unknown and repeated responses change nothing.
     pub fn on_response(&mut self, from: &Contact<A>, closer: impl Iterator<Item = Contact<A>>) {
-        let Some((path, namer_hint)) = self.end_request(from.id, State::Answered) else {
+        let Some((path, referrer_hint)) = self.end_request(from.id, State::Answered) else {
             return;
         };
-        let namer = Referrers::peer(&from.address);
+        let referrer = Referrers::peer(&from.address);
         let before = self.shortlist.nearest_on(path);
-        let depth = namer_hint.depth.saturating_add(1);
+        let depth = referrer_hint.depth.saturating_add(1);
         // A peer lists the contacts that it reaches fastest first. The estimate from here is half of its own round
         // trip, and more for each later contact, up to twice the median for the last.
-        let (mut rtt, step) = (namer_hint.rtt / 2, micros(self.config.median_rtt) / 10);
+        let (mut rtt, step) = (referrer_hint.rtt / 2, micros(self.config.median_rtt) / 10);
         for contact in closer {
-            self.shortlist.insert(contact, namer, path, Hint { rtt, depth });
+            self.shortlist
+                .insert(contact, referrer, path, Hint { rtt, depth });
             rtt = rtt.saturating_add(step);
         }
         let after = self.shortlist.nearest_on(path);
@@ -357,7 +358,7 @@ impl<A: Address> Lookup<A> {
 
     /// Whether the response of one of the nearest is overdue and may still come.
     #[must_use]
-    pub fn is_answer_overdue(&self) -> bool {
+    pub fn is_response_overdue(&self) -> bool {
         let alive = |candidate: &&Candidate<A>| candidate.state != State::Failed;
         let mut nearest = self.shortlist.iter().filter(alive).take(self.config.results);
         nearest.any(|candidate| candidate.state == State::Abandoned)
@@ -383,7 +384,7 @@ impl<A: Address> Lookup<A> {
     /// Whether a peer has answered and all missing responses are late: further results could only come from peers that
     /// are slow or dead.
     #[must_use]
-    pub fn waits_for_slow_peers_only(&self) -> bool {
+    pub fn waits_only_for_late_peers(&self) -> bool {
         self.paths.iter().all(|path| path.pending == 0) && self.results().next().is_some()
     }
 

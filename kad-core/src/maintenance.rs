@@ -34,7 +34,7 @@ pub(crate) struct Maintenance {
 impl Maintenance {
     pub(crate) fn new(config: &Config, rng: &mut Rng, now: Instant) -> Self {
         Self {
-            next_refresh: now + rng.shortened(FIRST_REFRESH_DELAY.min(config.refresh_interval)),
+            next_refresh: now + rng.with_jitter(FIRST_REFRESH_DELAY.min(config.refresh_interval)),
             checks: 0,
             looked_up: Vec::new(),
             stale_buckets: BTreeSet::new(),
@@ -51,7 +51,7 @@ impl Maintenance {
     /// Schedules the checks of a young node for one that has become a server.
     pub(crate) fn restart(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
         self.checks = 0;
-        self.next_refresh = now.after(rng.shortened(FIRST_REFRESH_DELAY.min(config.refresh_interval)));
+        self.next_refresh = now.after(rng.with_jitter(FIRST_REFRESH_DELAY.min(config.refresh_interval)));
     }
 
     /// Checks the buckets if that is due, and returns whether it was. A bucket is stale if it had no lookup for the
@@ -73,7 +73,7 @@ impl Maintenance {
         self.checks = self.checks.saturating_add(u8::from(is_young));
         // At least four checks in each interval, so that no bucket waits much longer than that.
         let pause = backoff(self.checks).min(config.refresh_interval / 4);
-        self.next_refresh = now.after(rng.shortened(pause));
+        self.next_refresh = now.after(rng.with_jitter(pause));
         let sparse = first_sparse_bucket(table, config.k);
         for bucket in 0..sparse.map_or(0, |sparse| sparse + 1).min(ID_BITS) {
             let looked_up = self.looked_up.get(bucket as usize).copied();
@@ -86,9 +86,9 @@ impl Maintenance {
     }
 
     /// A key of this bucket is being looked up. From the bucket `sparse` on, a lookup refreshes all nearer buckets.
-    pub(crate) fn on_lookup(&mut self, bucket: u32, now: Instant, sparse: u32, deepest: u32) {
+    pub(crate) fn on_lookup(&mut self, bucket: u32, now: Instant, sparse: u32, closest_bucket: u32) {
         let buckets = match bucket >= sparse {
-            true => [sparse, deepest],
+            true => [sparse, closest_bucket],
             false => [bucket, bucket],
         };
         let [first, last] = buckets.map(|bucket| bucket.min(ID_BITS - 1) as usize);
@@ -104,11 +104,11 @@ impl Maintenance {
 /// the nodes of all of them. If there are more nodes, it finds k, and a nearer bucket becomes the first. `None` for an
 /// empty table.
 pub(crate) fn first_sparse_bucket<A: Address>(table: &RoutingTable<A>, k: usize) -> Option<u32> {
-    let deepest = table.closest_bucket()?;
+    let closest_bucket = table.closest_bucket()?;
     let mut contacts = 0;
-    let sparse = (0..=deepest).rev().take_while(|&bucket| {
+    let sparse = (0..=closest_bucket).rev().take_while(|&bucket| {
         contacts += table.bucket_len(bucket);
         contacts < k
     });
-    Some(sparse.last().unwrap_or(deepest))
+    Some(sparse.last().unwrap_or(closest_bucket))
 }

@@ -120,10 +120,10 @@ pub struct Due {
     /// Only records that this node published.
     pub own: bool,
     /// Only records that are due at this time or before.
-    pub by: UnixTime,
+    pub due_by: UnixTime,
     /// Also records that are due at this time or later. No record waits that long, so the clock was ahead when the due
     /// time was set.
-    pub or_from: UnixTime,
+    pub or_due_from: UnixTime,
     /// Most records to read.
     pub limit: usize,
 }

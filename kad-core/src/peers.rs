@@ -7,52 +7,52 @@ use crate::{Address, Contact, Instant, NodeId};
 
 /// Notes kept at most; beyond, the one that expires first is dropped. Half of the contacts of a large table, as
 /// suspects and as many that are down.
-const MAX_NOTES: usize = 256;
+const MAX_CACHED_PEERS: usize = 256;
 
 /// Why a peer is not treated as alive. A peer without such a note is alive, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Liveness {
     /// Its responses are late: queries ask another peer at once.
-    Suspect,
+    Unresponsive,
     /// It did not answer before the last deadline. Lookups ignore it if other peers name it, which they do until they
     /// notice themselves.
     Down {
         /// The peers that named its address.
-        named_by: Referrers,
+        referrers: Referrers,
     },
 }
 
 /// One note for each peer, valid for one of its addresses: a peer that spreads a wrong address of another one cannot
 /// hide it.
 #[derive(Debug)]
-pub(crate) struct PeerNotes<A, T>(BTreeMap<NodeId, Note<A, T>>);
+pub(crate) struct PeerCache<A, T>(BTreeMap<NodeId, CacheEntry<A, T>>);
 
 #[derive(Debug)]
-struct Note<A, T> {
+struct CacheEntry<A, T> {
     address: A,
     until: Instant,
     value: T,
 }
 
-impl<A: Clone + PartialEq, T> PeerNotes<A, T> {
+impl<A: Clone + PartialEq, T> PeerCache<A, T> {
     pub(crate) const fn new() -> Self {
         Self(BTreeMap::new())
     }
 
     pub(crate) fn insert(&mut self, contact: &Contact<A>, value: T, until: Instant) {
-        if self.0.len() >= MAX_NOTES
+        if self.0.len() >= MAX_CACHED_PEERS
             && !self.0.contains_key(&contact.id)
-            && let Some((&first, _)) = self.0.iter().min_by_key(|(_, note)| note.until)
+            && let Some((&first, _)) = self.0.iter().min_by_key(|(_, entry)| entry.until)
         {
             self.0.remove(&first);
         }
         let address = contact.address.clone();
-        let note = Note {
+        let entry = CacheEntry {
             address,
             until,
             value,
         };
-        self.0.insert(contact.id, note);
+        self.0.insert(contact.id, entry);
     }
 
     fn remove(&mut self, id: NodeId) {
@@ -67,20 +67,20 @@ impl<A: Clone + PartialEq, T> PeerNotes<A, T> {
 
     /// The note about a peer, and for which of its addresses it holds.
     pub(crate) fn of(&self, id: NodeId, now: Instant) -> Option<(&A, &T)> {
-        let note = self.0.get(&id).filter(|note| now < note.until)?;
-        Some((&note.address, &note.value))
+        let entry = self.0.get(&id).filter(|entry| now < entry.until)?;
+        Some((&entry.address, &entry.value))
     }
 
     /// All notes that hold, with their addresses.
     pub(crate) fn iter(&self, now: Instant) -> impl Iterator<Item = (&A, &T)> {
-        let current = self.0.values().filter(move |note| now < note.until);
-        current.map(|note| (&note.address, &note.value))
+        let current = self.0.values().filter(move |entry| now < entry.until);
+        current.map(|entry| (&entry.address, &entry.value))
     }
 }
 
-impl<A: Address> PeerNotes<A, Liveness> {
-    pub(crate) fn is_suspect(&self, contact: &Contact<A>, now: Instant) -> bool {
-        self.get(contact, now) == Some(&Liveness::Suspect)
+impl<A: Address> PeerCache<A, Liveness> {
+    pub(crate) fn is_unresponsive(&self, contact: &Contact<A>, now: Instant) -> bool {
+        self.get(contact, now) == Some(&Liveness::Unresponsive)
     }
 
     pub(crate) fn is_down(&self, contact: &Contact<A>, now: Instant) -> bool {
@@ -90,16 +90,16 @@ impl<A: Address> PeerNotes<A, Liveness> {
     /// The addresses at which peers are down, each with the peers that named it.
     pub(crate) fn down(&self, now: Instant) -> impl Iterator<Item = (&A, Referrers)> {
         self.iter(now).filter_map(|(address, liveness)| match *liveness {
-            Liveness::Down { named_by } => Some((address, named_by)),
-            Liveness::Suspect => None,
+            Liveness::Down { referrers } => Some((address, referrers)),
+            Liveness::Unresponsive => None,
         })
     }
 
     /// A message of a peer has arrived. A failure at another host still counts against the peers that named that host,
     /// or a liar could clear its failures with the keys of the ids that it made up.
     pub(crate) fn mark_alive(&mut self, peer: &Contact<A>, now: Instant) {
-        if let Some((failed, Liveness::Down { named_by })) = self.of(peer.id, now)
-            && !named_by.is_empty()
+        if let Some((failed, Liveness::Down { referrers })) = self.of(peer.id, now)
+            && !referrers.is_empty()
             && !failed.all_groups().contains(&peer.address.groups())
         {
             return;
@@ -113,8 +113,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_holds_for_a_while_and_for_one_address() {
-        let mut notes = PeerNotes::new();
+    fn an_entry_is_valid_until_it_expires_and_for_one_address() {
+        let mut notes = PeerCache::new();
         let contact = |n: u8, address: u32| Contact::new(NodeId::from_bytes([n; 32]), address);
         let at = Instant::from_micros;
         notes.insert(&contact(1, 1), 'a', at(10));
@@ -126,13 +126,13 @@ mod tests {
     }
 
     #[test]
-    fn a_full_list_drops_the_note_that_expires_first() {
-        let mut notes = PeerNotes::new();
+    fn a_full_cache_drops_the_entry_that_expires_first() {
+        let mut notes = PeerCache::new();
         let contact = |n: usize| Contact::new(NodeId::from_limbs([n as u64, 0, 0, 0]), 0u32);
-        for n in 0..=MAX_NOTES {
+        for n in 0..=MAX_CACHED_PEERS {
             notes.insert(&contact(n), n, Instant::from_micros(1000 + n as u64));
         }
         assert_eq!(notes.get(&contact(0), Instant::ZERO), None);
-        assert!((1..=MAX_NOTES).all(|n| notes.get(&contact(n), Instant::ZERO) == Some(&n)));
+        assert!((1..=MAX_CACHED_PEERS).all(|n| notes.get(&contact(n), Instant::ZERO) == Some(&n)));
     }
 }

@@ -130,11 +130,11 @@ impl<A: Address> Query<A> {
         response: Response<A>,
         is_alive: impl Fn(&Contact<A>) -> bool,
     ) -> Result<(), InvalidResponse> {
-        let hints = self.task.as_dyn_mut().on_response(from, response)?;
+        let update = self.task.as_dyn_mut().on_response(from, response)?;
         if let Some(lookup) = &mut self.lookup {
-            let closer = hints.closer.into_iter().take(MAX_CLOSER);
+            let closer = update.closer.into_iter().take(MAX_CLOSER);
             lookup.on_response(from, closer.filter(is_alive));
-            if hints.is_excluded {
+            if update.is_excluded {
                 lookup.exclude(from.id);
             }
         }

@@ -80,9 +80,9 @@ pub(crate) struct Replication {
 impl Replication {
     pub(crate) fn new(config: &Config, rng: &mut Rng, now: Instant) -> Self {
         Self {
-            next_expiry: now + rng.shortened(expiry_interval(config)),
-            next_scan: now + rng.shortened(scan_interval(config)),
-            next_repair: now + rng.shortened(first_repair_delay(config)),
+            next_expiry: now + rng.with_jitter(expiry_interval(config)),
+            next_scan: now + rng.with_jitter(scan_interval(config)),
+            next_repair: now + rng.with_jitter(first_repair_delay(config)),
             early_scans: BTreeSet::new(),
             is_scanning: false,
             more_due: false,
@@ -119,7 +119,7 @@ impl Replication {
 
     /// Schedules the first repair of a node that has become a server.
     pub(crate) fn repair_soon(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
-        let soon = now.after(rng.shortened(first_repair_delay(config)));
+        let soon = now.after(rng.with_jitter(first_repair_delay(config)));
         self.next_repair = self.next_repair.min(soon);
     }
 
@@ -145,7 +145,7 @@ impl Replication {
             NextRepublish::Refused => half.min(config.republish_interval / EXPIRING_DIVISOR),
             NextRepublish::Retry => half.min(RETRY_DELAY),
         };
-        let wait = rng.shortened(wait.max(MIN_REPUBLISH_DELAY));
+        let wait = rng.with_jitter(wait.max(MIN_REPUBLISH_DELAY));
         if wait <= 2 * scan_interval(config) {
             // The records may expire before a regular scan finds them.
             let secs = (now.monotonic + wait).as_micros().div_ceil(1_000_000);
@@ -159,7 +159,7 @@ impl Replication {
 fn poll(next: &mut Instant, interval: Duration, rng: &mut Rng, now: Instant) -> bool {
     let is_due = *next <= now;
     if is_due {
-        *next = now.after(rng.shortened(interval));
+        *next = now.after(rng.with_jitter(interval));
     }
     is_due
 }

@@ -41,7 +41,7 @@ impl Rng {
     }
 
     /// The duration, shortened at random by up to an eighth, so that timers armed together do not fire together.
-    pub(crate) fn shortened(&mut self, duration: Duration) -> Duration {
+    pub(crate) fn with_jitter(&mut self, duration: Duration) -> Duration {
         let eighth = u64::try_from(duration.as_micros() / 8).unwrap_or(u64::MAX);
         match eighth {
             0 => duration,
@@ -63,12 +63,12 @@ mod tests {
     }
 
     #[test]
-    fn shortening_keeps_seven_eighths() {
+    fn jitter_takes_at_most_an_eighth() {
         let mut rng = Rng::new(1);
         for _ in 0..1000 {
-            let short = rng.shortened(Duration::from_secs(8));
+            let short = rng.with_jitter(Duration::from_secs(8));
             assert!(short > Duration::from_secs(7) && short <= Duration::from_secs(8));
         }
-        assert_eq!(rng.shortened(Duration::ZERO), Duration::ZERO);
+        assert_eq!(rng.with_jitter(Duration::ZERO), Duration::ZERO);
     }
 }

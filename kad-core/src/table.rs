@@ -162,7 +162,7 @@ impl<A: Address> RoutingTable<A> {
     /// The index of the nearest bucket that has a contact.
     #[must_use]
     pub fn closest_bucket(&self) -> Option<u32> {
-        self.live.deepest()
+        self.live.closest_bucket()
     }
 
     /// Whether to PING a peer that sent a request: it is not known at this address and would enter the table or become
@@ -204,13 +204,13 @@ impl<A: Address> RoutingTable<A> {
         }
         if let Some(position) = position {
             let bucket = self.live.bucket_mut(index);
-            bucket[position].answered(now, contact, rtt);
+            bucket[position].on_response(now, contact, rtt);
             bucket[position..].rotate_left(1);
             return InsertResult::Updated;
         }
         let entry = match self.replacements.remove(index, contact.id) {
             Some(mut entry) => {
-                entry.answered(now, contact, rtt);
+                entry.on_response(now, contact, rtt);
                 entry
             }
             None => TableEntry::new(now, contact, rtt),
@@ -241,9 +241,9 @@ impl<A: Address> RoutingTable<A> {
     }
 
     /// A request to a contact has failed. The contact is removed after the configured number of consecutive failures. A
-    /// failure at another address than the known one does not count: that address is wrong or out of date. `fresh` is
+    /// failure at another address than the known one does not count: that address is wrong or out of date. `min_last_seen` is
     /// as in [`remove`](Self::remove).
-    pub fn on_failure(&mut self, fresh: Instant, contact: &Contact<A>) -> RemoveResult<A> {
+    pub fn on_failure(&mut self, min_last_seen: Instant, contact: &Contact<A>) -> RemoveResult<A> {
         let id = contact.id;
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
@@ -261,15 +261,15 @@ impl<A: Address> RoutingTable<A> {
         };
         entry.fail();
         match entry.failures() >= self.config.failures.min(FAILURES_MASK) {
-            true => self.remove(fresh, id),
+            true => self.remove(min_last_seen, id),
             false => RemoveResult::Kept,
         }
     }
 
-    /// Removes a contact at once: it has left or is in client mode. A replacement that has answered at `fresh` or later
+    /// Removes a contact at once: it has left or is in client mode. A replacement that has answered at `min_last_seen` or later
     /// enters instead: the nearest if it is a neighbour now, else the latest seen. Older ones have to answer first:
     /// see [`next_replacement`](Self::next_replacement).
-    pub fn remove(&mut self, fresh: Instant, id: NodeId) -> RemoveResult<A> {
+    pub fn remove(&mut self, min_last_seen: Instant, id: NodeId) -> RemoveResult<A> {
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
         };
@@ -277,7 +277,9 @@ impl<A: Address> RoutingTable<A> {
         if self.live.remove(index, id).is_none() {
             return RemoveResult::Unknown;
         }
-        let best = self.best_replacement(index, fresh).map(|best| best.contact.id);
+        let best = self
+            .best_replacement(index, min_last_seen)
+            .map(|best| best.contact.id);
         let Some(mut entry) = best.and_then(|id| self.replacements.remove(index, id)) else {
             return RemoveResult::Removed { promoted: None };
         };
@@ -293,13 +295,13 @@ impl<A: Address> RoutingTable<A> {
         Some(&self.best_replacement(self.index(id)?, Instant::ZERO)?.contact)
     }
 
-    /// The best replacement for a bucket, among those that have answered at `fresh` or later and may still enter: the
+    /// The best replacement for a bucket, among those that have answered at `min_last_seen` or later and may still enter: the
     /// limits of their address groups may be reached by now.
-    fn best_replacement(&self, index: u32, fresh: Instant) -> Option<&TableEntry<A>> {
+    fn best_replacement(&self, index: u32, min_last_seen: Instant) -> Option<&TableEntry<A>> {
         let cache = self.replacements.bucket(index);
         let eligible = || {
             let may_enter = |entry: &&TableEntry<A>| {
-                entry.last_seen >= fresh && self.reject_reason(index, &entry.contact).is_none()
+                entry.last_seen >= min_last_seen && self.reject_reason(index, &entry.contact).is_none()
             };
             cache.iter().filter(may_enter)
         };
@@ -322,14 +324,14 @@ impl<A: Address> RoutingTable<A> {
         &mut self,
         index: u32,
         position: usize,
-        by: TableEntry<A>,
+        newcomer: TableEntry<A>,
         reason: ReplaceReason,
     ) -> InsertResult<A> {
         if reason != ReplaceReason::Closer {
             self.begin_protection(index);
         }
         let bucket = self.live.bucket_mut(index);
-        let mut out = core::mem::replace(&mut bucket[position], by);
+        let mut out = core::mem::replace(&mut bucket[position], newcomer);
         bucket[position..].rotate_left(1);
         let last = bucket.len() - 1;
         let is_protected = reason == ReplaceReason::Closer && self.protects_newcomers(index);

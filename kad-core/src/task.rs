@@ -18,8 +18,12 @@ pub(crate) trait QueryTask<A: Address> {
     fn next(&mut self, lookup: Option<&mut Lookup<A>>, idle: bool) -> QueryAction<A>;
 
     /// Takes a response that matches its request.
-    fn on_response(&mut self, _: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
-        Hints::from_nodes(response)
+    fn on_response(
+        &mut self,
+        _: &Contact<A>,
+        response: Response<A>,
+    ) -> Result<LookupUpdate<A>, InvalidResponse> {
+        LookupUpdate::from_nodes(response)
     }
 
     /// A request has failed. Returns whether the peer failed to store a record, which excludes it from the results of
@@ -114,14 +118,14 @@ pub(crate) enum NextRepublish {
 
 /// What a lookup learns from a response.
 #[derive(Debug)]
-pub(crate) struct Hints<A> {
+pub(crate) struct LookupUpdate<A> {
     /// Contacts that the peer named.
     pub(crate) closer: Vec<Contact<A>>,
     /// The peer cannot be a result of the lookup, as it declines to hold the record.
     pub(crate) is_excluded: bool,
 }
 
-impl<A> Hints<A> {
+impl<A> LookupUpdate<A> {
     /// From the response to a FIND_NODE that wanted no peer record.
     pub(crate) fn from_nodes(response: Response<A>) -> Result<Self, InvalidResponse> {
         match response {
@@ -131,7 +135,7 @@ impl<A> Hints<A> {
     }
 }
 
-impl<A> From<Vec<Contact<A>>> for Hints<A> {
+impl<A> From<Vec<Contact<A>>> for LookupUpdate<A> {
     fn from(closer: Vec<Contact<A>>) -> Self {
         let is_excluded = false;
         Self { closer, is_excluded }

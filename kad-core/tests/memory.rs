@@ -202,7 +202,7 @@ fn closest_allocates_nothing_and_an_answer_one_list() {
 }
 
 #[test]
-fn answers_for_nothing_allocate_nothing() {
+fn unexpected_responses_allocate_nothing() {
     let mut outbox = Outbox::new();
     let mut machine = full(&mut outbox, &Arc::new(Config::default()));
     let before = HELD.get();

@@ -324,7 +324,7 @@ fn raws() -> impl Strategy<Value = RawRecord> {
         prop::option::of(prop::collection::vec(0..2u8, 0..3)),
         0..3u64,
     );
-    (fields, any::<bool>()).prop_map(|((seq, value, life), signed)| {
+    (fields, any::<bool>()).prop_map(|((seq, value, lifetime), signed)| {
         let tombstone = value.is_none();
         let value = value.unwrap_or_default();
         let mut bytes = vec![1, u8::from(signed), u8::from(signed && tombstone)];
@@ -332,12 +332,12 @@ fn raws() -> impl Strategy<Value = RawRecord> {
             bytes.extend([9; 32]);
             bytes.extend(seq.to_be_bytes());
             bytes.extend(NOW.as_secs().to_be_bytes());
-            bytes.extend((NOW.as_secs() + life).to_be_bytes());
+            bytes.extend((NOW.as_secs() + lifetime).to_be_bytes());
             bytes.push(0);
         }
         bytes.extend(&value);
         bytes.extend(if signed { &[0; 64][..] } else { &[] });
-        RawRecord::parse(bytes.into(), UnixTime::from_secs(NOW.as_secs() + life)).expect("a layout")
+        RawRecord::parse(bytes.into(), UnixTime::from_secs(NOW.as_secs() + lifetime)).expect("a layout")
     })
 }
 
@@ -357,8 +357,8 @@ proptest! {
     }
 
     #[test]
-    fn immutable_records_of_any_value_come_back(value in prop::collection::vec(any::<u8>(), 0..200), life in 1..604_800u64) {
-        let record = Record::immutable(&value, NOW + Duration::from_secs(life), &rules(), NOW).unwrap();
+    fn immutable_records_of_any_value_come_back(value in prop::collection::vec(any::<u8>(), 0..200), lifetime in 1..604_800u64) {
+        let record = Record::immutable(&value, NOW + Duration::from_secs(lifetime), &rules(), NOW).unwrap();
         prop_assert_eq!(&record.value()[..], &value[..]);
         prop_assert_eq!(received(&record, &rules(), NOW), Ok(record));
     }

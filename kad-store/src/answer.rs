@@ -179,8 +179,8 @@ impl Verifier<'_> {
     fn due(&mut self, query: &Due) -> Result<StoreReply, StoreError> {
         let mut scan = Scan {
             after: query.after,
-            due_by: Some(query.by),
-            or_from: Some(query.or_from),
+            due_by: Some(query.due_by),
+            or_due_from: Some(query.or_due_from),
             ..Scan::keys(query.within.first(), query.within.last(), query.limit)
         };
         let mut due = Vec::new();

@@ -103,7 +103,9 @@ impl Reader {
             return Ok((entries, next));
         };
         let due = |first, last| tables.by_time(Table::ByDue, first, last, page_size + 1);
-        let ahead = scan.or_from.map(|from| due(from, UnixTime::from_secs(u64::MAX)));
+        let ahead = scan
+            .or_due_from
+            .map(|from| due(from, UnixTime::from_secs(u64::MAX)));
         let by_due = due(UnixTime::default(), until).chain(ahead.into_iter().flatten());
         let by_slot = all.map(|entry| entry.map(|(slot, entry)| (slot, entry.due)));
         let mut slots = scan.choose(by_slot, by_due.map(|due| due.map(|(_, slot)| slot)))?;

@@ -31,7 +31,7 @@ pub struct Scan {
     pub due_by: Option<UnixTime>,
     /// With [`due_by`](Self::due_by): also records that are due at this time or later, because the clock was wrong when
     /// they were written.
-    pub or_from: Option<UnixTime>,
+    pub or_due_from: Option<UnixTime>,
     /// Only own records.
     pub own: bool,
     /// The most records of the page, from 1 to [`MAX_PAGE_RECORDS`]; other values are clamped.
@@ -70,7 +70,7 @@ impl Scan {
             last: slot(last, Kind::Provider, LAST_ID),
             after: None,
             due_by: None,
-            or_from: None,
+            or_due_from: None,
             own: false,
             limit,
         }
@@ -94,10 +94,10 @@ impl Scan {
         self
     }
 
-    /// Sets [`or_from`](Self::or_from).
+    /// Sets [`or_due_from`](Self::or_due_from).
     #[must_use]
-    pub const fn or_from(mut self, time: UnixTime) -> Self {
-        self.or_from = Some(time);
+    pub const fn or_due_from(mut self, time: UnixTime) -> Self {
+        self.or_due_from = Some(time);
         self
     }
 
@@ -139,7 +139,7 @@ impl Scan {
     ) -> Result<Vec<Slot>, StoreError> {
         let enough = self.page_size() + 1;
         let is_due = |due| {
-            self.due_by.is_some_and(|until| due <= until) || self.or_from.is_some_and(|from| due >= from)
+            self.due_by.is_some_and(|until| due <= until) || self.or_due_from.is_some_and(|from| due >= from)
         };
         let is_within = |slot: &Slot| {
             self.first <= *slot && *slot <= self.last && self.after.is_none_or(|after| *slot > after)

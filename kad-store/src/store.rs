@@ -53,7 +53,7 @@ const CHECK_BYTES: usize = 1_000_000;
 pub struct Store {
     tables: Tables,
     shared: Arc<Shared>,
-    judge: PutRule,
+    put_rule: PutRule,
     limits: Limits,
     /// Includes the changes since the last flush.
     totals: Totals,
@@ -69,7 +69,7 @@ pub struct Store {
     uncertain: BTreeMap<Slot, Option<Entry>>,
 }
 
-/// A replacement for [`judge`], for tests with nodes that break the rules. It receives the stored record, the new one
+/// A replacement for [`put_rule`], for tests with nodes that break the rules. It receives the stored record, the new one
 /// and the expected version.
 #[doc(hidden)]
 pub type PutRule = Arc<dyn Fn(Option<&RawRecord>, &Record, Option<u64>) -> Verdict + Send + Sync>;
@@ -111,7 +111,7 @@ impl Store {
         Ok(Self {
             tables,
             shared: Arc::new(shared),
-            judge: Arc::new(put_status),
+            put_rule: Arc::new(put_status),
             limits,
             totals,
             eviction_stats: EvictionStats::default(),
@@ -128,15 +128,15 @@ impl Store {
         Self::open(MemoryBackend::default(), limits).expect("reading a memory backend cannot fail")
     }
 
-    /// Replaces [`judge`] by another rule.
+    /// Replaces [`put_rule`] by another rule.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_put_rule(mut self, judge: PutRule) -> Self {
-        self.judge = judge;
+    pub fn with_put_rule(mut self, put_rule: PutRule) -> Self {
+        self.put_rule = put_rule;
         self
     }
 
-    /// Stores a record if [`judge`] and the [`Limits`] allow it. Later puts see it at once, readers after the next
+    /// Stores a record if [`put_rule`] and the [`Limits`] allow it. Later puts see it at once, readers after the next
     /// flush.
     ///
     /// | verdict | bytes | expiry | due | own lifetime | source |
@@ -166,7 +166,7 @@ impl Store {
         let slot = put.record.slot();
         let old = self.content_of(&slot)?;
         let old_raw = old.as_ref().and_then(|old| old.raw.as_ref());
-        let verdict = (self.judge)(old_raw, put.record, put.expected);
+        let verdict = (self.put_rule)(old_raw, put.record, put.expected);
         let old_own = old.as_ref().and_then(|old| old.entry.own);
         let own = put.own.max(old_own);
         let changes_owner = verdict == Verdict::Unchanged && own.is_some() != old_own.is_some();

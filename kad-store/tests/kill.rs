@@ -102,17 +102,17 @@ fn what_was_acknowledged_survives_kill_nine() {
             .spawn()
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut heard = 0;
+        let mut reports = 0;
         // The harness prints lines of its own, also in front of ours.
-        let mut hear = |line: String| {
+        let mut parse_report = |line: String| {
             let (_, batch) = line.split_once("flushed ")?;
             acknowledged.push(batch.trim().parse::<u64>().unwrap());
             Some(())
         };
         let enough = round * 5 % 23;
-        while heard < enough {
+        while reports < enough {
             let line = lines.next().expect("the child ended by itself").unwrap();
-            heard += u64::from(hear(line).is_some());
+            reports += u64::from(parse_report(line).is_some());
         }
         child.kill().unwrap();
         child.wait().unwrap();
@@ -121,7 +121,7 @@ fn what_was_acknowledged_survives_kill_nine() {
             .map_while(Result::ok)
             .filter(|line| line.ends_with(|c: char| c.is_ascii_digit()))
             .for_each(|line| {
-                hear(line);
+                parse_report(line);
             });
         let there = whole_batches(&open(folder.path()));
         let lost: Vec<_> = acknowledged

@@ -14,9 +14,9 @@ use proptest::sample::Index;
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 /// Keys of the providers are at one end of the key space and the node is at the other, so others go first.
-const AROUND: NodeId = NodeId::from_limbs([u64::MAX, 0, 0, 0]);
+const LOCAL_ID: NodeId = NodeId::from_limbs([u64::MAX, 0, 0, 0]);
 /// `None` for a node that evicts nothing, which the tests of a full store begin with.
-const fn limits(around: Option<NodeId>) -> Limits {
+const fn limits(local_id: Option<NodeId>) -> Limits {
     Limits {
         max_records: 12,
         max_bytes: 3000,
@@ -25,7 +25,7 @@ const fn limits(around: Option<NodeId>) -> Limits {
         max_providers_per_key: 3,
         max_own_records: 5,
         max_own_bytes: 2500,
-        local_id: around,
+        local_id,
     }
 }
 
@@ -238,7 +238,7 @@ impl Model {
         while let Some(is_short_of_records) = self.shortage(after, is_new) {
             match limits
                 .local_id
-                .and_then(|around| self.victim(after, &new, around, is_short_of_records))
+                .and_then(|local_id| self.victim(after, &new, local_id, is_short_of_records))
             {
                 Some(victim) => drop(after.remove(&victim)),
                 None => return false,
@@ -255,9 +255,9 @@ impl Model {
     }
 
     /// The farthest record of the sender that holds most.
-    fn victim(&self, after: &Held, new: &StoredRecord, around: NodeId, by_records: bool) -> Option<Slot> {
+    fn victim(&self, after: &Held, new: &StoredRecord, local_id: NodeId, by_records: bool) -> Option<Slot> {
         let size = |record: &StoredRecord| if by_records { 1 } else { bytes(record) };
-        let distance = |slot: &Slot| around.distance(slot.key).to_limbs()[0];
+        let distance = |slot: &Slot| local_id.distance(slot.key).to_limbs()[0];
         // The version before counts for its sender, and what is more for the newcomer's.
         let before = self.now.get(&new.slot);
         let others = after
@@ -404,8 +404,8 @@ fn compare(operations: &[Operation], limits: Limits, mut store: Store, reopen: i
     assert_eq!(scan_all(&reader, Scan::all(5)), everything);
 }
 
-fn around() -> impl Strategy<Value = Option<NodeId>> {
-    prop_oneof![1 => Just(None), 3 => Just(Some(AROUND)), 3 => Just(Some(NodeId::default()))]
+fn local_id() -> impl Strategy<Value = Option<NodeId>> {
+    prop_oneof![1 => Just(None), 3 => Just(Some(LOCAL_ID)), 3 => Just(Some(NodeId::default()))]
 }
 
 proptest! {
@@ -413,10 +413,10 @@ proptest! {
 
     #[test]
     fn memory_does_what_the_model_does(
-        around in around(),
+        local_id in local_id(),
         operations in proptest::collection::vec(operation(), 1..120),
     ) {
-        let limits = limits(around);
+        let limits = limits(local_id);
         let backend = Arc::new(MemoryBackend::default());
         let open = || Store::open(backend.clone(), limits).unwrap();
         compare(&operations, limits, open(), |old| {
@@ -432,11 +432,11 @@ proptest! {
 
     #[test]
     fn redb_does_what_the_model_does(
-        around in around(),
+        local_id in local_id(),
         operations in proptest::collection::vec(operation(), 1..120),
     ) {
         let folder = tempfile::tempdir().unwrap();
-        let limits = limits(around);
+        let limits = limits(local_id);
         let config = kad_store::RedbConfig { cache_bytes: 1 << 20, check_on_open: false };
         let open = || {
             let backend = kad_store::RedbBackend::open(folder.path().join("records.redb"), &config).unwrap();

@@ -92,7 +92,7 @@ fn random() -> impl FnMut() -> u64 {
 }
 
 #[test]
-fn a_page_goes_round_from_wherever_it_begins_and_says_whether_there_are_more() {
+fn a_page_wraps_around_wherever_it_begins_and_reports_whether_there_are_more() {
     // Pages that end by their number, and by their bytes.
     for (count, payload, most) in [
         (0, 4, 64),

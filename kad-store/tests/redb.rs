@@ -204,9 +204,9 @@ fn a_cut_or_damaged_file_is_an_error_and_no_panic() {
 fn a_damaged_record_is_reported_skipped_and_healed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
-    let (sick, well) = (record(1, 50), record(2, 50));
+    let (damaged_record, well) = (record(1, 50), record(2, 50));
     let mut store = open(&path).unwrap();
-    store.put(put(&sick)).unwrap();
+    store.put(put(&damaged_record)).unwrap();
     store.put(put(&well)).unwrap();
     store.flush().unwrap();
     let usage = store.usage();
@@ -214,7 +214,7 @@ fn a_damaged_record_is_reported_skipped_and_healed() {
     let database = redb::Database::open(&path).unwrap();
     let transaction = database.begin_write().unwrap();
     let mut slot = [0; 65];
-    slot[..32].copy_from_slice(&sick.key().to_bytes());
+    slot[..32].copy_from_slice(&damaged_record.key().to_bytes());
     transaction
         .open_table(BODIES)
         .unwrap()
@@ -225,17 +225,20 @@ fn a_damaged_record_is_reported_skipped_and_healed() {
     drop(database);
 
     let mut store = open(&path).unwrap();
-    let error = store.reader().get(&sick.slot()).unwrap_err();
+    let error = store.reader().get(&damaged_record.slot()).unwrap_err();
     assert!(matches!(error, StoreError::Corrupt { .. }), "{error:?}");
     let page = store.reader().scan(&Scan::all(10)).unwrap();
     assert_eq!((page.records.len(), page.next), (1, None));
-    assert_eq!(page.damaged, [sick.slot()]);
+    assert_eq!(page.damaged, [damaged_record.slot()]);
     assert_eq!(page.records[0].slot, well.slot());
-    assert_eq!(store.put(put(&sick)).unwrap(), kad_core::Verdict::Stored);
+    assert_eq!(
+        store.put(put(&damaged_record)).unwrap(),
+        kad_core::Verdict::Stored
+    );
     store.flush().unwrap();
     assert_eq!(
-        store.reader().get(&sick.slot()).unwrap().unwrap().raw,
-        *sick.as_raw()
+        store.reader().get(&damaged_record.slot()).unwrap().unwrap().raw,
+        *damaged_record.as_raw()
     );
     assert_eq!(store.usage(), usage, "healing counts nothing twice");
 }
@@ -256,38 +259,38 @@ fn flip(path: &Path, bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn a_record_with_one_flipped_bit_is_discarded_with_all_that_the_store_tells_of_it() {
+fn a_record_with_one_flipped_bit_is_removed_from_the_store_and_its_index() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
     for size in [50, 3000, 60_000] {
-        let (sick, well) = (record(7_777_777_777 + size as u64, size), record(1, size));
+        let (damaged_record, well) = (record(7_777_777_777 + size as u64, size), record(1, size));
         let mut store = open(&path).unwrap();
-        store.put(put(&sick)).unwrap();
+        store.put(put(&damaged_record)).unwrap();
         store.put(put(&well)).unwrap();
         store.flush().unwrap();
         drop(store);
         assert!(
-            flip(&path, &sick.as_bytes()[..12]) > 0,
+            flip(&path, &damaged_record.as_bytes()[..12]) > 0,
             "its bytes lie in the file"
         );
 
         let mut store = open(&path).unwrap();
         let reader = store.reader();
-        let of_key = Prefix::new(sick.key().to_limbs()[0], 64);
-        let told = |reader: &Reader| {
+        let of_key = Prefix::new(damaged_record.key().to_limbs()[0], 64);
+        let indexed = |reader: &Reader| {
             let due = reader.scan(&Scan::all(1000).due_by(NOW)).unwrap();
             (
                 reader.fingerprint(of_key.into()).unwrap().count,
-                due.damaged.contains(&sick.slot()),
+                due.damaged.contains(&damaged_record.slot()),
             )
         };
         assert_eq!(
-            told(&reader),
+            indexed(&reader),
             (1, true),
             "the mark of a damaged record, {size} bytes"
         );
         assert!(matches!(
-            reader.get(&sick.slot()),
+            reader.get(&damaged_record.slot()),
             Err(StoreError::Corrupt { .. })
         ));
         let before = store.usage();
@@ -295,14 +298,17 @@ fn a_record_with_one_flipped_bit_is_discarded_with_all_that_the_store_tells_of_i
             !store.remove_damaged(&well.slot()).unwrap(),
             "what is whole stays"
         );
-        assert!(store.remove_damaged(&sick.slot()).unwrap());
-        assert!(!store.remove_damaged(&sick.slot()).unwrap(), "it is gone");
+        assert!(store.remove_damaged(&damaged_record.slot()).unwrap());
+        assert!(
+            !store.remove_damaged(&damaged_record.slot()).unwrap(),
+            "it is gone"
+        );
         store.flush().unwrap();
-        assert_eq!(told(&reader), (0, false));
-        assert!(reader.get(&sick.slot()).unwrap().is_none());
+        assert_eq!(indexed(&reader), (0, false));
+        assert!(reader.get(&damaged_record.slot()).unwrap().is_none());
         assert_eq!(store.usage().records, before.records - 1);
         assert_eq!(
-            store.expire(sick.expiry(), usize::MAX).unwrap() as u64,
+            store.expire(damaged_record.expiry(), usize::MAX).unwrap() as u64,
             before.records - 1
         );
         store.flush().unwrap();

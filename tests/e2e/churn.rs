@@ -18,7 +18,7 @@ use kad_node::files::{GetFileOptions, PutFileOptions};
 use kad_node::{ModePolicy, Node, Peer};
 use serde_json::{Value, json};
 
-use crate::check::{History, Promise, check, tally};
+use crate::check::{Guarantee, History, check, tally};
 use crate::client::Client;
 use crate::process::{DEADLINE, Daemon};
 
@@ -273,7 +273,7 @@ impl MutableRecord {
         };
         let operations = self.history.operations();
         assert_eq!(
-            check(&operations, Promise::Always, rest),
+            check(&operations, Guarantee::Always, rest),
             [],
             "{:?}",
             tally(&operations)

@@ -32,7 +32,7 @@ impl Version {
 
 /// The result that a writer received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum WriteResult {
     /// It was taken by as many as it takes.
     Acknowledged,
     /// A conflict with another writer. The version may still have been stored.
@@ -43,12 +43,12 @@ pub(crate) enum Told {
 
 /// What a client did.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Did {
+pub(crate) enum Action {
     Write {
         version: Version,
         /// Only if this was the version there.
         expected: Option<u64>,
-        told: Told,
+        result: WriteResult,
     },
     /// What it read, a deletion or nothing being `None`.
     Read { found: Option<Version> },
@@ -60,7 +60,7 @@ pub(crate) struct Operation {
     pub(crate) client: usize,
     pub(crate) began: u64,
     pub(crate) ended: u64,
-    pub(crate) did: Did,
+    pub(crate) action: Action,
 }
 
 /// All operations, recorded concurrently by all clients.
@@ -77,13 +77,13 @@ impl History {
     }
 
     /// Something has ended that began then.
-    pub(crate) fn ended(&self, client: usize, began: u64, did: Did) {
+    pub(crate) fn ended(&self, client: usize, began: u64, action: Action) {
         let ended = self.now();
         let operation = Operation {
             client,
             began,
             ended,
-            did,
+            action,
         };
         self.operations.lock().unwrap().push(operation);
     }
@@ -98,7 +98,7 @@ impl History {
 
 /// What was promised for a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Promise {
+pub(crate) enum Guarantee {
     /// Nodes came and went, or were parted: what is promised always.
     Always,
     /// The region did not change: in addition a read meets every version that was acknowledged before it began, and at
@@ -110,53 +110,56 @@ pub(crate) enum Promise {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Violation {
     /// A read returned a version that no client had begun to write.
-    Invented(Operation),
+    NeverWritten(Operation),
     /// A client read an older version than it had met before.
-    WentBack { met: Version, then: Operation },
+    NonMonotonic { observed: Version, then: Operation },
     /// A read did not find what was acknowledged before it began.
     Stale { acknowledged: Version, then: Operation },
     /// Two writers that expected the same version both succeeded.
     TwoWinners(Operation, Operation),
     /// A conflict was reported without a conflicting write.
-    FalseAlarm(Operation),
+    FalseConflict(Operation),
     /// After everything had come to rest clients read different versions.
     Diverged(Vec<Option<Version>>),
     /// After everything had come to rest an acknowledged version was neither there nor overwritten.
     Lost(Version),
 }
 
-/// Everything in a history that cannot be. Reads that began at `rest` or later are those of a network that had come to
+/// Everything in a history that cannot be. Reads that began at `quiescent_from` or later are those of a network that had come to
 /// rest.
-pub(crate) fn check(operations: &[Operation], promise: Promise, rest: u64) -> Vec<Violation> {
+pub(crate) fn check(operations: &[Operation], guarantee: Guarantee, quiescent_from: u64) -> Vec<Violation> {
     let mut violations = Vec::new();
-    for (place, operation) in operations.iter().enumerate() {
-        match &operation.did {
-            Did::Read { found } => {
-                violations.extend(check_read(operations, operation, found.as_ref(), promise));
+    for (index, operation) in operations.iter().enumerate() {
+        match &operation.action {
+            Action::Read { found } => {
+                violations.extend(check_read(operations, operation, found.as_ref(), guarantee));
             }
-            Did::Write {
+            Action::Write {
                 version,
                 expected,
-                told,
+                result,
             } => {
-                let rivals = operations[place + 1..]
+                let rivals = operations[index + 1..]
                     .iter()
                     .filter(|other| wins_too(other, *expected));
-                if promise == Promise::Unchanged && *told == Told::Acknowledged && expected.is_some() {
+                if guarantee == Guarantee::Unchanged
+                    && *result == WriteResult::Acknowledged
+                    && expected.is_some()
+                {
                     let two = |other: &Operation| Violation::TwoWinners(operation.clone(), other.clone());
                     violations.extend(rivals.map(two));
                 }
                 let is_cause = |other: &Operation| {
-                    is_rival(other, operation, version, *expected)
+                    is_conflicting(other, operation, version, *expected)
                         || expected.is_some() && may_overtake(other, operation)
                 };
-                if *told == Told::Conflict && !operations.iter().any(is_cause) {
-                    violations.push(Violation::FalseAlarm(operation.clone()));
+                if *result == WriteResult::Conflict && !operations.iter().any(is_cause) {
+                    violations.push(Violation::FalseConflict(operation.clone()));
                 }
             }
         }
     }
-    violations.extend(check_rest(operations, rest));
+    violations.extend(check_convergence(operations, quiescent_from));
     violations
 }
 
@@ -164,7 +167,7 @@ fn check_read(
     operations: &[Operation],
     read: &Operation,
     found: Option<&Version>,
-    promise: Promise,
+    guarantee: Guarantee,
 ) -> Vec<Violation> {
     let mut violations = Vec::new();
     let begun = |other: &&Operation| other.began < read.ended;
@@ -175,7 +178,7 @@ fn check_read(
             .any(|other| writes(other) == Some(wanted))
     };
     if found.is_some_and(|found| !written(found)) {
-        violations.push(Violation::Invented(read.clone()));
+        violations.push(Violation::NeverWritten(read.clone()));
     }
     // What a read that found nothing has seen: nothing, or the newest deletion that may have been there.
     let gone = operations
@@ -186,19 +189,23 @@ fn check_read(
         .max();
     let seen = found.or(gone);
     let before = |other: &&Operation| other.ended < read.began;
-    let met = operations
+    let observed = operations
         .iter()
         .filter(before)
         .filter(|other| other.client == read.client);
-    if let Some(met) = met.filter_map(meets).max().filter(|met| seen < Some(met)) {
-        violations.push(Violation::WentBack {
-            met: met.clone(),
+    if let Some(observed) = observed
+        .filter_map(observes)
+        .max()
+        .filter(|observed| seen < Some(observed))
+    {
+        violations.push(Violation::NonMonotonic {
+            observed: observed.clone(),
             then: read.clone(),
         });
     }
     let acknowledged = operations.iter().filter(before).filter_map(acknowledges).max();
     if let Some(acknowledged) =
-        acknowledged.filter(|version| promise == Promise::Unchanged && seen < Some(version))
+        acknowledged.filter(|version| guarantee == Guarantee::Unchanged && seen < Some(version))
     {
         violations.push(Violation::Stale {
             acknowledged: acknowledged.clone(),
@@ -208,12 +215,14 @@ fn check_read(
     violations
 }
 
-fn check_rest(operations: &[Operation], rest: u64) -> Vec<Violation> {
-    let last = operations.iter().filter(|operation| operation.began >= rest);
+fn check_convergence(operations: &[Operation], quiescent_from: u64) -> Vec<Violation> {
+    let last = operations
+        .iter()
+        .filter(|operation| operation.began >= quiescent_from);
     let last: Vec<Option<Version>> = last
-        .filter_map(|operation| match &operation.did {
-            Did::Read { found } => Some(found.clone()),
-            Did::Write { .. } => None,
+        .filter_map(|operation| match &operation.action {
+            Action::Read { found } => Some(found.clone()),
+            Action::Write { .. } => None,
         })
         .collect();
     let Some(one) = last.first() else {
@@ -238,34 +247,39 @@ fn check_rest(operations: &[Operation], rest: u64) -> Vec<Violation> {
 }
 
 fn writes(operation: &Operation) -> Option<&Version> {
-    match &operation.did {
-        Did::Write { version, .. } => Some(version),
-        Did::Read { .. } => None,
+    match &operation.action {
+        Action::Write { version, .. } => Some(version),
+        Action::Read { .. } => None,
     }
 }
 
 fn acknowledges(operation: &Operation) -> Option<&Version> {
-    match &operation.did {
-        Did::Write { version, told, .. } if *told == Told::Acknowledged => Some(version),
+    match &operation.action {
+        Action::Write { version, result, .. } if *result == WriteResult::Acknowledged => Some(version),
         _ => None,
     }
 }
 
 /// What a client knows of from then on.
-fn meets(operation: &Operation) -> Option<&Version> {
-    match &operation.did {
-        Did::Read { found } => found.as_ref(),
-        Did::Write { .. } => acknowledges(operation),
+fn observes(operation: &Operation) -> Option<&Version> {
+    match &operation.action {
+        Action::Read { found } => found.as_ref(),
+        Action::Write { .. } => acknowledges(operation),
     }
 }
 
 fn wins_too(other: &Operation, wanted: Option<u64>) -> bool {
-    matches!(&other.did, Did::Write { expected, told: Told::Acknowledged, .. } if *expected == wanted)
+    matches!(&other.action, Action::Write { expected, result: WriteResult::Acknowledged, .. } if *expected == wanted)
 }
 
 /// Whether `other` is why `version` met a conflict: another version of its number or a later one, or one that is not
 /// the expected one, and begun before the conflict was reported.
-fn is_rival(other: &Operation, operation: &Operation, version: &Version, expected: Option<u64>) -> bool {
+fn is_conflicting(
+    other: &Operation,
+    operation: &Operation,
+    version: &Version,
+    expected: Option<u64>,
+) -> bool {
     let unexpected = |theirs: &Version| expected.is_some_and(|expected| theirs.seq > expected);
     other != operation
         && other.began < operation.ended
@@ -282,17 +296,19 @@ fn may_overtake(other: &Operation, write: &Operation) -> bool {
 pub(crate) fn tally(operations: &[Operation]) -> BTreeMap<&'static str, usize> {
     let mut tally = BTreeMap::new();
     for operation in operations {
-        let what = match &operation.did {
-            Did::Read { .. } => "read",
-            Did::Write {
-                told: Told::Acknowledged,
+        let what = match &operation.action {
+            Action::Read { .. } => "read",
+            Action::Write {
+                result: WriteResult::Acknowledged,
                 ..
             } => "acknowledged",
-            Did::Write {
-                told: Told::Conflict, ..
+            Action::Write {
+                result: WriteResult::Conflict,
+                ..
             } => "conflict",
-            Did::Write {
-                told: Told::Unknown, ..
+            Action::Write {
+                result: WriteResult::Unknown,
+                ..
             } => "unknown",
         };
         *tally.entry(what).or_default() += 1;
@@ -305,41 +321,41 @@ mod tests {
     use super::*;
 
     /// Operations that follow each other: client, what was done.
-    fn one_after_another(done: Vec<(usize, Did)>) -> Vec<Operation> {
+    fn one_after_another(done: Vec<(usize, Action)>) -> Vec<Operation> {
         let history = History::default();
-        for (client, did) in done {
+        for (client, action) in done {
             let began = history.now();
-            history.ended(client, began, did);
+            history.ended(client, began, action);
         }
         history.operations()
     }
 
-    fn wrote(seq: u64, value: &str, told: Told) -> Did {
-        Did::Write {
+    fn wrote(seq: u64, value: &str, result: WriteResult) -> Action {
+        Action::Write {
             version: Version::new(seq, value),
             expected: None,
-            told,
+            result,
         }
     }
 
-    fn deleted(seq: u64, told: Told) -> Did {
-        Did::Write {
+    fn deleted(seq: u64, result: WriteResult) -> Action {
+        Action::Write {
             version: Version::deletion(seq),
             expected: None,
-            told,
+            result,
         }
     }
 
-    fn swapped(seq: u64, value: &str, told: Told) -> Did {
-        Did::Write {
+    fn swapped(seq: u64, value: &str, result: WriteResult) -> Action {
+        Action::Write {
             version: Version::new(seq, value),
             expected: Some(seq - 1),
-            told,
+            result,
         }
     }
 
-    fn read(seq: u64, value: &str) -> Did {
-        Did::Read {
+    fn read(seq: u64, value: &str) -> Action {
+        Action::Read {
             found: (seq > 0).then(|| Version::new(seq, value)),
         }
     }
@@ -348,63 +364,63 @@ mod tests {
     fn a_history_without_fault_has_none() {
         let history = one_after_another(vec![
             (1, read(0, "")),
-            (0, wrote(1, "a", Told::Acknowledged)),
+            (0, wrote(1, "a", WriteResult::Acknowledged)),
             (1, read(1, "a")),
-            (0, swapped(2, "b", Told::Acknowledged)),
-            (2, swapped(2, "c", Told::Conflict)),
+            (0, swapped(2, "b", WriteResult::Acknowledged)),
+            (2, swapped(2, "c", WriteResult::Conflict)),
             (1, read(2, "c")),
-            (0, deleted(3, Told::Acknowledged)),
+            (0, deleted(3, WriteResult::Acknowledged)),
             (1, read(0, "")),
-            (0, wrote(4, "d", Told::Acknowledged)),
+            (0, wrote(4, "d", WriteResult::Acknowledged)),
             (1, read(4, "d")),
             (2, read(4, "d")),
         ]);
-        assert_eq!(check(&history, Promise::Unchanged, 18), []);
+        assert_eq!(check(&history, Guarantee::Unchanged, 18), []);
     }
 
     #[test]
     fn each_fault_is_called_by_its_name() {
-        type Done = Vec<(usize, Did)>;
+        type Done = Vec<(usize, Action)>;
         let faults: [(&str, Done, u64); 10] = [
             (
-                "Invented",
-                vec![(0, read(1, "a")), (1, wrote(1, "a", Told::Acknowledged))],
+                "NeverWritten",
+                vec![(0, read(1, "a")), (1, wrote(1, "a", WriteResult::Acknowledged))],
                 u64::MAX,
             ),
             (
-                "WentBack",
+                "NonMonotonic",
                 vec![
-                    (0, wrote(1, "a", Told::Acknowledged)),
-                    (0, wrote(2, "b", Told::Unknown)),
+                    (0, wrote(1, "a", WriteResult::Acknowledged)),
+                    (0, wrote(2, "b", WriteResult::Unknown)),
                     (1, read(2, "b")),
                     (1, read(1, "a")),
                 ],
                 u64::MAX,
             ),
             (
-                "WentBack",
-                vec![(0, wrote(1, "a", Told::Acknowledged)), (0, read(0, ""))],
+                "NonMonotonic",
+                vec![(0, wrote(1, "a", WriteResult::Acknowledged)), (0, read(0, ""))],
                 u64::MAX,
             ),
             (
                 "Stale",
-                vec![(0, wrote(1, "a", Told::Acknowledged)), (1, read(0, ""))],
+                vec![(0, wrote(1, "a", WriteResult::Acknowledged)), (1, read(0, ""))],
                 u64::MAX,
             ),
             (
                 "Stale",
                 vec![
-                    (0, wrote(1, "a", Told::Acknowledged)),
-                    (0, deleted(2, Told::Acknowledged)),
+                    (0, wrote(1, "a", WriteResult::Acknowledged)),
+                    (0, deleted(2, WriteResult::Acknowledged)),
                     (1, read(1, "a")),
                 ],
                 u64::MAX,
             ),
             (
-                "WentBack",
+                "NonMonotonic",
                 vec![
-                    (0, deleted(1, Told::Acknowledged)),
-                    (0, wrote(2, "a", Told::Unknown)),
+                    (0, deleted(1, WriteResult::Acknowledged)),
+                    (0, wrote(2, "a", WriteResult::Unknown)),
                     (1, read(2, "a")),
                     (1, read(0, "")),
                 ],
@@ -413,17 +429,21 @@ mod tests {
             (
                 "TwoWinners",
                 vec![
-                    (0, swapped(1, "a", Told::Acknowledged)),
-                    (1, swapped(1, "b", Told::Acknowledged)),
+                    (0, swapped(1, "a", WriteResult::Acknowledged)),
+                    (1, swapped(1, "b", WriteResult::Acknowledged)),
                 ],
                 u64::MAX,
             ),
-            ("FalseAlarm", vec![(0, swapped(1, "a", Told::Conflict))], u64::MAX),
+            (
+                "FalseConflict",
+                vec![(0, swapped(1, "a", WriteResult::Conflict))],
+                u64::MAX,
+            ),
             (
                 "Diverged",
                 vec![
-                    (0, wrote(1, "a", Told::Unknown)),
-                    (1, wrote(1, "b", Told::Unknown)),
+                    (0, wrote(1, "a", WriteResult::Unknown)),
+                    (1, wrote(1, "b", WriteResult::Unknown)),
                     (2, read(1, "a")),
                     (3, read(1, "b")),
                 ],
@@ -431,12 +451,12 @@ mod tests {
             ),
             (
                 "Lost",
-                vec![(0, wrote(1, "a", Told::Acknowledged)), (1, read(0, ""))],
+                vec![(0, wrote(1, "a", WriteResult::Acknowledged)), (1, read(0, ""))],
                 2,
             ),
         ];
-        for (name, done, rest) in faults {
-            let found = check(&one_after_another(done), Promise::Unchanged, rest);
+        for (name, done, quiescent_from) in faults {
+            let found = check(&one_after_another(done), Guarantee::Unchanged, quiescent_from);
             assert!(
                 found
                     .iter()
@@ -448,20 +468,23 @@ mod tests {
 
     #[test]
     fn only_a_concurrent_read_explains_a_conflict_of_a_sole_writer() {
-        let mut history = one_after_another(vec![(1, read(0, "")), (0, swapped(1, "a", Told::Conflict))]);
-        assert_eq!(check(&history, Promise::Unchanged, u64::MAX).len(), 1);
+        let mut history = one_after_another(vec![
+            (1, read(0, "")),
+            (0, swapped(1, "a", WriteResult::Conflict)),
+        ]);
+        assert_eq!(check(&history, Guarantee::Unchanged, u64::MAX).len(), 1);
         history[0].ended = history[1].ended;
-        assert_eq!(check(&history, Promise::Unchanged, u64::MAX), []);
+        assert_eq!(check(&history, Guarantee::Unchanged, u64::MAX), []);
     }
 
     #[test]
     fn where_nodes_come_and_go_less_is_promised() {
         let history = one_after_another(vec![
-            (0, swapped(1, "a", Told::Acknowledged)),
-            (1, swapped(1, "b", Told::Acknowledged)),
+            (0, swapped(1, "a", WriteResult::Acknowledged)),
+            (1, swapped(1, "b", WriteResult::Acknowledged)),
             (2, read(0, "")),
         ]);
-        assert_eq!(check(&history, Promise::Always, u64::MAX), []);
-        assert_eq!(check(&history, Promise::Unchanged, u64::MAX).len(), 2);
+        assert_eq!(check(&history, Guarantee::Always, u64::MAX), []);
+        assert_eq!(check(&history, Guarantee::Unchanged, u64::MAX).len(), 2);
     }
 }

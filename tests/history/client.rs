@@ -7,7 +7,7 @@ use kad_core::{Key, Keypair};
 use kad_net::WireAddress;
 use kad_node::{MutableOptions, Node, NodeError, PutOptions, Stored};
 
-use crate::check::{Did, History, Told, Version};
+use crate::check::{Action, History, Version, WriteResult};
 
 const SALT: &[u8] = b"history";
 
@@ -42,30 +42,30 @@ impl<A: WireAddress> Client<A> {
         let began = self.history.now();
         let found = self.node.get_mutable(&self.owner.public(), SALT).await?;
         let found = found.map(|found| Version::new(found.seq, found.value.to_vec()));
-        let did = Did::Read { found: found.clone() };
-        self.history.ended(self.number, began, did);
+        let action = Action::Read { found: found.clone() };
+        self.history.ended(self.number, began, action);
         Ok(found)
     }
 
     /// Writes a version, if there is none of this number or a later one.
-    pub(crate) async fn write(&self, seq: u64, value: &str) -> Told {
+    pub(crate) async fn write(&self, seq: u64, value: &str) -> WriteResult {
         self.put(seq, value, None).await
     }
 
     /// Writes a version if the one before it is there.
-    pub(crate) async fn swap(&self, seq: u64, value: &str) -> Told {
+    pub(crate) async fn swap(&self, seq: u64, value: &str) -> WriteResult {
         self.put(seq, value, Some(seq - 1)).await
     }
 
     /// Deletes the record, if there is no later version.
-    pub(crate) async fn delete(&self, seq: u64) -> Told {
+    pub(crate) async fn delete(&self, seq: u64) -> WriteResult {
         let began = self.history.now();
         let options = options(seq, None);
         let outcome = self.node.delete_mutable(&self.owner, SALT, options).await;
         self.ended(began, Version::deletion(seq), None, &outcome)
     }
 
-    async fn put(&self, seq: u64, value: &str, expected: Option<u64>) -> Told {
+    async fn put(&self, seq: u64, value: &str, expected: Option<u64>) -> WriteResult {
         let began = self.history.now();
         let options = options(seq, expected);
         let outcome = self.node.put_mutable(&self.owner, SALT, value, options).await;
@@ -78,19 +78,19 @@ impl<A: WireAddress> Client<A> {
         version: Version,
         expected: Option<u64>,
         outcome: &Result<Stored<A>, NodeError>,
-    ) -> Told {
-        let told = match outcome {
-            Ok(_) => Told::Acknowledged,
-            Err(NodeError::Conflict { .. }) => Told::Conflict,
-            Err(_) => Told::Unknown,
+    ) -> WriteResult {
+        let result = match outcome {
+            Ok(_) => WriteResult::Acknowledged,
+            Err(NodeError::Conflict { .. }) => WriteResult::Conflict,
+            Err(_) => WriteResult::Unknown,
         };
-        let did = Did::Write {
+        let action = Action::Write {
             version,
             expected,
-            told,
+            result,
         };
-        self.history.ended(self.number, began, did);
-        told
+        self.history.ended(self.number, began, action);
+        result
     }
 }
 

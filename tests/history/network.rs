@@ -32,7 +32,7 @@ pub(crate) fn address(number: usize) -> SocketAddr {
 
 impl World {
     /// The given number of nodes. A node that breaks the rules has its own judge.
-    pub(crate) async fn new(seed: u8, count: usize, judge: impl Fn() -> Option<PutRule>) -> Self {
+    pub(crate) async fn new(seed: u8, count: usize, put_rule: impl Fn() -> Option<PutRule>) -> Self {
         let mut world = Self {
             network: Network::new(seed.into(), Conditions::default()),
             nodes: Vec::new(),
@@ -40,13 +40,13 @@ impl World {
             owner: Keypair::from_secret(&[seed; 32]),
         };
         for _ in 0..count {
-            world.add(seed, judge()).await;
+            world.add(seed, put_rule()).await;
         }
         world
     }
 
     /// One more node, which joins through the first.
-    pub(crate) async fn add(&mut self, seed: u8, judge: Option<PutRule>) {
+    pub(crate) async fn add(&mut self, seed: u8, put_rule: Option<PutRule>) {
         let number = self.nodes.len();
         let mut secret = [seed; 32];
         secret[..8].copy_from_slice(&number.to_be_bytes());
@@ -68,8 +68,8 @@ impl World {
         if number > 0 {
             builder = builder.bootstrap(address(0));
         }
-        if let Some(judge) = judge {
-            builder = builder.judge(judge);
+        if let Some(put_rule) = put_rule {
+            builder = builder.judge(put_rule);
         }
         let node = builder.spawn_with(keypair, transport).await.unwrap();
         if number > 0 {
@@ -89,7 +89,7 @@ impl World {
     }
 
     /// Makes a node join again through another one.
-    pub(crate) async fn meet(&self, node: usize, other: usize) {
+    pub(crate) async fn rejoin(&self, node: usize, other: usize) {
         self.nodes[node]
             .bootstrap(&[address(other).into()])
             .await
@@ -98,19 +98,19 @@ impl World {
 
     /// Reads through each of the nodes until all has come to rest, and says when the last round of reads began; if they
     /// never agree, the beginning of everything, so that all that was ever read is held against them.
-    pub(crate) async fn rest(&self, nodes: impl Iterator<Item = usize>) -> u64 {
+    pub(crate) async fn converge(&self, nodes: impl Iterator<Item = usize>) -> u64 {
         // Each read meets only some of the holders and repairs in the background, so it may take more than one.
         let clients: Vec<Client<SocketAddr>> = nodes.map(|node| self.client(node)).collect();
         let mut before = Vec::new();
         for _ in 0..MAX_ROUNDS {
-            let rest = self.history.now();
+            let quiescent_from = self.history.now();
             let round = join_all(clients.iter().map(Client::read)).await;
             let round: Vec<_> = round
                 .into_iter()
                 .map(|found| found.expect("a node at rest reads"))
                 .collect();
             if round == before && round.iter().all(|found| *found == round[0]) {
-                return rest;
+                return quiescent_from;
             }
             before = round;
         }

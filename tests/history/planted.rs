@@ -7,31 +7,31 @@ use kad_core::record::put_status;
 use kad_core::{Kind, Verdict};
 use kad_store::store::PutRule;
 
-use crate::check::{Promise, Violation, check};
+use crate::check::{Guarantee, Violation, check};
 use crate::network::World;
 
 /// What a broken store keeps of the versions that it acknowledges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kept {
+enum Fault {
     /// The first.
-    First,
+    KeepsFirst,
     /// Whatever comes last, agreeing with every condition.
-    Last,
+    KeepsLast,
     /// None.
-    Nothing,
+    KeepsNothing,
     /// All but deletions.
-    Undeleted,
+    IgnoresDeletions,
 }
 
-fn broken(pinned: Kept) -> PutRule {
-    Arc::new(move |held, record, expected| match pinned {
+fn broken(fault: Fault) -> PutRule {
+    Arc::new(move |held, record, expected| match fault {
         _ if record.kind() != Kind::Mutable => put_status(held, record, expected),
-        Kept::First if held.is_none() => Verdict::Stored,
-        Kept::Last => Verdict::Stored,
+        Fault::KeepsFirst if held.is_none() => Verdict::Stored,
+        Fault::KeepsLast => Verdict::Stored,
         // Acknowledged, and not stored.
-        Kept::First | Kept::Nothing => Verdict::Unchanged,
-        Kept::Undeleted if record.is_tombstone() => Verdict::Unchanged,
-        Kept::Undeleted => put_status(held, record, expected),
+        Fault::KeepsFirst | Fault::KeepsNothing => Verdict::Unchanged,
+        Fault::IgnoresDeletions if record.is_tombstone() => Verdict::Unchanged,
+        Fault::IgnoresDeletions => put_status(held, record, expected),
     })
 }
 
@@ -39,8 +39,8 @@ fn broken(pinned: Kept) -> PutRule {
 const MAX_ROUNDS: u64 = 100;
 
 /// Runs racing compare-and-swap writers and one reader on stores with a planted fault, until the fault shows.
-async fn found_out(pinned: Kept) -> Vec<Violation> {
-    let world = World::new(41, 16, || Some(broken(pinned))).await;
+async fn violations_with(fault: Fault) -> Vec<Violation> {
+    let world = World::new(41, 16, || Some(broken(fault))).await;
     let writers = [2, 8].map(|node| world.client(node));
     for round in 1..=MAX_ROUNDS {
         let racing = writers.iter().enumerate();
@@ -49,45 +49,45 @@ async fn found_out(pinned: Kept) -> Vec<Violation> {
         )
         .await;
         world.client(12).read().await.unwrap();
-        let found = check(&world.history.operations(), Promise::Unchanged, u64::MAX);
+        let found = check(&world.history.operations(), Guarantee::Unchanged, u64::MAX);
         if !found.is_empty() {
             break;
         }
     }
-    let rest = world.rest([5, 11, 14].into_iter()).await;
-    check(&world.history.operations(), Promise::Unchanged, rest)
+    let quiescent_from = world.converge([5, 11, 14].into_iter()).await;
+    check(&world.history.operations(), Guarantee::Unchanged, quiescent_from)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_keeps_the_first_version_is_found_out() {
-    let found = found_out(Kept::First).await;
+async fn a_store_that_keeps_the_first_version_is_detected() {
+    let found = violations_with(Fault::KeepsFirst).await;
     let stale = |violation: &Violation| matches!(violation, Violation::Stale { .. });
     assert!(found.iter().any(stale), "{found:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_keeps_the_last_to_come_is_found_out() {
-    let found = found_out(Kept::Last).await;
+async fn a_store_that_keeps_the_last_write_is_detected() {
+    let found = violations_with(Fault::KeepsLast).await;
     let two =
         |violation: &Violation| matches!(violation, Violation::TwoWinners(..) | Violation::Stale { .. });
     assert!(found.iter().any(two), "{found:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_keeps_nothing_is_found_out() {
-    let found = found_out(Kept::Nothing).await;
+async fn a_store_that_keeps_nothing_is_detected() {
+    let found = violations_with(Fault::KeepsNothing).await;
     let lost = |violation: &Violation| matches!(violation, Violation::Lost(_));
     assert!(found.iter().any(lost), "{found:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_keeps_what_was_deleted_is_found_out() {
-    let world = World::new(42, 16, || Some(broken(Kept::Undeleted))).await;
+async fn a_store_that_ignores_deletions_is_detected() {
+    let world = World::new(42, 16, || Some(broken(Fault::IgnoresDeletions))).await;
     let writer = world.client(3);
     writer.write(1, "to be deleted").await;
     writer.delete(2).await;
-    let rest = world.rest([5, 11, 14].into_iter()).await;
-    let found = check(&world.history.operations(), Promise::Unchanged, rest);
+    let quiescent_from = world.converge([5, 11, 14].into_iter()).await;
+    let found = check(&world.history.operations(), Guarantee::Unchanged, quiescent_from);
     let lost = |violation: &Violation| matches!(violation, Violation::Lost(_));
     assert!(found.iter().any(lost), "{found:?}");
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 
-use crate::check::{Promise, Told, Version, check, tally};
+use crate::check::{Guarantee, Version, WriteResult, check, tally};
 use crate::network::{World, address};
 
 const NODES: usize = 24;
@@ -16,11 +16,11 @@ async fn readers_of_one_writer_meet_what_was_acknowledged_and_never_go_back() {
         let writer = world.client(1);
         let writing = async {
             for seq in 1..=20 {
-                let told = match seq % 4 {
+                let result = match seq % 4 {
                     0 if seq < 20 => writer.delete(seq).await,
                     _ => writer.write(seq, &format!("version {seq}")).await,
                 };
-                assert_eq!(told, Told::Acknowledged);
+                assert_eq!(result, WriteResult::Acknowledged);
             }
         };
         let readers = [3, 9, 14, 20].map(|node| world.client(node));
@@ -28,10 +28,10 @@ async fn readers_of_one_writer_meet_what_was_acknowledged_and_never_go_back() {
             while reader.read().await.unwrap().is_none_or(|found| found.seq < 20) {}
         }));
         join(writing, reading).await;
-        let rest = world.rest([2, 7, 23].into_iter()).await;
+        let quiescent_from = world.converge([2, 7, 23].into_iter()).await;
         let history = world.history.operations();
         assert_eq!(
-            check(&history, Promise::Unchanged, rest),
+            check(&history, Guarantee::Unchanged, quiescent_from),
             [],
             "seed {seed}: {:?}",
             tally(&history)
@@ -52,10 +52,10 @@ async fn at_most_one_concurrent_compare_and_swap_wins_each_time() {
             }
         }))
         .await;
-        let rest = world.rest([2, 8, 15, 21, 5, 11].into_iter()).await;
+        let quiescent_from = world.converge([2, 8, 15, 21, 5, 11].into_iter()).await;
         let history = world.history.operations();
         assert_eq!(
-            check(&history, Promise::Unchanged, rest),
+            check(&history, Guarantee::Unchanged, quiescent_from),
             [],
             "seed {seed}: {:?}",
             tally(&history)
@@ -72,7 +72,7 @@ async fn at_most_one_concurrent_compare_and_swap_wins_each_time() {
 async fn writers_that_race_on_both_sides_of_a_partition_end_in_one_value_everywhere() {
     let world = World::new(21, NODES, || None).await;
     let (left, right) = (world.client(1), world.client(NODES - 1));
-    assert_eq!(left.write(1, "before").await, Told::Acknowledged);
+    assert_eq!(left.write(1, "before").await, WriteResult::Acknowledged);
     world.network.partition((NODES / 2..NODES).map(address));
     join(
         async {
@@ -92,10 +92,10 @@ async fn writers_that_race_on_both_sides_of_a_partition_end_in_one_value_everywh
     for node in &world.nodes {
         let _ = node.closest(node.id().to_key()).await;
     }
-    let rest = world.rest(0..NODES).await;
+    let quiescent_from = world.converge(0..NODES).await;
     let history = world.history.operations();
     assert_eq!(
-        check(&history, Promise::Always, rest),
+        check(&history, Guarantee::Always, quiescent_from),
         [],
         "{:?}",
         tally(&history)
@@ -117,10 +117,10 @@ async fn while_nodes_come_and_go_no_reader_goes_back_and_the_end_is_the_same_for
             world.network.disconnect(address(4 + seq as usize));
             world.add(seed, None).await;
         }
-        let rest = world.rest([1, 3, 4].into_iter()).await;
+        let quiescent_from = world.converge([1, 3, 4].into_iter()).await;
         let history = world.history.operations();
         assert_eq!(
-            check(&history, Promise::Always, rest),
+            check(&history, Guarantee::Always, quiescent_from),
             [],
             "seed {seed}: {:?}",
             tally(&history)
@@ -135,7 +135,7 @@ async fn a_client_that_moves_to_nodes_with_an_older_version_keeps_and_spreads_th
     // The reader is no holder, and has nothing but its memory.
     let moving = here.clone().max_by_key(|&node| world.distance(node)).unwrap();
     let (writer, reader, far) = (world.client(1), world.client(moving), world.client(NODES - 1));
-    assert_eq!(writer.write(1, "known to all").await, Told::Acknowledged);
+    assert_eq!(writer.write(1, "known to all").await, WriteResult::Acknowledged);
     world.network.partition(there.clone().map(address));
     writer.write(2, "known here").await;
     let seq = |found: Option<Version>| found.map(|found| found.seq);
@@ -143,12 +143,12 @@ async fn a_client_that_moves_to_nodes_with_an_older_version_keeps_and_spreads_th
     assert_eq!(seq(far.read().await.unwrap()), Some(1));
     // The reader changes sides.
     world.network.partition(there.chain([moving]).map(address));
-    world.meet(moving, NODES - 1).await;
+    world.rejoin(moving, NODES - 1).await;
     assert_eq!(seq(reader.read().await.unwrap()), Some(2));
     // The reader brings it, without waiting for that itself.
     let brought = async { while seq(far.read().await.unwrap()) < Some(2) {} };
     let brought = tokio::time::timeout(Duration::from_secs(30), brought).await;
     assert!(brought.is_ok(), "the reader did not bring it");
     let history = world.history.operations();
-    assert_eq!(check(&history, Promise::Always, u64::MAX), []);
+    assert_eq!(check(&history, Guarantee::Always, u64::MAX), []);
 }

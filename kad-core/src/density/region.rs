@@ -130,7 +130,7 @@ impl Region {
     }
 
     /// Whether a node holds the record besides the k nearest: it is in the region and not within the cluster.
-    pub(crate) fn wants(&self, id: NodeId) -> bool {
+    pub(crate) fn is_extra_holder(&self, id: NodeId) -> bool {
         let distance = id.distance(self.key);
         let expected = self
             .network_size

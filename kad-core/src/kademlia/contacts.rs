@@ -92,9 +92,9 @@ impl<A: Address> Kademlia<A> {
 
     /// A peer could not be reached. The second attempt follows at once, so that dead contacts do not wait for the next
     /// lookup that passes.
-    pub(super) fn peer_failed(&mut self, contact: &Contact<A>, named_by: Referrers) {
+    pub(super) fn peer_failed(&mut self, contact: &Contact<A>, referrers: Referrers) {
         let until = self.now.monotonic + self.config.tuning.failed_peer_timeout;
-        self.liveness.insert(contact, Liveness::Down { named_by }, until);
+        self.liveness.insert(contact, Liveness::Down { referrers }, until);
         match self.table.on_failure(self.stale_before(), contact) {
             RemoveResult::Kept => self.probe(contact.clone()),
             RemoveResult::Removed { promoted } => self.on_removed(contact.id, promoted),

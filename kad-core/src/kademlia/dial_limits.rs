@@ -48,36 +48,37 @@ impl<A: Address> Kademlia<A> {
             return Dial::Now;
         }
         let hosts = contact.address.all_groups();
-        let for_namer = |namer| {
+        let for_referrer = |referrer| {
             let hosts = hosts.iter().flatten();
-            hosts.map(|groups| self.may_dial_host(groups, namer)).max()
+            hosts.map(|groups| self.may_dial_host(groups, referrer)).max()
         };
         referrers
             .each()
-            .map(for_namer)
+            .map(for_referrer)
             .min()
             .flatten()
             .unwrap_or(Dial::Now)
     }
 
     /// The same for one host and one naming peer; `None` is this node itself.
-    fn may_dial_host(&self, groups: &AddressGroups, namer: Option<NonZeroU64>) -> Dial {
+    fn may_dial_host(&self, groups: &AddressGroups, referrer: Option<NonZeroU64>) -> Dial {
         let is_at = |address: &A, group: Group| {
             let mut others = address.all_groups().into_iter().flatten();
             others.any(|other| group(&other) == group(groups))
         };
-        let is_named =
-            |referrers: Referrers| namer.map_or(referrers.is_empty(), |namer| referrers.includes(namer));
+        let is_referred = |referrers: Referrers| {
+            referrer.map_or(referrers.is_empty(), |referrer| referrers.includes(referrer))
+        };
         let failures = |group| {
             let down = self.liveness.down(self.now.monotonic);
             down.filter(|&(address, referrers)| {
-                namer.is_some() && is_named(referrers) && is_at(address, group)
+                referrer.is_some() && is_referred(referrers) && is_at(address, group)
             })
             .count()
         };
-        let dials = |group, of_any_namer: bool| {
+        let dials = |group, of_any_referrer: bool| {
             let dials = self.requests.values().filter(|request| {
-                (of_any_namer || is_named(request.referrers))
+                (of_any_referrer || is_referred(request.referrers))
                     && is_at(&request.contact.address, group)
                     && !self.is_in_table(&request.contact)
             });

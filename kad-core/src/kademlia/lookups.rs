@@ -75,11 +75,11 @@ impl<A: Address> Kademlia<A> {
     ) -> Lookup<A> {
         let local = self.local_id();
         if let Some(sparse) = first_sparse_bucket(&self.table, self.config.k)
-            && let Some(deepest) = self.table.closest_bucket()
+            && let Some(closest_bucket) = self.table.closest_bucket()
         {
             let bucket = local.distance(target).leading_zeros();
             self.maintenance
-                .on_lookup(bucket, self.now.monotonic, sparse, deepest);
+                .on_lookup(bucket, self.now.monotonic, sparse, closest_bucket);
         }
         // Contacts that failed once are being pinged. If all have failed, this node was offline, and they may be alive.
         let all_failed = self.table.contacts().all(|entry| entry.failures > 0);

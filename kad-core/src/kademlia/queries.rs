@@ -49,11 +49,11 @@ impl<A: Address> Kademlia<A> {
                 record,
                 expected,
                 pin,
-                quorum: enough,
+                quorum,
             } => {
                 let lookup = self.write_lookup(record.key(), record.replicas().of(k));
                 let policy = self.policy(usize::MAX, OFFER_THRESHOLD);
-                let task = StoreTask::new(record, expected, StoreReason::Publish { pin }, &policy, enough);
+                let task = StoreTask::new(record, expected, StoreReason::Publish { pin }, &policy, quorum);
                 (Task::Store(task), Some(lookup))
             }
             Command::StoreMany { mut records, pin } => {
@@ -61,7 +61,7 @@ impl<A: Address> Kademlia<A> {
                 let policy = self.policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
                 let (region, lookup) =
                     self.bulk_lookup(records.first().map_or_else(Key::default, Record::key));
-                let task = Publish::given(region, records, pin, policy);
+                let task = Publish::for_application(region, records, pin, policy);
                 (Task::Publish(task), Some(lookup))
             }
             Command::Bootstrap { mut contacts } => {
@@ -92,7 +92,7 @@ impl<A: Address> Kademlia<A> {
             _ => config.parallelism_near = self.config.alpha + 1,
         }
         let region = Region::new(key, self.config.k, self.density().for_sybil_defence());
-        let task = FindValueTask::new(request, read, region).held_by(self.holder_id());
+        let task = FindValueTask::new(request, read, region).with_holder_id(self.holder_id());
         (task, self.lookup_with(key, config, Vec::new()))
     }
 

@@ -63,8 +63,8 @@ impl<A: Address> Kademlia<A> {
             within: Prefix::ALL,
             after: None,
             own: false,
-            by: self.now.unix,
-            or_from: max_due_time(&self.config, self.now.unix),
+            due_by: self.now.unix,
+            or_due_from: max_due_time(&self.config, self.now.unix),
             limit: DUE_BATCH,
         };
         self.ask_store(Purpose::Scan, StoreOp::Due(due));
@@ -99,7 +99,7 @@ impl<A: Address> Kademlia<A> {
         }
         if capacity == 1 || tasks().any(|task| matches!(task, Task::Publish(task) if task.republishes(key))) {
             if record.expiry() <= now + 2 * RETRY_DELAY {
-                self.republish_alone(record);
+                self.republish_single(record);
             }
             return;
         }
@@ -109,18 +109,18 @@ impl<A: Address> Kademlia<A> {
             within: region,
             after: None,
             own: true,
-            by: now + self.config.republish_interval.min(lifetime) / EARLY_DIVISOR,
-            or_from: max_due_time(&self.config, now),
+            due_by: now + self.config.republish_interval.min(lifetime) / EARLY_DIVISOR,
+            or_due_from: max_due_time(&self.config, now),
             limit: MAX_RECORDS,
         };
         let policy = self.policy(MAX_REPUBLISH_BYTES, REPUBLISH_OFFER_THRESHOLD);
-        let task = Publish::due(due, now, policy);
+        let task = Publish::for_due_records(due, now, policy);
         let lookup = self.maintenance_lookup(target, self.config.k.saturating_mul(2));
         self.start(None, Task::Publish(task), Some(lookup));
     }
 
     /// Republishes a record with a lookup of its own.
-    fn republish_alone(&mut self, record: Record) {
+    fn republish_single(&mut self, record: Record) {
         let replicas = record.replicas().of(self.config.k);
         let lookup = self.lookup(record.key(), replicas, MAINTENANCE_PARALLELISM);
         let policy = self.policy(usize::MAX, REPUBLISH_OFFER_THRESHOLD);
@@ -132,7 +132,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn on_republished(&mut self, done: &Republish) {
         self.stats.regions_republished += 1;
         self.stats.records_republished += done.records;
-        self.stats.republish_lag = done.late_by;
+        self.stats.republish_lag = done.lag;
         for record in &done.expiring {
             self.emit(Event::RepublishDue(record.clone()));
         }
@@ -141,7 +141,7 @@ impl<A: Address> Kademlia<A> {
             self.refetch(key);
         }
         for record in done.unplaced.iter().take(self.republish_capacity()) {
-            self.republish_alone(record.clone());
+            self.republish_single(record.clone());
         }
         if done.has_store_failed {
             self.replication.postpone_scan(self.now.monotonic);
@@ -197,7 +197,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn policy(&self, bytes_in_flight: usize, offer_threshold: usize) -> PlacementPolicy {
         PlacementPolicy {
             k: self.config.k,
-            me: self.holder_id(),
+            holder_id: self.holder_id(),
             network_size: self.density().for_sybil_defence(),
             bytes_in_flight,
             offer_threshold,
@@ -256,14 +256,14 @@ impl<A: Address> Kademlia<A> {
     fn reschedule(&mut self, records: Vec<Record>, interval: Duration) {
         if !records.is_empty() {
             let entries = records.into_iter().map(StoreEntry::from).collect();
-            let due = self.now.unix + self.rng.shortened(interval);
+            let due = self.now.unix + self.rng.with_jitter(interval);
             self.put_others(Purpose::Reschedule, entries, due, None);
         }
     }
 
     /// The due time of a record of others that is stored now.
     pub(super) fn next_stray_check(&mut self) -> UnixTime {
-        self.now.unix + self.rng.shortened(stray_check_interval(&self.config))
+        self.now.unix + self.rng.with_jitter(stray_check_interval(&self.config))
     }
 
     /// Whether this node is sending records to their new holders of its own accord.

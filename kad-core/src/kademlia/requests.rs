@@ -21,9 +21,9 @@ impl<A: Address> Kademlia<A> {
         }
         // Only a lookup can ask another peer instead.
         let lookup = query.and_then(|query| self.queries.get(query)?.lookup.as_ref());
-        let was_suspect = lookup.is_some() && self.liveness.is_suspect(&contact, now);
-        if was_suspect {
-            deadlines = deadlines.for_suspect();
+        let was_unresponsive = lookup.is_some() && self.liveness.is_unresponsive(&contact, now);
+        if was_unresponsive {
+            deadlines = deadlines.for_unresponsive();
         }
         let referrers = match lookup {
             Some(lookup) if !self.is_in_table(&contact) => lookup.referrers(contact.id),
@@ -38,7 +38,7 @@ impl<A: Address> Kademlia<A> {
             sent: now,
             last_progress: now,
             deadlines,
-            was_suspect,
+            was_unresponsive,
             state: RequestState::Waiting,
             is_to_client: false,
         });
@@ -53,7 +53,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// The transport has proven the address of a peer, which replaces the one that other peers have named.
-    pub(super) fn on_proven(&mut self, handle: Handle, address: A) {
+    pub(super) fn on_address_verified(&mut self, handle: Handle, address: A) {
         if let Some(request) = self.requests.get_mut(handle) {
             request.contact.address = address;
         }

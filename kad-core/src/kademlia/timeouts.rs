@@ -61,7 +61,7 @@ impl<A: Address> Kademlia<A> {
                 query.requests.push(handle);
             }
         }
-        if request.was_suspect && !sent && before != RequestState::Sending {
+        if request.was_unresponsive && !sent && before != RequestState::Sending {
             // Another peer is asked at once, as if the request had not been queued.
             self.hedge(handle);
         }
@@ -86,7 +86,7 @@ impl<A: Address> Kademlia<A> {
         } else if self.may_abandon(handle) {
             let contact = self.requests[handle].contact.clone();
             self.abandon(handle);
-            self.mark_suspect(&contact);
+            self.mark_unresponsive(&contact);
         } else {
             let deadlines = &mut self.requests[handle].deadlines;
             deadlines.abandon = extended(idle).min(deadlines.fail);
@@ -98,8 +98,9 @@ impl<A: Address> Kademlia<A> {
     fn on_late(&mut self, handle: Handle) {
         let now = self.now.monotonic;
         let request = &self.requests[handle];
-        let (contact, kind, was_suspect) = (request.contact.clone(), request.kind, request.was_suspect);
-        if kind.waits_for_disk() && !was_suspect && self.is_delay_local(request) {
+        let (contact, kind, was_unresponsive) =
+            (request.contact.clone(), request.kind, request.was_unresponsive);
+        if kind.waits_for_disk() && !was_unresponsive && self.is_delay_local(request) {
             self.requests[handle].deadlines.hedge = extended(now.since(request.sent));
             return self.set_request_timer(handle);
         }
@@ -108,9 +109,12 @@ impl<A: Address> Kademlia<A> {
         if kind == RequestKind::Ping {
             // A late PING alone says little, but it is the second late response.
             if !self.requests.to(&contact, PendingRequest::is_hedged).is_empty() {
-                self.mark_suspect(&contact);
+                self.mark_unresponsive(&contact);
             }
-        } else if !was_suspect && self.liveness.is_suspect(&contact, now) && self.may_abandon(handle) {
+        } else if !was_unresponsive
+            && self.liveness.is_unresponsive(&contact, now)
+            && self.may_abandon(handle)
+        {
             // The peer became suspect after this was sent.
             self.abandon(handle);
         } else {
@@ -157,10 +161,10 @@ impl<A: Address> Kademlia<A> {
 
     /// A contact has not answered a PING in time, or another request for much longer. Until it answers or counts as
     /// down, queries do not wait for it.
-    fn mark_suspect(&mut self, contact: &Contact<A>) {
+    fn mark_unresponsive(&mut self, contact: &Contact<A>) {
         if !self.liveness.is_down(contact, self.now.monotonic) {
             let until = self.now.monotonic + self.config.tuning.timeouts.initial;
-            self.liveness.insert(contact, Liveness::Suspect, until);
+            self.liveness.insert(contact, Liveness::Unresponsive, until);
         }
         for handle in self.requests.to(contact, PendingRequest::is_hedged) {
             if self.may_abandon(handle) {

@@ -67,12 +67,17 @@ impl<A: PartialEq> Candidate<A> {
 
     /// Adds an address after the known ones, up to [`MAX_ADDRESSES`]. Each address group of peers may add one.
     fn add_address(&mut self, address: A, referrers: Referrers) {
-        let has_namer = |others: &Referrers| referrers.each().flatten().any(|namer| others.includes(namer));
+        let has_referrer = |others: &Referrers| {
+            referrers
+                .each()
+                .flatten()
+                .any(|referrer| others.includes(referrer))
+        };
         let has_added = self
             .addresses
             .iter()
             .flatten()
-            .any(|(_, others)| has_namer(others));
+            .any(|(_, others)| has_referrer(others));
         let mut known = self.addresses.iter_mut().flatten();
         if let Some((_, others)) = known.find(|(known, _)| *known == address) {
             others.add(referrers);

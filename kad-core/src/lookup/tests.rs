@@ -283,12 +283,12 @@ fn run_among_liars(lookup: &mut Lookup<u32>, honest: impl Fn(u64) -> bool) -> Ve
             return all;
         }
         for id in now {
-            let told = if honest(id) {
+            let closer = if honest(id) {
                 [10, 20, 30, 40]
             } else {
                 [200, 202, 204, 206]
             };
-            lookup.on_response(&far(id), told.map(far).into_iter());
+            lookup.on_response(&far(id), closer.map(far).into_iter());
             all.push(id);
         }
     }
@@ -336,8 +336,8 @@ fn dead_nodes_explain_a_sparse_result_only_up_to_half_of_k() {
     let mut lookup = with_path_check(MAX_PATHS);
     for id in asked(&mut lookup) {
         // The malicious nodes also return ids that do not exist.
-        let told = (50..80).chain([200, 202, 204, 206]).map(far);
-        lookup.on_response(&far(id), told);
+        let closer = (50..80).chain([200, 202, 204, 206]).map(far);
+        lookup.on_response(&far(id), closer);
     }
     loop {
         let now = asked(&mut lookup);

@@ -53,7 +53,7 @@ impl<A: Address> QueryTask<A> for Bootstrap {
         match lookup.next() {
             Step::Ask(contact) => QueryAction::find_node(contact, lookup),
             // A peer that has just died must not delay a node that the others know by now.
-            Step::Wait if !self.is_announced && lookup.waits_for_slow_peers_only() => {
+            Step::Wait if !self.is_announced && lookup.waits_only_for_late_peers() => {
                 QueryAction::AnnounceJoined
             }
             Step::Wait => QueryAction::Wait,

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
-use crate::task::{Hints, InvalidResponse, LocalOp, QueryAction, QueryEnd, QueryTask, record_query};
+use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask, record_query};
 use crate::{Address, Contact, Event, Key, Kind, Request, Response, StoreOp, StoreReply, outcome};
 
 /// A lookup of contacts. The default is that of a bucket refresh.
@@ -62,7 +62,7 @@ impl PeerRecordSearch {
     fn is_done<A: Address>(&self, lookup: &Lookup<A>) -> bool {
         self.local == LocalOp::Done
             && (self.newest.is_some() || lookup.has_answered(self.target.to_node_id()))
-            && lookup.waits_for_slow_peers_only()
+            && lookup.waits_only_for_late_peers()
     }
 }
 
@@ -85,12 +85,16 @@ impl<A: Address> QueryTask<A> for FindNode {
                 QueryAction::Ask(contact, Request::FindNode { target, peer_record })
             }
             Step::Wait => QueryAction::finish_if(search.is_some_and(|search| search.is_done(lookup))),
-            Step::Done if self.is_exact && lookup.is_answer_overdue() => QueryAction::Wait,
+            Step::Done if self.is_exact && lookup.is_response_overdue() => QueryAction::Wait,
             Step::Done => QueryAction::finish_if(search.is_none_or(|search| search.local == LocalOp::Done)),
         }
     }
 
-    fn on_response(&mut self, _: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
+    fn on_response(
+        &mut self,
+        _: &Contact<A>,
+        response: Response<A>,
+    ) -> Result<LookupUpdate<A>, InvalidResponse> {
         let Response::Nodes { closer, peer_record } = response else {
             return Err(InvalidResponse);
         };

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use crate::density::Region;
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
-use crate::task::{Hints, InvalidResponse, LocalOp, QueryAction, QueryEnd, QueryTask};
+use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Event, FindValue, Found, Holder, Kind, MAX_RECORDS, NodeId, Read, Request, Response,
     Source, StoreOp, StoreReply, Want, outcome,
@@ -32,7 +32,7 @@ pub(crate) struct FindValueTask<A> {
     request: FindValue,
     read: Read,
     /// This node's id, if this node stores for others: only then its own copy counts for a quorum.
-    me: Option<NodeId>,
+    holder_id: Option<NodeId>,
     local: LocalOp,
     records: Vec<Record>,
     holders: Vec<Holder<A>>,
@@ -60,7 +60,7 @@ impl<A: Address> FindValueTask<A> {
         Self {
             request,
             read,
-            me: None,
+            holder_id: None,
             local: LocalOp::NotStarted,
             records: Vec::new(),
             holders: Vec::new(),
@@ -72,14 +72,15 @@ impl<A: Address> FindValueTask<A> {
     }
 
     /// The same for a node that stores records for others and has this id.
-    pub(crate) fn held_by(self, me: Option<NodeId>) -> Self {
-        Self { me, ..self }
+    pub(crate) fn with_holder_id(self, holder_id: Option<NodeId>) -> Self {
+        Self { holder_id, ..self }
     }
 
     /// A part of the region is known: the nodes in it are asked too, a few at a time.
     fn ask_part(&mut self, lookup: &Lookup<A>, idle: bool) -> QueryAction<A> {
-        let wanted =
-            |contact: &Contact<A>| self.region.wants(contact.id) && !self.asked.contains(&contact.id);
+        let wanted = |contact: &Contact<A>| {
+            self.region.is_extra_holder(contact.id) && !self.asked.contains(&contact.id)
+        };
         match lookup.results().find(wanted) {
             Some(contact) if idle || !self.asked.len().is_multiple_of(REGION_PARALLELISM) => {
                 self.asked.push(contact.id);
@@ -91,8 +92,8 @@ impl<A: Address> FindValueTask<A> {
     }
 
     /// Whether an abandoned response may still come, to the first request or to one for a further page.
-    fn is_answer_overdue(&self, lookup: &Lookup<A>) -> bool {
-        lookup.is_answer_overdue() || !self.reading.is_empty()
+    fn is_response_overdue(&self, lookup: &Lookup<A>) -> bool {
+        lookup.is_response_overdue() || !self.reading.is_empty()
     }
 
     /// Whether a late response may change the outcome. If a quorum was not reached, the records found are enough: in a
@@ -118,7 +119,7 @@ impl<A: Address> FindValueTask<A> {
                 let nearest = self
                     .holders
                     .iter()
-                    .filter_map(|holder| peer_id(holder).or(self.me));
+                    .filter_map(|holder| peer_id(holder).or(self.holder_id));
                 nearest.filter(|id| lookup.is_among_nearest(*id)).count() >= holders
             }
             Read::Providers(_) => {
@@ -272,7 +273,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             Step::Ask(contact) if self.region.is_probing() => QueryAction::find_node(contact, lookup),
             Step::Ask(contact) => QueryAction::Ask(contact, Request::FindValue(self.request)),
             // No other peer is left to ask, so that late answers are worth waiting for.
-            Step::Done if self.wants_late_answers() && self.is_answer_overdue(lookup) => QueryAction::Wait,
+            Step::Done if self.wants_late_answers() && self.is_response_overdue(lookup) => QueryAction::Wait,
             Step::Done if self.region.is_probing() => self.ask_part(lookup, idle),
             Step::Done
                 if idle && self.read != Read::CountReplicas && self.region.has_clustered_results(lookup) =>
@@ -285,14 +286,18 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         }
     }
 
-    fn on_response(&mut self, from: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
+    fn on_response(
+        &mut self,
+        from: &Contact<A>,
+        response: Response<A>,
+    ) -> Result<LookupUpdate<A>, InvalidResponse> {
         match response {
             Response::Values { found, next, closer } => {
                 self.on_values(Some(from), found, next)?;
                 Ok(closer.into())
             }
             // The lookup of a part of the region sends FIND_NODE.
-            other => Hints::from_nodes(other),
+            other => LookupUpdate::from_nodes(other),
         }
     }
 

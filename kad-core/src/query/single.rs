@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
-use crate::task::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
+use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Contact, Event, Key, MAX_CLOSER, NodeId, Request, Response, outcome};
 
 /// A request that no other peer can answer.
@@ -43,7 +43,11 @@ impl<A: Address> QueryTask<A> for SingleRequest<A> {
         }
     }
 
-    fn on_response(&mut self, _: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
+    fn on_response(
+        &mut self,
+        _: &Contact<A>,
+        response: Response<A>,
+    ) -> Result<LookupUpdate<A>, InvalidResponse> {
         self.response = Some(response);
         Ok(Vec::new().into())
     }

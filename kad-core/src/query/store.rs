@@ -13,8 +13,8 @@ use crate::lookup::{Lookup, MIN_LATE_PEERS, Step};
 use crate::record::{Kind, Record};
 use crate::replication::PlacementPolicy;
 use crate::replication::replicas::{self, Next, Replicas};
-use crate::task::{Hints, InvalidResponse, LocalOp, NextRepublish, QueryAction, QueryEnd, QueryTask};
-use crate::{Address, Contact, Event, Key, NodeId, Request, Response, StoreEntry, StoreReply, Verdict};
+use crate::task::{InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask};
+use crate::{Address, Contact, Event, Key, NodeId, Request, Response, StoreEntry, StoreReply};
 
 #[derive(Debug)]
 pub(crate) struct StoreTask<A> {
@@ -24,7 +24,7 @@ pub(crate) struct StoreTask<A> {
     reason: StoreReason,
     local: LocalOp,
     /// This node's id, if this node stores for others.
-    me: Option<NodeId>,
+    holder_id: Option<NodeId>,
     /// The number of replicas that the record should have.
     wanted: usize,
     replicas: Replicas<A>,
@@ -64,7 +64,7 @@ impl<A: Address> StoreTask<A> {
             expected,
             reason,
             local: LocalOp::NotStarted,
-            me: policy.me,
+            holder_id: policy.holder_id,
             wanted,
             recipients: Vec::new(),
             quorum,
@@ -130,8 +130,8 @@ impl<A: Address> StoreTask<A> {
         if let Some(action) = lookup.results().find_map(|contact| self.follow_up_offer(contact)) {
             return action;
         }
-        self.replicas.is_local_holder = self.me.is_some_and(|me| {
-            let own = me.distance(lookup.target());
+        self.replicas.is_local_holder = self.holder_id.is_some_and(|holder_id| {
+            let own = holder_id.distance(lookup.target());
             let is_nearer = |contact: &Contact<A>| contact.id.distance(lookup.target()) < own;
             lookup.results().filter(is_nearer).count() < self.wanted
         });
@@ -150,8 +150,9 @@ impl<A: Address> StoreTask<A> {
 
     /// A part of the region is known: the nodes in it store the record too.
     fn complete_part(&mut self, lookup: &Lookup<A>, idle: bool) -> QueryAction<A> {
-        let is_missing =
-            |contact: &Contact<A>| self.region.wants(contact.id) && !self.replicas.contains(contact.id);
+        let is_missing = |contact: &Contact<A>| {
+            self.region.is_extra_holder(contact.id) && !self.replicas.contains(contact.id)
+        };
         match lookup.results().find(is_missing) {
             Some(contact) if self.replicas.len() < self.region.max_holders() => self.add_replica(contact),
             None if idle => QueryAction::probe_next_part(&mut self.region),
@@ -240,15 +241,19 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         }
     }
 
-    fn on_response(&mut self, from: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
+    fn on_response(
+        &mut self,
+        from: &Contact<A>,
+        response: Response<A>,
+    ) -> Result<LookupUpdate<A>, InvalidResponse> {
         match response {
             Response::Stored { verdicts, closer } => {
                 let verdict = *verdicts.first().ok_or(InvalidResponse)?;
                 self.replicas.on_verdict(from.id, verdict);
                 let is_excluded = verdict.declines_key();
-                Ok(Hints { closer, is_excluded })
+                Ok(LookupUpdate { closer, is_excluded })
             }
-            other => Hints::from_nodes(other),
+            other => LookupUpdate::from_nodes(other),
         }
     }
 

@@ -194,7 +194,7 @@ impl World {
         let reason = StoreReason::Publish { pin: false };
         let policy = PlacementPolicy {
             k: K,
-            me: None,
+            holder_id: None,
             network_size,
             bytes_in_flight: usize::MAX,
             offer_threshold: usize::MAX,
@@ -272,7 +272,7 @@ proptest! {
         let (read, found) = world.get(Read::First, Some(World::network_size()));
         prop_assert_eq!((found, read.parts), (0, 4));
         prop_assert!(read.requests <= 16 * K, "{} requests", read.requests);
-        let (census, _) = world.get(Read::CountReplicas, Some(World::network_size()));
-        prop_assert_eq!(census.parts, 0, "a census asks the nearest and no others");
+        let (count, _) = world.get(Read::CountReplicas, Some(World::network_size()));
+        prop_assert_eq!(count.parts, 0, "a census asks the nearest and no others");
     }
 }

@@ -21,19 +21,21 @@ const STRAGGLER_MIN_DELAY: Duration = Duration::from_secs(1);
 pub(super) struct TransferTimes(VecDeque<(Instant, Duration)>);
 
 impl TransferTimes {
-    pub(super) fn add(&mut self, sent: Instant, took: Duration) {
+    pub(super) fn add(&mut self, sent: Instant, elapsed: Duration) {
         if self.0.len() >= MAX_TRANSFER_TIMES {
             self.0.pop_front();
         }
-        self.0.push_back((sent, took));
+        self.0.push_back((sent, elapsed));
     }
 
     /// Whether a peer that was asked at `sent` and has not answered yet is slow. Only later requests are compared,
     /// because all of them wait for the same uplink.
     pub(super) fn is_slow(&self, sent: Instant, now: Instant) -> bool {
         let later = self.0.iter().filter(|(other, _)| *other >= sent);
-        let later = later.map(|&(_, took)| took);
-        let (count, sum) = later.fold((0, Duration::ZERO), |(count, sum), took| (count + 1, sum + took));
+        let later = later.map(|&(_, elapsed)| elapsed);
+        let (count, sum) = later.fold((0, Duration::ZERO), |(count, sum), elapsed| {
+            (count + 1, sum + elapsed)
+        });
         let age = now.since(sent);
         count >= MIN_RESPONSES && age >= STRAGGLER_MIN_DELAY && age >= STRAGGLER_FACTOR * sum / count as u32
     }

@@ -20,7 +20,7 @@ use core::mem;
 use crate::lookup::Lookup;
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::summary::{MAX_COMPARED, MAX_LISTED};
-use crate::task::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
+use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Difference, Duration, Event, Fingerprint, Instant, MAX_RECORD, NodeId, Record, Request,
     Response, Segment, StoreEntry, StoreOp, StoreReply, Verdict, outcome,
@@ -284,7 +284,11 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
         }
     }
 
-    fn on_response(&mut self, from: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
+    fn on_response(
+        &mut self,
+        from: &Contact<A>,
+        response: Response<A>,
+    ) -> Result<LookupUpdate<A>, InvalidResponse> {
         if let Some(session) = Session::awaiting(&mut self.sessions, from.id) {
             match (mem::replace(&mut session.state, State::Idle), response) {
                 (State::Comparing(segments), Response::Compared { differences }) => {

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
 use crate::message::MAX_RECORD_BYTES;
-use crate::task::{Hints, InvalidResponse, QueryAction, QueryTask, record_query};
+use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryTask, record_query};
 use crate::{
     Address, Contact, Found, Key, Kind, NodeId, Record, ReplyId, Request, Response, StoreEntry, StoreOp,
     StoreReply, UnixTime, Verdict,
@@ -131,7 +131,11 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
         }
     }
 
-    fn on_response(&mut self, from: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
+    fn on_response(
+        &mut self,
+        from: &Contact<A>,
+        response: Response<A>,
+    ) -> Result<LookupUpdate<A>, InvalidResponse> {
         let Response::Values { found, .. } = response else {
             return Err(InvalidResponse);
         };

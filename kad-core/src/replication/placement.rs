@@ -25,7 +25,7 @@ const MAX_FAILED_NODES: usize = 256;
 pub(crate) struct PlacementPolicy {
     pub(crate) k: usize,
     /// This node's id, if this node stores for others.
-    pub(crate) me: Option<NodeId>,
+    pub(crate) holder_id: Option<NodeId>,
     /// The estimated size of the network, to detect Sybil clusters.
     pub(crate) network_size: Option<NetworkSize>,
     /// No further STORE is sent while this number of bytes is in flight to the nodes of a region, because they fill the
@@ -272,8 +272,8 @@ impl<A: Address> RegionPlacement<A> {
         // If this node is one of the nearest, its replica counts.
         let last = nearest.get(replicas - 1).map(distance);
         let is_holder = policy
-            .me
-            .is_some_and(|me| last.is_none_or(|last| me.distance(key) < last));
+            .holder_id
+            .is_some_and(|holder_id| last.is_none_or(|last| holder_id.distance(key) < last));
         let at_least = usize::from(nearest.is_empty());
         nearest.truncate(replicas - usize::from(is_holder));
         let placed = &mut self.records[index];

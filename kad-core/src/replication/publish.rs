@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
 use crate::lookup::{Lookup, Step};
 use crate::message::MAX_RECORDS;
-use crate::task::{Hints, InvalidResponse, NextRepublish, QueryAction, QueryEnd, QueryTask};
+use crate::task::{InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Due, DueRecord, Duration, Event, Key, NodeId, Placement, Prefix, Record, Response,
     StoreOp, StoreReply, UnixTime, outcome,
@@ -100,7 +100,7 @@ pub(crate) struct Republish {
     /// Records that were published and rescheduled.
     pub(crate) records: u64,
     /// The longest delay after a due time.
-    pub(crate) late_by: Duration,
+    pub(crate) lag: Duration,
 }
 
 impl Republish {
@@ -116,7 +116,12 @@ impl Republish {
 
 impl<A: Address> Publish<A> {
     /// Publishes records of the application, and first those of a region.
-    pub(crate) fn given(region: Prefix, records: Vec<Record>, pin: bool, policy: PlacementPolicy) -> Self {
+    pub(crate) fn for_application(
+        region: Prefix,
+        records: Vec<Record>,
+        pin: bool,
+        policy: PlacementPolicy,
+    ) -> Self {
         let state = if pin { State::Pinning } else { State::LookingUp };
         let mut task = Self::new(Origin::Application { pin }, region, state, policy);
         records.into_iter().for_each(|record| task.placement.add(record));
@@ -124,7 +129,7 @@ impl<A: Address> Publish<A> {
     }
 
     /// Republishes the records of a region that `due` selects.
-    pub(crate) fn due(due: Due, now: UnixTime, policy: PlacementPolicy) -> Self {
+    pub(crate) fn for_due_records(due: Due, now: UnixTime, policy: PlacementPolicy) -> Self {
         let republish = Republish {
             next_page: due,
             started: now,
@@ -134,7 +139,7 @@ impl<A: Address> Publish<A> {
             outdated: Vec::new(),
             has_store_failed: false,
             records: 0,
-            late_by: Duration::ZERO,
+            lag: Duration::ZERO,
         };
         Self::new(Origin::Due(republish), due.within, State::LookingUp, policy)
     }
@@ -269,8 +274,8 @@ impl<A: Address> Publish<A> {
                 break;
             }
             republish.next_page.after = Some(record.slot());
-            let late_by = Duration::from_secs(republish.started.secs_since(due));
-            republish.late_by = republish.late_by.max(late_by);
+            let lag = Duration::from_secs(republish.started.secs_since(due));
+            republish.lag = republish.lag.max(lag);
             self.placement.add(record);
         }
         self.placement.assign_all();
@@ -348,13 +353,17 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         }
     }
 
-    fn on_response(&mut self, from: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
+    fn on_response(
+        &mut self,
+        from: &Contact<A>,
+        response: Response<A>,
+    ) -> Result<LookupUpdate<A>, InvalidResponse> {
         match response {
             Response::Stored { verdicts, .. } => {
                 self.placement.on_verdicts(from.id, &verdicts);
                 Ok(Vec::new().into())
             }
-            other => Hints::from_nodes(other),
+            other => LookupUpdate::from_nodes(other),
         }
     }
 

@@ -29,7 +29,7 @@ impl Deadlines {
 
     /// The same for a suspect peer: another one is asked at once, and the request is abandoned when one to a healthy
     /// peer would be hedged.
-    pub(crate) fn for_suspect(self) -> Self {
+    pub(crate) fn for_unresponsive(self) -> Self {
         Self {
             hedge: MIN_DELAY,
             abandon: self.hedge.max(MIN_DELAY),
@@ -79,17 +79,17 @@ pub(crate) struct TimeoutEstimator {
 
 impl TimeoutEstimator {
     /// Adds a response time; `expected` is the round trip of the contact if it is known.
-    pub(crate) fn sample(&mut self, took: Duration, expected: Option<Duration>) {
+    pub(crate) fn sample(&mut self, elapsed: Duration, expected: Option<Duration>) {
         match expected {
             Some(expected) => {
                 // Falls slowly, to remember how busy the network can get.
-                self.excess.sample_steadily(took.saturating_sub(expected));
-                self.known.sample(took);
+                self.excess.sample_steadily(elapsed.saturating_sub(expected));
+                self.known.sample(elapsed);
             }
             None => {
-                self.unknown.sample(took);
+                self.unknown.sample(elapsed);
                 // Lookups estimate the cost of candidates from it: it must not jump.
-                self.unknown_median.sample_steadily(took);
+                self.unknown_median.sample_steadily(elapsed);
                 self.samples = (self.samples + 1).min(MIN_SAMPLES);
             }
         }
@@ -305,9 +305,9 @@ mod tests {
         assert_eq!(ping.hedge, late - config.hedge_floor / 2);
         assert_eq!(ping.fail, config.store_floor / 8);
         assert_eq!((store.hedge, store.fail), (late, config.store_floor));
-        let suspect = store.for_suspect();
+        let unresponsive = store.for_unresponsive();
         assert_eq!(
-            (suspect.hedge, suspect.abandon, suspect.fail),
+            (unresponsive.hedge, unresponsive.abandon, unresponsive.fail),
             (MIN_DELAY, late, store.fail)
         );
     }

@@ -57,7 +57,7 @@ impl<A> Buckets<A> {
         self.exists
     }
 
-    pub(super) fn deepest(&self) -> Option<u32> {
+    pub(super) fn closest_bucket(&self) -> Option<u32> {
         let word = self.exists.iter().rposition(|&bits| bits != 0)?;
         Some(64 * word as u32 + 63 - self.exists[word].leading_zeros())
     }

@@ -66,7 +66,7 @@ impl<A: Address> TableEntry<A> {
         entry
     }
 
-    pub(super) fn answered(&mut self, now: Instant, contact: &Contact<A>, rtt: Option<Duration>) {
+    pub(super) fn on_response(&mut self, now: Instant, contact: &Contact<A>, rtt: Option<Duration>) {
         if self.contact.address != contact.address {
             self.contact.address = contact.address.clone();
             (self.rtt, self.deviation) = (0, Micros24::default());

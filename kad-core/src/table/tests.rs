@@ -165,7 +165,7 @@ fn two_consecutive_failures_remove_a_contact_and_promote_the_freshest_replacemen
 }
 
 #[test]
-fn no_number_of_failures_is_beyond_counting() {
+fn any_configured_number_of_failures_is_counted() {
     let mut table = full(2);
     table.config.failures = u8::MAX;
     let failed = (1..200).find(|_| table.on_failure(Instant::ZERO, &far(0)) != RemoveResult::Kept);
@@ -217,7 +217,7 @@ fn the_own_id_is_refused() {
 }
 
 #[test]
-fn an_id_without_its_work_is_refused() {
+fn an_id_that_does_not_solve_the_puzzle_is_refused() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(20, 4));
     for n in 0..100 {
         let worked = far(n).id.puzzle_bits() >= 4;
@@ -233,11 +233,11 @@ fn wide_buckets_take_more() {
     for n in 0..10 {
         for bucket in 0..3 {
             let contact = Contact::new(NodeId::from_limbs([1 << (63 - bucket), 0, 0, n]), TestAddress(1));
-            let room = table.bucket_len(bucket) < [5, 3, 2][bucket as usize];
-            assert_eq!(table.has_capacity(bucket), room);
+            let has_capacity = table.bucket_len(bucket) < [5, 3, 2][bucket as usize];
+            assert_eq!(table.has_capacity(bucket), has_capacity);
             assert_eq!(
                 table.on_response(at(n), &contact, None) == InsertResult::Added,
-                room
+                has_capacity
             );
         }
     }

@@ -373,7 +373,7 @@ impl Driven {
                 return;
             }
             2 => {
-                let running: Vec<_> = self.machine.running().iter().copied().collect();
+                let running: Vec<_> = self.machine.running_queries().iter().copied().collect();
                 let query = running.get(choices.below(running.len() + 1)).copied();
                 Input::Cancel {
                     query: query.unwrap_or(QueryId(0)),
@@ -387,7 +387,7 @@ impl Driven {
                 request: choices.request(),
             },
             5..8 => {
-                let asked: Vec<_> = self.machine.asked().keys().copied().collect();
+                let asked: Vec<_> = self.machine.pending_requests().keys().copied().collect();
                 let stale = RequestId((choices.below(3) as u64) << 32 | choices.below(5) as u64);
                 let id = asked
                     .get(choices.below(asked.len() + 1))
@@ -420,7 +420,7 @@ impl Driven {
                 }
             }
             8 | 9 => {
-                let storing: Vec<_> = self.machine.storing().collect();
+                let storing: Vec<_> = self.machine.pending_store_ops().collect();
                 let stale = StoreId((choices.below(3) as u64) << 32 | choices.below(3) as u64);
                 let id = storing
                     .get(choices.below(storing.len() + 1))
@@ -451,7 +451,7 @@ impl Driven {
     /// No peer answers any more: everything must time out.
     fn rest(&mut self) {
         for _ in 0..MAX_STEPS_TO_REST {
-            let storing = self.machine.storing().next();
+            let storing = self.machine.pending_store_ops().next();
             if let Some(id) = storing {
                 self.feed(Input::Store {
                     id,
@@ -459,7 +459,7 @@ impl Driven {
                 });
                 continue;
             }
-            if self.machine.running().is_empty() {
+            if self.machine.running_queries().is_empty() {
                 return;
             }
             let at = self.machine.deadline();
@@ -470,7 +470,7 @@ impl Driven {
         }
         panic!(
             "{:?} did not end: {:?}",
-            self.machine.running(),
+            self.machine.running_queries(),
             self.machine.machine().stats()
         );
     }
@@ -493,5 +493,5 @@ pub(crate) fn run(bytes: &[u8]) -> (u64, usize) {
         driven.step(&mut choices);
     }
     driven.rest();
-    (driven.machine.trace(), driven.machine.most_outputs())
+    (driven.machine.trace(), driven.machine.max_outputs())
 }

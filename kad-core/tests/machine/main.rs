@@ -59,9 +59,13 @@ fn the_clock_may_stand_at_the_end_of_time() {
     driven.query(Command::Bootstrap { contacts });
     driven.feed(Input::Timeout);
     assert_eq!(driven.machine.deadline(), Instant::MAX);
-    let query = *driven.machine.running().first().expect("it has not ended");
+    let query = *driven
+        .machine
+        .running_queries()
+        .first()
+        .expect("it has not ended");
     driven.feed(Input::Cancel { query });
-    assert!(driven.machine.asked().is_empty());
+    assert!(driven.machine.pending_requests().is_empty());
 }
 
 /// A machine that knows the contacts at the addresses 0 to `contacts`, half of them in each of two wide buckets.

@@ -396,7 +396,7 @@ fn a_bulk_that_is_cancelled_stores_no_more() {
         world.run_for(Duration::from_millis(1));
     }
     world.feed(7, kad_core::Input::Cancel { query });
-    assert!(world.nodes[7].machine.running().is_empty());
+    assert!(world.nodes[7].machine.running_queries().is_empty());
     world.run_for(Duration::from_secs(10));
     assert!(copies(&world) < 200 * 20, "all were stored all the same");
 }
@@ -463,7 +463,7 @@ fn pinned_records_that_no_peer_accepted_are_soon_stored_however_the_bulk_ended()
     let (_, query) = pin(&mut world, &records);
     while soon_due(&world, 7, &records) < 200 {
         world.run_for(Duration::from_millis(1));
-        assert!(!world.nodes[7].machine.running().is_empty());
+        assert!(!world.nodes[7].machine.running_queries().is_empty());
     }
     world.feed(7, kad_core::Input::Cancel { query });
     assert_eq!(soon_due(&world, 7, &records), 200);

@@ -32,8 +32,8 @@ fn lookups_survive_the_sudden_death_of_a_quarter() {
         let dead: Vec<u32> = (0..120).filter(|node| node % 4 == 3).collect();
         dead.iter().for_each(|&node| world.kill(node));
         for requester in (0..120).step_by(4) {
-            let (found, took) = found_of_nearest(&mut world, requester);
-            assert!(took < Duration::from_secs(20), "{took:?}");
+            let (found, elapsed) = found_of_nearest(&mut world, requester);
+            assert!(elapsed < Duration::from_secs(20), "{elapsed:?}");
             (right, all) = (right + found, all + 20);
         }
     }

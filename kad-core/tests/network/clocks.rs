@@ -75,10 +75,10 @@ fn a_node_whose_clock_is_a_quarter_of_an_hour_off_stores_and_reads_values() {
         // A signed one is refused by the right clocks if it was issued by one that is too far ahead, and lives until
         // its date if by one that is behind.
         let signed = version(3, 1, b"signed", its_now);
-        let judged = Record::verify(signed.as_raw().clone(), &rules(), world.unix());
+        let verified = Record::verify(signed.as_raw().clone(), &rules(), world.unix());
         match ahead > 0 {
-            true => assert_eq!(judged, Err(RecordError::FromTheFuture)),
-            false => assert_eq!(judged, Ok(signed)),
+            true => assert_eq!(verified, Err(RecordError::FromTheFuture)),
+            false => assert_eq!(verified, Ok(signed)),
         }
     }
 }

@@ -181,8 +181,8 @@ fn a_bootstrap_node_that_names_made_up_ids_at_the_addresses_of_holders_hides_non
     for n in 0..16 {
         let record = immutable(&[n as u8; 9], UnixTime::from_secs(BEGINNING), DAY);
         let contacts = vec![world.honest[7 * n % NODES].clone(), world.liar.clone()];
-        let (is_found, took) = world.finds(contacts, &record);
-        assert!(took < Duration::from_secs(2), "{took:?}");
+        let (is_found, elapsed) = world.finds(contacts, &record);
+        assert!(elapsed < Duration::from_secs(2), "{elapsed:?}");
         found += usize::from(is_found);
     }
     assert_eq!(found, 16);

@@ -8,7 +8,7 @@ use kad_core::{
 };
 
 use crate::records::{DAY, holds, immutable, put};
-use crate::repair::smuggle;
+use crate::repair::insert_directly;
 use crate::simulation::Simulation;
 
 const K: usize = 20;
@@ -61,7 +61,7 @@ fn after_ten_mode_changes_no_peer_routes_through_a_client() {
 }
 
 #[test]
-fn after_ten_changes_its_neighbourhood_knows_a_node_that_serves() {
+fn after_ten_mode_changes_its_neighbourhood_knows_a_server() {
     for seed in 710..716 {
         let (mut world, node) = with_mode_changes(seed, false);
         let id = world.id(node);
@@ -176,7 +176,7 @@ fn a_node_that_becomes_a_client_hands_off_what_it_alone_holds_and_keeps_its_own(
         .find(|&n| nearest(n))
         .expect("it is the nearest to some key");
     let last = immutable(&last.to_be_bytes(), now, DAY);
-    smuggle(&mut world, 7, &last);
+    insert_directly(&mut world, 7, &last);
     set_mode(&mut world, 7, true);
     world.run_for(Duration::from_secs(30));
     assert!((0..60).any(|node| node != 7 && holds(&world, node, &last)));
@@ -213,13 +213,13 @@ fn records_that_a_client_still_holds_for_others_go_to_the_nearest_nodes() {
         .into_iter()
         .find(|record| near(&world, record))
         .expect("it is near to some key");
-    smuggle(&mut world, 7, &left);
+    insert_directly(&mut world, 7, &left);
     world.run_for(Duration::from_secs(5 * 3600));
     assert!((0..60).any(|node| node != 7 && holds(&world, node, &left)));
 }
 
 #[test]
-fn a_node_that_serves_from_now_on_fetches_what_it_is_responsible_for() {
+fn a_new_server_fetches_the_records_that_it_is_responsible_for() {
     let mut world = Simulation::joined(724, 60, &Config::default());
     let mut config = Config::default();
     config.client_mode = true;

@@ -49,7 +49,7 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
         assert!(
             refused
                 .iter()
-                .all(|(who, why)| stores_nothing(who.address) && *why == Verdict::StoresNothing)
+                .all(|(peer, why)| stores_nothing(peer.address) && *why == Verdict::StoresNothing)
         );
         let copies = (0..90).filter(|&node| holds(&world, node, &record)).count();
         assert!(copies >= K, "{copies} copies");

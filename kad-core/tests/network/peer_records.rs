@@ -23,7 +23,7 @@ fn peer_record(owner: &Keypair, world: &Simulation, seq: u64, value: &[u8]) -> R
 }
 
 /// A network, and a node in client mode that has joined it.
-fn with_asker(seed: u64, nodes: usize) -> (Simulation, u32, Keypair) {
+fn with_client(seed: u64, nodes: usize) -> (Simulation, u32, Keypair) {
     let mut world = Simulation::joined(seed, nodes, &Config::default());
     let owner = Keypair::from_secret(&[seed as u8; 32]);
     let mut config = Config::default();
@@ -42,7 +42,7 @@ fn located(world: &mut Simulation, requester: u32, of: &Keypair) -> (Vec<Contact
 }
 
 /// Puts a record directly into one store, bypassing the protocol.
-fn smuggle(world: &mut Simulation, node: u32, record: &Record) {
+fn insert_directly(world: &mut Simulation, node: u32, record: &Record) {
     let now = world.unix();
     let op = StoreOp::Put {
         entries: vec![StoreEntry::from(record.clone())],
@@ -56,7 +56,7 @@ fn smuggle(world: &mut Simulation, node: u32, record: &Record) {
 
 #[test]
 fn a_node_that_is_in_no_table_is_found_by_its_id_from_everywhere() {
-    let (mut world, node, owner) = with_asker(801, 120);
+    let (mut world, node, owner) = with_client(801, 120);
     let peer_record = peer_record(&owner, &world, 5, b"behind relay 7");
     put(&mut world, node, &peer_record, true);
     for requester in (0..120).step_by(7) {
@@ -70,7 +70,7 @@ fn a_node_that_is_in_no_table_is_found_by_its_id_from_everywhere() {
 
 #[test]
 fn of_several_versions_of_a_peer_record_the_newest_is_returned() {
-    let (mut world, _, owner) = with_asker(802, 60);
+    let (mut world, _, owner) = with_client(802, 60);
     let (old, new) = (
         peer_record(&owner, &world, 5, b"old"),
         peer_record(&owner, &world, 6, b"new"),
@@ -81,11 +81,11 @@ fn of_several_versions_of_a_peer_record_the_newest_is_returned() {
         .take(20)
         .collect();
     for &holder in &nearest {
-        smuggle(&mut world, holder, &old);
+        insert_directly(&mut world, holder, &old);
     }
     assert_eq!(located(&mut world, 1, &owner).1, Some(old));
     // One of all of them knows better.
-    smuggle(&mut world, nearest[11], &new);
+    insert_directly(&mut world, nearest[11], &new);
     for requester in 0..10 {
         assert_eq!(located(&mut world, requester, &owner).1.as_ref(), Some(&new));
     }
@@ -97,7 +97,7 @@ fn of_several_versions_of_a_peer_record_the_newest_is_returned() {
         value: None,
     };
     let deleted = Record::mutable(&owner, &deleted, &rules(), world.unix()).unwrap();
-    smuggle(&mut world, nearest[3], &deleted);
+    insert_directly(&mut world, nearest[3], &deleted);
     assert_eq!(
         located(&mut world, 5, &owner).1,
         Some(deleted),
@@ -107,9 +107,9 @@ fn of_several_versions_of_a_peer_record_the_newest_is_returned() {
 
 #[test]
 fn a_peer_record_is_returned_only_for_its_exact_id_and_on_request() {
-    let (mut world, _, owner) = with_asker(803, 30);
+    let (mut world, _, owner) = with_client(803, 30);
     let peer_record = peer_record(&owner, &world, 5, b"here");
-    smuggle(&mut world, 3, &peer_record);
+    insert_directly(&mut world, 3, &peer_record);
     let key = owner.node_id().to_key();
     let mut ask = |target, peer_record| match world.serve(3, Request::FindNode { target, peer_record }) {
         Response::Nodes { closer, peer_record } => {
@@ -127,16 +127,16 @@ fn a_peer_record_is_returned_only_for_its_exact_id_and_on_request() {
 
 #[test]
 fn an_oversized_record_is_not_returned_as_a_peer_record() {
-    let (mut world, _, owner) = with_asker(804, 20);
+    let (mut world, _, owner) = with_client(804, 20);
     let overhead = peer_record(&owner, &world, 5, b"").as_bytes().len();
     let largest = peer_record(&owner, &world, 5, &vec![1; MAX_PEER_RECORD_BYTES - overhead]);
     for &holder in &[2, 3, 4] {
-        smuggle(&mut world, holder, &largest);
+        insert_directly(&mut world, holder, &largest);
     }
     assert_eq!(located(&mut world, 9, &owner).1, Some(largest));
     let larger = peer_record(&owner, &world, 6, &vec![1; MAX_PEER_RECORD_BYTES - overhead + 1]);
     for node in 0..20 {
-        smuggle(&mut world, node, &larger);
+        insert_directly(&mut world, node, &larger);
         assert!(holds(&world, node, &larger));
     }
     assert_eq!(
@@ -155,7 +155,7 @@ fn a_node_with_a_busy_store_returns_contacts_without_a_peer_record() {
     let mut world = Simulation::joined(805, 5, &config);
     let owner = Keypair::from_secret(&[9; 32]);
     let peer_record = peer_record(&owner, &world, 5, b"here");
-    smuggle(&mut world, 3, &peer_record);
+    insert_directly(&mut world, 3, &peer_record);
     let target = owner.node_id().to_key();
     let answer = world.serve(
         3,
@@ -175,7 +175,7 @@ fn a_node_without_contacts_still_checks_its_own_store() {
     let command = Command::Locate { id: owner.node_id() };
     assert!(world.ask::<outcome::Located<_>>(node, command).0.is_err());
     let peer_record = peer_record(&owner, &world, 5, b"here");
-    smuggle(&mut world, node, &peer_record);
+    insert_directly(&mut world, node, &peer_record);
     assert_eq!(located(&mut world, node, &owner), (Vec::new(), Some(peer_record)));
 }
 
@@ -191,7 +191,7 @@ fn a_peer_record_is_found_over_a_stalled_line() {
             world.nearest(key),
         );
         for &holder in &nearest[..20] {
-            smuggle(&mut world, holder, &peer_record);
+            insert_directly(&mut world, holder, &peer_record);
         }
         assert_eq!(
             located(&mut world, nearest[40], &owner).1,
@@ -214,7 +214,7 @@ fn a_quorum_read_over_a_stalled_line_finds_the_newest_version() {
         );
         let nearest = world.nearest(key);
         for (index, &holder) in nearest[..20].iter().enumerate() {
-            smuggle(&mut world, holder, if index < 3 { &old } else { &new });
+            insert_directly(&mut world, holder, if index < 3 { &old } else { &new });
         }
         let (kind, read) = (Kind::Mutable, Read::Quorum(5));
         let (outcome, _) = world.ask(nearest[40], Command::FindValue { key, kind, read });

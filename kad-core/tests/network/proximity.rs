@@ -38,17 +38,17 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
             fast += usize::from(entry.contact.address % 2 == 0);
         }
     }
-    let mut took = Duration::ZERO;
+    let mut elapsed = Duration::ZERO;
     for requester in 0..200 {
         let target = world.rng.key();
         let (outcome, stats) = world.ask(requester, Command::FindNode { target });
         assert!(matches!(outcome, Ok(outcome::Closest(closest)) if closest.len() == 8));
-        took += stats.elapsed;
+        elapsed += stats.elapsed;
     }
     eprintln!(
-        "share {share}: {fast} of {all} far contacts are fast, {swaps} swaps, 200 lookups took {took:?}"
+        "share {share}: {fast} of {all} far contacts are fast, {swaps} swaps, 200 lookups took {elapsed:?}"
     );
-    (100 * fast / all, took, swaps)
+    (100 * fast / all, elapsed, swaps)
 }
 
 #[test]

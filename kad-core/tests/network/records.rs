@@ -216,7 +216,7 @@ fn of_many_providers_each_is_found_about_as_often() {
 }
 
 #[test]
-fn a_census_counts_the_copies_and_brings_none() {
+fn a_count_of_replicas_transfers_no_records() {
     let mut world = Simulation::joined(204, 60, &Config::default());
     let now = world.unix();
     let record = version(1, 7, b"counted", now);
@@ -382,10 +382,10 @@ fn a_signed_record_that_is_not_renewed_is_not_republished_ever_more_often_and_ta
     let stats = world.nodes[5].machine.machine().stats();
     // It is stored again after 12, 18, 21 and nearly 24 hours, the others once each at the end of the day.
     assert!((3..=6 + 20).contains(&stats.records_republished), "{stats:?}");
-    let swept = stats.records_republished;
+    let republished = stats.records_republished;
     world.run_for(DAY);
     let stats = world.nodes[5].machine.machine().stats();
-    assert!(stats.records_republished - swept <= 2 * 20, "{stats:?}");
+    assert!(stats.records_republished - republished <= 2 * 20, "{stats:?}");
 }
 
 #[test]

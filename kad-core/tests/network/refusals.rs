@@ -286,16 +286,16 @@ fn a_rate_limited_writer_learns_which_peers_refused() {
             quorum: usize::MAX,
         };
         match world.ask(3, command).0 {
-            Ok(outcome::Stored { refused: who, .. }) => refused.push(who),
+            Ok(outcome::Stored { refused: peers, .. }) => refused.push(peers),
             other => panic!("{other:?}"),
         }
     }
     assert!(refused[..16].iter().all(Vec::is_empty), "{refused:?}");
     // Answers take a tenth of a second, so one more may have been let in meanwhile.
     let last = refused.last().map_or(0, Vec::len);
-    let too_often = refused
+    let rate_limited = refused
         .iter()
         .flatten()
         .all(|(_, verdict)| *verdict == Verdict::RateLimited);
-    assert!(last >= 10 && too_often, "{refused:?}");
+    assert!(last >= 10 && rate_limited, "{refused:?}");
 }

@@ -39,7 +39,7 @@ fn holders(world: &Simulation, record: &Record) -> usize {
 }
 
 /// Puts a record directly into one store, bypassing the protocol.
-pub(crate) fn smuggle(world: &mut Simulation, node: u32, record: &Record) {
+pub(crate) fn insert_directly(world: &mut Simulation, node: u32, record: &Record) {
     let entry = StoreEntry {
         record: Ok(record.clone()),
         expected: None,
@@ -108,7 +108,7 @@ fn a_newcomer_has_all_of_1500_large_records_ten_minutes_after_its_start() {
         })
         .collect();
     for record in &records {
-        (0..19).for_each(|node| smuggle(&mut world, node, record));
+        (0..19).for_each(|node| insert_directly(&mut world, node, record));
     }
     let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
@@ -227,7 +227,7 @@ fn of_versions_the_newest_spreads_to_all_holders_and_so_does_a_deletion() {
     let (first, second) = (version(1, 1, b"first", now), version(1, 2, b"second", now));
     put(&mut world, 5, &first, false);
     let nearest = world.nearest(first.key());
-    smuggle(&mut world, nearest[7], &second);
+    insert_directly(&mut world, nearest[7], &second);
     // The number of nodes that have it doubles about once an hour, after the first has found it.
     world.run_for(8 * HOUR);
     let newest = nearest[..20].iter().filter(|&&node| {
@@ -242,7 +242,7 @@ fn a_stray_record_reaches_the_responsible_nodes() {
     let mut world = Simulation::joined(506, 60, &Config::default());
     let record = immutable(b"astray", world.unix(), 2 * DAY);
     let unknown = *world.nearest(record.key()).last().expect("sixty nodes");
-    smuggle(&mut world, unknown, &record);
+    insert_directly(&mut world, unknown, &record);
     assert_eq!(holders(&world, &record), 0);
     // One of the nearest gets it after an hour, and so does each node that then asks a holder.
     world.run_for(16 * HOUR);

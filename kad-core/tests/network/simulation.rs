@@ -536,11 +536,11 @@ impl Simulation {
                 let uplink = &mut self.nodes[index as usize].uplink;
                 let delay = uplink.send(self.now, response_bytes(&response)) + self.delay();
                 let delay = delay + self.nodes[index as usize].remote;
-                let took = self.now.since(asked.sent) + delay;
+                let rtt = self.now.since(asked.sent) + delay;
                 let arrival = Arrival::Response {
                     id: asked.id,
                     response,
-                    rtt: asked.timed.then_some(took),
+                    rtt: asked.timed.then_some(rtt),
                 };
                 self.push(delay, asked.by, arrival);
             }

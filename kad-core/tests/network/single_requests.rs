@@ -19,11 +19,11 @@ fn contacts_of(
     target: Key,
 ) -> Vec<Contact<u32>> {
     let (outcome, stats) = world.ask(requester, Command::QueryPeer { contact, target });
-    let Ok(outcome::Contacts { closer, rtt: took }) = outcome else {
+    let Ok(outcome::Contacts { closer, rtt }) = outcome else {
         panic!("{outcome:?}");
     };
     assert_eq!((stats.requests, stats.failures), (1, 0));
-    assert!(took > Duration::ZERO && took <= 2 * world.longest_way, "{took:?}");
+    assert!(rtt > Duration::ZERO && rtt <= 2 * world.longest_way, "{rtt:?}");
     closer
 }
 
@@ -214,7 +214,7 @@ fn requests_to_one_host_are_limited_like_all_dials_to_unverified_addresses() {
         response,
         rtt,
     }));
-    let (closer, took) = (Vec::new(), Duration::from_millis(3));
-    assert_eq!(result, Some(Ok(outcome::Contacts { closer, rtt: took })));
+    let (closer, rtt) = (Vec::new(), Duration::from_millis(3));
+    assert_eq!(result, Some(Ok(outcome::Contacts { closer, rtt })));
     assert!(requester.ask(victim).is_some());
 }

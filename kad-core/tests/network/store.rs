@@ -84,7 +84,7 @@ impl TestStore {
                     asked.within.contains(slot.key)
                         && asked.after.is_none_or(|after| **slot > after)
                         && (held.own || !asked.own)
-                        && held.due <= asked.by
+                        && held.due <= asked.due_by
                         && held.record.expiry() > now
                 });
                 let due = due.take(asked.limit).map(|(_, held)| DueRecord {

@@ -2,14 +2,14 @@
 
 use kad_core::{Kind, Source, Verdict};
 
-use super::quotas::{ALICE, BOB, around_zero, from, numbers, own_put, provider_at};
+use super::quotas::{ALICE, BOB, from, limits_at_zero, numbers, own_put, provider_at};
 use super::samples::{Samples, key};
 use super::{Limits, Open, Scan, Tested, rule, same, unlimited};
 
 pub(super) fn farthest(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(Limits {
         max_records: 4,
-        ..around_zero()
+        ..limits_at_zero()
     }));
     let far = 1 << 63;
     for number in [far, 5, 9] {
@@ -45,11 +45,11 @@ pub(super) fn farthest(samples: &Samples, open: Open<'_>) {
     );
 }
 
-pub(super) fn ends_first(samples: &Samples, open: Open<'_>) {
+pub(super) fn expires_first(samples: &Samples, open: Open<'_>) {
     let ends = |number, issued| samples.provider(number, key(100), issued, Some(b"here"));
     let mut store = Tested(open(Limits {
         max_records: 3,
-        ..around_zero()
+        ..limits_at_zero()
     }));
     for (number, issued) in [(2, 8), (3, 6), (4, 7)] {
         store.keep(&ends(number, issued));
@@ -73,7 +73,7 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
     let payload = b"here".len();
     let mut store = Tested(open(Limits {
         max_bytes: 10 * size as u64,
-        ..around_zero()
+        ..limits_at_zero()
     }));
     for number in 10..20 {
         store.keep(&small(number));
@@ -112,10 +112,10 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
     );
 }
 
-pub(super) fn own_stay(samples: &Samples, open: Open<'_>) {
+pub(super) fn own_never_evicted(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(Limits {
         max_records: 2,
-        ..around_zero()
+        ..limits_at_zero()
     }));
     let far = |number: u64| provider_at(samples, key(1000 + number));
     for number in 0..20 {
@@ -142,7 +142,7 @@ pub(super) fn own_stay(samples: &Samples, open: Open<'_>) {
 pub(super) fn shares(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(Limits {
         max_records: 6,
-        ..around_zero()
+        ..limits_at_zero()
     }));
     let mut put = |number, source| store.put_with(from(&provider_at(samples, key(number)), source));
     for (number, source) in [

@@ -155,7 +155,7 @@ pub(super) fn reopen(samples: &Samples, open: Open<'_>) {
     same(&store.usage(), &Usage::default(), "nothing is left to count");
 }
 
-pub(super) fn nothing_half(samples: &Samples, open: Open<'_>) {
+pub(super) fn atomic_flush(samples: &Samples, open: Open<'_>) {
     let mut held = Vec::new();
     for round in 0..6u64 {
         let mut store = Tested(open(unlimited()));

@@ -22,11 +22,11 @@ use self::samples::Samples;
 type Open<'a> = &'a mut dyn FnMut(Limits) -> Store;
 
 macro_rules! rules {
-    ($($module:ident { $($rule:ident: $prove:ident,)* })*) => {
+    ($($module:ident { $($rule:ident: $test:ident,)* })*) => {
         mod in_memory {
             $($(#[test]
             fn $rule() {
-                super::prove_in_memory(super::$module::$prove);
+                super::run_in_memory(super::$module::$test);
             })*)*
         }
 
@@ -34,7 +34,7 @@ macro_rules! rules {
         mod in_redb {
             $($(#[test]
             fn $rule() {
-                super::prove_in_redb(super::$module::$prove);
+                super::run_in_redb(super::$module::$test);
             })*)*
         }
     };
@@ -50,7 +50,7 @@ rules! {
         an_own_record_stays_own_until_it_is_removed: own,
         an_older_version_can_be_stored_after_a_removal: remove,
         records_of_all_sizes_are_read_as_they_were_put: bytes,
-        only_damaged_records_are_discarded: discard,
+        only_damaged_records_are_removed_as_damaged: remove_damaged,
     }
     timing {
         records_expire_in_order_up_to_a_limit: expiry,
@@ -74,7 +74,7 @@ rules! {
         readers_see_only_the_last_flush: visibility,
         usage_counts_the_stored_records: usage,
         the_last_flush_survives_an_unclean_stop: reopen,
-        no_partial_change_survives_an_unclean_stop: nothing_half,
+        no_partial_change_survives_an_unclean_stop: atomic_flush,
         the_indexes_survive_an_unclean_stop: indexes,
     }
     limits {
@@ -84,7 +84,7 @@ rules! {
         lowered_limits_remove_no_records: lowered,
     }
     quotas {
-        own_records_have_separate_limits: own_apart,
+        own_records_have_separate_limits: own_limits,
         own_records_have_a_limit_of_bytes: own_bytes,
         each_sender_has_a_limit_of_records: senders,
         each_sender_has_a_limit_of_bytes: sender_bytes,
@@ -93,28 +93,28 @@ rules! {
     }
     evicting {
         a_full_store_evicts_the_farthest_record_for_a_nearer_one: farthest,
-        of_one_key_the_record_that_expires_first_is_evicted: ends_first,
+        of_one_key_the_record_that_expires_first_is_evicted: expires_first,
         a_full_store_evicts_enough_bytes_or_nothing: bytes,
-        own_records_are_never_evicted: own_stay,
+        own_records_are_never_evicted: own_never_evicted,
         a_sender_beyond_its_share_evicts_only_its_own_records: shares,
         senders_share_a_full_key_evenly: fair_shares,
     }
 }
 
-fn prove_in_memory(prove: fn(&Samples, Open<'_>)) {
+fn run_in_memory(test: fn(&Samples, Open<'_>)) {
     let backend = Arc::new(MemoryBackend::default());
     let mut open = |limits| Store::open(backend.clone(), limits).expect("memory can be read");
-    prove(&Samples::new(), &mut open);
+    test(&Samples::new(), &mut open);
 }
 
 #[cfg(feature = "redb")]
-fn prove_in_redb(prove: fn(&Samples, Open<'_>)) {
+fn run_in_redb(test: fn(&Samples, Open<'_>)) {
     let folder = tempfile::tempdir().expect("a folder can be made");
     let mut open = |limits| {
         let backend = kad_store::RedbBackend::open(folder.path().join("records"), &Default::default());
         Store::open(backend.expect("the file can be opened"), limits).expect("the file can be read")
     };
-    prove(&Samples::new(), &mut open);
+    test(&Samples::new(), &mut open);
 }
 
 /// Panics with the rule unless it holds.

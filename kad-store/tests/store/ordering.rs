@@ -370,21 +370,21 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
     }
 }
 
-pub(super) fn discard(samples: &Samples, open: Open<'_>) {
+pub(super) fn remove_damaged(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let record = samples.numbered(1);
-    let discard = |store: &mut Tested| {
+    let remove_damaged = |store: &mut Tested| {
         let discarded = store.0.remove_damaged(&record.slot());
         discarded.expect("discard answered an error")
     };
-    rule(!discard(&mut store), "what is not there is not discarded");
+    rule(!remove_damaged(&mut store), "what is not there is not discarded");
     store.keep(&record);
     rule(
-        !discard(&mut store),
+        !remove_damaged(&mut store),
         "what is not flushed is not discarded, as it is whole",
     );
     store.flush();
-    rule(!discard(&mut store), "what can be read is not discarded");
+    rule(!remove_damaged(&mut store), "what can be read is not discarded");
     same(
         &store.flushed(&record).raw,
         record.as_raw(),

@@ -9,7 +9,7 @@ pub(super) const ALICE: Source = Source::new(1);
 pub(super) const BOB: Source = Source::new(2);
 
 /// Limits of a node at the beginning of the key space, so that what is far from it has a great key.
-pub(super) fn around_zero() -> Limits {
+pub(super) fn limits_at_zero() -> Limits {
     Limits {
         local_id: Some(NodeId::default()),
         ..unlimited()
@@ -44,7 +44,7 @@ pub(super) fn numbers(store: &Tested) -> Vec<u64> {
         .collect()
 }
 
-pub(super) fn own_apart(samples: &Samples, open: Open<'_>) {
+pub(super) fn own_limits(samples: &Samples, open: Open<'_>) {
     let size = samples.numbered(0).as_bytes().len() as u64;
     let mut store = Tested(open(Limits {
         max_records: 1,
@@ -248,7 +248,7 @@ pub(super) fn eviction_stats(samples: &Samples, open: Open<'_>) {
         max_records_per_source: 1,
         max_providers_per_key: 1,
         max_own_records: 0,
-        ..around_zero()
+        ..limits_at_zero()
     }));
     let at = |number| provider_at(samples, key(number));
     store.put_with(from(&at(20), ALICE));
@@ -264,7 +264,7 @@ pub(super) fn eviction_stats(samples: &Samples, open: Open<'_>) {
     store.put(&at(30));
     store.flush();
     let stats = store.0.eviction_stats();
-    let told = [
+    let counts = [
         stats.evicted,
         stats.displaced,
         stats.full_store,
@@ -273,7 +273,7 @@ pub(super) fn eviction_stats(samples: &Samples, open: Open<'_>) {
         stats.full_own,
     ];
     same(
-        &told,
+        &counts,
         &[1; 6],
         "a store tells what it gave up and what it refused, by reason",
     );
@@ -284,7 +284,7 @@ pub(super) fn after_reopening(samples: &Samples, open: Open<'_>) {
         max_records: 3,
         max_records_per_source: 2,
         max_own_records: 1,
-        ..around_zero()
+        ..limits_at_zero()
     };
     let mut store = Tested(open(limits));
     store.put_with(own_put(&provider_at(samples, key(50))));

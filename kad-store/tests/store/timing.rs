@@ -149,8 +149,8 @@ pub(super) fn renewal(samples: &Samples, open: Open<'_>) {
         let ask = Due {
             within: Prefix::ALL,
             after: None,
-            by: now,
-            or_from: now + week,
+            due_by: now,
+            or_due_from: now + week,
             limit: 10,
             own: true,
         };
@@ -189,9 +189,9 @@ pub(super) fn due(samples: &Samples, open: Open<'_>) {
         store.scan(Scan::all(7).due_by(NOW)).len() == 1,
         "a record is due at its due time",
     );
-    let or_from = Scan::all(7).due_by(at(3)).or_from(at(48));
+    let or_due_from = Scan::all(7).due_by(at(3)).or_due_from(at(48));
     same(
-        &store.scan(or_from).len(),
+        &store.scan(or_due_from).len(),
         &6,
         "what a clock that was ahead has dated is due as well",
     );

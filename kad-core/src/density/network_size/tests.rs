@@ -308,7 +308,7 @@ fn samples_lie_evenly_in_the_space() {
 }
 
 #[test]
-fn the_oldest_sample_makes_room() {
+fn the_oldest_sample_is_dropped() {
     let mut samples = Samples::new();
     for found in 1..=2 * MAX_SAMPLES {
         samples.take(Instant::ZERO, found.min(K - 1), K, Distance::ZERO, 0);

@@ -18,7 +18,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(5);
 const START: UnixTime = UnixTime::from_secs(1_000_000);
 
 /// The machine and its driver.
-struct Bench {
+struct Harness {
     machine: Kademlia<u32>,
     now: Now,
     out: Outbox<u32>,
@@ -37,7 +37,7 @@ struct Bench {
     ended: BTreeMap<QueryId, Event<u32>>,
 }
 
-impl Bench {
+impl Harness {
     /// Knows every peer and its round-trip time.
     fn new() -> Self {
         let config = Config {
@@ -48,7 +48,7 @@ impl Bench {
             monotonic: Instant::ZERO,
             unix: START,
         };
-        let mut bench = Self {
+        let mut harness = Self {
             machine: Kademlia::new(NodeId::default(), Arc::new(config), 1, now),
             now,
             out: Outbox::new(),
@@ -63,12 +63,12 @@ impl Bench {
         };
         for _ in 0..10 {
             for n in 1..=CONTACTS {
-                let _ = bench.run::<outcome::Pong<_>>(Command::Ping { contact: contact(n) });
+                let _ = harness.run::<outcome::Pong<_>>(Command::Ping { contact: contact(n) });
             }
         }
-        assert_eq!(bench.machine.table().len() as u64, CONTACTS);
-        bench.pings.clear();
-        bench
+        assert_eq!(harness.machine.table().len() as u64, CONTACTS);
+        harness.pings.clear();
+        harness
     }
 
     /// Runs a command to its end.
@@ -125,7 +125,7 @@ impl Bench {
                         let sent = Input::Progress { id, sent: true };
                         self.coming.insert((left, id.0), sent);
                     }
-                    let (took, response) = match request {
+                    let (elapsed, response) = match request {
                         Request::Ping => (
                             ROUND_TRIP,
                             Response::Pong {
@@ -161,7 +161,7 @@ impl Bench {
                     };
                     let rtt = Some(ROUND_TRIP);
                     let input = Input::Response { id, response, rtt };
-                    self.coming.insert((left + took, id.0), input);
+                    self.coming.insert((left + elapsed, id.0), input);
                 }
                 Output::Event(event) => {
                     self.ended.extend(event.ended().map(|ended| (ended.query, event)));
@@ -182,12 +182,12 @@ impl Bench {
     }
 
     /// The same with any record, until the given number of the nearest nodes hold it.
-    fn store(&mut self, record: Record, enough: usize) -> (Vec<NodeId>, Duration) {
+    fn store(&mut self, record: Record, quorum: usize) -> (Vec<NodeId>, Duration) {
         let (outcome, stats) = self.run(Command::Store {
             record,
             expected: None,
             pin: false,
-            quorum: enough,
+            quorum,
         });
         let Ok(outcome::Stored { holders, .. }) = outcome else {
             panic!("{outcome:?}")
@@ -240,21 +240,21 @@ fn late() -> Duration {
 
 #[test]
 fn a_put_next_to_the_dead_waits_until_a_store_and_a_ping_are_late() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let ids = nearest(record(b"one").key());
-    bench.dead.extend([ids[0], ids[5]]);
-    let (mut holders, took) = bench.put(b"one");
+    harness.dead.extend([ids[0], ids[5]]);
+    let (mut holders, elapsed) = harness.put(b"one");
     holders.sort_by_key(|id| id.distance(record(b"one").key()));
     let living: Vec<_> = ids
         .iter()
         .copied()
-        .filter(|id| !bench.dead.contains(id))
+        .filter(|id| !harness.dead.contains(id))
         .collect();
     assert_eq!(holders[..K], living[..K]);
-    assert!(took <= 2 * late() + 4 * ROUND_TRIP, "{took:?}");
+    assert!(elapsed <= 2 * late() + 4 * ROUND_TRIP, "{elapsed:?}");
     // It is not marked as dead yet: a slow peer has half a second to answer a PING.
     for id in &ids[..K] {
-        let entry = bench
+        let entry = harness
             .machine
             .table()
             .get(*id)
@@ -265,36 +265,36 @@ fn a_put_next_to_the_dead_waits_until_a_store_and_a_ping_are_late() {
 
 /// Stores at three quarters of the nearest, three of which are dead; how long that took.
 fn early_end(record: Record) -> Duration {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let ids = nearest(record.key());
-    bench.dead.extend(&ids[4..7]);
-    let (holders, took) = bench.store(record, 3 * K / 4);
-    let told = holders.iter().filter(|id| ids[..K + 3].contains(id)).count();
-    assert!(told >= 3 * K / 4, "{holders:?}");
-    took
+    harness.dead.extend(&ids[4..7]);
+    let (holders, elapsed) = harness.store(record, 3 * K / 4);
+    let acknowledged = holders.iter().filter(|id| ids[..K + 3].contains(id)).count();
+    assert!(acknowledged >= 3 * K / 4, "{holders:?}");
+    elapsed
 }
 
 #[test]
 fn an_early_end_of_a_put_waits_for_the_dead_until_they_are_late() {
-    let took = early_end(record(b"one"));
-    assert!(took <= late() + 5 * ROUND_TRIP, "{took:?}");
+    let elapsed = early_end(record(b"one"));
+    assert!(elapsed <= late() + 5 * ROUND_TRIP, "{elapsed:?}");
 }
 
 #[test]
-fn an_early_end_of_a_versioned_put_waits_until_they_are_suspected() {
-    let took = early_end(version(b"one"));
+fn an_early_end_of_a_versioned_put_waits_until_dead_peers_are_unresponsive() {
+    let elapsed = early_end(version(b"one"));
     let pinged = ROUND_TRIP + Config::default().tuning.timeouts.hedge_floor / 2;
-    assert!(took > late() + pinged - ROUND_TRIP, "{took:?}");
-    assert!(took <= late() + pinged + 5 * ROUND_TRIP, "{took:?}");
+    assert!(elapsed > late() + pinged - ROUND_TRIP, "{elapsed:?}");
+    assert!(elapsed <= late() + pinged + 5 * ROUND_TRIP, "{elapsed:?}");
 }
 
 #[test]
 fn the_next_put_does_not_wait_for_a_peer_that_was_late_once() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let ids = nearest(record(b"one").key());
-    bench.dead.extend([ids[1], ids[2], ids[3]]);
-    let (_, first) = bench.put(b"one");
-    let (holders, second) = bench.put(b"one");
+    harness.dead.extend([ids[1], ids[2], ids[3]]);
+    let (_, first) = harness.put(b"one");
+    let (holders, second) = harness.put(b"one");
     assert_eq!(holders.len(), K);
     assert!(
         second <= late() + ROUND_TRIP && second < first,
@@ -303,74 +303,79 @@ fn the_next_put_does_not_wait_for_a_peer_that_was_late_once() {
 }
 
 #[test]
-fn a_suspect_that_lives_is_a_holder_like_any_other() {
-    let mut bench = Bench::new();
+fn a_live_peer_that_was_unresponsive_is_a_holder_like_any_other() {
+    let mut harness = Harness::new();
     let ids = nearest(record(b"one").key());
-    bench.dead.insert(ids[1]);
-    bench.put(b"one");
-    let suspect = bench.machine.table().get(ids[1]).expect("kept").contact;
-    assert!(bench.machine.liveness.is_suspect(suspect, bench.now.monotonic));
-    bench.dead.clear();
-    let (mut holders, took) = bench.put(b"one");
+    harness.dead.insert(ids[1]);
+    harness.put(b"one");
+    let unresponsive = harness.machine.table().get(ids[1]).expect("kept").contact;
+    assert!(
+        harness
+            .machine
+            .liveness
+            .is_unresponsive(unresponsive, harness.now.monotonic)
+    );
+    harness.dead.clear();
+    let (mut holders, elapsed) = harness.put(b"one");
     holders.sort_by_key(|id| id.distance(record(b"one").key()));
     assert_eq!(holders[..K], ids[..K]);
-    assert!(took <= 2 * ROUND_TRIP, "{took:?}");
-    assert_eq!(bench.machine.liveness.iter(bench.now.monotonic).count(), 0);
+    assert!(elapsed <= 2 * ROUND_TRIP, "{elapsed:?}");
+    assert_eq!(harness.machine.liveness.iter(harness.now.monotonic).count(), 0);
 }
 
 #[test]
 fn a_peer_with_a_slow_disk_is_not_dead_and_another_peer_also_gets_the_record() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let ids = nearest(record(b"one").key());
-    bench.disks.insert(ids[2], Duration::from_millis(900));
-    bench.disks.insert(ids[3], Duration::from_millis(900));
-    let (mut holders, took) = bench.put(b"one");
+    harness.disks.insert(ids[2], Duration::from_millis(900));
+    harness.disks.insert(ids[3], Duration::from_millis(900));
+    let (mut holders, elapsed) = harness.put(b"one");
     holders.sort_by_key(|id| id.distance(record(b"one").key()));
     assert_eq!(holders[..K], ids[..K], "they are waited for");
     assert!(holders.contains(&ids[K]), "as if one of two were dead");
-    assert!(took > Duration::from_millis(900), "{took:?}");
-    assert_eq!(bench.machine.stats().failures, 0);
+    assert!(elapsed > Duration::from_millis(900), "{elapsed:?}");
+    assert_eq!(harness.machine.stats().failures, 0);
 }
 
 #[test]
 fn no_peer_is_marked_unresponsive_while_all_disks_are_slow() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let ids = nearest(record(b"one").key());
     for id in &ids {
-        bench.disks.insert(*id, Duration::from_millis(150));
+        harness.disks.insert(*id, Duration::from_millis(150));
     }
-    let (holders, _) = bench.put(b"one");
+    let (holders, _) = harness.put(b"one");
     assert_eq!(holders.len(), K);
-    assert_eq!(bench.pings, []);
-    assert_eq!(bench.machine.stats().hedges, 0);
+    assert_eq!(harness.pings, []);
+    assert_eq!(harness.machine.stats().hedges, 0);
 }
 
 #[test]
-fn one_question_to_a_suspect_waits_as_long_as_ever() {
-    let mut bench = Bench::new();
+fn a_single_request_to_an_unresponsive_peer_has_the_usual_timeout() {
+    let mut harness = Harness::new();
     let key = record(b"one").key();
     let ids = nearest(key);
-    bench.dead.insert(ids[0]);
-    bench.put(b"one");
-    let contact = *bench.machine.table().get(ids[0]).expect("kept").contact;
-    let (outcome, stats) = bench.run::<outcome::Contacts<_>>(Command::QueryPeer { contact, target: key });
+    harness.dead.insert(ids[0]);
+    harness.put(b"one");
+    let contact = *harness.machine.table().get(ids[0]).expect("kept").contact;
+    let (outcome, stats) = harness.run::<outcome::Contacts<_>>(Command::QueryPeer { contact, target: key });
     assert!(outcome.is_err(), "{outcome:?}");
     assert!(stats.elapsed > 2 * late(), "{stats:?}");
 }
 
 #[test]
 fn while_the_own_uplink_is_the_queue_nothing_is_late() {
-    let mut bench = Bench::new();
-    let before = bench.machine.stats();
+    let mut harness = Harness::new();
+    let before = harness.machine.stats();
     // Ten times as long as a query may take without progress.
     let takes = 10 * crate::QUERY_TIMEOUT / K as u32;
-    bench.uplink = Some(takes.min(Duration::from_secs(29)));
+    harness.uplink = Some(takes.min(Duration::from_secs(29)));
     for _ in 0..3 {
-        let (mut holders, _) = bench.put(b"one");
+        let (mut holders, _) = harness.put(b"one");
         holders.sort_by_key(|id| id.distance(record(b"one").key()));
         assert_eq!(holders, nearest(record(b"one").key())[..K]);
     }
-    let after = bench.machine.stats();
+    let after = harness.machine.stats();
     assert_eq!(
         (
             after.hedges,
@@ -389,9 +394,9 @@ fn while_the_own_uplink_is_the_queue_nothing_is_late() {
 
 #[test]
 fn an_uplink_that_stands_still_is_no_fault_of_the_peers() {
-    let mut bench = Bench::new();
-    bench.uplink = Some(Duration::from_secs(100_000));
-    let (outcome, stats) = bench.run::<outcome::Stored<_>>(Command::Store {
+    let mut harness = Harness::new();
+    harness.uplink = Some(Duration::from_secs(100_000));
+    let (outcome, stats) = harness.run::<outcome::Stored<_>>(Command::Store {
         record: record(b"one"),
         expected: None,
         pin: false,
@@ -399,23 +404,29 @@ fn an_uplink_that_stands_still_is_no_fault_of_the_peers() {
     });
     assert!(outcome.is_err(), "{outcome:?}");
     assert!(stats.elapsed < Duration::from_secs(400), "{stats:?}");
-    assert_eq!(bench.machine.table().len() as u64, CONTACTS);
-    assert!(bench.machine.table().contacts().all(|entry| entry.failures == 0));
+    assert_eq!(harness.machine.table().len() as u64, CONTACTS);
+    assert!(
+        harness
+            .machine
+            .table()
+            .contacts()
+            .all(|entry| entry.failures == 0)
+    );
 }
 
 #[test]
 fn a_read_with_no_peer_left_to_ask_waits_for_late_answers() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let key = record(b"one").key();
     for n in 1..=CONTACTS {
-        bench.dead.insert(contact(n).id);
+        harness.dead.insert(contact(n).id);
     }
     // The only one that lives holds the value, and is slower than anything that was seen before.
     let holder = nearest(key)[K / 2];
-    bench.dead.remove(&holder);
-    bench.disks.insert(holder, Duration::from_millis(1_500));
+    harness.dead.remove(&holder);
+    harness.disks.insert(holder, Duration::from_millis(1_500));
     let (kind, read) = (Kind::Immutable, Read::First);
-    let (outcome, stats) = bench.run(Command::FindValue { key, kind, read });
+    let (outcome, stats) = harness.run(Command::FindValue { key, kind, read });
     assert!(
         matches!(&outcome, Ok(outcome::Found { records, .. }) if records.len() == 1),
         "{outcome:?} {stats:?}"
@@ -424,15 +435,15 @@ fn a_read_with_no_peer_left_to_ask_waits_for_late_answers() {
 
 #[test]
 fn a_lookup_of_the_closest_waits_for_the_dead_no_longer_than_a_ping_takes() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let target = record(b"one").key();
     let ids = nearest(target);
-    bench.dead.extend([ids[0], ids[5]]);
-    let (outcome, stats) = bench.run(Command::FindNode { target });
+    harness.dead.extend([ids[0], ids[5]]);
+    let (outcome, stats) = harness.run(Command::FindNode { target });
     let Ok(outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}")
     };
-    let living = ids.iter().filter(|id| !bench.dead.contains(id)).take(K);
+    let living = ids.iter().filter(|id| !harness.dead.contains(id)).take(K);
     assert!(
         living.eq(closest.iter().map(|contact| &contact.id)),
         "{closest:?}"
@@ -444,14 +455,14 @@ fn a_lookup_of_the_closest_waits_for_the_dead_no_longer_than_a_ping_takes() {
 #[test]
 fn a_store_waits_for_a_shared_uplink_only_while_its_queue_advances() {
     for advances in [true, false] {
-        let mut bench = Bench::new();
-        bench.uplink = Some(Duration::from_millis(100));
-        bench.free = bench.now.monotonic + Duration::from_secs(95);
+        let mut harness = Harness::new();
+        harness.uplink = Some(Duration::from_millis(100));
+        harness.free = harness.now.monotonic + Duration::from_secs(95);
         if advances {
-            bench.shared_until = bench.free;
+            harness.shared_until = harness.free;
         }
-        let began = bench.now.monotonic;
-        let (stored, _) = bench.run::<outcome::Stored<_>>(Command::Store {
+        let began = harness.now.monotonic;
+        let (stored, _) = harness.run::<outcome::Stored<_>>(Command::Store {
             record: record(b"one"),
             expected: None,
             pin: false,
@@ -459,7 +470,7 @@ fn a_store_waits_for_a_shared_uplink_only_while_its_queue_advances() {
         });
         assert_eq!(stored.is_ok(), advances);
         assert_eq!(
-            bench.now.monotonic.since(began) > Duration::from_secs(95),
+            harness.now.monotonic.since(began) > Duration::from_secs(95),
             advances
         );
     }

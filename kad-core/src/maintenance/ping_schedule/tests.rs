@@ -157,7 +157,7 @@ proptest! {
     }
 
     #[test]
-    fn those_that_are_quiet_are_asked_once_in_an_interval(seed: u64, contacts in 1usize..600) {
+    fn idle_contacts_are_pinged_once_in_an_interval(seed: u64, contacts in 1usize..600) {
         let mut model = Model::new(seed);
         (0..contacts).for_each(|_| model.add(Behaviour::Alive));
         model.run(2 * REFRESH);
@@ -183,7 +183,7 @@ fn an_active_contact_is_never_pinged() {
 }
 
 #[test]
-fn those_that_were_heard_of_at_the_same_moment_are_asked_in_rounds() {
+fn contacts_that_were_seen_at_the_same_moment_are_pinged_in_rounds() {
     let mut schedule = PingSchedule::new(REFRESH, Instant::ZERO);
     let mut last_seen = [Instant::from_micros(7); 20].to_vec();
     let mut rounds = Vec::new();

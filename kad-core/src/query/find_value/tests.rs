@@ -7,7 +7,7 @@ use crate::lookup::LookupConfig;
 use crate::{Announcement, Key, Keypair, NetworkId, Parameters, Rules, UnixTime};
 
 #[test]
-fn a_census_takes_no_records() {
+fn a_count_of_replicas_accepts_no_records() {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
     let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
@@ -111,7 +111,7 @@ fn honest(records: &[Record], asked: &FindValue, limit: usize) -> (Vec<Found>, O
 }
 
 #[test]
-fn a_reading_goes_round_once_wherever_it_begins() {
+fn a_read_wraps_around_once_wherever_it_begins() {
     let (key, records) = providers(50);
     let ids = records.iter().map(|record| record.slot().provider);
     let starts = ids.chain([
@@ -140,7 +140,7 @@ fn a_reading_goes_round_once_wherever_it_begins() {
 }
 
 #[test]
-fn a_reading_goes_on_behind_pages_whose_records_have_all_ended() {
+fn a_read_continues_after_pages_whose_records_have_all_expired() {
     let (key, records) = providers(50);
     let live = records[41].slot().provider;
     // Nothing but one record of the fifty is alive.
@@ -164,7 +164,7 @@ fn a_reading_goes_on_behind_pages_whose_records_have_all_ended() {
 }
 
 #[test]
-fn a_holder_that_never_ends_is_left_when_it_has_gone_round() {
+fn endless_pages_of_a_holder_are_read_until_they_wrap_around() {
     let (key, records) = providers(50);
     let start = NodeId::from_limbs([1 << 63; 4]);
     // Always one record, and always the next one.
@@ -228,10 +228,11 @@ fn a_quorum_counts_holders_among_the_nearest_and_no_others() {
     let seeds = (1..=10).map(|n| contact(n).into());
     let config = LookupConfig::new(4, 3, 1);
     // This node is farther from the key than four others.
-    let me = contact(7).id;
-    let lookup = Lookup::new(me, key, config, seeds);
+    let holder_id = contact(7).id;
+    let lookup = Lookup::new(holder_id, key, config, seeds);
     let region = Region::new(key, 4, None);
-    let mut task = FindValueTask::<u32>::new(request, Read::Quorum(2), region).held_by(Some(me));
+    let mut task =
+        FindValueTask::<u32>::new(request, Read::Quorum(2), region).with_holder_id(Some(holder_id));
     let hold = |task: &mut FindValueTask<u32>, from: Option<u64>| {
         let digest = Found::Digest {
             seq: 1,

@@ -54,9 +54,9 @@ fn sum(records: &[Record]) -> Fingerprint {
     )
 }
 
-/// Fetches from two peers in turn that both hold `all`. The local store is empty and takes its verdicts from `judge`.
+/// Fetches from two peers in turn that both hold `all`. The local store is empty and takes its verdicts from `verdict_of`.
 /// Returns the number of records requested from each peer.
-fn pulled(all: &[Record], judge: impl Fn(usize) -> Verdict) -> [usize; 2] {
+fn pulled(all: &[Record], verdict_of: impl Fn(usize) -> Verdict) -> [usize; 2] {
     let sessions = [LEFT, NEXT].map(|peer| (peer, vec![Prefix::ALL.into()]));
     let mut task = AntiEntropy::new(Direction::Pull, vec![sessions.to_vec()], true);
     let (mut fetched, mut put) = ([0, 0], 0);
@@ -80,7 +80,7 @@ fn pulled(all: &[Record], judge: impl Fn(usize) -> Verdict) -> [usize; 2] {
                 task.on_fetched(peer.id, given.cloned().collect());
             }
             QueryAction::PutOthers { .. } => {
-                task.on_store_reply(StoreReply::Put((0..put).map(&judge).collect()));
+                task.on_store_reply(StoreReply::Put((0..put).map(&verdict_of).collect()));
             }
             QueryAction::Finish => return fetched,
             other => panic!("{other:?}"),

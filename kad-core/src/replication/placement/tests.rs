@@ -20,12 +20,12 @@ fn record(number: u64, bytes: usize) -> Record {
     Record::immutable(&value, end, &rules, now).expect("a small value")
 }
 
-fn placement(seed: u64, nodes: usize, me: bool) -> RegionPlacement<u32> {
+fn placement(seed: u64, nodes: usize, holder_id: bool) -> RegionPlacement<u32> {
     let mut rng = Rng::new(seed);
     let mut id = || NodeId::from_limbs([(); 4].map(|()| rng.next_u64()));
     let policy = PlacementPolicy {
         k: K,
-        me: me.then(&mut id),
+        holder_id: holder_id.then(&mut id),
         network_size: None,
         bytes_in_flight: usize::MAX,
         offer_threshold: usize::MAX,
@@ -142,11 +142,11 @@ proptest! {
     fn the_nearest_that_live_get_each_record_once_in_stores_that_are_small_enough(
         seed: u64,
         nodes in 0_usize..12,
-        me: bool,
+        holder_id: bool,
         dead in prop::collection::vec(any::<bool>(), 12),
         sizes in prop::collection::vec(prop_oneof![1_usize..100, 20_000_usize..60_000], 1..100),
     ) {
-        let mut placement = placement(seed, nodes, me);
+        let mut placement = placement(seed, nodes, holder_id);
         for (number, size) in sizes.iter().enumerate() {
             placement.add(record(number as u64, *size));
         }
@@ -195,7 +195,7 @@ proptest! {
 fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is_known() {
     let policy = PlacementPolicy {
         k: K,
-        me: None,
+        holder_id: None,
         network_size: None,
         bytes_in_flight: usize::MAX,
         offer_threshold: usize::MAX,

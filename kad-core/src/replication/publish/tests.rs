@@ -26,13 +26,13 @@ fn region(record: &Record) -> Prefix {
 fn task(records: Vec<Record>, pin: bool) -> Publish<u32> {
     let policy = PlacementPolicy {
         k: K,
-        me: None,
+        holder_id: None,
         network_size: None,
         bytes_in_flight: usize::MAX,
         offer_threshold: usize::MAX,
         quorum: K,
     };
-    Publish::given(region(&records[0]), records, pin, policy)
+    Publish::for_application(region(&records[0]), records, pin, policy)
 }
 
 fn node(n: u32) -> Contact<u32> {

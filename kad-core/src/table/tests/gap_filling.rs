@@ -19,7 +19,7 @@ fn apart(out: &Contact<TestAddress>) -> InsertResult<TestAddress> {
 }
 
 /// How many contacts each region of a bucket has.
-fn spread(table: &RoutingTable<TestAddress>, bucket: u32) -> [usize; 4] {
+fn region_sizes(table: &RoutingTable<TestAddress>, bucket: u32) -> [usize; 4] {
     let mut counts = [0; 4];
     for known in table.live.bucket(bucket) {
         counts[(known.contact.id.to_limbs()[0] << (bucket + 1) >> 62) as usize] += 1;
@@ -30,7 +30,7 @@ fn spread(table: &RoutingTable<TestAddress>, bucket: u32) -> [usize; 4] {
 #[test]
 fn a_contact_from_an_empty_region_replaces_one_from_a_dense_region() {
     let mut table = settled();
-    assert_eq!(spread(&table, 0), [4, 0, 0, 0]);
+    assert_eq!(region_sizes(&table, 0), [4, 0, 0, 0]);
     // Once the replacement cache is full, an unknown peer of an occupied region is not worth a PING.
     for n in 20..24 {
         assert!(waits(&table.on_response(at(n), &from(0, 0, n), None)));
@@ -40,7 +40,7 @@ fn a_contact_from_an_empty_region_replaces_one_from_a_dense_region() {
         table.on_response(at(31), &from(2, 0, 31), None),
         apart(&from(0, 0, 3))
     );
-    assert_eq!(spread(&table, 0), [3, 0, 1, 0]);
+    assert_eq!(region_sizes(&table, 0), [3, 0, 1, 0]);
     // Of 100, 110 and 120 ms.
     assert_eq!(
         table.on_response(at(33), &from(3, 0, 33), None),
@@ -182,7 +182,7 @@ proptest! {
         for (step, (region, bucket, n, rtt)) in answers.into_iter().enumerate() {
             let rtt = Duration::from_micros(rtt);
             let _ = table.on_response(at(100 + step as u64), &from(region, bucket, n), Some(rtt));
-            let now = [0, 1].map(|bucket| spread(&table, bucket));
+            let now = [0, 1].map(|bucket| region_sizes(&table, bucket));
             for (before, now) in before.iter().flatten().zip(now.iter().flatten()) {
                 prop_assert!(*before == 0 || *now > 0);
             }

@@ -136,17 +136,17 @@ impl Model {
             return None;
         }
         let bucket = &self.live[&index];
-        let crowd = |position: usize| {
+        let region_size = |position: usize| {
             let region = Self::region(config, index, bucket[position].contact.id);
             self.in_region(config, index, region)
         };
         let open = self.open(config, index).into_iter();
-        open.filter(|&position| crowd(position) > 1)
+        open.filter(|&position| region_size(position) > 1)
             .max_by_key(|&position| {
                 (
                     bucket[position].failures > 0,
                     bucket[position].rtt,
-                    crowd(position),
+                    region_size(position),
                     position,
                 )
             })
@@ -371,10 +371,10 @@ pub(super) fn actions() -> impl Strategy<Value = Vec<Action>> {
 pub(super) fn configs() -> impl Strategy<Value = TableConfig> {
     let wide = prop::collection::vec(1..6u16, 0..3);
     let sizes = (1..4usize, wide, 0..4usize, 0..8usize, 0..=100u8, any::<bool>());
-    sizes.prop_map(|(k, wide, replacements, neighbourhood, share, spread)| {
+    sizes.prop_map(|(k, wide, replacements, neighbourhood, share, fill_gaps)| {
         let mut config = TableConfig::new(k, 0);
         (config.wide, config.replacements, config.neighbourhood) = (wide, replacements, neighbourhood);
-        (config.proximity_share, config.fill_gaps) = (share, spread);
+        (config.proximity_share, config.fill_gaps) = (share, fill_gaps);
         config.groups = GroupLimits {
             narrow_per_bucket: 1,
             narrow_per_table: 3,

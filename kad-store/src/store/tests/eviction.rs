@@ -93,9 +93,9 @@ fn a_large_record_fits_although_the_farthest_records_are_small() {
     let small = (0..100).map(|nth| (provider_at(far_from(node, nth)), BOB));
     let records: Vec<_> = large.chain(small).collect();
     let base = holding(&records);
-    let room = bytes(&records);
+    let capacity = bytes(&records);
     let limits = Limits {
-        max_bytes: room,
+        max_bytes: capacity,
         local_id: Some(node),
         ..Limits::default()
     };
