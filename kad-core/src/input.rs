@@ -44,9 +44,9 @@ pub enum Input<A> {
     ///
     /// A driver that queues large requests for the node's own uplink passes `sent: false` at once, and `sent: true`
     /// when the peer's host has acknowledged the last byte. In between, the request has no deadline as long as any
-    /// request makes progress, or `sent: false` is repeated within 30 s because other users of the uplink make progress.
-    /// Afterwards its deadlines start. While a large response arrives, `sent: true` may be repeated: it marks the peer as
-    /// slow, not as unresponsive. Unknown and ended ids are ignored.
+    /// request makes progress, or `sent: false` is repeated within 30 s because other users of the uplink make
+    /// progress. Afterwards its deadlines start. While a large response arrives, `sent: true` may be repeated: it marks
+    /// the peer as slow, not as unresponsive. Unknown and ended ids are ignored.
     Progress {
         /// The request.
         id: RequestId,
@@ -125,8 +125,8 @@ pub enum Command<A> {
         /// When the read ends.
         read: Read,
     },
-    /// Stores a record at the k nodes nearest to its key. Ends in [`Event::Stored`](crate::Event::Stored) once
-    /// `enough` of them have acknowledged it. The other requests continue in the background, and
+    /// Stores a record at the k nodes nearest to its key. Ends in [`Event::Stored`](crate::Event::Stored) once `quorum`
+    /// of them have acknowledged it. The other requests continue in the background, and
     /// [`Event::Placed`](crate::Event::Placed) has the final result.
     Store {
         /// The record.

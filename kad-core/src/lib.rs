@@ -4,8 +4,8 @@
 //! nearest known contacts for nearer ones until the k nearest have answered. **Reading** is a lookup that asks for the
 //! value and stops when it has it. **Writing** is a lookup that ends with a STORE to the k nearest. If a response is
 //! late, the lookup asks another contact as well; a contact that misses two PINGs leaves the table. Once an hour a node
-//! compares hashes of its records with its neighbours and fetches the difference. It stores its own records again twice
-//! a day.
+//! compares hashes of its records with its neighbours and fetches the difference. It stores its own records again once
+//! a day, or after half of their lifetime if that is sooner.
 //!
 //! All of this is one function from an [`Input`] to [`Output`]s, and one timer. Its caller, the *driver*, owns the
 //! socket, the clock and the store. The same code therefore runs over QUIC, over a transport of your own, and with a
@@ -13,6 +13,17 @@
 //!
 //! A [`Record`] exists only verified. A contact enters the table only after it has answered this node. No input can
 //! fail: an invalid message of a peer increments a counter in [`Stats`].
+//! # Terms
+//!
+//! | term | meaning |
+//! |---|---|
+//! | holder | a node that stores a replica of a record |
+//! | [slot](Slot) | key, kind and provider of a record; a store keeps one version per slot |
+//! | [verdict](Verdict) | the result of storing one record at one node: an acknowledgement, or the reason of a refusal |
+//! | own record | a record that this node has pinned: it is republished and never evicted |
+//! | due time | when a stored record is republished if it is an own one, or else checked against its holders |
+//! | [source](Source) | the address group of the peer that sent a record; quotas count by source |
+//! | [mark](RawRecord::mark) | a 96-bit hash of one version of a record, by which holders compare their stores |
 //!
 //! # The contract
 //!

@@ -12,7 +12,7 @@
 //!             ▼                                                    │
 //!   shortlist, nearest first ── next() ──► Step::Ask(contact) ── a peer
 //!             ▲                                                    │
-//!             └───── on_failure(id) / on_slow(id) ◄────────────────┘
+//!             └───── on_failure(id) / on_late(id) ◄────────────────┘
 //! ```
 
 mod paths;

@@ -12,8 +12,8 @@
 //! | BEP 43 | it is read-only: it answers no queries and stays out of routing tables |
 //! | BEP 44 | `get` and `put` of immutable and signed [`Item`]s |
 //!
-//! The driver has a UDP socket and a clock. It starts operations, passes datagrams to [`Client::handle_datagram`], calls
-//! [`Client::handle_timeout`] at [`Client::poll_timeout`], and drains [`Client::poll_output`] after each call.
+//! The driver has a UDP socket and a clock. It starts operations, passes datagrams to [`Client::handle_datagram`],
+//! calls [`Client::handle_timeout`] at [`Client::poll_timeout`], and drains [`Client::poll_output`] after each call.
 //! `examples/mainline.rs` is such a driver.
 //!
 //! # Bounds

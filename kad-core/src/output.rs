@@ -58,7 +58,7 @@ pub enum StoreOp {
         /// [`MAX_RECORD_BYTES`](crate::MAX_RECORD_BYTES).
         query: FindValue,
     },
-    /// Store records, each according to [`judge`](crate::record::judge).
+    /// Store records, each according to [`put_status`](crate::record::put_status).
     Put {
         /// The records. None of them is an error here.
         entries: Vec<StoreEntry>,

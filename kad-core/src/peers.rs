@@ -1,15 +1,15 @@
-//! Short-lived state of peers, mainly their liveness: alive, suspect or down.
+//! Short-lived state of peers, mainly their liveness: alive, unresponsive or down.
 
 use alloc::collections::BTreeMap;
 
 use crate::lookup::Referrers;
 use crate::{Address, Contact, Instant, NodeId};
 
-/// Notes kept at most; beyond, the one that expires first is dropped. Half of the contacts of a large table, as
-/// suspects and as many that are down.
+/// Most peers in a cache: enough for half of the contacts of a large table to be unresponsive, and as many to be down.
+/// Beyond, the entry that expires first is dropped.
 const MAX_CACHED_PEERS: usize = 256;
 
-/// Why a peer is not treated as alive. A peer without such a note is alive, as far as this node knows.
+/// Why a peer is not treated as alive. A peer without an entry is alive, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Liveness {
     /// Its responses are late: queries ask another peer at once.
@@ -22,8 +22,8 @@ pub(crate) enum Liveness {
     },
 }
 
-/// One note for each peer, valid for one of its addresses: a peer that spreads a wrong address of another one cannot
-/// hide it.
+/// One expiring entry for each peer, valid for one of its addresses: a peer that spreads a wrong address of another one
+/// cannot hide it.
 #[derive(Debug)]
 pub(crate) struct PeerCache<A, T>(BTreeMap<NodeId, CacheEntry<A, T>>);
 
@@ -59,19 +59,19 @@ impl<A: Clone + PartialEq, T> PeerCache<A, T> {
         self.0.remove(&id);
     }
 
-    /// The note about a contact at this address.
+    /// The entry of a contact at this address.
     pub(crate) fn get(&self, contact: &Contact<A>, now: Instant) -> Option<&T> {
         let (address, value) = self.of(contact.id, now)?;
         (*address == contact.address).then_some(value)
     }
 
-    /// The note about a peer, and for which of its addresses it holds.
+    /// The entry of a peer, and the address for which it is valid.
     pub(crate) fn of(&self, id: NodeId, now: Instant) -> Option<(&A, &T)> {
         let entry = self.0.get(&id).filter(|entry| now < entry.until)?;
         Some((&entry.address, &entry.value))
     }
 
-    /// All notes that hold, with their addresses.
+    /// All entries that have not expired, with their addresses.
     pub(crate) fn iter(&self, now: Instant) -> impl Iterator<Item = (&A, &T)> {
         let current = self.0.values().filter(move |entry| now < entry.until);
         current.map(|entry| (&entry.address, &entry.value))
@@ -114,25 +114,25 @@ mod tests {
 
     #[test]
     fn an_entry_is_valid_until_it_expires_and_for_one_address() {
-        let mut notes = PeerCache::new();
+        let mut cache = PeerCache::new();
         let contact = |n: u8, address: u32| Contact::new(NodeId::from_bytes([n; 32]), address);
         let at = Instant::from_micros;
-        notes.insert(&contact(1, 1), 'a', at(10));
-        assert_eq!(notes.get(&contact(1, 1), at(9)), Some(&'a'));
-        assert_eq!(notes.get(&contact(1, 1), at(10)), None);
-        assert_eq!(notes.get(&contact(1, 2), at(9)), None);
-        notes.remove(contact(1, 1).id);
-        assert_eq!(notes.get(&contact(1, 1), at(9)), None);
+        cache.insert(&contact(1, 1), 'a', at(10));
+        assert_eq!(cache.get(&contact(1, 1), at(9)), Some(&'a'));
+        assert_eq!(cache.get(&contact(1, 1), at(10)), None);
+        assert_eq!(cache.get(&contact(1, 2), at(9)), None);
+        cache.remove(contact(1, 1).id);
+        assert_eq!(cache.get(&contact(1, 1), at(9)), None);
     }
 
     #[test]
     fn a_full_cache_drops_the_entry_that_expires_first() {
-        let mut notes = PeerCache::new();
+        let mut cache = PeerCache::new();
         let contact = |n: usize| Contact::new(NodeId::from_limbs([n as u64, 0, 0, 0]), 0u32);
         for n in 0..=MAX_CACHED_PEERS {
-            notes.insert(&contact(n), n, Instant::from_micros(1000 + n as u64));
+            cache.insert(&contact(n), n, Instant::from_micros(1000 + n as u64));
         }
-        assert_eq!(notes.get(&contact(0), Instant::ZERO), None);
-        assert!((1..=MAX_CACHED_PEERS).all(|n| notes.get(&contact(n), Instant::ZERO) == Some(&n)));
+        assert_eq!(cache.get(&contact(0), Instant::ZERO), None);
+        assert!((1..=MAX_CACHED_PEERS).all(|n| cache.get(&contact(n), Instant::ZERO) == Some(&n)));
     }
 }

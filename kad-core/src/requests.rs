@@ -86,7 +86,7 @@ pub(crate) struct PendingRequest<A> {
     /// When the latest bytes of the request or of its response got through.
     pub(crate) last_progress: Instant,
     pub(crate) deadlines: Deadlines,
-    /// The peer was suspect already when this was sent.
+    /// The peer was unresponsive already when this was sent.
     pub(crate) was_unresponsive: bool,
     pub(crate) state: RequestState,
     /// The peer switched to client mode after this was sent: its response counts, but does not add it to the routing

@@ -125,8 +125,8 @@ pub fn eviction_victim<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Cl
 /// permit in use.
 ///
 /// A sender may hold as many as are free, and its widest address group twice as many (dynamic thresholds, Choudhury and
-/// Hahne 1998). The last quarter is for groups that hold none. So one sender gets half at most, and using up all permits
-/// takes more than `capacity / 4` groups.
+/// Hahne 1998). The last quarter is for groups that hold none. So one sender gets half at most, and using up all
+/// permits takes more than `capacity / 4` groups.
 pub fn is_within_share(held: impl Iterator<Item = Source>, newcomer: Source, capacity: usize) -> bool {
     let (mut free, mut of_group, mut of_sender) = (capacity, 0, 0);
     for source in held {

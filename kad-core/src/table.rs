@@ -241,8 +241,8 @@ impl<A: Address> RoutingTable<A> {
     }
 
     /// A request to a contact has failed. The contact is removed after the configured number of consecutive failures. A
-    /// failure at another address than the known one does not count: that address is wrong or out of date. `min_last_seen` is
-    /// as in [`remove`](Self::remove).
+    /// failure at another address than the known one does not count: that address is wrong or out of date.
+    /// `min_last_seen` is as in [`remove`](Self::remove).
     pub fn on_failure(&mut self, min_last_seen: Instant, contact: &Contact<A>) -> RemoveResult<A> {
         let id = contact.id;
         let Some(index) = self.index(id) else {
@@ -266,9 +266,9 @@ impl<A: Address> RoutingTable<A> {
         }
     }
 
-    /// Removes a contact at once: it has left or is in client mode. A replacement that has answered at `min_last_seen` or later
-    /// enters instead: the nearest if it is a neighbour now, else the latest seen. Older ones have to answer first:
-    /// see [`next_replacement`](Self::next_replacement).
+    /// Removes a contact at once: it has left or is in client mode. A replacement that has answered since
+    /// `min_last_seen` enters instead: the nearest if it is a neighbour now, else the latest seen. Older ones have to
+    /// answer first: see [`next_replacement`](Self::next_replacement).
     pub fn remove(&mut self, min_last_seen: Instant, id: NodeId) -> RemoveResult<A> {
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
@@ -295,7 +295,7 @@ impl<A: Address> RoutingTable<A> {
         Some(&self.best_replacement(self.index(id)?, Instant::ZERO)?.contact)
     }
 
-    /// The best replacement for a bucket, among those that have answered at `min_last_seen` or later and may still enter: the
+    /// The best replacement for a bucket, among those that have answered since `min_last_seen` and may still enter: the
     /// limits of their address groups may be reached by now.
     fn best_replacement(&self, index: u32, min_last_seen: Instant) -> Option<&TableEntry<A>> {
         let cache = self.replacements.bucket(index);

@@ -1,8 +1,8 @@
 //! Answers the operations of the core ([`StoreOp`]), for any driver: [`execute`] carries out all of them.
 //!
 //! Each record is verified again, because disks fail. Answers leave out expired and damaged records; the callback
-//! `damaged` receives the latter. [Discard](crate::Store::remove_damaged) the [unreadable](Damage::Unreadable) ones, so that
-//! the node fetches them from others.
+//! `damaged` receives the latter. [Remove](crate::Store::remove_damaged) the [unreadable](Damage::Unreadable) ones, so
+//! that the node fetches them from others.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::{Page, Put, Reader, Scan, Store, StoreError, StoredRecord};
 const MAX_DUE_PAGES: usize = 1024;
 
 /// Carries out any operation of the core, on the calling thread. Writes are durable when it returns, and unreadable
-/// records are discarded. Own signed records are not renewed, as that takes their key.
+/// records are removed. Own signed records are not renewed, as that takes their key.
 ///
 /// # Errors
 /// Errors of the backend. Pass [`StoreReply::Failed`] to the core then.

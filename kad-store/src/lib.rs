@@ -1,8 +1,9 @@
 //! The records that a Kademlia node holds for itself and for others.
 //!
-//! A store maps a [`Slot`](kad_core::Slot) to one [`StoredRecord`]: the bytes of the record, its expiry, when it is due
-//! for republishing, and whether this node publishes it. Of two records for a slot, [`kad_core::record::judge`] chooses
-//! the one to keep, so all nodes agree whatever their database.
+//! A store maps a [`Slot`](kad_core::Slot) (key, kind and provider) to one [`StoredRecord`]: the bytes of the record,
+//! its expiry, when it is due for republishing, and whether this node publishes it. Of two records for a slot,
+//! [`kad_core::record::put_status`] chooses the one to keep, so all nodes agree whatever their database.
+//! [`kad_core`](kad_core#terms) defines the terms *verdict*, *own*, *due*, *source* and *mark*.
 //!
 //! ```text
 //! put, remove, expire ──► Store: versions, limits, eviction ──flush──► Backend::commit

@@ -69,8 +69,8 @@ pub struct Store {
     uncertain: BTreeMap<Slot, Option<Entry>>,
 }
 
-/// A replacement for [`put_rule`], for tests with nodes that break the rules. It receives the stored record, the new one
-/// and the expected version.
+/// A replacement for [`put_status`], for tests with nodes that break the rules. It receives the stored record, the new
+/// one and the expected version.
 #[doc(hidden)]
 pub type PutRule = Arc<dyn Fn(Option<&RawRecord>, &Record, Option<u64>) -> Verdict + Send + Sync>;
 
@@ -128,7 +128,7 @@ impl Store {
         Self::open(MemoryBackend::default(), limits).expect("reading a memory backend cannot fail")
     }
 
-    /// Replaces [`put_rule`] by another rule.
+    /// Replaces [`put_status`] by another rule.
     #[doc(hidden)]
     #[must_use]
     pub fn with_put_rule(mut self, put_rule: PutRule) -> Self {
@@ -136,7 +136,7 @@ impl Store {
         self
     }
 
-    /// Stores a record if [`put_rule`] and the [`Limits`] allow it. Later puts see it at once, readers after the next
+    /// Stores a record if [`put_status`] and the [`Limits`] allow it. Later puts see it at once, readers after the next
     /// flush.
     ///
     /// | verdict | bytes | expiry | due | own lifetime | source |

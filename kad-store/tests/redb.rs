@@ -296,7 +296,7 @@ fn a_record_with_one_flipped_bit_is_removed_from_the_store_and_its_index() {
         let before = store.usage();
         assert!(
             !store.remove_damaged(&well.slot()).unwrap(),
-            "what is whole stays"
+            "an intact record stays"
         );
         assert!(store.remove_damaged(&damaged_record.slot()).unwrap());
         assert!(

@@ -33,11 +33,11 @@ impl Version {
 /// The result that a writer received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WriteResult {
-    /// It was taken by as many as it takes.
+    /// A quorum acknowledged the version.
     Acknowledged,
     /// A conflict with another writer. The version may still have been stored.
     Conflict,
-    /// Anything else, such as too few acknowledgements. The version may be there all the same.
+    /// Anything else, such as too few acknowledgements. The version may still have been stored.
     Unknown,
 }
 
@@ -46,11 +46,11 @@ pub(crate) enum WriteResult {
 pub(crate) enum Action {
     Write {
         version: Version,
-        /// Only if this was the version there.
+        /// The expected version of a compare-and-swap.
         expected: Option<u64>,
         result: WriteResult,
     },
-    /// What it read, a deletion or nothing being `None`.
+    /// The version read; `None` for a deletion or no record.
     Read { found: Option<Version> },
 }
 
@@ -71,12 +71,12 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Now, in steps of one.
+    /// Advances the logical clock, and returns its time.
     pub(crate) fn now(&self) -> u64 {
         self.clock.fetch_add(1, Ordering::SeqCst)
     }
 
-    /// Something has ended that began then.
+    /// Records an operation that has just ended.
     pub(crate) fn ended(&self, client: usize, began: u64, action: Action) {
         let ended = self.now();
         let operation = Operation {
@@ -88,7 +88,7 @@ impl History {
         self.operations.lock().unwrap().push(operation);
     }
 
-    /// What was done, in the order in which it began.
+    /// All operations, ordered by their start.
     pub(crate) fn operations(&self) -> Vec<Operation> {
         let mut operations = self.operations.lock().unwrap().clone();
         operations.sort_by_key(|operation| operation.began);
@@ -96,22 +96,22 @@ impl History {
     }
 }
 
-/// What was promised for a history.
+/// The guarantees that a history must satisfy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Guarantee {
-    /// Nodes came and went, or were parted: what is promised always.
+    /// Those that also hold under churn and partitions.
     Always,
-    /// The region did not change: in addition a read meets every version that was acknowledged before it began, and at
-    /// most one of the writers that expected the same version succeeds.
+    /// The holders did not change: in addition, a read observes every version that was acknowledged before it began,
+    /// and at most one of the writers that expected the same version succeeds.
     Unchanged,
 }
 
-/// Something that cannot be.
+/// A violated guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Violation {
     /// A read returned a version that no client had begun to write.
     NeverWritten(Operation),
-    /// A client read an older version than it had met before.
+    /// A client read an older version than it had observed before.
     NonMonotonic { observed: Version, then: Operation },
     /// A read did not find what was acknowledged before it began.
     Stale { acknowledged: Version, then: Operation },
@@ -119,14 +119,13 @@ pub(crate) enum Violation {
     TwoWinners(Operation, Operation),
     /// A conflict was reported without a conflicting write.
     FalseConflict(Operation),
-    /// After everything had come to rest clients read different versions.
+    /// In the quiescent network, clients read different versions.
     Diverged(Vec<Option<Version>>),
-    /// After everything had come to rest an acknowledged version was neither there nor overwritten.
+    /// In the quiescent network, an acknowledged version was neither stored nor overwritten.
     Lost(Version),
 }
 
-/// Everything in a history that cannot be. Reads that began at `quiescent_from` or later are those of a network that had come to
-/// rest.
+/// All violations in a history. Reads that began at `quiescent_from` or later must agree.
 pub(crate) fn check(operations: &[Operation], guarantee: Guarantee, quiescent_from: u64) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (index, operation) in operations.iter().enumerate() {
@@ -260,7 +259,7 @@ fn acknowledges(operation: &Operation) -> Option<&Version> {
     }
 }
 
-/// What a client knows of from then on.
+/// The version that a client has observed in an operation.
 fn observes(operation: &Operation) -> Option<&Version> {
     match &operation.action {
         Action::Read { found } => found.as_ref(),
@@ -272,7 +271,7 @@ fn wins_too(other: &Operation, wanted: Option<u64>) -> bool {
     matches!(&other.action, Action::Write { expected, result: WriteResult::Acknowledged, .. } if *expected == wanted)
 }
 
-/// Whether `other` is why `version` met a conflict: another version of its number or a later one, or one that is not
+/// Whether `other` explains a conflict of `version`: another version of its number or a later one, or one that is not
 /// the expected one, and begun before the conflict was reported.
 fn is_conflicting(
     other: &Operation,

@@ -27,7 +27,7 @@ pub(crate) struct Client<A> {
 }
 
 impl<A: WireAddress> Client<A> {
-    /// The history tells clients apart by their numbers.
+    /// The history distinguishes clients by their numbers.
     pub(crate) fn new(number: usize, node: &Node<A>, owner: &Keypair, history: &Arc<History>) -> Self {
         Self {
             number,
@@ -37,7 +37,7 @@ impl<A: WireAddress> Client<A> {
         }
     }
 
-    /// Reads, and gives back what was found. A read that fails is no part of the history.
+    /// Reads the record. A read that fails is no part of the history.
     pub(crate) async fn read(&self) -> Result<Option<Version>, NodeError> {
         let began = self.history.now();
         let found = self.node.get_mutable(&self.owner.public(), SALT).await?;

@@ -2,7 +2,7 @@
 //! guarantee does not hold.
 //!
 //! `docs/guarantees.md` says in words what [`check`] says in code. The tests of `planted.rs` run the same on stores
-//! that are broken in one way each, and have to be found out.
+//! with one fault each, which the checker must detect.
 
 mod check;
 mod client;

@@ -1,4 +1,4 @@
-//! Nodes in one process, and clients that write and read one record through them and tell the history.
+//! Nodes in one process, and clients that write and read one record through them and record the history.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(crate) fn address(number: usize) -> SocketAddr {
 }
 
 impl World {
-    /// The given number of nodes. A node that breaks the rules has its own judge.
+    /// The given number of nodes. A node that breaks the rules has its own put rule.
     pub(crate) async fn new(seed: u8, count: usize, put_rule: impl Fn() -> Option<PutRule>) -> Self {
         let mut world = Self {
             network: Network::new(seed.into(), Conditions::default()),
@@ -57,11 +57,11 @@ impl World {
             ..Parameters::default()
         };
         let mut config = Config::for_network(&parameters);
-        // Those that are parted and come back are asked again soon.
+        // Peers are asked again soon after a partition.
         config.tuning.failed_peer_timeout = Duration::from_secs(1);
-        // Racers write as fast as they can.
+        // Concurrent writers write as fast as they can.
         config.tuning.rewrite_interval = Duration::ZERO;
-        // There are no disks and no distances here, so the silent are dead sooner.
+        // There are no disks and no distances here, so timeouts are shorter.
         config.tuning.timeouts.initial = Duration::from_millis(500);
         config.tuning.timeouts.store_floor = Duration::from_secs(1);
         let mut builder = Node::builder().parameters(parameters).config(config);
@@ -96,10 +96,10 @@ impl World {
             .unwrap();
     }
 
-    /// Reads through each of the nodes until all has come to rest, and says when the last round of reads began; if they
-    /// never agree, the beginning of everything, so that all that was ever read is held against them.
+    /// Reads through each of the nodes until two rounds agree, and returns when the last round began. If they never
+    /// agree, returns 0, so that the checker compares all reads.
     pub(crate) async fn converge(&self, nodes: impl Iterator<Item = usize>) -> u64 {
-        // Each read meets only some of the holders and repairs in the background, so it may take more than one.
+        // Each read reaches only some of the holders and repairs in the background, so it may take more than one.
         let clients: Vec<Client<SocketAddr>> = nodes.map(|node| self.client(node)).collect();
         let mut before = Vec::new();
         for _ in 0..MAX_ROUNDS {
@@ -107,7 +107,7 @@ impl World {
             let round = join_all(clients.iter().map(Client::read)).await;
             let round: Vec<_> = round
                 .into_iter()
-                .map(|found| found.expect("a node at rest reads"))
+                .map(|found| found.expect("reads succeed in a quiescent network"))
                 .collect();
             if round == before && round.iter().all(|found| *found == round[0]) {
                 return quiescent_from;

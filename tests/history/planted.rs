@@ -1,4 +1,4 @@
-//! Nodes whose stores are broken in one way each: the checker has to find it out.
+//! Nodes whose stores have one fault each, which the checker must detect.
 
 use std::sync::Arc;
 
@@ -10,16 +10,16 @@ use kad_store::store::PutRule;
 use crate::check::{Guarantee, Violation, check};
 use crate::network::World;
 
-/// What a broken store keeps of the versions that it acknowledges.
+/// How a faulty store treats the versions that it acknowledges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
-    /// The first.
+    /// Keeps the first version.
     KeepsFirst,
-    /// Whatever comes last, agreeing with every condition.
+    /// Keeps the last write, and ignores expected versions.
     KeepsLast,
-    /// None.
+    /// Stores no version.
     KeepsNothing,
-    /// All but deletions.
+    /// Stores all versions except deletions.
     IgnoresDeletions,
 }
 
@@ -35,10 +35,10 @@ fn broken(fault: Fault) -> PutRule {
     })
 }
 
-/// More races than it takes to meet a fault that depends on timing.
+/// Enough races to trigger a fault that depends on timing.
 const MAX_ROUNDS: u64 = 100;
 
-/// Runs racing compare-and-swap writers and one reader on stores with a planted fault, until the fault shows.
+/// Runs racing compare-and-swap writers and one reader on stores with a fault, until the fault shows.
 async fn violations_with(fault: Fault) -> Vec<Violation> {
     let world = World::new(41, 16, || Some(broken(fault))).await;
     let writers = [2, 8].map(|node| world.client(node));

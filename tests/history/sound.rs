@@ -1,4 +1,4 @@
-//! What holds with stores that work.
+//! The guarantees hold with correct stores.
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ async fn at_most_one_concurrent_compare_and_swap_wins_each_time() {
         let tally = tally(&history);
         assert!(
             tally.contains_key("acknowledged") && tally.contains_key("conflict"),
-            "nobody raced: {tally:?}"
+            "no writers raced: {tally:?}"
         );
     }
 }
@@ -77,7 +77,7 @@ async fn writers_that_race_on_both_sides_of_a_partition_end_in_one_value_everywh
     join(
         async {
             left.write(2, "left").await;
-            // Alone with few holders a read may fail, which tells nothing.
+            // A read may fail in a partition with few holders; that is no violation.
             let _ = left.read().await;
         },
         async {
@@ -88,7 +88,7 @@ async fn writers_that_race_on_both_sides_of_a_partition_end_in_one_value_everywh
     )
     .await;
     world.network.heal();
-    // Each side hears of the other again by whatever it does next.
+    // The two sides find each other again with their next lookups.
     for node in &world.nodes {
         let _ = node.closest(node.id().to_key()).await;
     }
@@ -113,7 +113,7 @@ async fn while_nodes_come_and_go_no_reader_goes_back_and_the_end_is_the_same_for
                 _ => writer.write(seq, &format!("version {seq}")).await,
             };
             join_all(readers.iter().map(|reader| reader.read())).await;
-            // The client nodes stay, one of the others ends without a word, and a new one comes.
+            // The client nodes stay, one of the others leaves without notice, and a new one joins.
             world.network.disconnect(address(4 + seq as usize));
             world.add(seed, None).await;
         }
@@ -145,10 +145,10 @@ async fn a_client_that_moves_to_nodes_with_an_older_version_keeps_and_spreads_th
     world.network.partition(there.chain([moving]).map(address));
     world.rejoin(moving, NODES - 1).await;
     assert_eq!(seq(reader.read().await.unwrap()), Some(2));
-    // The reader brings it, without waiting for that itself.
+    // Read repair stores the newer version in the background.
     let brought = async { while seq(far.read().await.unwrap()) < Some(2) {} };
     let brought = tokio::time::timeout(Duration::from_secs(30), brought).await;
-    assert!(brought.is_ok(), "the reader did not bring it");
+    assert!(brought.is_ok(), "read repair did not store the newer version");
     let history = world.history.operations();
     assert_eq!(check(&history, Guarantee::Always, u64::MAX), []);
 }

@@ -1,9 +1,9 @@
 //! Limits for dialling contacts at addresses that other peers have named.
 //!
 //! A response can name made-up ids at the address of a victim, or at that of a node that is to be hidden. So the limits
-//! count for each address group of the peers that named a contact: few of its contacts at one host are dialled at a
-//! time, and none for a while after several that did not answer there or had another id. Contacts that other peers name
-//! at the same host are dialled nevertheless.
+//! count for each *referrer*, the address group of a peer that named a contact: few of its contacts at one host are
+//! dialled at a time, and none for a while after several that did not answer there or had another id. Contacts that
+//! other peers name at the same host are dialled nevertheless.
 //!
 //! In addition, few contacts of one address group are dialled at a time, whichever peers named them; further ones wait.
 //! Contacts of the routing table have proven their address and are not limited. If an address has several hosts, for
@@ -15,12 +15,12 @@ use super::Kademlia;
 use crate::lookup::Referrers;
 use crate::{Address, AddressGroups, Contact};
 
-/// Contacts of one host that are dialled at a time for one naming peer: people run a few nodes on one machine.
+/// Contacts of one host that are dialled at a time for one referrer: people run a few nodes on one machine.
 const MAX_DIALS_PER_HOST: usize = 4;
 /// Contacts of one address group (IPv4 /24, IPv6 /48) that are dialled at a time.
 const MAX_DIALS_PER_SUBNET: usize = 16;
 /// Failed contacts of one host, within [`Tuning::failed_peer_timeout`](crate::Tuning::failed_peer_timeout), after which
-/// it is not dialled for one naming peer.
+/// it is not dialled for one referrer.
 const MAX_FAILURES_PER_HOST: usize = 5;
 /// The same for one address group.
 const MAX_FAILURES_PER_SUBNET: usize = 20;
@@ -60,7 +60,7 @@ impl<A: Address> Kademlia<A> {
             .unwrap_or(Dial::Now)
     }
 
-    /// The same for one host and one naming peer; `None` is this node itself.
+    /// The same for one host and one referrer; `None` is this node itself.
     fn may_dial_host(&self, groups: &AddressGroups, referrer: Option<NonZeroU64>) -> Dial {
         let is_at = |address: &A, group: Group| {
             let mut others = address.all_groups().into_iter().flatten();

@@ -7,7 +7,7 @@
 //! ```text
 //!   sent ──► hedged ──────────────────► abandoned ─────────► timed out: the peer is down
 //!              STORE: a PING checks whether the peer is alive
-//!                └─ late as well: the peer is suspect, and late requests to it are abandoned
+//!                └─ late as well: the peer is unresponsive, and late requests to it are abandoned
 //! ```
 
 use super::Kademlia;
@@ -115,7 +115,7 @@ impl<A: Address> Kademlia<A> {
             && self.liveness.is_unresponsive(&contact, now)
             && self.may_abandon(handle)
         {
-            // The peer became suspect after this was sent.
+            // The peer became unresponsive after this was sent.
             self.abandon(handle);
         } else {
             if kind.waits_for_disk() || self.is_only_peer_asked(&contact) {

@@ -309,7 +309,7 @@ fn a_lookup_with_sparse_results_opens_paths_until_one_finds_nearer_nodes() {
     assert_eq!(lookup.results().collect::<Vec<_>>(), [10, 20, 30, 40].map(far));
     assert!(all.contains(&1005));
     let once: BTreeSet<u64> = all.iter().copied().collect();
-    assert_eq!(once.len(), all.len(), "nobody is asked twice");
+    assert_eq!(once.len(), all.len(), "no peer is asked twice");
 }
 
 #[test]
@@ -382,7 +382,7 @@ fn unsolicited_responses_change_nothing() {
 #[derive(Debug, Clone)]
 struct World {
     ids: Vec<NodeId>,
-    /// 0 lives, 1 is dead, 2 lies.
+    /// 0: alive, 1: dead, 2: malicious.
     fates: Vec<u8>,
     target: Key,
     k: usize,
@@ -484,7 +484,7 @@ impl World {
                     in_flight.push(contact.id);
                     continue;
                 }
-                Step::Wait => prop_assert!(!in_flight.is_empty(), "waits for nobody"),
+                Step::Wait => prop_assert!(!in_flight.is_empty(), "waits without a request in flight"),
                 Step::Done => break,
             }
             let roll = usize::from(self.rolls[step % self.rolls.len()]);
@@ -533,6 +533,6 @@ proptest! {
         prop_assert!(found.is_sorted_by_key(|id| id.distance(world.target)));
         prop_assert!(found.len() <= world.k);
         let alive = world.alive();
-        prop_assert!(found.iter().all(|id| alive.contains(id)), "somebody who never answered is a result");
+        prop_assert!(found.iter().all(|id| alive.contains(id)), "a peer that never answered is a result");
     }
 }

@@ -1,7 +1,7 @@
 //! When idle contacts of the routing table are pinged.
 //!
-//! A contact that has not answered for [`Config::refresh_interval`](crate::Config::refresh_interval) has been pinged by then. Each
-//! response postpones that, so a node with traffic sends few of these PINGs.
+//! A contact that has not answered for [`Config::refresh_interval`](crate::Config::refresh_interval) has been pinged by
+//! then. Each response postpones that, so a node with traffic sends few of these PINGs.
 //!
 //! - A contact is due when it was idle for the interval less a sixty-fourth, which is left for a second attempt.
 //! - Contacts are pinged in *rounds* of at most [`PINGS_PER_ROUND`], those that were idle for longest first, with a

@@ -12,7 +12,7 @@ use crate::{
     Source, StoreOp, StoreReply, Want, outcome,
 };
 
-/// The most holders that a read reports; a census of the k nearest and of those that were asked on the way fits.
+/// The most holders that a read reports; enough for the k nearest and those that were asked on the way.
 const MAX_HOLDERS: usize = 128;
 
 /// The most further pages of providers that one holder is asked for.

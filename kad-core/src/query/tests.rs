@@ -273,6 +273,6 @@ proptest! {
         prop_assert_eq!((found, read.parts), (0, 4));
         prop_assert!(read.requests <= 16 * K, "{} requests", read.requests);
         let (count, _) = world.get(Read::CountReplicas, Some(World::network_size()));
-        prop_assert_eq!(count.parts, 0, "a census asks the nearest and no others");
+        prop_assert_eq!(count.parts, 0, "a count of replicas asks the nearest and no others");
     }
 }

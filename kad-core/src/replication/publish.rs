@@ -1,4 +1,4 @@
-//! Publishes many records, region by region: those that the application gives, and the node's own ones when they are
+//! Publishes many records, region by region: those of the application, and the node's own ones when they are
 //! due.
 //!
 //! A node with a hundred thousand keys cannot look up each of them every day. But keys with a common prefix have the

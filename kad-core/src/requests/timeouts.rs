@@ -27,8 +27,8 @@ impl Deadlines {
         }
     }
 
-    /// The same for a suspect peer: another one is asked at once, and the request is abandoned when one to a healthy
-    /// peer would be hedged.
+    /// The same for an unresponsive peer: another one is asked at once, and the request is abandoned when one to a
+    /// healthy peer would be hedged.
     pub(crate) fn for_unresponsive(self) -> Self {
         Self {
             hedge: MIN_DELAY,

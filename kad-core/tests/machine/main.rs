@@ -28,7 +28,10 @@ fn bytes(seed: u64) -> Vec<u8> {
 fn no_sequence_of_inputs_breaks_the_contract() {
     let most = (0..CASES).map(|seed| run(&bytes(seed)).1).max();
     eprintln!("{most:?} effects of one input at most");
-    assert!(most > Some(20), "these lives are too quiet to prove anything");
+    assert!(
+        most > Some(20),
+        "these runs have too few outputs to prove anything"
+    );
 }
 
 #[test]

@@ -508,7 +508,7 @@ fn a_node_that_pins_many_older_versions_catches_up_with_a_few_at_a_time() {
     // Besides, a bucket may be refreshed and what others own compared.
     let limit = MAX_REPUBLISHED_REGIONS;
     assert!(most <= limit + 2, "{most} queries at once");
-    assert!((limit..40).contains(&first), "{first} by the first sweeps");
+    assert!((limit..40).contains(&first), "{first} by the first republishing");
     world.run_for(Duration::from_secs(3 * 3600));
     assert_eq!(newest(&world), 40);
 }

@@ -321,7 +321,7 @@ fn responses_in_flight_do_not_bring_back_a_peer_that_became_a_client() {
     assert_eq!(alone.asked(true), None);
     alone.pong(probe);
     assert!(!alone.knows_peer());
-    // Its latest word counts, again and again.
+    // Its latest mode counts, however often it changes.
     let probe = alone.asked(false).expect("it is PINGed");
     alone.asked(true);
     alone.asked(false);

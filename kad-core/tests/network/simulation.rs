@@ -65,7 +65,7 @@ pub(crate) struct Node {
 /// Messages of fewer bytes do not wait on an uplink, as the pacer of a real node lets them pass.
 const SMALL: usize = 2048;
 
-/// The way out of a node: large messages wait for those that it has sent before.
+/// The uplink of a node: large messages wait for those that it has sent before.
 #[derive(Default)]
 pub(crate) struct Uplink {
     /// Bytes a second; without a rate, bytes take no time.
@@ -166,7 +166,7 @@ pub(crate) struct Simulation {
     outcomes: BTreeMap<(u32, QueryId), Event<u32>>,
     next_arrival: u64,
     next_reply: u64,
-    /// The longest way from node to node, one way.
+    /// The longest one-way delay between two nodes.
     pub(crate) longest_way: Duration,
 }
 
@@ -284,7 +284,7 @@ impl Simulation {
         self.clocks().unix
     }
 
-    /// The nodes alive that serve others, nearest to a point first.
+    /// The live servers, nearest to a point first.
     pub(crate) fn nearest(&self, target: Key) -> Vec<u32> {
         let serves = |node: &u32| !self.nodes[*node as usize].machine.machine().is_client();
         let mut all: Vec<u32> = self.living().filter(serves).collect();

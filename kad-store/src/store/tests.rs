@@ -161,7 +161,10 @@ fn the_store_reads_which_changes_of_a_failed_commit_were_applied() {
         is_connected.store(false, Ordering::Relaxed);
         assert!(store.flush().is_err());
         assert_eq!(store.usage(), usage);
-        assert!(store.put(put(&other)).is_err(), "it cannot be judged yet");
+        assert!(
+            store.put(put(&other)).is_err(),
+            "the stored version is not known yet"
+        );
         is_connected.store(true, Ordering::Relaxed);
         store.put(put(&other)).unwrap();
         store.flush().unwrap();

@@ -34,14 +34,14 @@ pub(super) fn farthest(samples: &Samples, open: Open<'_>) {
             same(
                 &numbers(&store),
                 &left.to_vec(),
-                "a full store gives up what is farthest",
+                "a full store evicts the farthest record",
             );
         }
     }
     same(
         &store.usage().records,
         &4,
-        "a full store holds as many as it may after giving up others",
+        "a full store holds as many as it may after evictions",
     );
 }
 
@@ -58,11 +58,11 @@ pub(super) fn expires_first(samples: &Samples, open: Open<'_>) {
     store.flush();
     rule(
         store.get(&ends(3, 6).slot()).is_none(),
-        "of one key what ends first is given up",
+        "of one key the record that expires first is evicted",
     );
     rule(
         store.get(&ends(4, 7).slot()).is_some() && store.get(&ends(2, 8).slot()).is_some(),
-        "no more is given up than has to be",
+        "no more is evicted than necessary",
     );
 }
 
@@ -82,18 +82,18 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
     same(
         &store.put(&large(15, 5 * size)),
         &Verdict::Full,
-        "what would need the room of nearer records is refused",
+        "a record that would evict nearer ones is refused",
     );
     store.flush();
     same(
         &numbers(&store),
         &(10..20).collect(),
-        "where nothing is stored nothing is given up",
+        "where nothing is stored nothing is evicted",
     );
     same(
         &store.put(&large(1, 2 * size + payload)),
         &Verdict::Stored,
-        "for a large record several are given up",
+        "for a large record several are evicted",
     );
     store.flush();
     let left: Vec<u64> = std::iter::once(1).chain(10..17).collect();
@@ -102,13 +102,13 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
     same(
         &store.put(&grown),
         &Verdict::Stored,
-        "a new version that is larger takes the place of what is farther",
+        "a new version that is larger evicts farther records",
     );
     store.flush();
     same(
         &numbers(&store),
         &left[..7].to_vec(),
-        "one more is given up for it",
+        "one more is evicted for it",
     );
 }
 
@@ -127,7 +127,7 @@ pub(super) fn own_never_evicted(samples: &Samples, open: Open<'_>) {
     same(
         &store.put(&provider_at(samples, key(950))),
         &Verdict::Full,
-        "own records are not given up",
+        "own records are not evicted",
     );
     store.keep(&provider_at(samples, key(700)));
     store.flush();
@@ -158,7 +158,7 @@ pub(super) fn shares(samples: &Samples, open: Open<'_>) {
     same(
         &put(50, ALICE),
         &Verdict::Stored,
-        "the sender that holds most takes the place of its own",
+        "the sender that holds most evicts its own records",
     );
     put(51, ALICE);
     same(&put(60, ALICE), &Verdict::Stored, "as long as that is farther");
@@ -166,12 +166,12 @@ pub(super) fn shares(samples: &Samples, open: Open<'_>) {
     same(
         &put(80, ALICE),
         &Verdict::Full,
-        "but not the place of others, however far these are",
+        "but not those of others, however far these are",
     );
     same(
         &put(55, BOB),
         &Verdict::Stored,
-        "a sender with fewer takes a place of the one that holds most",
+        "a sender with fewer evicts records of the one that holds most",
     );
     store.flush();
     same(
@@ -201,7 +201,7 @@ pub(super) fn fair_shares(samples: &Samples, open: Open<'_>) {
     same(
         &put(d, ALICE),
         &Verdict::Stored,
-        "at a full key a nearer provider takes a place of its own sender",
+        "at a full key a nearer provider evicts one of the same sender",
     );
     same(
         &put(h, ALICE),
@@ -219,20 +219,20 @@ pub(super) fn fair_shares(samples: &Samples, open: Open<'_>) {
     same(
         &left,
         &right.to_vec(),
-        "two senders have half of the places of a full key each, the nearest of each stay",
+        "two senders have half of the providers of a full key each, the nearest of each stay",
     );
     store.put_with(own_put(&says(h)));
     store.flush();
     rule(
         store.get(&says(h).slot()).is_some() && store.get(&says(e).slot()).is_some(),
-        "an own provider takes no place of others",
+        "an own provider evicts no other one",
     );
     store.put_with(from(&samples.provider(a, place, 1, None), BOB));
     store.flush();
     same(
         &store.put_with(from(&says(c), BOB)),
         &Verdict::Stored,
-        "at a full key another provider takes the place of a withdrawal",
+        "at a full key another provider replaces a withdrawal",
     );
     store.flush();
     rule(
@@ -242,6 +242,6 @@ pub(super) fn fair_shares(samples: &Samples, open: Open<'_>) {
     same(
         &store.put_with(from(&samples.provider(f, place, 1, None), Source::new(3))),
         &Verdict::Full,
-        "a withdrawal of what is not held finds no place at a full key",
+        "a withdrawal of what is not held is refused at a full key",
     );
 }

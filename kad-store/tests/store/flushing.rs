@@ -13,7 +13,7 @@ pub(super) fn visibility(samples: &Samples, open: Open<'_>) {
     let reader = store.0.reader();
     let clone = reader.clone();
     let seen = || {
-        let both = [&reader, &clone].map(|reader| reader.get(&slot).expect("get answered an error"));
+        let both = [&reader, &clone].map(|reader| reader.get(&slot).expect("get failed"));
         same(&both[0], &both[1], "readers of one store see the same");
         let scanned = scan_pages(&reader, Scan::all(9), |_| {});
         same(&scanned.first(), &both[0].as_ref(), "get and scan see the same");
@@ -39,10 +39,10 @@ pub(super) fn visibility(samples: &Samples, open: Open<'_>) {
     same(&seen(), &None, "a removal is seen after the flush");
     store.keep(&first);
     store.flush();
-    same(&store.expire(END + samples.longest(), 9), &1, "a record ends");
-    same(&seen(), &Some(1), "an end is not seen before the flush");
+    same(&store.expire(END + samples.longest(), 9), &1, "a record expires");
+    same(&seen(), &Some(1), "an expiry is not seen before the flush");
     store.flush();
-    same(&seen(), &None, "an end is seen after the flush");
+    same(&seen(), &None, "an expiry is seen after the flush");
     // Readers work on other threads.
     store.keep(&first);
     store.flush();
@@ -100,7 +100,10 @@ pub(super) fn usage(samples: &Samples, open: Open<'_>) {
         of(&[&other]),
     );
     let end = other.expiry();
-    check(&|store| same(&store.expire(end, 5), &1, "a record ends"), of(&[]));
+    check(
+        &|store| same(&store.expire(end, 5), &1, "a record expires"),
+        of(&[]),
+    );
 }
 
 pub(super) fn reopen(samples: &Samples, open: Open<'_>) {

@@ -52,14 +52,14 @@ pub(super) fn records(samples: &Samples, open: Open<'_>) {
     same(
         &store.put(&late),
         &Verdict::Stored,
-        "a removal makes room at once",
+        "a removal frees capacity at once",
     );
     same(&store.put(&version(1)), &Verdict::Full, "and for one only");
-    same(&store.expire(END, 1), &1, "a record ends");
+    same(&store.expire(END, 1), &1, "a record expires");
     same(
         &store.put(&version(1)),
         &Verdict::Stored,
-        "an end makes room at once",
+        "an expiry frees capacity at once",
     );
 }
 
@@ -155,18 +155,18 @@ pub(super) fn providers(samples: &Samples, open: Open<'_>) {
     same(
         &store.put(&samples.provider(4, key(6), 0, None)),
         &Verdict::Stored,
-        "other keys have room",
+        "other keys are not full",
     );
     same(
         &store.put(&samples.numbered(1)),
         &Verdict::Stored,
-        "other kinds have room",
+        "other kinds are not full",
     );
     rule(store.remove(&says(2, 0).slot()), "a provider is removed");
     same(
         &store.put(&says(4, 0)),
         &Verdict::Stored,
-        "a removal makes room at once",
+        "a removal frees capacity at once",
     );
     same(&store.put(&says(5, 0)), &Verdict::Full, "and for one only");
     store.flush();

@@ -155,7 +155,7 @@ impl Tested {
 
     #[track_caller]
     fn put_with(&mut self, put: Put<'_>) -> Verdict {
-        self.0.put(put).expect("put answered an error")
+        self.0.put(put).expect("put failed")
     }
 
     /// Puts a record that must be accepted.
@@ -165,28 +165,28 @@ impl Tested {
         same(
             &verdict,
             &Verdict::Stored,
-            "a record that nothing stands against is stored",
+            "a valid record within the limits is stored",
         );
     }
 
     #[track_caller]
     fn remove(&mut self, slot: &Slot) -> bool {
-        self.0.remove(slot).expect("remove answered an error")
+        self.0.remove(slot).expect("remove failed")
     }
 
     #[track_caller]
     fn expire(&mut self, now: UnixTime, limit: usize) -> usize {
-        self.0.expire(now, limit).expect("expire answered an error")
+        self.0.expire(now, limit).expect("expire failed")
     }
 
     #[track_caller]
     fn flush(&mut self) {
-        self.0.flush().expect("flush answered an error");
+        self.0.flush().expect("flush failed");
     }
 
     #[track_caller]
     fn get(&self, slot: &Slot) -> Option<StoredRecord> {
-        self.0.reader().get(slot).expect("get answered an error")
+        self.0.reader().get(slot).expect("get failed")
     }
 
     fn usage(&self) -> Usage {
@@ -214,7 +214,7 @@ fn scan_pages(reader: &Reader, mut scan: Scan, mut between: impl FnMut(&Page)) -
     const MAX_PAGES: usize = 5000;
     let mut records = Vec::new();
     for _ in 0..MAX_PAGES {
-        let page = reader.scan(&scan).expect("scan answered an error");
+        let page = reader.scan(&scan).expect("scan failed");
         rule(
             page.records.len() <= scan.limit.max(1),
             "a page is no longer than its limit",
@@ -235,15 +235,15 @@ fn scan_pages(reader: &Reader, mut scan: Scan, mut between: impl FnMut(&Page)) -
             Some(next) => {
                 rule(
                     after.is_none_or(|after| next > after),
-                    "a page says to go on behind where it began",
+                    "the next page starts after the start of this one",
                 );
                 rule(
                     last.is_none_or(|last| next >= last),
-                    "a page says to go on behind its last record",
+                    "the next page starts after the last record of this one",
                 );
                 scan.after = Some(next);
             }
         }
     }
-    panic!("the store breaks a rule: a scan comes to its end");
+    panic!("the store breaks a rule: a scan terminates");
 }

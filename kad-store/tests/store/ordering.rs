@@ -20,12 +20,12 @@ pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
     same(
         &store.put(&long),
         &Verdict::Stored,
-        "an immutable record that lives longer is stored",
+        "an immutable record with a later expiry is stored",
     );
     same(
         &store.flushed(&long).raw.expiry(),
         &at(200),
-        "a longer life takes the place of a shorter one",
+        "a longer lifetime replaces a shorter one",
     );
     same(
         &store.put(&long),
@@ -42,7 +42,7 @@ pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
     same(
         &stored.raw.expiry(),
         &at(200),
-        "a shorter life does not take the place of a longer one",
+        "a shorter lifetime does not replace a longer one",
     );
     same(
         &stored.due,
@@ -52,12 +52,12 @@ pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
     same(
         &store.usage().records,
         &1,
-        "the same value in another life is no second record",
+        "the same value with another expiry is no second record",
     );
     same(
         &store.expire(at(199), 10),
         &0,
-        "the shorter life is forgotten by the index of expiries",
+        "the shorter lifetime is removed from the index of expiries",
     );
 }
 
@@ -159,7 +159,7 @@ pub(super) fn tombstones(samples: &Samples, open: Open<'_>) {
     same(
         &store.put(&deleted),
         &Verdict::Stored,
-        "a tombstone takes the place of an older version",
+        "a tombstone replaces an older version",
     );
     same(
         &store.flushed(&deleted).raw,
@@ -175,7 +175,7 @@ pub(super) fn tombstones(samples: &Samples, open: Open<'_>) {
     same(
         &store.put(&version(4, Some(b"value"))),
         &Verdict::Stale { current: 4 },
-        "a tombstone wins a draw",
+        "a tombstone wins a tie",
     );
     same(
         &store.put(&version(5, Some(b"value"))),
@@ -268,7 +268,7 @@ pub(super) fn own(samples: &Samples, open: Open<'_>) {
     store.put_with(later);
     rule(
         store.flushed(&first).due == NOW,
-        "a put of others does not put off an own record",
+        "a put of others does not postpone an own record",
     );
     store.put_with(Put {
         own: Some(DAY),
@@ -375,19 +375,19 @@ pub(super) fn remove_damaged(samples: &Samples, open: Open<'_>) {
     let record = samples.numbered(1);
     let remove_damaged = |store: &mut Tested| {
         let discarded = store.0.remove_damaged(&record.slot());
-        discarded.expect("discard answered an error")
+        discarded.expect("remove_damaged failed")
     };
-    rule(!remove_damaged(&mut store), "what is not there is not discarded");
+    rule(!remove_damaged(&mut store), "what is not there is not removed");
     store.keep(&record);
     rule(
         !remove_damaged(&mut store),
-        "what is not flushed is not discarded, as it is whole",
+        "what is not flushed is not removed, as it is whole",
     );
     store.flush();
-    rule(!remove_damaged(&mut store), "what can be read is not discarded");
+    rule(!remove_damaged(&mut store), "what can be read is not removed");
     same(
         &store.flushed(&record).raw,
         record.as_raw(),
-        "what was not discarded is there",
+        "what was not removed is there",
     );
 }

@@ -85,7 +85,7 @@ pub(super) fn ranges(samples: &Samples, open: Open<'_>) {
 pub(super) fn slots_of(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     // The peer record of the owner lies at its id, so all three kinds of slot meet under one key.
-    let peer_record = samples.mutable(b"", 1, Some(b"card"));
+    let peer_record = samples.mutable(b"", 1, Some(b"peer"));
     let meeting = peer_record.key();
     let [a, b, c, d] = meeting.to_limbs();
     let neighbours = [
@@ -108,7 +108,7 @@ pub(super) fn slots_of(samples: &Samples, open: Open<'_>) {
             .0
             .reader()
             .scan(&Scan::slots_of(meeting, kind, after, limit));
-        let page = page.expect("scan answered an error");
+        let page = page.expect("scan failed");
         rule(
             page.records
                 .iter()
@@ -172,18 +172,14 @@ pub(super) fn pages(samples: &Samples, open: Open<'_>) {
             "pages of due records join to the whole, whatever their length",
         );
     }
-    let none = store
-        .0
-        .reader()
-        .scan(&Scan::all(0))
-        .expect("scan answered an error");
+    let none = store.0.reader().scan(&Scan::all(0)).expect("scan failed");
     rule(none.records.len() <= 1, "a limit of none counts as one");
     let last = slots[slots.len() - 1];
     let end = store
         .0
         .reader()
         .scan(&Scan::all(5).after(last))
-        .expect("scan answered an error");
+        .expect("scan failed");
     rule(
         end.records.is_empty() && end.next.is_none(),
         "behind the last record a scan is at its end",

@@ -82,7 +82,7 @@ pub(super) fn own_limits(samples: &Samples, open: Open<'_>) {
     same(
         &store.put(&samples.numbered(5)),
         &Verdict::Full,
-        "own records make no room for others",
+        "own records free no capacity for others",
     );
     same(
         &store.put_with(own_put(&samples.numbered(1))),
@@ -92,7 +92,7 @@ pub(super) fn own_limits(samples: &Samples, open: Open<'_>) {
     same(
         &store.put(&samples.numbered(5)),
         &Verdict::Stored,
-        "and makes room for others",
+        "and frees capacity for others",
     );
 }
 
@@ -145,19 +145,19 @@ pub(super) fn senders(samples: &Samples, open: Open<'_>) {
     same(
         &store.flushed(&version(2, 20)).source,
         &ALICE,
-        "a record tells who sent it",
+        "a record has the source that sent it",
     );
     store.put_with(from(&version(2, 20), BOB));
     same(
         &store.flushed(&version(2, 20)).source,
         &ALICE,
-        "what is sent again stays with whoever sent it first",
+        "a record that is sent again keeps its first source",
     );
     store.put(&version(3, 20));
     same(
         &store.flushed(&version(3, 20)).source,
         &ALICE,
-        "a new version that nobody sent stays with the sender of the one before",
+        "a new version without a sender keeps the previous source",
     );
     store.put_with(from(&version(4, 20), BOB));
     same(
@@ -199,7 +199,7 @@ pub(super) fn senders(samples: &Samples, open: Open<'_>) {
     same(
         &store.flushed(&version(5, 20)).source,
         &Source::new(3),
-        "and no more for whoever hands it on",
+        "and no more for a peer that forwards it",
     );
     rule(store.remove(&late.slot()), "a record is removed");
     rule(store.remove(&version(5, 20).slot()), "a record is removed");
@@ -207,7 +207,7 @@ pub(super) fn senders(samples: &Samples, open: Open<'_>) {
     same(
         &store.put_with(from(&samples.numbered(8), BOB)),
         &Verdict::Stored,
-        "a removal makes room for its sender",
+        "a removal frees capacity for its sender",
     );
     store.put_with(own_put(&samples.numbered(8)));
     same(
@@ -275,7 +275,7 @@ pub(super) fn eviction_stats(samples: &Samples, open: Open<'_>) {
     same(
         &counts,
         &[1; 6],
-        "a store tells what it gave up and what it refused, by reason",
+        "a store counts evictions and refusals by reason",
     );
 }
 
@@ -315,7 +315,7 @@ pub(super) fn after_reopening(samples: &Samples, open: Open<'_>) {
     same(
         &numbers(&store),
         &vec![2, 20, 30, 50],
-        "what is farthest is given up after opening",
+        "what is farthest is evicted after opening",
     );
-    rule(store.expire(at(0), 1) == 0, "nothing has ended");
+    rule(store.expire(at(0), 1) == 0, "nothing has expired");
 }

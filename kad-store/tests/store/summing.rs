@@ -23,17 +23,13 @@ fn agree(store: &Tested) {
         let held = store.scan(Scan::keys(prefix.first(), prefix.last(), 100));
         let mark = |stored: &StoredRecord| (stored.slot.key.to_limbs()[0], stored.raw.mark());
         let mut marks: Vec<_> = held.iter().map(mark).collect();
-        let found = reader
-            .fingerprint(prefix.into())
-            .expect("fingerprint answered an error");
+        let found = reader.fingerprint(prefix.into()).expect("fingerprint failed");
         same(
             &found,
             &Fingerprint::of(marks.iter().copied()),
             "a fingerprint is that of what a scan of the part gives",
         );
-        let mut found = reader
-            .marks(prefix.into(), usize::MAX)
-            .expect("marks answered an error");
+        let mut found = reader.marks(prefix.into(), usize::MAX).expect("marks failed");
         rule(
             found.is_sorted_by_key(|&(key, _)| key),
             "marks come in the order of their keys",
@@ -41,8 +37,8 @@ fn agree(store: &Tested) {
         found.sort_unstable();
         marks.sort_unstable();
         same(&found, &marks, "marks are those of what a scan of the part gives");
-        let some = reader.marks(prefix.into(), 3).expect("marks answered an error");
-        rule(some.len() <= 3, "no more marks are told than were asked for");
+        let some = reader.marks(prefix.into(), 3).expect("marks failed");
+        rule(some.len() <= 3, "no more marks are returned than requested");
         rule(
             some.iter().all(|mark| marks.contains(mark)),
             "a few marks are some of all",
@@ -87,16 +83,16 @@ pub(super) fn after_reopening(samples: &Samples, open: Open<'_>) {
     store.remove(&samples.numbered(1).slot());
     store.flush();
     let held = store.0.reader().fingerprint(Prefix::ALL.into());
-    let held = held.expect("fingerprint answered an error");
+    let held = held.expect("fingerprint failed");
     // Never flushed, so not there afterwards.
     store.keep(&samples.numbered(1000));
     drop(store);
     let store = Tested(open(unlimited()));
     let found = store.0.reader().fingerprint(Prefix::ALL.into());
     same(
-        &found.expect("fingerprint answered an error"),
+        &found.expect("fingerprint failed"),
         &held,
-        "a store that is opened again tells of itself as before",
+        "a store that is opened again has the same fingerprints",
     );
     agree(&store);
 }

@@ -18,7 +18,7 @@ pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
     store.flush();
     same(&store.expire(at(999), 100), &0, "nothing ends before its time");
     same(&store.expire(at(1004), 0), &0, "a limit of none removes none");
-    same(&store.expire(at(1000), 100), &1, "a record ends at its expiry");
+    same(&store.expire(at(1000), 100), &1, "a record expires at its expiry");
     same(
         &store.expire(at(1019), 4),
         &4,
@@ -37,7 +37,7 @@ pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
     // A longer lifetime moves a record in the index; a removal takes it out.
     let renewed = &records[15]; // at(1005)
     let put = samples.immutable(&15u64.to_be_bytes(), at(5000));
-    same(&store.put(&put), &Verdict::Stored, "a longer life is stored");
+    same(&store.put(&put), &Verdict::Stored, "a longer lifetime is stored");
     rule(
         store.remove(&records[18].slot()),
         "a record can be removed before it ends",
@@ -48,11 +48,14 @@ pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
         "what was renewed or removed does not expire",
     );
     store.flush();
-    rule(store.get(&renewed.slot()).is_some(), "a renewed record lives on");
+    rule(
+        store.get(&renewed.slot()).is_some(),
+        "a renewed record is still stored",
+    );
     same(
         &store.expire(at(5000), 100),
         &1,
-        "a renewed record ends at its new expiry",
+        "a renewed record expires at its new expiry",
     );
     store.flush();
     same(&store.usage().records, &0, "in the end nothing is left");
@@ -193,7 +196,7 @@ pub(super) fn due(samples: &Samples, open: Open<'_>) {
     same(
         &store.scan(or_due_from).len(),
         &6,
-        "what a clock that was ahead has dated is due as well",
+        "a record whose due time was set by a clock that was ahead is due as well",
     );
     let due = scan(&store, 19);
     same(&due.len(), &20, "all that is due is found, and nothing else");
@@ -228,12 +231,12 @@ pub(super) fn due(samples: &Samples, open: Open<'_>) {
     same(
         &due.len(),
         &11,
-        "a due time set anew takes the place of the old one, later or sooner",
+        "a due time set anew replaces the old one, later or sooner",
     );
     same(
         &scan(&store, 1000).len(),
         &50,
-        "a record that was put off is due later",
+        "a record that was postponed is due later",
     );
     rule(
         due.iter()

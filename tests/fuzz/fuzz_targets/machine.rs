@@ -1,5 +1,5 @@
-//! One state machine under inputs that the fuzzer chooses: commands, requests, answers to anything, jumps of both clocks.
-//! Panics if the machine breaks its contract: an answer for each request, a timer while something waits, a bound for
+//! One state machine under inputs from the fuzzer: commands, requests, arbitrary responses, jumps of both clocks.
+//! Panics if the machine breaks its contract: a response to each request, a timer while something waits, a bound for
 //! every list.
 #![no_main]
 

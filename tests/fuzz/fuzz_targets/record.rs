@@ -6,8 +6,8 @@ use kad_core::{Duration, MAX_VALUE, NetworkId, Parameters, RawRecord, Record, Ru
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
-/// The life that a peer says an immutable record has left, in seconds from the first two bytes.
-fn left(bytes: &mut Bytes) -> Duration {
+/// The remaining lifetime that a peer claims for an immutable record, from the first two bytes.
+fn remaining_lifetime(bytes: &mut Bytes) -> Duration {
     let mut seconds = [0; 2];
     let taken = bytes.split_to(bytes.len().min(2));
     seconds[..taken.len()].copy_from_slice(&taken);
@@ -18,7 +18,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("fuzz", &parameters), &parameters);
     let mut bytes = Bytes::copy_from_slice(bytes);
-    let expiry = NOW + left(&mut bytes);
+    let expiry = NOW + remaining_lifetime(&mut bytes);
     let Ok(raw) = RawRecord::parse(bytes.clone(), expiry) else {
         return;
     };

@@ -1,9 +1,9 @@
-//! Bytes as the frame of a request, as they are and behind a right header.
+//! Bytes as the frame of a request, unchanged and after a valid header.
 #![no_main]
 
 #[path = "../../../kad-net/tests/wire/network.rs"]
 mod network;
-#[allow(dead_code, reason = "answers are another target")]
+#[allow(dead_code, reason = "responses are another target")]
 #[path = "../../../kad-net/tests/wire/reading.rs"]
 mod reading;
 

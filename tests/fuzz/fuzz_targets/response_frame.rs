@@ -1,4 +1,4 @@
-//! Bytes as the frame of an answer to each kind of request, as they are and behind a right header.
+//! Bytes as the frame of a response to each kind of request, unchanged and after a valid header.
 #![no_main]
 
 #[path = "../../../kad-net/tests/wire/network.rs"]

@@ -421,7 +421,7 @@ fn a_read_with_no_peer_left_to_ask_waits_for_late_answers() {
     for n in 1..=CONTACTS {
         harness.dead.insert(contact(n).id);
     }
-    // The only one that lives holds the value, and is slower than anything that was seen before.
+    // The only live peer holds the value, and is slower than anything that was seen before.
     let holder = nearest(key)[K / 2];
     harness.dead.remove(&holder);
     harness.disks.insert(holder, Duration::from_millis(1_500));

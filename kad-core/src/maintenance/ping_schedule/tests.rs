@@ -14,7 +14,7 @@ const REFRESH: Duration = Duration::from_secs(3600);
 enum Behaviour {
     /// It answers.
     Alive,
-    /// It is gone, and found out.
+    /// It is dead, and its PING fails.
     Dead,
     /// Its state stays unknown: the request never leaves this node.
     Mute,

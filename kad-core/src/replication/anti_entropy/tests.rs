@@ -54,8 +54,8 @@ fn sum(records: &[Record]) -> Fingerprint {
     )
 }
 
-/// Fetches from two peers in turn that both hold `all`. The local store is empty and takes its verdicts from `verdict_of`.
-/// Returns the number of records requested from each peer.
+/// Fetches from two peers in turn that both hold `all`. The local store is empty and takes its verdicts from
+/// `verdict_of`. Returns the number of records requested from each peer.
 fn pulled(all: &[Record], verdict_of: impl Fn(usize) -> Verdict) -> [usize; 2] {
     let sessions = [LEFT, NEXT].map(|peer| (peer, vec![Prefix::ALL.into()]));
     let mut task = AntiEntropy::new(Direction::Pull, vec![sessions.to_vec()], true);
@@ -101,8 +101,8 @@ fn a_full_store_fetches_one_page_from_each_and_no_more() {
     assert_eq!(pulled(&all, |_| Verdict::Unchanged), [300; 2]);
 }
 
-/// Pushes these to a peer that judges them one by one and lists those it has stored. Returns how often each record was
-/// offered, and how many comparisons it took.
+/// Pushes these to a peer that accepts or refuses each of them and lists those it has stored. Returns how often each
+/// record was offered, and how many comparisons it took.
 fn pushed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize) {
     let sessions = vec![(LEFT, vec![Prefix::ALL.into()])];
     let mut task = AntiEntropy::new(Direction::Push, vec![sessions], true);

@@ -405,7 +405,7 @@ proptest! {
                     prop_assert_eq!(enters, !known && table.get(contact.id).is_some());
                     // Whether it is fast shows only when it has answered.
                     let fast = matches!(admission, InsertResult::Replaced { reason: ReplaceReason::Faster, .. });
-                    prop_assert!(wanted || fast || !enters, "a stranger that may enter is worth a PING");
+                    prop_assert!(wanted || fast || !enters, "an unknown peer that may enter is worth a PING");
                     model.answered(&config, now, &contact, rtt);
                 }
                 Action::Failed(contact) => {
