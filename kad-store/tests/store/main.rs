@@ -1,14 +1,14 @@
 //! The rules that a store keeps: which record stays, which quotas apply, what a flush does. Each of them is tested in
 //! memory and in redb; where a test opens its store again, it was dropped without a flush, as by a crash.
 
-mod evicting;
+mod eviction;
+mod fingerprints;
 mod flushing;
 mod limits;
 mod ordering;
 mod paging;
 mod quotas;
 mod samples;
-mod summing;
 mod timing;
 
 use std::sync::Arc;
@@ -66,7 +66,7 @@ rules! {
         a_page_of_large_records_ends_early: page_bytes,
         pages_read_during_writes_neither_skip_nor_repeat_records: while_writing,
     }
-    summing {
+    fingerprints {
         fingerprints_match_the_records_of_their_segments: summaries,
         fingerprints_are_the_same_after_reopening: after_reopening,
     }
@@ -91,7 +91,7 @@ rules! {
         refusals_and_evictions_are_counted_by_reason: eviction_stats,
         totals_are_the_same_after_reopening: after_reopening,
     }
-    evicting {
+    eviction {
         a_full_store_evicts_the_farthest_record_for_a_nearer_one: farthest,
         of_one_key_the_record_that_expires_first_is_evicted: expires_first,
         a_full_store_evicts_enough_bytes_or_nothing: bytes,
