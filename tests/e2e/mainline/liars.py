@@ -1,4 +1,4 @@
-"""Nodes of the Mainline DHT that lie, and the hosts that they name."""
+"""Malicious nodes of the Mainline DHT, and the victim hosts that they list as peers."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ def bound(where: Namespace, addresses: list[Address]) -> list[socket.socket]:
 
 
 class Liars:
-    """Hosts that have peers for every info hash, name private addresses, and send a forged answer before each real
-    one. They also name the `honest` nodes, as a liar that hides those is no longer asked. A context manager."""
+    """Hosts that claim peers for every info hash, list private addresses, and send a forged response before each real
+    one. They also list the `honest` nodes, because clients stop querying a node that hides them. A context manager."""
 
     def __init__(self, lab: Lab, count: int, honest: list[str]) -> None:
         hosts = [(host, PORT) for host in lab.public(count, per_site=1, first_site=141)]

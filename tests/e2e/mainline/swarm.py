@@ -26,7 +26,7 @@ WARM_UP_ROUNDS = 8
 # A lookup of libtorrent waits 15 s for a node that has left.
 OPERATION_SECONDS = 40
 
-# Queries a second after which a node ignores a host for five minutes: the default of libtorrent, and none.
+# Queries per second above which a node blocks a host for five minutes: libtorrent's default, and in effect no limit.
 USUAL_RATE, ANY_RATE = 5, 100_000
 
 

@@ -22,7 +22,7 @@ router.py      the kinds of NAT as rules of nftables; port mapping by miniupnpd;
 lab.py         the internet, homes, and moves from one home to another
 nodes.py       kad-node in the lab: the public network, daemons and commands
 pairs.py       a node that connects to another one, which echoes a megabyte
-tests.py       what the executables in tests/root share: requirements, cleaning up, reports
+tests.py       the test runner of tests/root: requirements, cleanup, reports
 punch.py       hole punching without kad-node, to test the lab itself
 datagrams.py   plain datagrams, also to test the lab
 natlab         the command

@@ -46,7 +46,7 @@ def main(ns_a: str, dev_a: str, ns_b: str, dev_b: str, *link: str) -> None:
     delay, jitter, loss, chance = delay / 1000, jitter / 1000, loss / 100, random.Random(link[3])
     a, b = tap(ns_a, dev_a), tap(ns_b, dev_b)
     print("ready", flush=True)
-    # Frames by the time at which they arrive, and their number; and the time of the last one in each direction.
+    # Frames ordered by arrival time and sequence number, and the latest arrival time in each direction.
     peer, held, number, last = {a: b, b: a}, [], 0, {a: 0.0, b: 0.0}
     while True:
         wait = max(0, held[0][0] - time.monotonic()) if held else None

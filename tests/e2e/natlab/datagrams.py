@@ -1,4 +1,4 @@
-"""Plain datagrams, to look at links and routers without kad-node.
+"""Plain datagrams, to test links and routers without kad-node.
 
     datagrams.py echo IP PORT               sends datagrams back, and prints their sources
     datagrams.py ask IP PORT COUNT          sends one to an echo every five milliseconds, and prints round trips

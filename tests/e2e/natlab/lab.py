@@ -18,7 +18,7 @@ MAX_NAME = 12
 # Homes are numbered in the second byte of their addresses.
 MAX_HOMES = 250
 
-# Routers in a row: that of the home, and one of its provider.
+# Routers in series: the home's and the ISP's.
 MAX_ROUTERS = 2
 
 CABLE_SECONDS = 10
@@ -81,7 +81,7 @@ class Lab:
         return addresses
 
     def public_v6(self, addresses: list[str]) -> list[str]:
-        """Gives the internet an IPv6 address beside each of these: each in a /64 of its own, those of a site in a /48."""
+        """Adds an IPv6 address for each of these addresses. Each gets its own /64; those of one /24 share a /48."""
         numbers = [[int(part) for part in address.split(".")] for address in addresses]
         beside = [f"2a00:{site:x}:0:{host:x}::1" for _, site, _, host in numbers]
         self.internet.ip(*(f"addr add {address}/128 dev lo nodad" for address in beside))
@@ -97,9 +97,9 @@ class Lab:
         v6: str | None = None,
         line: Line | None = None,
     ) -> Home:
-        """A home behind these routers: a kind, or two with a plus between, that of the home first. `delay` is of its
-        link to the internet, one way, in milliseconds; `loss` in percent. `v6` says what its router does with IPv6:
-        nothing, `firewall` or `open`. A `line` has rates, and a delay and a loss of its own."""
+        """Creates a home. `kinds` is one kind of router, or two joined by a plus, the home's first. `delay` is the
+        one-way delay of its link to the internet in milliseconds; `loss` is in percent. `v6` is the router's IPv6
+        filter, `firewall` or `open`; None disables IPv6. A `line` sets rates, and replaces `delay` and `loss`."""
         _check_name(name)
         if name in self.homes or len(self.homes) >= MAX_HOMES:
             raise LabError(f"there is a home {name} already, or there are {MAX_HOMES}")
@@ -113,7 +113,7 @@ class Lab:
         return home
 
     def link(self, a: Namespace, dev_a: str, b: Namespace, dev_b: str, line: Line = Line(0, 0)) -> None:
-        """Joins two namespaces: with a pair of veth, or with a cable that delays and loses."""
+        """Connects two namespaces with a veth pair, or with cable.py if the line has delay or loss."""
         if line.round_trip == line.jitter == line.loss == 0:
             a.ip(f"link add {dev_a} type veth peer name {dev_b} netns {b.name}")
         else:
@@ -138,7 +138,7 @@ class Home:
         self.routers: list[Router] = []
         self.clients: list[Client] = []
         self._hosts, self._addresses = 1, 2
-        # What the router does with IPv6, and the first half of all addresses behind it.
+        # The router's IPv6 filter, and the /64 prefix of the addresses behind it.
         self.v6: str | None = None
         self.network_v6 = ""
         outer, network = lab.internet, f"22.{number}.0"
@@ -164,7 +164,7 @@ class Home:
             limit(lab.internet, f"w{number}", line.down)
 
     def begin_v6(self, kind: str) -> None:
-        """Gives the home a network of IPv6 addresses, each of which the internet knows the way to."""
+        """Gives the home a publicly routed IPv6 network."""
         if not self.lab.v6 or len(self.routers) != 1:
             raise LabError("a home with IPv6 needs Lab(name, v6=True), and is behind one router")
         (router,), net = self.routers, f"2a02:{self.number:x}:0"
@@ -270,4 +270,4 @@ def _inside(kind: str, number: int, is_last: bool) -> str:
 
 def _check_name(name: str) -> None:
     if not (name.isalnum() and name.islower() and len(name) <= MAX_NAME):
-        raise LabError(f"{name!r} is no name: lower case letters and digits, {MAX_NAME} at most, not digits alone")
+        raise LabError(f"{name!r} is not a valid name: use at most {MAX_NAME} lower case letters and digits, not digits alone")

@@ -49,7 +49,7 @@ def named(text: str) -> Line:
         return LINES[text]
     found = re.fullmatch(r"([0-9.]+)(kbit|mbit)", text)
     if not found:
-        raise LabError(f"{text} is no line: there are {', '.join(LINES)}, and rates such as 500kbit and 2mbit")
+        raise LabError(f"{text} is not a line; use one of {', '.join(LINES)}, or a rate such as 500kbit or 2mbit")
     up = int(float(found[1]) * UNITS[found[2]])
     return Line(max(up, 50_000_000), up)
 

@@ -23,7 +23,7 @@ class LabError(Exception):
 
 
 class Namespace:
-    """A namespace of this program. `remove` it."""
+    """A network namespace created by this program. Call `remove` when done."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -33,7 +33,7 @@ class Namespace:
         self.ip("link set lo up")
 
     def ip(self, *commands: str) -> None:
-        """Runs commands of `ip`, one after the other; the first that fails ends it."""
+        """Runs `ip` commands in order, and stops at the first failure."""
         _checked(["ip", "-n", self.name, "-batch", "-"], "\n".join(commands) + "\n")
 
     def nft(self, rules: str) -> None:

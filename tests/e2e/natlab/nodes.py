@@ -135,7 +135,7 @@ class Process:
         for lines in (self.out, self.errors):
             if lines and self.process.poll() is not None:
                 lines._thread.join(END_SECONDS)
-        return f"it said: {self.out.last() if self.out else ''}\n{self.errors.last()}"
+        return f"its output: {self.out.last() if self.out else ''}\n{self.errors.last()}"
 
     def called(self) -> str:
         return " ".join([Path(self.command[0]).name, *self.command[1:3]])
@@ -147,7 +147,7 @@ class Process:
         return json.loads(found[1])
 
     def kill(self) -> None:
-        """Ends it without notice."""
+        """Kills the process with SIGKILL."""
         self.process.kill()
         self.process.wait()
 
@@ -174,14 +174,14 @@ def _is_read(process: Process, stream) -> bool:
 
 
 class PublicNetwork(Process):
-    """Public nodes in one process, which know each other, each on its own address; in a lab with IPv6 on one of each
-    family, but for `v4_only` of them."""
+    """Public nodes in one process, which know each other, each on its own address. In a lab with IPv6, all except
+    `v4_only` of them are dual-stack."""
 
     def __init__(self, lab: Lab, count: int, *options: str, v4_only: int = 0) -> None:
         public = lab.public(count)
         addresses = [f"{address}:{PORT}" for address in public]
         if lab.v6:
-            # Spread over the sites, without the first node, which is the bootstrap node.
+            # The IPv4-only nodes are spread over the address groups. The first node, which bootstraps, is dual-stack.
             step = count // v4_only if v4_only else count + 1
             both = [place for place in range(count) if place % step != step - 1]
             for place, beside in zip(both, lab.public_v6([public[place] for place in both])):

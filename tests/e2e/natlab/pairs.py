@@ -140,7 +140,7 @@ class Connector(Process):
                     got = os.read(into, 1 << 16)
                     if not got:
                         break
-                    expect(got == data[back : back + len(got)], f"other bytes came back, behind {back}")
+                    expect(got == data[back : back + len(got)], f"the echo differs after byte {back}")
                     back += len(got)
             except BlockingIOError:
                 pass

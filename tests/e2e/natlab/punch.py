@@ -30,7 +30,7 @@ def udp(address: tuple[str, int]) -> socket.socket:
 def send(out: socket.socket, message: dict, to: list | tuple) -> None:
     try:
         out.sendto(json.dumps(message).encode(), tuple(to))
-    except OSError:  # as good as lost
+    except OSError:  # counts as packet loss
         pass
 
 
@@ -63,15 +63,15 @@ def server(ips: list[str]) -> None:
                 case "join":
                     known[message["name"]] = (source, at)
                     peer = known.get(message["peer"])
-                    if peer:  # both are here: tell both, at the same moment
+                    if peer:  # both have joined: notify them simultaneously
                         send(at, {"op": "go", "address": peer[0]}, source)
-                        if message["name"] not in told:  # who joins again did not get the answer
+                        if message["name"] not in told:  # a repeated join means that the response was lost
                             send(peer[1], {"op": "go", "address": source}, peer[0])
                             told |= {message["name"], message["peer"]}
 
 
 def classify(own: socket.socket, ips: list[str]) -> tuple[str, str]:
-    """Mapping and filtering, in the letters of RFC 4787."""
+    """Mapping and filtering, with the abbreviations of RFC 4787."""
     asked, seen, through = asked_addresses(ips), {}, set()
     for _ in range(5):  # links may lose packets
         for place, to in enumerate(asked):
@@ -120,7 +120,7 @@ def client(options: argparse.Namespace) -> dict:
                 heard = source
                 if message["heard"] and not out["ok"]:
                     out.update(ok=True, ms=round((time.monotonic() - began) * 1000), sent=sent)
-                    ends = time.monotonic() + 0.5  # the peer has to hear of it
+                    ends = time.monotonic() + 0.5  # the peer needs a confirmation too
     return out
 
 
@@ -132,6 +132,6 @@ if __name__ == "__main__":
     parser.add_argument("peer", nargs="?")
     parser.add_argument("--port", type=int, default=4001)
     parser.add_argument("--seconds", type=float, default=4)
-    parser.add_argument("--late", type=float, default=0, help="seconds that this side begins late")
+    parser.add_argument("--late", type=float, default=0, help="delay of this side's start, in seconds")
     given = parser.parse_args()
     server(given.ips) if given.role == "server" else print(json.dumps(client(given)))

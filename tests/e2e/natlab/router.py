@@ -41,13 +41,13 @@ KINDS_V6 = ("firewall", "open")
 # There is no IPv4 behind it.
 NO_V4 = "none"
 
-# They have no NAT: the network behind them has public addresses.
+# Kinds without a NAT: the network behind them has public addresses.
 ROUTED = ("fw", "open")
 
 # How long endpoint independent mappings last without traffic: 5 minutes, as RFC 4787 (section 4.3) recommends.
 MAPPING_SECONDS = 300
 
-# From linux/netfilter: a message of ctnetlink that deletes, without a filter, is one that deletes everything.
+# From linux/netfilter. A ctnetlink delete message without a filter deletes all entries.
 NETLINK_NETFILTER, NFNL_CTNETLINK_DELETE, NLM_F_REQUEST, NLM_F_ACK = 12, 1 << 8 | 2, 1, 4
 
 # The chains that miniupnpd writes to. It rewrites addresses before the router's own chains see a packet.
@@ -64,11 +64,11 @@ table inet ports {
 
 
 class Router:
-    """A router between an interface `wan` and an interface `lan` of a namespace. `stop` it."""
+    """A router between an interface `wan` and an interface `lan` of a namespace. Call `stop` when done."""
 
     def __init__(self, namespace: Namespace, kind: str, lan: str, public: str) -> None:
         if kind not in KINDS:
-            raise LabError(f"{kind} is no kind of router; the kinds are {', '.join(KINDS)}")
+            raise LabError(f"{kind} is not a kind of router; the kinds are {', '.join(KINDS)}")
         self.namespace, self.kind, self.lan = namespace, kind, lan
         self.daemon: subprocess.Popen | None = None
         self.directory: tempfile.TemporaryDirectory | None = None
@@ -81,7 +81,7 @@ class Router:
     def begin_v6(self, kind: str) -> None:
         """Starts to forward IPv6, with the filter of this kind."""
         if kind not in KINDS_V6:
-            raise LabError(f"{kind} is no kind of IPv6; the kinds are {', '.join(KINDS_V6)}")
+            raise LabError(f"{kind} is not an IPv6 filter; the kinds are {', '.join(KINDS_V6)}")
         self.namespace.settings({"ipv6/conf/all/forwarding": 1})
         self._rules_v6("" if kind == "open" else "ct state established,related accept; iifname wan drop")
 
@@ -142,12 +142,12 @@ table ip6 lab {{
         while ":14E7 " not in self.namespace.output("cat", "/proc/net/udp"):
             if self.daemon.poll() is not None or time.monotonic() > until:
                 said = (Path(self.directory.name) / "log").read_text()
-                raise LabError(f"miniupnpd does not listen for NAT-PMP; it says:\n{said}")
+                raise LabError(f"miniupnpd does not listen for NAT-PMP; its log:\n{said}")
             time.sleep(0.02)
 
 
 def _rules(kind: str, seconds: int) -> str:
-    """A router is a mapping outwards (source), one inwards (destination), and two filters."""
+    """The nftables rules of a router: source NAT, destination NAT, and filters for forwarded and for local packets."""
     source = destination = learn = ""
     forward = itself = "iifname wan drop"
     match kind:

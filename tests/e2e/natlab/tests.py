@@ -1,4 +1,4 @@
-"""What the executables in tests/root share: requirements, cleaning up, reports."""
+"""The test runner of the executables in tests/root: requirements, cleanup, reports."""
 
 from __future__ import annotations
 
@@ -36,14 +36,13 @@ def need(*tools: str) -> None:
 
 
 def main(tests: list[Callable[[], str | None]], limit: int, tools: tuple[str, ...] = ()) -> None:
-    """Runs tests, each named by a sentence, those that are named as arguments or all, and exits: with 0 if all hold,
-    with 1 if one does not, with 2 if they could not run, which is no success either. `limit` is in seconds, for each.
-    A test may return figures to print."""
+    """Runs the tests named as arguments, or all, and exits: with 0 if all pass, 1 if one fails, 2 if they could not
+    run. `limit` is the time limit of each test in seconds. A test may return measurements to print."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     signal.signal(signal.SIGALRM, _too_long)
     wanted = [test for test in tests if not sys.argv[1:] or test.__name__ in sys.argv[1:]]
     if not wanted:
-        print(f"there is no such test; there are {', '.join(test.__name__ for test in tests)}", file=sys.stderr)
+        print(f"there is no such test; choose from {', '.join(test.__name__ for test in tests)}", file=sys.stderr)
         sys.exit(NEEDS)
     try:
         need(*tools)
@@ -60,7 +59,7 @@ def main(tests: list[Callable[[], str | None]], limit: int, tools: tuple[str, ..
         except (Failed, LabError) as error:
             broken += 1
             outcome = f"FAILED: {error}"
-        except Exception:  # a mistake in the test: it has to be told, and the other tests run
+        except Exception:  # a bug in the test: report it, and run the remaining tests
             broken += 1
             outcome = f"FAILED: {traceback.format_exc()}"
         signal.alarm(0)
@@ -69,7 +68,7 @@ def main(tests: list[Callable[[], str | None]], limit: int, tools: tuple[str, ..
 
 
 def _too_long(*_: object) -> None:
-    raise Failed("it took too long, and was ended")
+    raise Failed("the test exceeded its time limit")
 
 
 def expect(holds: object, otherwise: str) -> None:

@@ -1,6 +1,6 @@
 """Real nodes for the tests: starts `kad-node run` several times, and runs the other commands of `kad-node`.
 
-The program is $KAD_NODE. Every wait here ends: with the event, or with an error that says what was waited for.
+The program is $KAD_NODE. Every wait has a time limit; its error names the awaited event.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Daemon:
 
 
 class Daemons:
-    """A network of nodes on this machine, with the first one as bootstrap node. `stop` it."""
+    """A network of nodes on this machine, with the first one as bootstrap node. Call `stop` when done."""
 
     def __init__(self) -> None:
         self.program = os.environ["KAD_NODE"]
@@ -97,7 +97,7 @@ class Daemons:
         return json.loads(text.splitlines()[-1])
 
     async def ask(self, *arguments: str, status: int = 0, stdin: bytes = b"") -> dict:
-        """A command that takes part in the network through the first node."""
+        """Runs a client command with the first node as its bootstrap node."""
         return await self.command(*arguments, "--bootstrap", self.nodes[0].bootstrap, status=status, stdin=stdin)
 
 
@@ -105,7 +105,7 @@ def _first_line(process: subprocess.Popen, log: Path) -> bytes:
     ready, _, _ = select.select([process.stdout], [], [], START_SECONDS)
     line = process.stdout.readline() if ready else b""
     if not line:
-        raise RuntimeError(f"a node said nothing within {START_SECONDS} s; its log: {log.read_text()}")
+        raise RuntimeError(f"a node printed nothing within {START_SECONDS} s; its log: {log.read_text()}")
     return line
 
 

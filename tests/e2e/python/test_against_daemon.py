@@ -23,8 +23,8 @@ from nkad.wire import Digest, Entry, FindValue, Reason, RecordKind, Verdict, Wan
 NODES = 5
 NETWORK = Network()
 DAY = 86400
-# Nodes know each other at once, but about one time in a hundred two that joined at the same moment were not told of each
-# other: they meet at their first refresh, some 5 seconds after joining.
+# Nodes usually know each other at once. In about 1 % of runs, two nodes that join simultaneously find each other only
+# at their first refresh, about 5 s later.
 SETTLE_SECONDS = 60
 
 # Application error codes and alerts of section 2.
@@ -45,7 +45,7 @@ def setUpModule():
 
 
 async def everybody_knows_everybody():
-    """Nodes say nothing when they have joined, so they are asked until each names all others."""
+    """Polls the nodes until each lists all others, because they print nothing when they have joined."""
     ids = {node.contact.id for node in daemons.nodes}
     async with Client(Identity(), NETWORK) as client:
         for node in daemons.nodes:
@@ -113,7 +113,7 @@ class Handshake(AgainstDaemons):
         return QuicConfiguration(alpn_protocols=[NETWORK.alpn], verify_mode=ssl.CERT_NONE, **changes)
 
     async def first_request_with(self, configuration: QuicConfiguration) -> str:
-        """In TLS 1.3 a client is done before the server has seen its certificate: the refusal meets its first request."""
+        """In TLS 1.3 the client finishes before the server checks its certificate, so its first request fails."""
         with self.assertRaises((NoAnswer, Unreachable)) as refused:
             connection = await Connection.open_with(configuration, self.node.socket)
             self.addAsyncCleanup(connection.end)
@@ -124,7 +124,7 @@ class Handshake(AgainstDaemons):
 
 
 class Frames(AgainstDaemons):
-    """What is done with frames that cannot be read; the connection stays open through all of it."""
+    """Responses to invalid frames. The connection stays open in every case."""
 
     async def asyncSetUp(self):
         await super().asyncSetUp()
@@ -191,7 +191,7 @@ class Routing(AgainstDaemons):
         target = Identity().id
         contacts = await self.client.find_node(self.node.contact, target)
         others = [node.contact.id for node in daemons.nodes[1:]]
-        # In which order is up to the node.
+        # The order is unspecified.
         self.assertEqual(self.sorted([contact.id for contact in contacts], target), self.sorted(others, target))
 
     async def test_a_lookup_through_one_node_finds_all(self):
@@ -219,7 +219,7 @@ class Routing(AgainstDaemons):
 
 
 class Storing(AgainstDaemons):
-    """One node, asked directly."""
+    """Requests sent directly to one node."""
 
     async def store(self, record, expected=None, remaining=DAY):
         on_wire = record.on_wire(remaining) if isinstance(record, Immutable) else record.on_wire()
@@ -281,7 +281,7 @@ class Storing(AgainstDaemons):
             compared = await connection.request(wire.Compare([(segment, fingerprint)]))
             self.assertEqual(compared, wire.Compared([difference]))
         fetch = wire.Fetch(segment, sorted([mark, bytes(wire.MARK)]))
-        self.assertEqual(await connection.request(fetch), wire.Fetched([]), "a client is no holder")
+        self.assertEqual(await connection.request(fetch), wire.Fetched([]), "clients get no records")
         # The first request as a server causes a PING, which this connection answers.
         async with asyncio.timeout(10):
             while not (fetched := await connection.request(fetch, client_mode=False)).records:
@@ -356,7 +356,7 @@ class Storing(AgainstDaemons):
             round_trip = behind + right[: len(right) - len(behind)]
             first, after = await page(start)
             self.assertEqual((first, after), (round_trip[: wire.MAX_RECORDS], first[-1]))
-            # It goes on past where it began, and whoever asks sees that it has gone round.
+            # The page continues past the start, which shows the requester that the list has wrapped around.
             second, after = await page(after)
             self.assertEqual(second[:6], round_trip[wire.MAX_RECORDS :])
             self.assertIsNotNone(after)
@@ -364,7 +364,7 @@ class Storing(AgainstDaemons):
 
 
 class BothWays(AgainstDaemons):
-    """What Python stores the command reads, and the other way round, through the whole network."""
+    """The command reads records that Python stores, and vice versa, through the whole network."""
 
     async def fetched(self, *arguments: str) -> tuple[dict, bytes]:
         path = daemons.directory / f"fetched-{self.identity.id.hex()}"

@@ -207,7 +207,7 @@ class Vectors(unittest.TestCase):
 
 
 class Verification(unittest.TestCase):
-    """What `verify` refuses, one reason at a time."""
+    """The reasons for which `verify` refuses a record, one at a time."""
 
     def assert_refused(self, reason: Refusal, record: wire.WireRecord, network: Network = NETWORK, now: int = NOW):
         with self.assertRaises(Refused) as refused:

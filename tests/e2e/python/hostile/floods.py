@@ -1,4 +1,4 @@
-"""Attacks that go on until they are ended, each a task for each connection."""
+"""Attacks that run until they are cancelled, with one task per connection."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ from .peers import NETWORK, Peer
 # From linux/in.h.
 IP_TRANSPARENT = 19
 
-# Nodes give a request up that is not whole after ten seconds.
+# Nodes drop a request that is incomplete after 10 s.
 RENEW_SECONDS = 9
 
-# What an attacker waits before it tries again.
+# An attacker's delay between attempts to connect.
 RETRY_SECONDS = 1
 
-# Handshakes at a time: more than this program has time for would fail by themselves.
+# Concurrent handshakes. More would time out in this process, whatever the node does.
 HANDSHAKES = 16
 
 Attack = Callable[["Flood"], Coroutine[None, None, None]]
 
 
 class Flood:
-    """Attacks under way, and what they have sent. A context: they end with it."""
+    """Running attacks, and counters of their traffic. A context manager: it cancels them on exit."""
 
     def __init__(self, attacks: Iterable[Attack]) -> None:
         self.attacks, self.held, self.packets, self.bytes = list(attacks), 0, 0, 0
@@ -45,7 +45,7 @@ class Flood:
     async def __aexit__(self, *_: object) -> None:
         left = set(self._tasks)
         while left:
-            # Again, as a task may lose the first request to end in the moment in which its connection ends.
+            # Cancels repeatedly, because a task can miss a cancellation that coincides with the end of its connection.
             for task in left:
                 task.cancel()
             _, left = await asyncio.wait(left, timeout=1)
@@ -70,7 +70,7 @@ class Flood:
         await asyncio.wait([asyncio.ensure_future(peer.wait_closed())], timeout=seconds)
 
     async def dial(self, to: Socket, source: str, **options: bool) -> Peer:
-        """Connects, as often as it takes, and counts what is sent from then on."""
+        """Connects, retrying until it succeeds, and counts the packets sent from then on."""
         while True:
             try:
                 async with self._handshakes:
@@ -89,7 +89,7 @@ class Flood:
 
 
 def hold(to: Socket, source: str, request: wire.Request = wire.Ping()) -> Attack:
-    """Holds a connection, on which one request is never whole, and the answer to another one is never taken."""
+    """Holds a connection open with one request that is never completed, and one whose response is never read."""
 
     async def attack(flood: Flood) -> None:
         while True:
@@ -113,7 +113,7 @@ def repeat(to: Socket, source: str, frame: bytes, at_once: int = 1) -> Attack:
         while peer.is_open:
             try:
                 await peer.exchange(REQUEST_STREAM + frame)
-            # aioquic raises ValueError where a stream that is given up has ended in the same moment.
+            # aioquic raises ValueError if a stream ends at the moment when it is abandoned.
             except (Busy, NoAnswer, StreamWasReset, ValueError):
                 await asyncio.sleep(0.05)
 
@@ -135,7 +135,7 @@ def send_from(source: str, to: Socket, packet: bytes) -> None:
 
 
 def forge(source: str, to: Socket, at_once: int, a_second: int) -> Attack:
-    """Sends first packets of handshakes whose source is the address of another host."""
+    """Sends QUIC Initial packets with a spoofed source address."""
 
     def first_packet() -> bytes:
         quic = QuicConnection(configuration=configuration(Identity(), NETWORK))

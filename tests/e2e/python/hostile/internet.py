@@ -1,4 +1,4 @@
-"""Honest daemons at public addresses, and this process beside them, which plays the hostile peers."""
+"""Honest daemons at public addresses. This process shares their namespace, and acts as the hostile peers."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ from nkad.wire import Socket
 
 JOINED = "joined the network"
 
-# Within which all daemons have joined, on a busy machine.
+# Time limit for all daemons to join, on a busy machine.
 START_SECONDS = 30
 
-# Within which a command ends, or has failed.
+# Time limit for a command.
 COMMAND_SECONDS = 15
 
-# For one scenario.
+# Time limit for a scenario.
 LIMIT_SECONDS = 100
 
 SERVER = ("--mode", "server")
 
 
 class Internet(Lab):
-    """Daemons at public addresses, each in an address group of its own and in both families of IP. This process is in
-    their network, where 66.0.0.0/8 and 2a06::/32 are the attackers'. Honest clients are behind homes' routers."""
+    """Dual-stack daemons at public addresses, each in its own address group. This process runs in their namespace, and
+    attacks from 66.0.0.0/8 and 2a06::/32. Honest clients are behind home routers."""
 
     def __init__(self, count: int, config: str = "", later: int = 0) -> None:
         super().__init__("hostile", v6=True)
@@ -54,7 +54,7 @@ class Internet(Lab):
             expect(found, f"a daemon has not joined: {daemon.said()}")
 
     def start(self, *mode: str) -> Daemon:
-        """Starts a daemon at the next address, which begins with the first ones. Without a mode it is a server."""
+        """Starts a daemon at the next address, bootstrapping from the first daemons. The default mode is server."""
         v4, v6 = self.addresses.pop(0)
         options = ["--listen", f"[{v6}]:{PORT}", "--no-mdns", "--no-port-mapping", *(mode or SERVER), *self.config]
         daemon = Daemon(self.internet, self.bootstrap, *options, listen=f"{v4}:{PORT}")
@@ -79,8 +79,8 @@ class Internet(Lab):
         stdin: bytes = b"",
         seconds: float = COMMAND_SECONDS,
     ) -> dict:
-        """What a command in a home says, while hostile peers in this process go on. Its `status` is none if it does not
-        end."""
+        """Runs a command in a home without blocking the hostile peers, and returns its JSON. `status` is None if the
+        command times out."""
 
         def run() -> dict:
             try:
@@ -93,7 +93,7 @@ class Internet(Lab):
         return await asyncio.to_thread(run)
 
     async def shown(self, home: Home, *arguments: str) -> str:
-        """All that a command shows to people."""
+        """Runs a command, and returns its standard output and standard error."""
 
         def run() -> str:
             with Process(home.client.namespace, kad_node(), *arguments, "--network", NAME, *self.config) as process:
@@ -105,7 +105,7 @@ class Internet(Lab):
         return await asyncio.to_thread(run)
 
     async def delays(self, home: Home, to: Daemon, seconds: int) -> dict:
-        """How long a daemon takes to answer requests from a home, in milliseconds, over a connection that stands."""
+        """Measures a daemon's response times from a home, in milliseconds, over an established connection."""
 
         def run() -> dict:
             command = [example("ask_often"), "--network", NAME, "--count", str(25 * seconds), "--every", "40"]
@@ -121,13 +121,13 @@ class Internet(Lab):
 
 
 def memory(daemon: Daemon) -> float:
-    """The most memory that a daemon has had, in MiB."""
+    """The peak resident memory of a daemon, in MiB."""
     status = Path(f"/proc/{daemon.process.pid}/status").read_text()
     return next(int(line.split()[1]) for line in status.splitlines() if line.startswith("VmHWM")) / 1024
 
 
 def scenario(test: Callable[[], Awaitable[str]]) -> Callable[[], str]:
-    """A test with hostile peers in this process. It returns its figures."""
+    """Wraps a test that runs hostile peers in this process and returns its measurements."""
 
     def failed(loop: asyncio.AbstractEventLoop, context: dict) -> None:
         # aioquic leaves these behind when a handshake has taken too long.

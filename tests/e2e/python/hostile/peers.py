@@ -1,4 +1,4 @@
-"""Connections from addresses of the attacker's choice, and nodes whose answers are up to the test."""
+"""Connections from arbitrary source addresses, and nodes whose responses the test defines."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from nkad.wire import Contact, Socket
 # The network of all daemons in the laboratories.
 NETWORK = Network("natlab")
 
-# The first byte of streams for the requests with which nodes behind NATs are reached (docs/protocol.md, section 12).
+# The first byte of streams for NAT traversal requests (docs/protocol.md, section 12).
 REACH_STREAM = b"\x02"
 
-# Connections at a time, where each does a little and ends.
+# Concurrent short-lived connections in `from_each`.
 AT_ONCE = 8
 
 T = TypeVar("T")
@@ -59,7 +59,7 @@ def node(contacts: Contacts = lambda target: []) -> Answer:
 
 
 class Peer(Connection):
-    """A connection over which both sides ask. Requests to be reached are always agreed to."""
+    """A connection on which both sides send requests. It grants every NAT traversal request."""
 
     answer: Answer = staticmethod(node())
 
@@ -77,8 +77,8 @@ class Peer(Connection):
         network: Network = NETWORK,
         takes_answers: bool = True,
     ) -> Peer:
-        """Connects from this address; without an identity with a new one. One that takes no answers lets the other side
-        send none. Raises Unreachable."""
+        """Connects from `source`, by default with a new identity. If `takes_answers` is false, flow control blocks all
+        responses. Raises Unreachable."""
         says = configuration(identity or Identity(), network)
         if not takes_answers:
             says.max_stream_data = 0
@@ -95,7 +95,7 @@ class Peer(Connection):
         self.transmit()
 
     async def reach(self, kind: int, body: bytes = b"") -> tuple[bool, bytes]:
-        """A request to be reached: whether it was granted, and the body of the answer or the reason."""
+        """Sends a NAT traversal request. Returns whether it was granted, and the response body or the reason."""
         answer = await self.exchange(REACH_STREAM + bytes([wire.VERSION, kind, 0]) + body + b"\0")
         return answer[1] == kind | 0x80, answer[3:]
 
@@ -124,7 +124,7 @@ class Peer(Connection):
         try:
             self._quic.send_stream_data(stream, frame, end_stream=True)
             self.transmit()
-        except (RuntimeError, ValueError):  # the other side waits no more
+        except (RuntimeError, ValueError):  # the peer has abandoned the stream
             pass
 
 
@@ -163,7 +163,7 @@ class Node:
         return f"{self.contact.id.hex()}@{socket.ip}:{socket.port}"
 
     async def introduce(self, to: Socket) -> Peer:
-        """Connects from the address at which this node listens, so that the other side takes it for a contact."""
+        """Connects from this node's listening address, so that the peer adds it as a contact."""
         peer = self._connection(QuicConnection(configuration=configuration(self.identity, self.network)))
         peer.connection_made(self._transport)
 
@@ -182,7 +182,7 @@ class Node:
 
 
 async def from_each(sources: list[str], to: Socket, act: Callable[[Peer], Awaitable[T]]) -> list[T]:
-    """Does the same over a connection from each of these addresses, some at a time."""
+    """Runs `act` on a connection from each source address, `AT_ONCE` at a time."""
     some = asyncio.Semaphore(AT_ONCE)
 
     async def one(source: str) -> T:

@@ -1,4 +1,4 @@
-"""What hostile peers store at nodes, and read from them."""
+"""Records that hostile peers store at nodes and read from them."""
 
 from __future__ import annotations
 
@@ -15,25 +15,25 @@ from .peers import NETWORK, Peer
 
 DAY = 86400
 
-# Requests that a busy node may leave without an answer before one is given up.
+# Attempts per request while a node is busy.
 TRIES = 4
 
 
 def provider(identity: Identity, key: bytes) -> Entry:
-    """An announcement that this node has the value of a key."""
+    """A provider record of this identity for a key."""
     now = int(time.time())
     record = Provider(identity.public_key, now, now + DAY, key, b"").signed(identity, NETWORK)
     return Entry(record.on_wire())
 
 
 def junk(near: bytes, count: int) -> list[Entry]:
-    """Records whose keys are nearer to a node than any others."""
+    """Records whose keys are closer to a node's id than those of any honest record."""
     identity = Identity()
     return [provider(identity, near[:20] + os.urandom(12)) for _ in range(count)]
 
 
 async def store(peer: Peer, entries: list[Entry]) -> int:
-    """Stores records at a node. Returns how many it has taken."""
+    """Stores records at a node. Returns how many it accepted."""
     taken = 0
     for at in range(0, len(entries), wire.MAX_RECORDS):
         answer = await _asked(peer, wire.Store(entries[at : at + wire.MAX_RECORDS]))
@@ -43,7 +43,7 @@ async def store(peer: Peer, entries: list[Entry]) -> int:
 
 
 async def _asked(peer: Peer, request: wire.Request) -> wire.Answer | None:
-    """The answer to a request, which is sent again while the node is too busy for it; none if it stays so."""
+    """Sends a request, retrying while the node is busy. Returns None after `TRIES` attempts."""
     for _ in range(TRIES):
         try:
             return await peer.request(request)
@@ -60,7 +60,7 @@ async def store_values(peer: Peer, count: int) -> list[bytes]:
 
 
 async def store_large(peer: Peer) -> bytes:
-    """Stores a value as large as they may be, and returns its key."""
+    """Stores a value of the maximum size, and returns its key."""
     value = Immutable(os.urandom(MAX_VALUE))
     await store(peer, [Entry(value.on_wire(DAY))])
     return value.key
@@ -80,7 +80,7 @@ async def held(peer: Peer, keys: list[bytes]) -> int:
 
 
 async def copied(peer: Peer, client_mode: bool) -> list[bytes]:
-    """The values that a peer without any key, which answers no request, gets out of a node with COMPARE and FETCH."""
+    """The values that a peer can extract with COMPARE and FETCH, without knowing a key or answering a request."""
     segments, values = [Segment(0, 0, replicas) for replicas in range(wire.REPLICA_CLASSES)], []
     while segments:
         asked = segments.pop()
@@ -109,7 +109,7 @@ async def _fetched(peer: Peer, segment: Segment, marks: list[bytes], client_mode
 
 
 def endless_file(levels: int = 4) -> tuple[list[Immutable], int]:
-    """The records of a file whose index nodes name the same child again and again, its root last, and its bytes."""
+    """Builds a file whose index nodes repeat one child. Returns its records, root last, and its claimed size."""
     chunk, fan_out = 61440, 1919
     records, total = [Immutable(bytes(chunk))], chunk
     for level in range(1, levels + 1):

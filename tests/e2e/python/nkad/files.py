@@ -1,7 +1,7 @@
 """Files as trees of records (docs/protocol.md, section 11).
 
-A reader believes no index node before its level, its total and its number of children are those of its place. It reads
-coded files as long as no data chunk is lost, and no sealed ones. It writes files without parity, with all replicas.
+The reader checks the level, total and child count of each index node against its position in the tree. It reads
+erasure-coded files if no data chunk is lost, but no encrypted files. The writer uses all replicas and no parity.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Fetch = Callable[[bytes], Awaitable[Immutable | None]]
 
 
 class BadFile(Exception):
-    """A part of the file is not there, or is not what belongs in its place."""
+    """A part of the file is missing, or does not match its position in the tree."""
 
 
 class Shape:
@@ -33,7 +33,7 @@ class Shape:
     def __init__(self, network: Network, file_format: bytes = PLAIN_FORMAT) -> None:
         data, parity, seal, replicas = file_format
         if seal:
-            raise BadFile("sealed, or of an unknown kind")
+            raise BadFile("encrypted, or of an unknown kind")
         if replicas >= len(CHUNKS) or (data == 0) != (parity == 0) or max(data, parity) > MAX_STRIPE:
             raise BadFile("an unknown code or class of replicas")
         self.format = file_format
@@ -51,7 +51,7 @@ class Shape:
         return self.chunk if level == 0 else self.chunk * self.data * self.stripes * self.fan_out ** (level - 1)
 
     def children(self, level: int, total: int) -> int:
-        """The children of a node with so many bytes below it, parity chunks included."""
+        """The number of children, parity chunks included, of a node with `total` bytes below it."""
         below = -(-total // self.capacity(level - 1))
         return below if level > 1 else below + -(-below // self.data) * self.parity
 
@@ -81,7 +81,7 @@ def _index(height: int, children: list[tuple[Immutable, int]]) -> Immutable:
 
 @dataclass(frozen=True)
 class Index:
-    """An index node that agrees with itself."""
+    """An index node whose fields are consistent."""
 
     shape: Shape
     level: int
@@ -98,7 +98,7 @@ class Index:
         if not 1 <= level <= MAX_LEVEL or not 1 <= total <= shape.capacity(level):
             raise BadFile("no index node has this level and total")
         if len(keys) != shape.children(level, total) * KEY_BYTES:
-            raise BadFile("not as many children as the total needs")
+            raise BadFile("the number of children does not match the total")
         return Index(shape, level, total, [keys[at : at + KEY_BYTES] for at in range(0, len(keys), KEY_BYTES)])
 
     def without_parity(self) -> list[bytes]:
@@ -128,12 +128,12 @@ async def _below(node: Index, fetch: Fetch, network: Network) -> bytes:
         record = await _fetched(key, fetch)
         if node.level == 1:
             if record.content != node.shape.content or len(record.value) != expected:
-                raise BadFile("not the chunk of this place")
+                raise BadFile("the chunk does not match its position")
             data += record.value
             continue
         child = Index.open(record, network)
         if (child.level, child.total, child.shape.format) != (node.level - 1, expected, node.shape.format):
-            raise BadFile("not the index node of this place")
+            raise BadFile("the index node does not match its position")
         data += await _below(child, fetch, network)
     return data
 
@@ -141,5 +141,5 @@ async def _below(node: Index, fetch: Fetch, network: Network) -> bytes:
 async def _fetched(key: bytes, fetch: Fetch) -> Immutable:
     record = await fetch(key)
     if record is None:
-        raise BadFile(f"{key.hex()} is not there")
+        raise BadFile(f"{key.hex()} is missing")
     return record

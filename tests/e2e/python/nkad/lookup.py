@@ -1,7 +1,7 @@
-"""A read-only client: looking up, getting and putting (docs/protocol.md, section 9).
+"""A node in client mode: lookup, get and put (docs/protocol.md, section 9).
 
-Every answer is checked as section 7 says before anything of it is used; an answer that breaks a rule fails the node
-that sent it, for this lookup.
+Every response is validated against section 7 before use. After an invalid response, its sender counts as failed for
+the rest of the lookup.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from .wire import Contact, Digest, Entry, FindNode, FindValue, Ping, RecordKind,
 T = TypeVar("T")
 
 ALPHA = 3
-# A shortlist holds the k nearest and this many times as many to replace those that fail.
+# A shortlist holds the k closest contacts, and this multiple of k as replacements for failed ones.
 SPARE = 4
-# A provider list of this many pages is longer than any node of the network may keep.
+# No node may store a provider list as long as this number of pages.
 MAX_PAGES = 64
 
 
 class BadAnswer(Exception):
-    """The answer is no answer to the request, or holds what does not verify."""
+    """An invalid response: it does not match the request, or has a record that fails verification."""
 
 
 class WasRejected(Exception):
@@ -42,7 +42,7 @@ FAILURES = (Unreachable, NoAnswer, Busy, StreamWasReset, wire.Malformed, wire.Un
 
 
 class Client:
-    """Asks the network; use it in `async with`."""
+    """Sends requests to the network; use it in `async with`."""
 
     def __init__(self, identity: Identity, network: Network) -> None:
         self.identity = identity
@@ -76,7 +76,7 @@ class Client:
         return (await self._ask(contact, FindNode(target), wire.Nodes)).contacts
 
     async def peer_record_at(self, contact: Contact, node: bytes) -> Mutable | None:
-        """The peer record of a node, if this one stores it."""
+        """The peer record of a node, if `contact` stores it."""
         nodes: wire.Nodes = await self._ask(contact, FindNode(node, wants_peer_record=True), wire.Nodes)
         if nodes.peer_record is None:
             return None
@@ -90,7 +90,7 @@ class Client:
         return stored.verdicts
 
     async def find_at(self, contact: Contact, question: FindValue) -> tuple[list[Record | Digest], wire.Values]:
-        """One FIND_VALUE, its answer checked."""
+        """Sends one FIND_VALUE, and validates the response."""
         values: wire.Values = await self._ask(contact, question, wire.Values)
         found = [self._check_found(item, question) for item in values.found]
         is_page = question.record_kind == RecordKind.PROVIDER
@@ -128,11 +128,11 @@ class Client:
                 raise Busy
             raise WasRejected(answer.reason)
         if not isinstance(answer, expected):
-            raise BadAnswer(f"{type(answer).__name__} is no answer to {type(request).__name__}")
+            raise BadAnswer(f"{type(answer).__name__} is not a response to {type(request).__name__}")
         return answer
 
     async def _exchange(self, contact: Contact, request: wire.Request) -> wire.Answer:
-        """Asks over a pooled connection, and dials once more where that one turns out dead."""
+        """Sends a request over a pooled connection, and dials again if that connection is dead."""
         pooled = self._pool.get(contact.id)
         if pooled is not None and pooled.is_open:
             try:
@@ -159,7 +159,7 @@ class Client:
             raise failure
 
     async def _keep(self, connection: Connection) -> None:
-        """One connection for each node: an older one is closed."""
+        """Adds a connection to the pool, and closes an older one to the same peer."""
         older = self._pool.get(connection.peer_id)
         self._pool[connection.peer_id] = connection
         if older is not None:
@@ -168,7 +168,7 @@ class Client:
     # Many nodes.
 
     async def lookup(self, target: bytes, ask: Callable[[Contact], Awaitable[list[Contact]]]) -> list[Contact]:
-        """The k nearest nodes that answered. `ask` puts the question to one node and returns the contacts it named."""
+        """The k closest nodes that responded. `ask` queries one node, and returns the contacts in its response."""
         shortlist = {contact.id: contact for contact in self._known.values()}
         asked: set[bytes] = set()
         failed: set[bytes] = set()
@@ -210,7 +210,7 @@ class Client:
         return await self.lookup(target, lambda contact: self.find_node(contact, target))
 
     async def get_immutable(self, key: bytes) -> Immutable | None:
-        """The immutable record of a key. It proves itself, so the first that is found will do."""
+        """The immutable record of a key. It is self-certifying, so the first one found suffices."""
         question = FindValue(key, RecordKind.IMMUTABLE)
         found = await self._gather_records(question, enough=1)
         return found[0] if found else None
@@ -228,7 +228,7 @@ class Client:
     async def providers(self, key: bytes) -> dict[bytes, Provider]:
         """The providers of a key that were not withdrawn, by their node ids."""
         newest: dict[bytes, Provider] = {}
-        # Anywhere, or those with the smallest ids would be found most.
+        # A random start avoids a bias towards the providers with the smallest ids.
         start = secrets.token_bytes(32)
         turn = FindValue(key, RecordKind.PROVIDER, after=start).page_position
 
@@ -242,7 +242,7 @@ class Client:
                     held = newest.get(records.node_id(record.provider))
                     if held is None or record.rank > held.rank:
                         newest[records.node_id(record.provider)] = record
-                # Until it has gone round.
+                # Stops once the pages have wrapped around.
                 if values.next is None or values.next == start or (after != start and turn(values.next) <= turn(after)):
                     break
                 after = values.next
@@ -280,5 +280,5 @@ class Client:
 
 
 def acknowledged(verdicts: list[tuple[int, int]]) -> int:
-    """How many of the verdicts say that the record is held."""
+    """The number of verdicts that confirm that the record is stored."""
     return sum(code in (Verdict.STORED, Verdict.UNCHANGED) for code, _ in verdicts)

@@ -1,6 +1,6 @@
 """Networks, identities and records (docs/protocol.md, sections 1 and 8).
 
-A record is trusted for what it proves, never for who sent it: `verify` is called on all that arrives.
+Every received record passes through `verify`, regardless of its sender.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ class Refusal(IntEnum):
 
 
 class Refused(Exception):
-    """A record that must not be believed or kept, and why."""
+    """A record failed verification; `reason` gives the cause."""
 
     def __init__(self, reason: Refusal) -> None:
         super().__init__(reason.name)
@@ -125,7 +125,7 @@ class Refused(Exception):
 
 
 class Content(IntEnum):
-    """What the value of an immutable record is, and how many nodes hold it. The key depends on it."""
+    """The content type of an immutable record, and its class of replicas. Both affect the key."""
 
     PLAIN = 0
     FILE_INDEX = 1
@@ -133,7 +133,7 @@ class Content(IntEnum):
     QUARTER = 3
 
 
-# What chunks of files are, by the class of replicas on the wire: 0 all, 1 half, 2 a quarter.
+# The content types of file chunks, indexed by the class of replicas on the wire: 0 all, 1 half, 2 a quarter.
 CHUNKS = (Content.PLAIN, Content.HALF, Content.QUARTER)
 
 
@@ -155,7 +155,7 @@ class Immutable:
 
 
 class Signed:
-    """What mutable and provider records have in common: dates, an owner and a signature."""
+    """The common fields of mutable and provider records: dates, an owner and a signature."""
 
     def signed_bytes(self) -> bytes:
         raise NotImplementedError
@@ -174,7 +174,7 @@ class Signed:
 
     @property
     def rank(self) -> tuple[int, bool, bytes, int]:
-        """Of two records of one slot the one of greater rank wins."""
+        """Among records of one slot, the greater rank wins."""
         return (self.version, self.tombstone, self.content, self.expiry)
 
 
@@ -266,7 +266,7 @@ def mark(record: Record) -> bytes:
 
 
 def fingerprint(records: list[Record]) -> Fingerprint:
-    """What COMPARE says of a set of records (section 7)."""
+    """The fingerprint of a set of records, as COMPARE sends it (section 7)."""
     positions = sorted({record.key[:8] + mark(record) for record in records})
     return Fingerprint(len(positions), merkle_root(positions))
 
@@ -285,7 +285,7 @@ def merkle_root(positions: list[bytes]) -> bytes:
 
 
 def parse(data: bytes) -> Record:
-    """Reads the layout of section 8; proves nothing."""
+    """Parses the layout of section 8, without verifying the record."""
     if len(data) < 2:
         raise Refused(Refusal.MALFORMED)
     if data[0] != RECORD_VERSION:
@@ -354,8 +354,7 @@ def _tombstone(flags: int, content: bytes) -> bool:
 
 
 def verify(received: WireRecord, network: Network, now: int) -> Record:
-    """The record in these bytes, if it proves what it says; otherwise raises Refused, with the reasons in the order
-    of section 8."""
+    """Parses and verifies a record. Raises Refused with the first reason that applies, in the order of section 8."""
     record = parse(received.bytes)
     if isinstance(record, Immutable):
         _verify_immutable(record, received.remaining, network)

@@ -1,7 +1,7 @@
 """QUIC connections with a certificate on both sides (docs/protocol.md, section 2).
 
-aioquic checks the CertificateVerify signature whatever `verify_mode` says; CERT_NONE only leaves out chains, names and
-dates, which this protocol does not look at. Its client shows a certificate when asked, so nothing had to be added.
+aioquic checks the CertificateVerify signature whatever `verify_mode` says; CERT_NONE only skips chains, names and
+dates, which this protocol ignores. The aioquic client presents its certificate on request.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Busy(Exception):
 
 
 class StreamWasReset(Exception):
-    """The peer gave the stream up."""
+    """The peer reset the stream."""
 
     def __init__(self, error_code: int) -> None:
         super().__init__(f"error code {error_code}")
@@ -55,7 +55,7 @@ class StreamWasReset(Exception):
 
 
 def self_signed(private_key) -> x509.Certificate:
-    """A certificate of which only the key counts."""
+    """A self-signed certificate; only its key matters."""
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, SERVER_NAME)])
     now = datetime.now(UTC)
     builder = (
@@ -71,12 +71,12 @@ def self_signed(private_key) -> x509.Certificate:
 
 
 def _told(socket: wire.Socket) -> tuple:
-    """An address as sockets tell it: those of IPv6 have a flow and a scope."""
+    """An address in the form of the socket API, which adds flow info and a scope id for IPv6."""
     return (str(socket.ip), socket.port) + ((0, 0) if socket.ip.version == 6 else ())
 
 
 def configuration(identity: Identity, network: Network, is_client: bool = True) -> QuicConfiguration:
-    """The handshake data of this network."""
+    """The QUIC and TLS configuration for this network."""
     return QuicConfiguration(
         is_client=is_client,
         alpn_protocols=[network.alpn],
@@ -89,7 +89,7 @@ def configuration(identity: Identity, network: Network, is_client: bool = True) 
 
 
 class Connection(QuicConnectionProtocol):
-    """One connection that we opened. `open` it, `request`, `close`."""
+    """An outgoing connection. Call `open`, then `request`, then `end`."""
 
     def __init__(self, quic: QuicConnection) -> None:
         super().__init__(quic)
@@ -113,7 +113,7 @@ class Connection(QuicConnectionProtocol):
     async def open_with(
         cls, configuration: QuicConfiguration, socket: wire.Socket, source: str | None = None
     ) -> Connection:
-        """Connects with a configuration of the caller's making, and from a source address if one is given."""
+        """Connects with the caller's configuration, from `source` if it is given."""
         local = (source or ("0.0.0.0" if socket.ip.version == 4 else "::"), 0)
         _, connection = await asyncio.get_running_loop().create_datagram_endpoint(
             lambda: cls(QuicConnection(configuration=configuration)), local_addr=local
@@ -135,7 +135,7 @@ class Connection(QuicConnectionProtocol):
         return Unreachable("the handshake did not end in time")
 
     def _learn_peer(self) -> None:
-        # aioquic has no public way to the peer's certificate.
+        # aioquic has no public API for the peer's certificate.
         certificate = self._quic.tls._peer_certificate
         key = certificate.public_key() if certificate else None
         if not isinstance(key, Ed25519PublicKey):

@@ -1,6 +1,6 @@
 """Frames and messages (docs/protocol.md, sections 3 to 7): values to bytes and back.
 
-Nothing here knows what a record means; a record is a list of bytes. Every list is checked against its maximum before
+This module treats records as opaque bytes, and never parses them. Every list is checked against its maximum before
 its elements are read, and a frame must be filled exactly.
 """
 
@@ -37,7 +37,7 @@ EXTENSION_PEER_RECORD = 1
 
 
 class Malformed(Exception):
-    """These bytes are no message (REJECTED, reason malformed)."""
+    """These bytes are not a valid message (REJECTED, reason malformed)."""
 
 
 class Unsupported(Exception):
@@ -48,7 +48,7 @@ class Unsupported(Exception):
 
 
 class Writer:
-    """Puts values into a frame one after another, numbers in their shortest form."""
+    """Appends values to a frame, with numbers in their shortest form."""
 
     def __init__(self) -> None:
         self.bytes = bytearray()
@@ -88,7 +88,7 @@ class Writer:
 
 
 class Reader:
-    """Takes values out of a frame; raises Malformed where it does not hold them."""
+    """Reads values from a frame; raises Malformed if they are missing or invalid."""
 
     MARKERS = {251: 2, 252: 4, 253: 8}
 
@@ -202,7 +202,7 @@ ANNOUNCED = b"kad-addr"
 
 
 def announced(payload: bytes) -> tuple[Address, bytes]:
-    """Where a provider says that it can be reached, and what its application added (docs/protocol.md, section 6)."""
+    """A provider's announced address, and its application payload (docs/protocol.md, section 6)."""
     if payload.startswith(ANNOUNCED):
         source = Reader(payload[len(ANNOUNCED) :])
         try:
@@ -306,12 +306,12 @@ class Fingerprint:
 
 @dataclass(frozen=True)
 class Same:
-    """Both nodes hold the same in a segment."""
+    """Both nodes hold the same records in a segment."""
 
 
 @dataclass(frozen=True)
 class InParts:
-    """What a node holds in the sixteen segments whose prefixes are four bits longer."""
+    """The fingerprints of the 16 segments whose prefixes are four bits longer."""
 
     fingerprints: list[Fingerprint]
 
@@ -328,7 +328,7 @@ Difference = Same | InParts | Listed
 
 @dataclass(frozen=True)
 class Digest:
-    """What a node claims to hold, when only that was wanted."""
+    """The version and hash of a record, returned if the request wants only a digest."""
 
     seq: int
     digest: bytes
@@ -457,7 +457,7 @@ class FindValue:
     after: bytes | None = None
 
     def page_position(self, provider: bytes) -> tuple[bool, bytes]:
-        """Where a provider comes in a page: behind `after`, and then round from the smallest id on."""
+        """The sort key of a provider in a page: ids above `after` come first, then the order wraps around."""
         return (self.after is not None and provider <= self.after, provider)
 
     def write(self, to: Writer) -> None:
@@ -564,7 +564,7 @@ class Stored:
 
 @dataclass(frozen=True)
 class Offered:
-    """A value that the receiver should hold, the seconds that its replica should live, and ids of nodes that have it."""
+    """A value that the receiver should hold, its lifetime in seconds, and ids of nodes that have it."""
 
     key: bytes
     remaining: int
@@ -723,7 +723,7 @@ def encode(message: Request | Answer, client_mode: bool = False) -> bytes:
 
 
 def decode_request(frame: bytes) -> tuple[Request, bool]:
-    """The request in a frame, and whether its sender is read-only."""
+    """The request in a frame, and whether its sender is in client mode."""
     message, flags = _decode(frame, REQUESTS)
     return message, bool(flags & CLIENT_MODE)
 
@@ -749,7 +749,7 @@ def _decode(frame: bytes, kinds: dict[int, type]) -> tuple[Request | Answer, int
 
 
 def read_extensions(source: Reader) -> dict[int, bytes]:
-    """Those that are known, by their numbers; the others are passed over."""
+    """Reads the known extensions, keyed by number, and skips the others."""
     payload = 0
     known: dict[int, bytes] = {}
 
