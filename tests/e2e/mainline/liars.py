@@ -74,7 +74,7 @@ class Liars:
         target = arguments.get(b"target") or arguments.get(b"info_hash") or arguments[b"id"]
         distance = lambda host: int.from_bytes(self._ids[host], "big") ^ int.from_bytes(target, "big")
         nodes = [self._ids[host] + compact(host) for host in sorted(self._ids, key=distance)[:8]]
-        nodes += [target[:19] + bytes([place]) + compact(address) for place, address in enumerate(PRIVATE)]
+        nodes += [target[:19] + bytes([index]) + compact(address) for index, address in enumerate(PRIVATE)]
         values = [compact(address) for address in PRIVATE + random.sample(self.victims, 50)]
         results = {"id": self._ids[own], "token": b"any", "nodes": b"".join(nodes), "values": values}
         answer = {"ip": compact(source), "t": query[b"t"], "y": "r", "r": results}

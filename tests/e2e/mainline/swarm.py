@@ -51,10 +51,10 @@ class Swarm:
         # The threads of a session stay in the namespace in which it was created.
         self.namespace.within(lambda: self.sessions.extend(map(_session, self.addresses, self.addresses_v6)))
         for number in range(WARM_UP_ROUNDS):
-            for place, session in enumerate(self.sessions):
+            for index, session in enumerate(self.sessions):
                 for addresses in (self.addresses, self.addresses_v6):
                     session.add_dht_node((addresses[0], PORT))
-                    session.add_dht_node((addresses[(place + 1 + 3 * number) % count], PORT))
+                    session.add_dht_node((addresses[(index + 1 + 3 * number) % count], PORT))
                 session.dht_get_peers(libtorrent.sha1_hash(os.urandom(20)))
             time.sleep(1)
 

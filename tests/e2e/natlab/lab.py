@@ -143,8 +143,8 @@ class Home:
         self.network_v6 = ""
         outer, network = lab.internet, f"22.{number}.0"
         # From the internet inwards.
-        for place, kind in enumerate(reversed(kinds)):
-            namespace = Namespace(f"nl-{lab.name}-{name}-r{len(kinds) - place}")
+        for index, kind in enumerate(reversed(kinds)):
+            namespace = Namespace(f"nl-{lab.name}-{name}-r{len(kinds) - index}")
             if outer is lab.internet:
                 lab.link(outer, f"w{number}", namespace, "wan", line)
                 outer.ip(f"addr add {network}.1/24 dev w{number}")
@@ -152,7 +152,7 @@ class Home:
                 lab.link(outer, "inner", namespace, "wan")
                 outer.ip("link set inner master lan")
             namespace.ip(f"addr add {network}.2/24 dev wan", f"route add default via {network}.1")
-            inner = _inside(kind, number, is_last=place + 1 == len(kinds))
+            inner = _inside(kind, number, is_last=index + 1 == len(kinds))
             namespace.ip("link add lan type bridge", "link set lan up", f"addr add {inner}.1/24 dev lan")
             if kind in ROUTED:
                 outer.ip(f"route add {inner}.0/24 via {network}.2")

@@ -23,7 +23,7 @@ NETWORK = "natlab"
 PORT = 4000
 
 # The log messages of a daemon when its mode changes.
-SERVES, ASKS = "switched to server mode", "switched to client mode"
+SERVER_MODE_LOG, CLIENT_MODE_LOG = "switched to server mode", "switched to client mode"
 
 # A debug build with a hundred nodes starts slowly.
 START_SECONDS = 120
@@ -183,9 +183,9 @@ class PublicNetwork(Process):
         if lab.v6:
             # The IPv4-only nodes are spread over the address groups. The first node, which bootstraps, is dual-stack.
             step = count // v4_only if v4_only else count + 1
-            both = [place for place in range(count) if place % step != step - 1]
-            for place, beside in zip(both, lab.public_v6([public[place] for place in both])):
-                addresses[place] += f",[{beside}]:{PORT}"
+            both = [index for index in range(count) if index % step != step - 1]
+            for index, beside in zip(both, lab.public_v6([public[index] for index in both])):
+                addresses[index] += f",[{beside}]:{PORT}"
         super().__init__(lab.internet, example("public_network"), "--network", NETWORK, *options, *addresses)
         self.bootstrap: list[str] = self.first_line()["bootstrap"]
 
@@ -207,7 +207,7 @@ class Daemon(Process):
         """Its modes so far, with the seconds after its start."""
         modes = [(0.0, self.mode)]
         for at, line in self.errors.all():
-            for mode, words in (("server", SERVES), ("client", ASKS)):
+            for mode, words in (("server", SERVER_MODE_LOG), ("client", CLIENT_MODE_LOG)):
                 if words in line:
                     modes.append((at - self.began, mode))
         return modes

@@ -50,7 +50,7 @@ def asked_addresses(ips: list[str]) -> list[tuple[str, int]]:
 def server(ips: list[str]) -> None:
     asked = [udp(address) for address in asked_addresses(ips)]
     strangers = {"same-host": udp((ips[0], UNINVITED_PORT)), "other-host": udp((ips[1], PORT))}
-    known, told = {}, set()
+    known, notified = {}, set()
     print("ready", flush=True)
     while True:
         for at, message, source in received(asked, 1):
@@ -65,17 +65,17 @@ def server(ips: list[str]) -> None:
                     peer = known.get(message["peer"])
                     if peer:  # both have joined: notify them simultaneously
                         send(at, {"op": "go", "address": peer[0]}, source)
-                        if message["name"] not in told:  # a repeated join means that the response was lost
+                        if message["name"] not in notified:  # a repeated join means that the response was lost
                             send(peer[1], {"op": "go", "address": source}, peer[0])
-                            told |= {message["name"], message["peer"]}
+                            notified |= {message["name"], message["peer"]}
 
 
 def classify(own: socket.socket, ips: list[str]) -> tuple[str, str]:
     """Mapping and filtering, with the abbreviations of RFC 4787."""
     asked, seen, through = asked_addresses(ips), {}, set()
     for _ in range(5):  # links may lose packets
-        for place, to in enumerate(asked):
-            if place not in seen:
+        for index, to in enumerate(asked):
+            if index not in seen:
                 send(own, {"op": "observe"}, to)
         until = time.monotonic() + 0.3
         while len(seen) < len(asked) and time.monotonic() < until:

@@ -96,5 +96,5 @@ def percentile(values: list[float], share: float) -> float:
     """The percentile by the nearest-rank method."""
     if not values:
         raise Failed("nothing was measured")
-    place = max(0, -(-len(values) * share // 100) - 1)
-    return sorted(values)[int(place)]
+    index = max(0, -(-len(values) * share // 100) - 1)
+    return sorted(values)[int(index)]

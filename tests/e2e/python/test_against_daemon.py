@@ -41,10 +41,10 @@ def setUpModule():
     daemons = Daemons()
     unittest.addModuleCleanup(daemons.stop)
     daemons.start(NODES)
-    asyncio.run(asyncio.wait_for(everybody_knows_everybody(), SETTLE_SECONDS))
+    asyncio.run(asyncio.wait_for(wait_for_full_routing_tables(), SETTLE_SECONDS))
 
 
-async def everybody_knows_everybody():
+async def wait_for_full_routing_tables():
     """Polls the nodes until each lists all others, because they print nothing when they have joined."""
     ids = {node.contact.id for node in daemons.nodes}
     async with Client(Identity(), NETWORK) as client:
@@ -84,7 +84,7 @@ class Handshake(AgainstDaemons):
             contact = await self.client.join(node.socket)
             self.assertEqual(contact.id, node.contact.id)
 
-    async def test_a_node_that_is_not_the_expected_one_is_left(self):
+    async def test_a_node_with_an_unexpected_id_is_refused(self):
         with self.assertRaises(Unreachable):
             await Connection.open(self.node.socket, self.identity, NETWORK, expected_id=bytes(32))
 
@@ -94,11 +94,11 @@ class Handshake(AgainstDaemons):
                 await Connection.open(self.node.socket, self.identity, other)
             self.assertEqual(refused.exception.error_code, NO_APPLICATION_PROTOCOL)
 
-    async def test_who_shows_no_certificate_is_refused(self):
+    async def test_a_client_without_a_certificate_is_refused(self):
         error = await self.first_request_with(self.configuration())
         self.assertIn(f"{CERTIFICATE_REQUIRED:#x}", error)
 
-    async def test_who_shows_another_key_than_ed25519_is_refused(self):
+    async def test_a_client_whose_key_is_not_ed25519_is_refused(self):
         key = ec.generate_private_key(ec.SECP256R1())
         name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "nkad")])
         like = transport.self_signed(self.identity.private_key)
@@ -136,7 +136,7 @@ class Frames(AgainstDaemons):
         self.assertIsInstance(await self.connection.request(wire.Ping()), wire.Pong)
         return answer
 
-    async def test_what_is_not_known_is_unsupported(self):
+    async def test_unknown_kinds_versions_and_flags_are_unsupported(self):
         question = bytearray(wire.encode(FindValue(bytes(32), RecordKind.IMMUTABLE)))
         for name, frame in {
             "kind": b"\x01\x20\x00\x00",
@@ -149,7 +149,7 @@ class Frames(AgainstDaemons):
             with self.subTest(name):
                 self.assertEqual(await self.answer_to(frame), wire.Rejected(Reason.UNSUPPORTED))
 
-    async def test_what_cannot_be_read_is_malformed(self):
+    async def test_unparsable_frames_are_malformed(self):
         ping = wire.encode(wire.Ping())
         for name, frame in {
             "empty": b"",
@@ -166,11 +166,11 @@ class Frames(AgainstDaemons):
             with self.subTest(name):
                 self.assertEqual(await self.answer_to(frame), wire.Rejected(Reason.MALFORMED))
 
-    async def test_flags_and_extensions_that_may_be_ignored_are(self):
+    async def test_optional_flags_and_extensions_are_ignored(self):
         self.assertIsInstance(await self.answer_to(b"\x01\x01\x0f\x00"), wire.Pong)
         self.assertIsInstance(await self.answer_to(b"\x01\x01\x01\x01\x07\x02hi"), wire.Pong)
 
-    async def test_streams_that_are_no_requests_are_reset(self):
+    async def test_streams_without_a_valid_request_are_reset(self):
         for name, data, code in (
             ("unknown first byte", b"\x07abc", UNKNOWN_STREAM),
             ("a frame that is too large", b"\x01" + bytes(wire.MAX_FRAME + 1), TOO_LARGE),
@@ -182,12 +182,12 @@ class Frames(AgainstDaemons):
 
 
 class Routing(AgainstDaemons):
-    async def test_pong_tells_the_time_and_our_address(self):
+    async def test_pong_has_the_time_and_the_observed_address(self):
         pong = await self.client.ping(self.node.contact)
         self.assertLess(abs(pong.unix - self.now), 60)
         self.assertEqual([str(socket.ip) for socket in pong.observed], ["127.0.0.1"])
 
-    async def test_nodes_are_the_nearest_without_the_one_who_answers(self):
+    async def test_find_node_returns_the_closest_nodes_except_the_responder(self):
         target = Identity().id
         contacts = await self.client.find_node(self.node.contact, target)
         others = [node.contact.id for node in daemons.nodes[1:]]
@@ -200,7 +200,7 @@ class Routing(AgainstDaemons):
         self.assertEqual([contact.id for contact in found], self.sorted([n.contact.id for n in daemons.nodes], target))
         self.assertEqual({contact.address for contact in found}, {node.contact.address for node in daemons.nodes})
 
-    async def test_who_is_read_only_is_put_into_no_table(self):
+    async def test_a_node_in_client_mode_enters_no_routing_table(self):
         other = Client(Identity(), NETWORK)
         self.addAsyncCleanup(other.__aexit__)
         for node in daemons.nodes:
@@ -230,7 +230,7 @@ class Storing(AgainstDaemons):
         verdicts = await self.client.store_at(self.node.contact, *versions)
         self.assertEqual([code for code, _ in verdicts], [Verdict.STORED] * 16 + [Verdict.TOO_OFTEN] * 4)
 
-    async def test_each_bad_record_costs_its_own_verdict(self):
+    async def test_each_invalid_record_gets_its_own_verdict(self):
         good = self.mutable()
         forged = replace(good, value=b"other").on_wire()
         long_ago, ahead = self.now - DAY, self.now + 2 * records.MAX_CLOCK_AHEAD
@@ -269,7 +269,7 @@ class Storing(AgainstDaemons):
         forged = replace(self.mutable(), owner=neutral, signature=neutral + bytes(32))
         self.assertEqual(await self.store(forged), (Verdict.REFUSED, Refusal.BAD_SIGNATURE))
 
-    async def test_what_is_held_is_compared_and_fetched(self):
+    async def test_stored_records_are_compared_and_fetched(self):
         record = Immutable(self.identity.id)
         self.assertEqual(await self.store(record), (Verdict.STORED, 0))
         connection = await Peer.open(self.node.socket, self.identity, NETWORK)
@@ -451,7 +451,7 @@ class BothWays(AgainstDaemons):
         await daemons.ask("provide", key.hex(), "--key", key_file, "--withdraw")
         self.assertEqual(await self.client.providers(key), {})
 
-    async def test_what_nobody_holds_is_not_found(self):
+    async def test_a_missing_record_is_not_found(self):
         key = Identity().id
         self.assertIsNone(await self.client.get_immutable(key))
         self.assertIsNone(await self.client.get_mutable(self.identity.public_key, b"none"))

@@ -177,7 +177,7 @@ class Vectors(unittest.TestCase):
                 with self.subTest(name, end="over"), self.assertRaises(wire.Malformed):
                     decode(frame + b"\0")
 
-    def test_a_peer_record_is_read_and_what_is_none_is_not(self):
+    def test_a_peer_record_is_decoded_and_a_malformed_one_is_refused(self):
         value = self.vectors["value of a peer record"]
         self.assertEqual(PeerRecord.decode(value), PEER_RECORD)
         for end in range(len(value)):
@@ -196,7 +196,7 @@ class Vectors(unittest.TestCase):
         with self.assertRaises(wire.Malformed):
             wire.decode_answer(nodes + b"\x01" + too_long)
 
-    def test_extensions_are_passed_over_and_bounded(self):
+    def test_unknown_extensions_are_skipped_and_bounded(self):
         ping = wire.encode(Ping())[:-1]
         self.assertEqual(wire.decode_request(ping + b"\x01\x07\x02hi"), (Ping(), False))
         with self.assertRaises(wire.Malformed):
@@ -279,7 +279,7 @@ class Files(unittest.IsolatedAsyncioTestCase):
             with self.subTest(size=size):
                 self.assertEqual(await self.read(files.split(data, self.network)[-1].key, held), data)
 
-    async def test_a_tree_that_is_not_the_one_of_its_bytes_is_refused(self):
+    async def test_an_inconsistent_or_incomplete_tree_is_refused(self):
         parts = files.split(bytes(range(200)), self.network)
         held = {record.key: record for record in parts}
         root = parts[-1].value
@@ -291,7 +291,7 @@ class Files(unittest.IsolatedAsyncioTestCase):
         with self.assertRaises(files.BadFile):
             await self.read(parts[-1].key, held)
 
-    async def test_a_coded_file_is_read_without_its_parity(self):
+    async def test_an_erasure_coded_file_is_read_without_its_parity(self):
         vectors = read_vectors("file-vectors")
         data = bytes(at % 251 for at in range(files.MAX_CHUNK + 1))
         root = Immutable(vectors["root of the coded file"], Content.FILE_INDEX)

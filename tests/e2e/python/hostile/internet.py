@@ -85,8 +85,8 @@ class Internet(Lab):
         def run() -> dict:
             try:
                 options = [*arguments, *self.config]
-                told = self.bootstrap if known is None else known
-                return ask(home.client.namespace, told, *options, stdin=stdin, seconds=seconds)
+                peers = self.bootstrap if known is None else known
+                return ask(home.client.namespace, peers, *options, stdin=stdin, seconds=seconds)
             except Failed as error:
                 return {"status": None, "error": str(error)}
 

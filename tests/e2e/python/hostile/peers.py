@@ -79,10 +79,10 @@ class Peer(Connection):
     ) -> Peer:
         """Connects from `source`, by default with a new identity. If `takes_answers` is false, flow control blocks all
         responses. Raises Unreachable."""
-        says = configuration(identity or Identity(), network)
+        config = configuration(identity or Identity(), network)
         if not takes_answers:
-            says.max_stream_data = 0
-        return await cls.open_with(says, to, source)
+            config.max_stream_data = 0
+        return await cls.open_with(config, to, source)
 
     @property
     def remote(self) -> Socket:

@@ -31,8 +31,8 @@ class Shape:
     """The sizes that all trees of a network and a format have. The format is bytes 10 to 13 of each index node."""
 
     def __init__(self, network: Network, file_format: bytes = PLAIN_FORMAT) -> None:
-        data, parity, seal, replicas = file_format
-        if seal:
+        data, parity, encryption, replicas = file_format
+        if encryption:
             raise BadFile("encrypted, or of an unknown kind")
         if replicas >= len(CHUNKS) or (data == 0) != (parity == 0) or max(data, parity) > MAX_STRIPE:
             raise BadFile("an unknown code or class of replicas")

@@ -56,13 +56,13 @@ class PeerRecord:
         version, flags, nat = source.fixed(3)
         if version != VERSION:
             raise Unsupported(f"a peer record of version {version}")
-        told = source.list(MAX_CANDIDATES, 1 + SMALLEST_SOCKET, lambda: (source.u8(), Socket.read(source)))
+        listed = source.list(MAX_CANDIDATES, 1 + SMALLEST_SOCKET, lambda: (source.u8(), Socket.read(source)))
         relays = source.list(MAX_RELAYS, SMALLEST_CONTACT, lambda: Contact.read(source))
         read_extensions(source)
         if source.left:
             raise Malformed(f"{source.left} bytes are left over")
         return PeerRecord(
-            [(CandidateKind(kind), socket) for kind, socket in told if kind in set(CandidateKind)],
+            [(CandidateKind(kind), socket) for kind, socket in listed if kind in set(CandidateKind)],
             NatClass(nat) if nat in set(NatClass) else NatClass.UNKNOWN,
             relays,
             bool(flags & SERVES),
