@@ -99,6 +99,7 @@ impl Task {
             match Daemon::start(&self.announcement, mode, port) {
                 Ok(mut daemon) => {
                     let is_stopped = self.listen(&mut daemon, &dialer).await;
+                    lock(&self.peers).dials_cancelled(self.now());
                     daemon.close().await;
                     if is_stopped {
                         return;

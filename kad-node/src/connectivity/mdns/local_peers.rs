@@ -45,6 +45,8 @@ pub(crate) struct LocalPeers {
     /// Whether loopback addresses are accepted, for networks on one machine.
     loopback: bool,
     known: BTreeMap<NodeId, (LocalPeer, DialState)>,
+    /// Running dials. Their peers may have been removed from `known` since.
+    dials: usize,
     next_dial: Instant,
 }
 
@@ -54,6 +56,7 @@ impl LocalPeers {
             own,
             loopback,
             known: BTreeMap::new(),
+            dials: 0,
             next_dial: Instant::ZERO,
         }
     }
@@ -94,8 +97,7 @@ impl LocalPeers {
 
     /// When the next dial is due.
     pub(super) fn due(&self) -> Option<Instant> {
-        let states = self.known.values().map(|(_, state)| *state);
-        if states.filter(|state| *state == DialState::Dialled).count() >= MAX_DIALS {
+        if self.dials >= MAX_DIALS {
             return None;
         }
         let due = self.known.values().filter_map(|(peer, state)| match state {
@@ -114,12 +116,14 @@ impl LocalPeers {
         let mut known = self.known.values_mut();
         let (peer, state) = known.find(|(peer, state)| peer.is_server && is_due(state))?;
         *state = DialState::Dialled;
+        self.dials += 1;
         self.next_dial = now + DIAL_INTERVAL;
         Some(peer.clone())
     }
 
     /// Handles the result of a dial.
     pub(super) fn dial_finished(&mut self, now: Instant, id: NodeId, has_answered: bool) {
+        self.dials = self.dials.saturating_sub(1);
         if let Some((_, state)) = self.known.get_mut(&id) {
             *state = match has_answered {
                 true => DialState::Answered,
@@ -128,10 +132,20 @@ impl LocalPeers {
         }
     }
 
+    /// All running dials were cancelled: their peers are due again.
+    pub(super) fn dials_cancelled(&mut self, now: Instant) {
+        self.dials = 0;
+        self.reschedule(DialState::Dialled, now);
+    }
+
     /// All contacts were lost: dials the peers that answered before again.
     pub(super) fn redial_answered(&mut self, now: Instant) {
+        self.reschedule(DialState::Answered, now);
+    }
+
+    fn reschedule(&mut self, from: DialState, now: Instant) {
         for (_, state) in self.known.values_mut() {
-            if *state == DialState::Answered {
+            if *state == from {
                 *state = DialState::Due(now);
             }
         }
@@ -302,6 +316,32 @@ mod tests {
         );
         assert!(!peers.addresses(&answered[0]).is_empty());
         assert_eq!(peers.known.len(), MAX_PEERS);
+    }
+
+    #[test]
+    fn a_dial_counts_until_it_ends_even_if_its_peer_has_withdrawn() {
+        let mut peers = none();
+        for n in 1..=MAX_DIALS as u8 {
+            peers.discovered(at(0), peer(n, &["192.168.1.7:4001"]));
+            assert!(peers.dial(at(1000 * u64::from(n))).is_some());
+            peers.expired(id(n));
+        }
+        peers.discovered(at(9000), peer(9, &["192.168.1.7:4001"]));
+        assert!(peers.dial(at(9000)).is_none());
+        peers.dial_finished(at(9000), id(1), false);
+        assert_eq!(peers.dial(at(9000)).unwrap().id, id(9));
+    }
+
+    #[test]
+    fn cancelled_dials_are_repeated() {
+        let mut peers = none();
+        for n in 1..=MAX_DIALS as u8 {
+            peers.discovered(at(0), peer(n, &["192.168.1.7:4001"]));
+            assert!(peers.dial(at(1000 * u64::from(n))).is_some());
+        }
+        assert_eq!(peers.due(), None);
+        peers.dials_cancelled(at(9000));
+        assert!(peers.dial(at(9000)).is_some());
     }
 
     proptest! {
