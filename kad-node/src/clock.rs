@@ -23,16 +23,11 @@ impl Clock {
         let micros = u64::try_from(self.origin.elapsed().as_micros()).unwrap_or(u64::MAX);
         Now {
             monotonic: kad_core::Instant::from_micros(micros),
-            unix: unix_now(),
+            unix: UnixTime::system(),
         }
     }
 
     pub(crate) fn at(&self, instant: kad_core::Instant) -> Instant {
         self.origin + Duration::from_micros(instant.as_micros())
     }
-}
-
-/// The time of the wall clock.
-pub(crate) fn unix_now() -> UnixTime {
-    UnixTime::system()
 }

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::table::ClosestScratch;
-use kad_core::{Contact, Kademlia, NetworkId, Request};
+use kad_core::{Contact, Kademlia, NetworkId, Request, UnixTime};
 use kad_net::wire::Codec;
 use kad_net::{Transport, WireAddress};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::local_network::LocalNetwork;
-use crate::clock::unix_now;
 use crate::connectivity::saved_contacts;
 use crate::engine::driver::DriverCommand;
 use crate::engine::handle::{WeakDriverHandle, contacts_of};
@@ -99,7 +98,10 @@ impl<T: Transport> Supervisor<T> {
     /// Sends a PING in client mode to contacts, which makes them remove this node from their routing tables. The
     /// transport authenticates the sender, so no node can do this for another one.
     async fn notify(&self, contacts: Vec<Contact<T::Address>>) {
-        let Ok(frame) = self.codec.encode_request(unix_now(), true, &Request::Ping) else {
+        let Ok(frame) = self
+            .codec
+            .encode_request(UnixTime::system(), true, &Request::Ping)
+        else {
             return;
         };
         let pings = stream::iter(contacts).for_each_concurrent(None, |contact| {

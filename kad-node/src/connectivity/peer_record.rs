@@ -13,7 +13,7 @@ mod schedule;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kad_core::{Command, Keypair, MutableVersion, Record, Rules, Verdict, outcome};
+use kad_core::{Command, Keypair, MutableVersion, Record, Rules, UnixTime, Verdict, outcome};
 use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::peer_record::PeerRecord;
@@ -22,7 +22,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::schedule::Schedule;
-use crate::clock::unix_now;
 use crate::connectivity::mode::Reachability;
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::JoinState;
@@ -170,7 +169,7 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
 
     async fn store(&self, peer_record: &PeerRecord<A>, seq: u64) -> Result<(), PublishError> {
         let value = peer_record.encode()?;
-        let issued = unix_now();
+        let issued = UnixTime::system();
         let version = MutableVersion {
             salt: b"",
             seq,

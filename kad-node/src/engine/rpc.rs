@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kad_core::{Contact, Failure, Request, Response};
+use kad_core::{Contact, Failure, Request, Response, UnixTime};
 use kad_net::wire::Codec;
 use kad_net::{Inbound, Reply as _, Transport, TransportError as _};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::clock::unix_now;
 use crate::storage::policy::Policy;
 
 /// A transport that carries messages instead of frames. The policy filters the records in them.
@@ -46,7 +45,9 @@ impl<T: Transport> Rpc<T> {
         request: &Request,
         progress: &(dyn Fn(bool) + Sync),
     ) -> Result<VerifiedResponse<T::Address>, Failure> {
-        let frame = self.codec.encode_request(unix_now(), client_mode, request);
+        let frame = self
+            .codec
+            .encode_request(UnixTime::system(), client_mode, request);
         let frame = frame.map_err(|error| {
             tracing::debug!(%error, "a request could not be encoded");
             Failure::Local
@@ -61,7 +62,9 @@ impl<T: Transport> Rpc<T> {
             let bytes = (sent_bytes + answer.frame.len()) as u64;
             self.repair_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
-        let response = self.codec.decode_response(unix_now(), answer.frame, request);
+        let response = self
+            .codec
+            .decode_response(UnixTime::system(), answer.frame, request);
         let response = response.map_err(|error| {
             tracing::debug!(peer = %to.id, %error, "a response could not be decoded");
             Failure::Malformed
@@ -101,7 +104,7 @@ impl<T: Transport> Rpc<T> {
     /// Passes a valid request to the driver, and rejects an invalid one.
     async fn decode(&self, inbound: Inbound<T::Address, T::Reply>, driver: &mpsc::Sender<Incoming<T>>) {
         let Inbound { from, frame, reply } = inbound;
-        match self.codec.decode_request(unix_now(), frame) {
+        match self.codec.decode_request(UnixTime::system(), frame) {
             Ok(decoded) => {
                 let incoming = Incoming {
                     from,
@@ -115,7 +118,7 @@ impl<T: Transport> Rpc<T> {
             Err(error) => {
                 tracing::debug!(peer = %from.id, %error, "a request could not be decoded");
                 let rejection: Response<T::Address> = Response::Rejected(error.rejection());
-                if let Ok(frame) = self.codec.encode_response(unix_now(), &rejection) {
+                if let Ok(frame) = self.codec.encode_response(UnixTime::system(), &rejection) {
                     // A peer that does not read the rejection must not delay others. The transport limits the number of
                     // these tasks.
                     tokio::spawn(reply.send(frame));

@@ -9,7 +9,6 @@ use kad_net::WireAddress;
 use tracing::Instrument as _;
 
 use super::CHUNK_ATTEMPTS;
-use crate::clock::unix_now;
 use crate::storage::{blocking, slot};
 use crate::{Node, NodeError, PutOptions, Stored, Value};
 
@@ -61,7 +60,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         options: PutOptions,
     ) -> Result<Stored<A>, NodeError> {
         let quorum = options.quorum.min(content.replicas().of(self.inner.k));
-        let now = unix_now();
+        let now = UnixTime::system();
         let record = Record::with_content(content, value, now + options.ttl, self.rules(), now)?;
         self.store(record, options.quorum(quorum)).await
     }
@@ -76,7 +75,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         value: &Bytes,
         wanted: usize,
     ) -> Result<bool, NodeError> {
-        let now = unix_now();
+        let now = UnixTime::system();
         let record = Record::with_content(content, value, now + Duration::from_secs(1), self.rules(), now)?;
         let (key, digest) = (record.key(), record.digest());
         let holders = self.holders(key, Kind::Immutable).await?;
@@ -108,7 +107,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         ttl: Duration,
         expires: UnixTime,
     ) -> Result<(), NodeError> {
-        let now = unix_now();
+        let now = UnixTime::system();
         let record = Record::with_content(content, value, expires.max(now + ttl), self.rules(), now)?;
         let half = Duration::from_secs(expires.secs_since(now)).min(ttl) / 2;
         self.pin_record(record, now + half).await

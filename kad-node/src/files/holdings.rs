@@ -21,7 +21,6 @@ pub use self::directory::{OfflinePins, OfflinePinsError, Unpinned};
 use super::local_tree::LocalTree;
 use super::tree::{SizeLimits, children};
 use super::{ErasureCode, Files};
-use crate::clock::unix_now;
 use crate::error::NodeError;
 use crate::storage::{blocking, slot};
 
@@ -111,7 +110,7 @@ impl<A: WireAddress> Files<'_, A> {
     /// Dropping the future changes nothing.
     pub async fn pinned(self, roots: Vec<Key>) -> Result<PinListing, NodeError> {
         let node = self.node.inner.clone();
-        blocking(move || OwnRecords::read(&node.reader, &node.rules, unix_now())?.list(&roots)).await
+        blocking(move || OwnRecords::read(&node.reader, &node.rules, UnixTime::system())?.list(&roots)).await
     }
 
     /// Unpins a file, a value or a mutable record and removes it from this node's store. Records that belong to another
@@ -126,7 +125,7 @@ impl<A: WireAddress> Files<'_, A> {
     pub async fn unpin(self, key: Key, roots: Vec<Key>) -> Result<Option<Unpinned>, NodeError> {
         let node = self.node.inner.clone();
         blocking(move || {
-            let own = OwnRecords::read(&node.reader, &node.rules, unix_now())?;
+            let own = OwnRecords::read(&node.reader, &node.rules, UnixTime::system())?;
             let (slots, shared) = own.slots_of(key, &roots)?;
             for page in slots.chunks(PAGE_SIZE) {
                 node.storage.remove(page.to_vec())?;

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::record::MAX_PROVIDER_PAYLOAD;
-use kad_core::{Announcement, Key, Keypair, Record, RecordError, Rules};
+use kad_core::{Announcement, Key, Keypair, Record, RecordError, Rules, UnixTime};
 use kad_net::WireAddress;
 use kad_net::wire::announcement::{with_address, without_address};
 
-use crate::clock::unix_now;
 use crate::node::Node;
 
 /// Signs announcements, or withdrawals of announcements, that differ only in their key.
@@ -60,7 +59,7 @@ impl Announcer {
 
     /// Signs the record for one key.
     pub(crate) fn record(&self, key: Key) -> Result<Record, RecordError> {
-        let issued = unix_now();
+        let issued = UnixTime::system();
         let announcement = Announcement {
             key,
             issued,

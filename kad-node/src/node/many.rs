@@ -12,7 +12,7 @@ mod batches;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Command, Key, Keypair, Kind, Read, Record, RecordError, outcome};
+use kad_core::{Command, Key, Keypair, Kind, Read, Record, RecordError, UnixTime, outcome};
 use kad_net::WireAddress;
 
 use self::batches::batches;
@@ -20,7 +20,6 @@ use super::announcer::Announcer;
 use super::write::WriteOutcome;
 use super::{Node, PutOptions, Stored, Value};
 use crate::NodeError;
-use crate::clock::unix_now;
 
 /// Records that a call holds in memory at once. Small ones take about 8 MiB with their keys and signatures.
 const MAX_BUFFERED: usize = 16_384;
@@ -126,7 +125,7 @@ impl<A: WireAddress> Node<A> {
     ) -> Result<BatchReport, NodeError> {
         let rules = *self.rules();
         let records = values.into_iter().map(move |value| {
-            let (value, now) = (value.as_ref(), unix_now());
+            let (value, now) = (value.as_ref(), UnixTime::system());
             let key = immutable_key(Content::PLAIN, value);
             (key, Record::immutable(value, now + options.ttl, &rules, now))
         });

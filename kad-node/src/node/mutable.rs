@@ -4,10 +4,11 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Instant;
 
 use kad_core::record::{mutable_key, precedence};
-use kad_core::{Key, Keypair, Kind, MutableVersion, NodeId, PublicKey, QueryError, QueryStats, Read, Record};
+use kad_core::{
+    Key, Keypair, Kind, MutableVersion, NodeId, PublicKey, QueryError, QueryStats, Read, Record, UnixTime,
+};
 
 use super::{MutableValue, Node, PutOptions, Stored, VersionCache};
-use crate::clock::unix_now;
 use crate::{NodeError, Refusal};
 
 /// How to write a mutable record.
@@ -84,11 +85,15 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
         let current = seq_of(&before);
         // Only this node remembers a version that has expired. Another writer may have begun again at version 1.
-        let live = seq_of(&before.clone().filter(|record| record.expiry() > unix_now()));
+        let live = seq_of(
+            &before
+                .clone()
+                .filter(|record| record.expiry() > UnixTime::system()),
+        );
         if options.expected.is_some_and(|expected| expected != live) {
             return Err(NodeError::Conflict { current: live });
         }
-        let (rules, now) = (&self.inner.rules, unix_now());
+        let (rules, now) = (&self.inner.rules, UnixTime::system());
         // The previous version may be dated ahead of this clock, and the new one must not expire earlier.
         let issued = before.as_ref().and_then(|record| record.issued());
         let issued = issued.map_or(now, |issued| issued.max(now));
@@ -184,7 +189,9 @@ impl<A: kad_net::WireAddress> Node<A> {
         let record = self.remember(key, found.clone());
         // The remembered version may be on the deny list by now.
         let record = record.filter(|record| self.inner.policy.admit(record).is_ok());
-        if let Some(newest) = record.as_ref().filter(|newest| newest.expiry() > unix_now())
+        if let Some(newest) = record
+            .as_ref()
+            .filter(|newest| newest.expiry() > UnixTime::system())
             && found.is_none_or(|found| is_older(&found, newest))
             && self.version_cache().try_start_repair(key, Instant::now())
         {
@@ -205,7 +212,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Remembers this version, and returns the newest one remembered.
     fn remember(&self, key: Key, found: Option<Record>) -> Option<Record> {
         let max_lifetime = self.inner.rules.max_lifetime;
-        self.version_cache().newest(key, found, max_lifetime, unix_now())
+        self.version_cache()
+            .newest(key, found, max_lifetime, UnixTime::system())
     }
 
     fn version_cache(&self) -> MutexGuard<'_, VersionCache> {
@@ -221,7 +229,7 @@ impl NewestVersion {
     /// The version, unless it is a tombstone or has expired.
     pub(super) fn version(&self) -> Option<MutableValue> {
         let record = self.record.as_ref()?;
-        let live = !record.is_tombstone() && record.expiry() > unix_now();
+        let live = !record.is_tombstone() && record.expiry() > UnixTime::system();
         record.author().filter(|_| live).map(|owner| MutableValue {
             value: record.value(),
             seq: record.seq(),

@@ -1,14 +1,13 @@
 //! Sends the requests of other programs through a node.
 
 use bytes::Bytes;
-use kad_core::{Contact, Failure, NodeId, Rejection, Request, Response};
+use kad_core::{Contact, Failure, NodeId, Rejection, Request, Response, UnixTime};
 use kad_net::wire::Codec;
 use kad_net::{Answer, TransportError, WireAddress};
 use tokio::sync::oneshot;
 use tokio::time::{Duration, Instant, timeout};
 
 use super::Node;
-use crate::clock::unix_now;
 use crate::engine::driver::DriverCommand;
 use crate::error::NodeError;
 
@@ -59,7 +58,7 @@ impl<A: WireAddress> Node<A> {
         frame: Bytes,
         progress: &(dyn Fn(bool) + Sync),
     ) -> Result<Answer, ProxyError> {
-        let decoded = self.codec().decode_request(unix_now(), frame);
+        let decoded = self.codec().decode_request(UnixTime::system(), frame);
         let request = decoded.map_err(ProxyError::local)?.request;
         match to.id == self.id() {
             true => self.answer(from, request).await,
@@ -78,7 +77,7 @@ impl<A: WireAddress> Node<A> {
             .map_err(|_| NodeError::Peer(format!("no answer in {} seconds", STORE_PROBE_TIMEOUT.as_secs())))?
             .map_err(|error| NodeError::Peer(error.reason))?;
         let codec = self.codec();
-        match codec.decode_response::<A>(unix_now(), answer.frame, &request) {
+        match codec.decode_response::<A>(UnixTime::system(), answer.frame, &request) {
             Ok(Response::Rejected(why)) => Ok(Some(why)),
             Ok(_) => Ok(None),
             Err(error) => Err(NodeError::Peer(error.to_string())),
@@ -93,7 +92,9 @@ impl<A: WireAddress> Node<A> {
         request: &Request,
         progress: &(dyn Fn(bool) + Sync),
     ) -> Result<Answer, ProxyError> {
-        let frame = self.codec().encode_request(unix_now(), self.is_client(), request);
+        let frame = self
+            .codec()
+            .encode_request(UnixTime::system(), self.is_client(), request);
         (self.inner.transport.request)(to, frame.map_err(ProxyError::local)?, progress).await
     }
 
@@ -109,7 +110,7 @@ impl<A: WireAddress> Node<A> {
         let response = response
             .await
             .map_err(|_| ProxyError::local(NodeError::Stopped))?;
-        let frame = self.codec().encode_response(unix_now(), &response);
+        let frame = self.codec().encode_response(UnixTime::system(), &response);
         Ok(Answer {
             frame: frame.map_err(ProxyError::local)?,
             reused: true,

@@ -1,12 +1,13 @@
 //! Storing and reading values and provider announcements.
 
 use kad_core::record::immutable_key;
-use kad_core::{Command, Content, Holder, Key, Keypair, Kind, NodeId, QueryStats, Read, Record, outcome};
+use kad_core::{
+    Command, Content, Holder, Key, Keypair, Kind, NodeId, QueryStats, Read, Record, UnixTime, outcome,
+};
 use kad_net::wire::announcement::split_address;
 
 use super::announcer::Announcer;
 use super::{Node, Provider, PutOptions, Stored, Value};
-use crate::clock::unix_now;
 use crate::{NodeError, Refusal};
 
 /// The key of a topic, to [announce](Node::provide) a service and to find its [providers](Node::providers) by name. It
@@ -23,7 +24,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Record`] if the value is too large or the lifetime too long, [`NodeError::Denied`] if the deny list
     /// or the validator of this node refuses it, [`NodeError::QuorumNotMet`], [`NodeError::Query`].
     pub async fn put(&self, value: impl AsRef<[u8]>, options: PutOptions) -> Result<Stored<A>, NodeError> {
-        let now = unix_now();
+        let now = UnixTime::system();
         let record = Record::immutable(value.as_ref(), now + options.ttl, &self.inner.rules, now)?;
         self.store(record, options).await
     }

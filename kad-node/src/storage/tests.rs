@@ -3,12 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kad_core::{
-    Duration, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, Verdict,
+    Duration, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime, Verdict,
 };
 use kad_store::{Limits, MemoryBackend, Reader};
 
 use super::*;
-use crate::clock::unix_now;
 use crate::observed::{Call, Observed};
 use crate::storage::policy::OptionalValidator;
 use crate::{DenyList, Validator};
@@ -19,7 +18,7 @@ fn rules() -> Rules {
 }
 
 fn version(owner: u8, seq: u64, value: &[u8]) -> Record {
-    let now = unix_now();
+    let now = UnixTime::system();
     let version = MutableVersion {
         salt: b"salt",
         seq,
@@ -53,11 +52,15 @@ fn storage(validator: OptionalValidator) -> (Storage, Reader, Arc<Policy>) {
 fn put(storage: &Storage, records: &[Record], own: bool) -> Vec<Verdict> {
     let (done, replies) = sync_channel(1);
     let entries = records.iter().cloned().map(StoreEntry::from).collect();
-    assert!(
-        storage.put(entries, unix_now(), own, (Source::UNKNOWN, None), move |reply| {
+    assert!(storage.put(
+        entries,
+        UnixTime::system(),
+        own,
+        (Source::UNKNOWN, None),
+        move |reply| {
             done.send(reply).unwrap();
-        })
-    );
+        }
+    ));
     match replies.recv().unwrap() {
         StoreReply::Put(verdicts) => verdicts,
         other => panic!("{other:?}"),
@@ -119,14 +122,14 @@ fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
         opened.recv().unwrap();
     };
     let entries = vec![version(2, 1, b"other").into()];
-    assert!(storage.put(entries, unix_now(), false, (Source::UNKNOWN, None), wait));
+    assert!(storage.put(entries, UnixTime::system(), false, (Source::UNKNOWN, None), wait));
     is_answering.recv().unwrap();
     let slots = vec![held.slot()];
     assert!(storage.send(Write::new(move |writer| writer.remove(&slots), |_| ())));
     let (done, replies) = sync_channel(1);
     let sent = storage.put(
         vec![newer.into()],
-        unix_now(),
+        UnixTime::system(),
         false,
         (Source::UNKNOWN, None),
         move |reply| done.send(reply).unwrap(),
@@ -162,7 +165,7 @@ fn a_version_that_the_validator_refused_is_not_fetched_again_until_the_current_o
             reply => panic!("{reply:?}"),
         }
     };
-    assert_eq!(wanted(unix_now()), [false, true]);
+    assert_eq!(wanted(UnixTime::system()), [false, true]);
     assert_eq!(wanted(held.expiry()), [true, true]);
     storage.close();
 }
@@ -208,9 +211,9 @@ fn purge_removes_exactly_the_records_on_the_new_deny_list_and_they_are_refused_f
         .map(|n| {
             Record::immutable(
                 &n.to_be_bytes(),
-                unix_now() + Duration::from_secs(60),
+                UnixTime::system() + Duration::from_secs(60),
                 &rules(),
-                unix_now(),
+                UnixTime::system(),
             )
         })
         .map(Result::unwrap)
@@ -274,9 +277,11 @@ fn a_store_accepts_records_again_once_its_disk_has_space() {
         let (done, replies) = sync_channel(1);
         let entries = vec![version(number, 1, b"value").into()];
         let source = (Source::UNKNOWN, None);
-        assert!(storage.put(entries, unix_now(), false, source, move |reply| {
-            done.send(reply).unwrap();
-        }));
+        assert!(
+            storage.put(entries, UnixTime::system(), false, source, move |reply| {
+                done.send(reply).unwrap();
+            })
+        );
         matches!(replies.recv().unwrap(), StoreReply::Put(verdicts) if verdicts == [Verdict::Stored])
     };
     assert!(takes(1) && storage.error().is_none());

@@ -12,7 +12,6 @@ use kad_store::{Put, Reader, Store, StoreError};
 
 use super::health::{Health, is_lasting};
 use super::policy::Policy;
-use crate::clock::unix_now;
 
 /// The most writes that share one flush, which limits how long the first one waits.
 const MAX_BATCH: usize = 256;
@@ -165,7 +164,7 @@ impl Writer {
                 record,
                 expected: entry.expected,
                 due,
-                own: own.then(|| Duration::from_secs(record.expiry().secs_since(unix_now()))),
+                own: own.then(|| Duration::from_secs(record.expiry().secs_since(UnixTime::system()))),
                 source,
                 sender,
             };
@@ -205,7 +204,7 @@ impl Writer {
         };
         // The validator does not apply to the application's own records.
         if put.own.is_none()
-            && let Err(until) = self.policy.may_replace(stored, put.record, unix_now())
+            && let Err(until) = self.policy.may_replace(stored, put.record, UnixTime::system())
         {
             // Otherwise each comparison with a holder of this version would fetch it again. If the current record is
             // removed earlier, this version returns with a STORE request or a comparison after `until`.

@@ -19,7 +19,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::{Contact, MAX_SEEDS, NodeId, Request, Response};
+use kad_core::{Contact, MAX_SEEDS, NodeId, Request, Response, UnixTime};
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::reachability::ProbeProgress;
 use kad_net::wire::Codec;
@@ -27,7 +27,6 @@ use kad_net::{Transport, WireAddress};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::clock::unix_now;
 use crate::connectivity::mode::{Mode, Reachability};
 use crate::peer::identify_at;
 
@@ -181,9 +180,15 @@ impl<A: WireAddress> ReachabilityCheck<A> {
             target: transport.local().id.to_key(),
             peer_record: false,
         };
-        let frame = self.codec.encode_request(unix_now(), true, &request).ok()?;
+        let frame = self
+            .codec
+            .encode_request(UnixTime::system(), true, &request)
+            .ok()?;
         let answer = transport.request(contact, frame).await.ok()?;
-        match self.codec.decode_response(unix_now(), answer.frame, &request) {
+        match self
+            .codec
+            .decode_response(UnixTime::system(), answer.frame, &request)
+        {
             Ok(Response::Nodes { closer, .. }) => Some(closer),
             _ => None,
         }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use kad_core::mainline::{Answer, Client, Id, Item};
-use kad_core::{Contact, Keypair, NodeId, PublicKey};
+use kad_core::{Contact, Keypair, NodeId, PublicKey, UnixTime};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::nat::observation::Family;
 use kad_net::peer_record::PeerRecord;
@@ -30,7 +30,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::dht::Dht;
 use super::entries::Entries;
 use super::rendezvous::Rendezvous;
-use crate::clock::unix_now;
 use crate::connectivity::backoff::Backoff;
 use crate::connectivity::join::partition::{merge_partitions, random_below};
 use crate::connectivity::mode::{Mode, ModePolicy};
@@ -232,7 +231,7 @@ impl<A: WireAddress> Search<A> {
 
     /// Looks up the info hashes, and replaces the entries.
     async fn look_up(&self, state: &mut RoundState, families: &[Family]) -> Result<(), JoinError> {
-        let hashes = self.rendezvous.info_hashes(unix_now());
+        let hashes = self.rendezvous.info_hashes(UnixTime::system());
         let look_up = async |family, hash| {
             let answers = self
                 .dht
@@ -466,7 +465,7 @@ impl<A: WireAddress> Search<A> {
         let answers = lookups.iter().flatten();
         let newest = answers.filter_map(|answer| answer.item.as_ref()?.seq()).max();
         let seq = newest.map_or(0, |seq| seq.saturating_add(1));
-        let seq = seq.max(unix_now().as_secs().cast_signed());
+        let seq = seq.max(UnixTime::system().as_secs().cast_signed());
         Item::signed(keypair, &self.rendezvous.salt(), seq, &record.encode().ok()?).ok()
     }
 

@@ -127,7 +127,7 @@ async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
         wait_until_found(node, client.id(), peer_record_is(&peer_record)).await;
         let found = node.find_node(client.id()).await.unwrap().unwrap();
         assert_eq!(found.contact, None, "a client is in no routing table");
-        let left = found.expires.unwrap().secs_since(unix_now());
+        let left = found.expires.unwrap().secs_since(UnixTime::system());
         assert!(left <= LIFETIME.as_secs() && left > LIFETIME.as_secs() - 120);
     }
     // A shutdown withdraws the record.

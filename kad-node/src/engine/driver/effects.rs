@@ -16,7 +16,6 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::Instant;
 
 use super::{Completion, Driver, Requester};
-use crate::clock::unix_now;
 use crate::engine::membership::TableState;
 use crate::peer::identify_at;
 
@@ -74,7 +73,7 @@ impl<T: Transport> Driver<T> {
             Some(Requester::Peer(reply)) => {
                 let codec = self.parts.rpc.codec.clone();
                 tokio::spawn(async move {
-                    match codec.encode_response(unix_now(), &response) {
+                    match codec.encode_response(UnixTime::system(), &response) {
                         Ok(frame) => reply.send(frame).await,
                         Err(error) => tracing::error!(%error, "a response could not be encoded"),
                     }
@@ -194,7 +193,7 @@ impl<T: Transport> Driver<T> {
             };
             let reading = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
-                read().map(|reply| policy.filter_reply(reply, unix_now()))
+                read().map(|reply| policy.filter_reply(reply, UnixTime::system()))
             });
             let reply = match reading.await {
                 Ok(Ok(reply)) => reply,

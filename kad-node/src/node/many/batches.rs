@@ -33,16 +33,15 @@ pub(super) fn batches(mut records: Vec<Numbered>, bits: u8) -> Vec<Vec<Numbered>
 
 #[cfg(test)]
 mod tests {
-    use kad_core::{NetworkId, Parameters, Rules};
+    use kad_core::{NetworkId, Parameters, Rules, UnixTime};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::clock::unix_now;
 
     fn record(number: u64, bytes: usize) -> Numbered {
         let parameters = Parameters::default();
         let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-        let now = unix_now();
+        let now = UnixTime::system();
         let end = now + std::time::Duration::from_secs(100);
         let value = [&number.to_be_bytes()[..], &vec![0; bytes]].concat();
         (number, Record::immutable(&value, end, &rules, now).unwrap())
