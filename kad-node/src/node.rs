@@ -2,6 +2,7 @@
 
 mod announcer;
 mod connect;
+mod dyn_transport;
 mod external_address;
 mod locate;
 mod many;
@@ -18,23 +19,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use kad_core::{Command, Contact, Event, Kademlia, Key, Keypair, NetworkId, NodeId, Rules, Stats, outcome};
 use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::{QuicAddress, QuicTransport};
 use kad_net::wire::Scope;
-use kad_net::{Answer, BoxFuture, TransportStats};
+use kad_net::{BoxFuture, TransportStats};
 use kad_store::Reader;
+use tokio::sync::broadcast;
 use tokio::sync::watch::Receiver;
-use tokio::sync::{broadcast, oneshot};
 
 pub(crate) use self::connect::PeerConnector;
 pub use self::connect::{ConnectError, Destination};
+use self::dyn_transport::DynTransport;
+pub use self::dyn_transport::ProxyError;
 pub use self::locate::NodeAddresses;
 pub use self::many::{BatchReport, KeyOutcome};
 pub use self::mutable::MutableOptions;
-pub use self::proxy::ProxyError;
 pub use self::records::topic_key;
 pub use self::results::{Closest, MutableValue, PeerContacts, Pong, Provider, Stored, Value};
 pub(crate) use self::version_cache::VersionCache;
@@ -97,7 +98,11 @@ pub(crate) struct Inner<A> {
     pub(crate) storage: Arc<Storage>,
     pub(crate) reader: Reader,
     pub(crate) repair_bytes: Arc<AtomicU64>,
-    pub(crate) transport: TransportAccess<A>,
+    pub(crate) transport: Arc<dyn DynTransport<A>>,
+    /// The same transport, if it is QUIC.
+    pub(crate) quic: Option<Arc<QuicTransport>>,
+    /// Connections of applications; only QUIC has them.
+    pub(crate) connector: Option<PeerConnector>,
     pub(crate) running: Mutex<Option<ShutdownFn>>,
 }
 
@@ -106,31 +111,6 @@ pub(crate) type WithdrawRecord = Box<dyn Fn() -> BoxFuture<'static, ()> + Send +
 
 /// Shuts the node down in order. The first caller takes it.
 pub(crate) type ShutdownFn = Box<dyn FnOnce() -> BoxFuture<'static, ShutdownReport> + Send>;
-
-/// Finds the contact at an address; the error is a sentence for the user.
-pub(crate) type Identify<A> =
-    Box<dyn Fn(Peer) -> BoxFuture<'static, Result<Contact<A>, String>> + Send + Sync>;
-
-/// Sends a frame, and reports its progress.
-pub(crate) type SendFrame<A> = Box<
-    dyn for<'a> Fn(
-            &'a Contact<A>,
-            Bytes,
-            &'a (dyn Fn(bool) + Sync),
-        ) -> BoxFuture<'a, Result<Answer, ProxyError>>
-        + Send
-        + Sync,
->;
-
-/// Functions of the transport, whose type the handle does not name.
-pub(crate) struct TransportAccess<A> {
-    pub(crate) identify: Identify<A>,
-    pub(crate) request: SendFrame<A>,
-    pub(crate) stats: Box<dyn Fn() -> TransportStats + Send + Sync>,
-    pub(crate) silence: Option<Box<dyn Fn() + Send + Sync>>,
-    /// Connections of applications; only QUIC has them.
-    pub(crate) applications: Option<PeerConnector>,
-}
 
 /// The state of a node after its shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -302,7 +282,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Peer`] if no node answers there, or if it has another id than `peer` names, or belongs to another
     /// network.
     pub async fn identify(&self, peer: &Peer) -> Result<Contact<A>, NodeError> {
-        (self.inner.transport.identify)(peer.clone())
+        self.inner
+            .transport
+            .identify_peer(peer)
             .await
             .map_err(NodeError::Peer)
     }
@@ -352,13 +334,15 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Stopped`].
     pub async fn contacts(&self) -> Result<Vec<(u32, Contact<A>)>, NodeError> {
-        self.inspect(|machine| {
-            let local = machine.local_id().to_key();
-            let contacts = machine.table().contacts().map(|entry| entry.contact.clone());
-            let with_bucket = |contact: Contact<A>| (contact.id.distance(local).leading_zeros(), contact);
-            contacts.map(with_bucket).collect()
-        })
-        .await
+        self.inner
+            .engine
+            .inspect(|machine| {
+                let local = machine.local_id().to_key();
+                let contacts = machine.table().contacts().map(|entry| entry.contact.clone());
+                let with_bucket = |contact: Contact<A>| (contact.id.distance(local).leading_zeros(), contact);
+                contacts.map(with_bucket).collect()
+            })
+            .await
     }
 
     /// Counters of the node, its transport and its store.
@@ -366,10 +350,10 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Stopped`].
     pub async fn stats(&self) -> Result<NodeStats, NodeError> {
-        let core = self.inspect(Kademlia::stats).await?;
+        let core = self.inner.engine.inspect(Kademlia::stats).await?;
         Ok(NodeStats {
             core,
-            transport: (self.inner.transport.stats)(),
+            transport: self.inner.transport.transport_stats(),
             storage: self.inner.storage.stats(),
             repair_bytes: self.inner.repair_bytes.load(Ordering::Relaxed),
         })
@@ -411,29 +395,17 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// transport cannot do that. For tests.
     #[must_use]
     pub fn blackhole(&self) -> bool {
-        let silence = self.inner.transport.silence.as_ref();
-        silence.inspect(|silence| silence()).is_some()
+        self.inner
+            .quic
+            .as_ref()
+            .inspect(|quic| quic.blackhole())
+            .is_some()
     }
 
     /// For tasks that a test runs besides those of the node.
     #[cfg(test)]
     pub(crate) fn for_tasks(&self) -> (crate::engine::handle::WeakDriverHandle<A>, Receiver<JoinState>) {
         (self.inner.engine.downgrade(), self.inner.join.clone())
-    }
-
-    /// Reads from the state machine, on the driver's task.
-    async fn inspect<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
-    ) -> Result<T, NodeError> {
-        let (answer, result) = oneshot::channel();
-        // The caller may have dropped the future.
-        let read = move |machine: &Kademlia<A>| drop(answer.send(read(machine)));
-        self.inner
-            .engine
-            .send(DriverCommand::Inspect(Box::new(read)))
-            .await?;
-        result.await.map_err(|_| NodeError::Stopped)
     }
 }
 

@@ -6,9 +6,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use kad_core::{Config, Kademlia, Keypair, NodeId, Rules};
+use kad_net::Transport;
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
-use kad_net::{Transport, TransportError as _};
 use kad_store::{Limits, Reader, RedbBackend, RedbConfig, Store, StoreError};
 use tokio::sync::{broadcast, mpsc, watch};
 
@@ -27,8 +27,7 @@ use crate::engine::driver::{Driver, DriverParts};
 use crate::engine::handle::{DriverHandle, Startup};
 use crate::engine::membership::{JoinState, RecentContacts, TableState};
 use crate::engine::rpc::Rpc;
-use crate::node::{Inner, PeerConnector, ProxyError, TransportAccess, WithdrawRecord};
-use crate::peer::{MdnsAddresses, identify};
+use crate::node::{Inner, PeerConnector, WithdrawRecord};
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::Policy;
 use crate::storage::{self, Storage};
@@ -174,7 +173,8 @@ impl Builder {
         let withdraw_record = publisher
             .map(|publisher| -> WithdrawRecord { Box::new(move || Box::pin(publisher.clone().withdraw())) });
 
-        let access = transport_access(&transport, quic, mdns_addresses);
+        let mdns_addresses = mdns_addresses.unwrap_or_else(|| Box::new(|_| Vec::new()));
+        let connector = quic.clone().map(|quic| PeerConnector::new(quic, mdns_addresses));
         let supervisor = Supervisor {
             engine: engine.downgrade(),
             transport: transport.clone(),
@@ -206,7 +206,9 @@ impl Builder {
             storage,
             reader,
             repair_bytes,
-            transport: access,
+            transport,
+            quic,
+            connector,
             running: Mutex::new(Some(running)),
         }))
     }
@@ -271,32 +273,4 @@ fn open_redb(path: PathBuf) -> Result<RedbBackend, SpawnError> {
     };
     private::restrict(&path).map_err(|source| SpawnError::Records { path, source })?;
     Ok(backend)
-}
-
-fn transport_access<T: Transport>(
-    transport: &Arc<T>,
-    quic: Option<Arc<QuicTransport>>,
-    mdns_addresses: Option<MdnsAddresses>,
-) -> TransportAccess<T::Address> {
-    let (identifying, counting, requesting) = (transport.clone(), transport.clone(), transport.clone());
-    let mdns_addresses = mdns_addresses.unwrap_or_else(|| Box::new(|_| Vec::new()));
-    TransportAccess {
-        identify: Box::new(move |peer| {
-            let transport = identifying.clone();
-            Box::pin(async move { identify(&*transport, &peer).await })
-        }),
-        request: Box::new(move |to, frame, progress| {
-            let transport = requesting.clone();
-            Box::pin(async move {
-                let answer = transport.request_with_progress(to, frame, progress).await;
-                answer.map_err(|error| ProxyError {
-                    failure: error.failure(),
-                    reason: error.to_string(),
-                })
-            })
-        }),
-        stats: Box::new(move || counting.stats()),
-        silence: quic.clone().map(|quic| Box::new(move || quic.blackhole()) as _),
-        applications: quic.map(|quic| PeerConnector::new(quic, mdns_addresses)),
-    }
 }

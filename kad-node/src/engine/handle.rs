@@ -108,6 +108,16 @@ impl<A: Clone> DriverHandle<A> {
         Ok(contacts)
     }
 
+    /// Reads from the state machine, on the driver's task.
+    pub(crate) async fn inspect<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
+    ) -> Result<T, NodeError> {
+        let (command, result) = inspection(read);
+        self.send(command).await?;
+        result.await.map_err(|_| NodeError::Stopped)
+    }
+
     /// Waits until the driver has stopped, for whatever reason.
     pub(crate) async fn stopped(&self) {
         self.commands.closed().await;
@@ -123,6 +133,16 @@ impl<A: Clone> DriverHandle<A> {
     pub(crate) async fn send(&self, command: DriverCommand<A>) -> Result<(), NodeError> {
         self.commands.send(command).await.map_err(|_| NodeError::Stopped)
     }
+}
+
+/// The command that runs `read` on the driver's task, and the receiver of its result.
+fn inspection<A, T: Send + 'static>(
+    read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
+) -> (DriverCommand<A>, oneshot::Receiver<T>) {
+    let (answer, result) = oneshot::channel();
+    // The caller may have dropped the future.
+    let read = move |machine: &Kademlia<A>| drop(answer.send(read(machine)));
+    (DriverCommand::Inspect(Box::new(read)), result)
 }
 
 /// The outcome in the event that ended a query; a driver that has stopped sends none.
@@ -187,12 +207,8 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
         &self,
         read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
     ) -> Option<T> {
-        let (answer, result) = oneshot::channel();
-        // The caller may have dropped the future.
-        let inspector = move |machine: &Kademlia<A>| drop(answer.send(read(machine)));
-        self.send(DriverCommand::Inspect(Box::new(inspector)))
-            .await
-            .ok()?;
+        let (command, result) = inspection(read);
+        self.send(command).await.ok()?;
         result.await.ok()
     }
 }

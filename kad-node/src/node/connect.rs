@@ -289,7 +289,7 @@ impl Node<QuicAddress> {
     }
 
     fn applications(&self) -> Result<&PeerConnector, ConnectError> {
-        let applications = self.inner.transport.applications.as_ref();
+        let applications = self.inner.connector.as_ref();
         applications.ok_or(ConnectError::NoQuic)
     }
 
@@ -320,7 +320,7 @@ impl Node<QuicAddress> {
     /// Waits until the routing table has a contact with this id.
     async fn first_contact(&self, id: NodeId) -> Option<Contact<QuicAddress>> {
         let mut events = self.events();
-        let known = self.inspect(move |machine| {
+        let known = self.inner.engine.inspect(move |machine| {
             let known = machine.table().get(id).filter(|entry| entry.failures == 0);
             known.map(|entry| entry.contact.clone())
         });
@@ -405,7 +405,7 @@ async fn monitor(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::
         let _ = timeout(LOOKUP_INTERVAL, path.changed()).await;
     }
     if let Some(node) = node.upgrade()
-        && let Some(applications) = &node.transport.applications
+        && let Some(applications) = &node.connector
     {
         applications.monitored().remove(&peer);
     }

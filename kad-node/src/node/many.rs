@@ -238,7 +238,10 @@ impl<A: WireAddress> Node<A> {
         options: PutOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
     ) -> Result<Vec<Numbered>, NodeError> {
-        let bits = self.inspect(|machine| machine.region_of(Key::default()).len());
+        let bits = self
+            .inner
+            .engine
+            .inspect(|machine| machine.region_of(Key::default()).len());
         let mut queries = stream::iter(batches(records, bits.await?))
             .map(|batch| async move {
                 let records = batch.iter().map(|(_, record)| record.clone()).collect();

@@ -1,45 +1,19 @@
 //! Sends the requests of other programs through a node.
 
 use bytes::Bytes;
-use kad_core::{Contact, Failure, NodeId, Rejection, Request, Response, UnixTime};
+use kad_core::{Contact, NodeId, Rejection, Request, Response, UnixTime};
 use kad_net::wire::Codec;
-use kad_net::{Answer, TransportError, WireAddress};
+use kad_net::{Answer, WireAddress};
 use tokio::sync::oneshot;
 use tokio::time::{Duration, Instant, timeout};
 
 use super::Node;
+use super::dyn_transport::ProxyError;
 use crate::engine::driver::DriverCommand;
 use crate::error::NodeError;
 
 /// Timeout for asking a node whether it accepts records, which it may have to find out from its disk.
 const STORE_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Why a request of [`Node::proxy_request`] has no answer.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{reason}")]
-pub struct ProxyError {
-    /// The kind of failure.
-    pub failure: Failure,
-    /// The error of the transport or of the codec.
-    pub reason: String,
-}
-
-impl ProxyError {
-    /// A failure that says nothing about the peer.
-    #[must_use]
-    pub fn local(reason: impl ToString) -> Self {
-        Self {
-            failure: Failure::Local,
-            reason: reason.to_string(),
-        }
-    }
-}
-
-impl TransportError for ProxyError {
-    fn failure(&self) -> Failure {
-        self.failure
-    }
-}
 
 impl<A: WireAddress> Node<A> {
     /// Sends a DHT request of a trusted client over the connections of this node, so that programs on one machine share
@@ -95,7 +69,8 @@ impl<A: WireAddress> Node<A> {
         let frame = self
             .codec()
             .encode_request(UnixTime::system(), self.is_client(), request);
-        (self.inner.transport.request)(to, frame.map_err(ProxyError::local)?, progress).await
+        let frame = frame.map_err(ProxyError::local)?;
+        self.inner.transport.send_request(to, frame, progress).await
     }
 
     /// Answers a request of a client on this machine.
