@@ -47,7 +47,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let contact = node.identify(&args.peer).await?;
     let mut ticks = tokio::time::interval(Duration::from_millis(args.every.max(1)));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut took = Vec::new();
+    let mut latencies = Vec::new();
     let mut failed = 0_u32;
     for number in 0..args.count {
         ticks.tick().await;
@@ -55,19 +55,19 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let target = Key::from_bytes(*blake3::hash(&number.to_be_bytes()).as_bytes());
         let began = Instant::now();
         match node.ask_closest(contact.clone(), target).await {
-            Ok(_) => took.push(began.elapsed()),
+            Ok(_) => latencies.push(began.elapsed()),
             Err(_) => failed += 1,
         }
     }
-    took.sort_unstable();
+    latencies.sort_unstable();
     let at = |percent: usize| {
-        let rank = (took.len() * percent).div_ceil(100).saturating_sub(1);
-        took.get(rank).map(|took| took.as_secs_f64() * 1000.0)
+        let rank = (latencies.len() * percent).div_ceil(100).saturating_sub(1);
+        latencies.get(rank).map(|latency| latency.as_secs_f64() * 1000.0)
     };
     let (p50, p99) = (at(50), at(99));
     println!(
         "{}",
-        json!({ "answers": took.len(), "failed": failed, "p50_ms": p50, "p99_ms": p99 })
+        json!({ "answers": latencies.len(), "failed": failed, "p50_ms": p50, "p99_ms": p99 })
     );
     node.shutdown().await?;
     Ok(())

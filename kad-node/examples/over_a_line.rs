@@ -71,7 +71,7 @@ async fn lookups(node: &Node, file: &[u8]) -> Result<Value, Box<dyn Error>> {
         stored = Some(node.files().put(file, options, |_| {}).await);
     })
     .await;
-    let took = began.elapsed().as_secs_f64();
+    let elapsed = began.elapsed().as_secs_f64();
     let after = node.stats().await?.core;
     let stored = match stored {
         Some(Ok(stored)) => json!({ "copies": stored.min_replicas, "copies_mean": stored.mean_replicas }),
@@ -82,7 +82,7 @@ async fn lookups(node: &Node, file: &[u8]) -> Result<Value, Box<dyn Error>> {
         "idle": idle,
         "busy": busy,
         "stored": stored,
-        "took_s": took,
+        "took_s": elapsed,
         "contacts_before": before.contacts,
         "contacts": after.contacts,
         "failures": after.failures - before.failures,
@@ -91,7 +91,7 @@ async fn lookups(node: &Node, file: &[u8]) -> Result<Value, Box<dyn Error>> {
 
 /// Looks up targets from the whole id space, one after another, until `end` completes.
 async fn look_up_until(node: &Node, end: impl Future<Output = ()>) -> Value {
-    let (mut took, mut failed, mut number) = (Vec::new(), 0_u32, 0_u32);
+    let (mut latencies, mut failed, mut number) = (Vec::new(), 0_u32, 0_u32);
     tokio::pin!(end);
     loop {
         let target = Key::from_bytes(*blake3::hash(&number.to_be_bytes()).as_bytes());
@@ -99,7 +99,7 @@ async fn look_up_until(node: &Node, end: impl Future<Output = ()>) -> Value {
         let began = Instant::now();
         tokio::select! {
             found = node.closest(target) => match found {
-                Ok(_) => took.push(began.elapsed()),
+                Ok(_) => latencies.push(began.elapsed()),
                 Err(_) => failed += 1,
             },
             () = &mut end => break,
@@ -109,10 +109,10 @@ async fn look_up_until(node: &Node, end: impl Future<Output = ()>) -> Value {
             () = &mut end => break,
         }
     }
-    took.sort_unstable();
+    latencies.sort_unstable();
     let at = |percent: usize| {
-        let rank = (took.len() * percent).div_ceil(100).saturating_sub(1);
-        took.get(rank).map(|took| took.as_secs_f64() * 1000.0)
+        let rank = (latencies.len() * percent).div_ceil(100).saturating_sub(1);
+        latencies.get(rank).map(|latency| latency.as_secs_f64() * 1000.0)
     };
-    json!({ "lookups": took.len(), "failed": failed, "p50_ms": at(50), "p99_ms": at(99) })
+    json!({ "lookups": latencies.len(), "failed": failed, "p50_ms": at(50), "p99_ms": at(99) })
 }

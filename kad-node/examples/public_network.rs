@@ -94,7 +94,7 @@ pub(crate) async fn start(
         .flat_map(|listen| &listen.0)
         .all(|socket| AddressGroups::of_ip(socket.ip()).is_some());
     let scope = if public { Scope::Global } else { Scope::Any };
-    let builder = |address| builder(network, scope, address).reach(relay);
+    let builder = |address| builder(network, scope, address).nat(relay);
     let mut nodes = vec![builder(first).spawn().await?];
     for some in rest.chunks(PARALLEL_JOINS) {
         let joining = some.iter().enumerate().map(|(offset, address)| {

@@ -209,8 +209,8 @@ impl Builder {
     /// Whether the node detects how others can reach it, reserves slots at relays while they cannot dial it, and relays
     /// for others in server mode. Default true. Short-lived clients can turn it off; they then publish no peer record.
     #[must_use]
-    pub fn reach(mut self, reach: bool) -> Self {
-        self.nat = reach;
+    pub fn nat(mut self, nat: bool) -> Self {
+        self.nat = nat;
         self
     }
 
@@ -241,7 +241,7 @@ impl Builder {
     /// Keys and publishers whose records this node refuses; stored ones are removed before it starts. Default none.
     /// [`Node::set_deny_list`] replaces the list.
     #[must_use]
-    pub fn deny(mut self, list: DenyList) -> Self {
+    pub fn deny_list(mut self, list: DenyList) -> Self {
         self.deny_list = Some(list);
         self
     }
@@ -273,8 +273,8 @@ impl Builder {
     /// Another rule for which records the store accepts, for tests with nodes that violate the protocol.
     #[doc(hidden)]
     #[must_use]
-    pub fn judge(mut self, judge: PutRule) -> Self {
-        self.put_rule = Opaque(Some(judge));
+    pub fn put_rule(mut self, rule: PutRule) -> Self {
+        self.put_rule = Opaque(Some(rule));
         self
     }
 
@@ -387,7 +387,7 @@ impl Builder {
             secret: self.network_secret.clone(),
             socket: self.socket.clone(),
             limits: self.quic.clone(),
-            nat: self.reach_config(scope, has_contacts),
+            nat: self.nat_config(scope, has_contacts),
             ..QuicConfig::new(keypair.clone(), network, self.listen.clone())
         };
         let transport = Arc::new(match QuicTransport::bind(config.clone()) {
@@ -443,7 +443,7 @@ impl Builder {
     }
 
     /// The reachability settings of the QUIC transport. `has_contacts` says whether the last run has saved any.
-    fn reach_config(&self, scope: Scope, has_contacts: bool) -> NatConfig {
+    fn nat_config(&self, scope: Scope, has_contacts: bool) -> NatConfig {
         let mut reachability = ReachabilityConfig::default();
         reachability.mode = self.mode;
         NatConfig {
@@ -464,10 +464,10 @@ mod tests {
 
     #[test]
     fn a_node_relays_unless_relaying_or_reachability_is_off() {
-        let relays = |builder: Builder| builder.reach_config(Scope::Global, false).relay.is_some();
+        let relays = |builder: Builder| builder.nat_config(Scope::Global, false).relay.is_some();
         assert!(relays(Node::builder()));
         assert!(!relays(Node::builder().relay(false)));
-        assert!(!relays(Node::builder().reach(false)));
+        assert!(!relays(Node::builder().nat(false)));
     }
 
     #[tokio::test]

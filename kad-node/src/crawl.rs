@@ -7,7 +7,7 @@
 //! Each request is a [`Command::QueryPeer`](kad_core::Command::QueryPeer) and subject to the dial limits of lookups. In global
 //! scope, only a few unverified nodes of an address group are dialled at a time, so a crawl of many nodes at one
 //! address is slow. If many contacts that only one node has named do not answer, its other contacts are not asked, as
-//! it may direct crawlers at a victim. Nodes that were not asked are counted as [`unknown`](Crawl::unknown).
+//! it may direct crawlers at a victim. Nodes that were not asked are counted as [`unknown`](CrawlReport::unknown).
 
 mod bucket_counts;
 mod crawler;
@@ -41,7 +41,7 @@ pub const MAX_PARALLEL: usize = 128;
 pub struct CrawlOptions {
     /// Parallel requests, 1 to [`MAX_PARALLEL`]; other numbers are clamped. Default [`DEFAULT_PARALLEL`].
     pub parallel: usize,
-    /// Nodes that are tracked. Further ones are not asked, but counted in [`Crawl::skipped`]. Default
+    /// Nodes that are tracked. Further ones are not asked, but counted in [`CrawlReport::skipped`]. Default
     /// [`DEFAULT_MAX_NODES`].
     pub max_nodes: usize,
 }
@@ -156,7 +156,7 @@ where
         };
         match ended {
             Ok(answer) => crawler.on_contacts(dump, answer.contacts, answer.rtt),
-            Err(NodeError::Query(why)) => crawler.on_failed(dump, why),
+            Err(NodeError::Query(error)) => crawler.on_failed(dump, error),
             Err(stopped) => return Err(stopped),
         }
         progress(crawler.progress());

@@ -11,18 +11,18 @@
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use kad_node::Node;
-//! use kad_node::files::{FetchOptions, FileOptions};
+//! use kad_node::files::{GetFileOptions, PutFileOptions};
 //!
 //! let node = Node::builder().bootstrap("203.0.113.7:4000".parse::<kad_node::Peer>()?).spawn().await?;
 //! node.joined().await?;
 //!
 //! let film = tokio::fs::File::open("film.mkv").await?;
-//! let stored = node.files().put(film, FileOptions::default().quorum(3), |_| ()).await?;
-//! println!("{} ({} chunks, at least {} copies of each)", stored.key, stored.chunks, stored.copies_min);
+//! let stored = node.files().put(film, PutFileOptions::default().quorum(3), |_| ()).await?;
+//! println!("{} ({} chunks, at least {} copies of each)", stored.key, stored.chunks, stored.min_replicas);
 //!
 //! let fetched = node
 //!     .files()
-//!     .get_to(stored.key, "copy.mkv", FetchOptions::default(), |done| {
+//!     .get_to(stored.key, "copy.mkv", GetFileOptions::default(), |done| {
 //!         println!("{} of {} bytes", done.bytes, done.total.unwrap_or_default());
 //!     })
 //!     .await?;
@@ -37,14 +37,14 @@
 //!
 //! ```no_run
 //! # async fn example(node: kad_node::Node) -> Result<(), Box<dyn std::error::Error>> {
-//! use kad_node::files::{Code, FetchOptions, FileOptions};
+//! use kad_node::files::{ErasureCode, GetFileOptions, PutFileOptions};
 //!
-//! let options = FileOptions::default().encrypt(true).code(Code::new(10, 6)?);
+//! let options = PutFileOptions::default().encrypt(true).code(ErasureCode::new(10, 6)?);
 //! let stored = node.files().put(&b"for your eyes only"[..], options, |_| ()).await?;
 //! let reference = stored.reference(); // reference.reveal() is the text to share with readers.
 //!
 //! let mut copy = Vec::new();
-//! node.files().get(&reference, &mut copy, FetchOptions::default(), |_| ()).await?;
+//! node.files().get(&reference, &mut copy, GetFileOptions::default(), |_| ()).await?;
 //! assert_eq!(copy, b"for your eyes only");
 //! # Ok(())
 //! # }

@@ -172,8 +172,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// with a transport that does not detect them.
     #[must_use]
     pub fn reachability(&self) -> Option<PeerRecord<A>> {
-        let presence = self.inner.reachability.as_ref()?;
-        Some(presence.borrow().peer_record.clone())
+        let reachability = self.inner.reachability.as_ref()?;
+        Some(reachability.borrow().peer_record.clone())
     }
 
     /// Whether the node stores records for others now.
@@ -190,7 +190,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Store`] if the store could not be read or written: the list applies, but some records were not
     /// removed.
     pub async fn set_deny_list(&self, list: DenyList) -> Result<u64, NodeError> {
-        self.inner.policy.deny(list);
+        self.inner.policy.set_deny_list(list);
         let node = &self.inner;
         let (reader, storage, policy) = (node.reader.clone(), node.storage.clone(), node.policy.clone());
         storage::blocking(move || storage::purge(&reader, &storage, &policy)).await

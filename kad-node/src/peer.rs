@@ -39,7 +39,8 @@ impl Peer {
     /// A sentence with the host name and the reason.
     pub async fn resolve(&self) -> Result<Vec<SocketAddr>, String> {
         let lookup = tokio::net::lookup_host((self.host.as_str(), self.port));
-        let unresolved = |why: &dyn fmt::Display| format!("the name {} cannot be resolved: {why}", self.host);
+        let unresolved =
+            |reason: &dyn fmt::Display| format!("the name {} cannot be resolved: {reason}", self.host);
         let found = timeout(RESOLVE_TIMEOUT, lookup).await;
         let found = found.map_err(|_| unresolved(&"no answer in time"))?;
         let found = found.map_err(|error| unresolved(&error))?;
@@ -67,7 +68,7 @@ impl FromStr for Peer {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = |why: &str| format!("'{text}' is not [ID@]HOST:PORT: {why}");
+        let invalid = |reason: &str| format!("'{text}' is not [ID@]HOST:PORT: {reason}");
         if let Some((scheme, _)) = text.split_once("://") {
             return Err(invalid(&format!("leave out '{scheme}://'")));
         }
@@ -128,7 +129,7 @@ pub(crate) async fn identify<T: Transport>(
         id: None,
         ..peer.clone()
     };
-    let contact = contact.map_err(|why| format!("{address_only}: {why}"))?;
+    let contact = contact.map_err(|reason| format!("{address_only}: {reason}"))?;
     match peer.id {
         Some(id) if id != contact.id => Err(format!(
             "{address_only}: another node answers there, with the id {}",
@@ -169,7 +170,7 @@ mod tests {
 
     #[test]
     fn invalid_peers_are_refused_with_a_reason() {
-        for (text, why) in [
+        for (text, reason) in [
             ("host", "port is missing"),
             ("host:0", "1 to 65535"),
             ("host:70000", "1 to 65535"),
@@ -181,7 +182,7 @@ mod tests {
             ("[::]:4000", "127.0.0.1 for this machine"),
         ] {
             let error = text.parse::<Peer>().unwrap_err();
-            assert!(error.contains(why) && error.contains(text), "{error}");
+            assert!(error.contains(reason) && error.contains(text), "{error}");
         }
     }
 }

@@ -40,11 +40,11 @@ fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
             continue;
         }
         assert_eq!(
-            (number(&crawl["dead"]), number(&crawl["heard"])),
+            (number(&crawl["dead"]), number(&crawl["discovered"])),
             (1, 6),
             "{crawl}"
         );
-        assert_eq!((number(&crawl["unknown"]), number(&crawl["left_out"])), (0, 0));
+        assert_eq!((number(&crawl["unknown"]), number(&crawl["skipped"])), (0, 0));
         assert_eq!(
             (&crawl["complete"], &crawl["stopped"]),
             (&true.into(), &false.into())
@@ -69,15 +69,15 @@ fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
     ])
     .json();
     assert_eq!(
-        (number(&few["heard"]), &few["complete"]),
+        (number(&few["discovered"]), &few["complete"]),
         (2, &false.into()),
         "{few}"
     );
-    assert!(number(&few["left_out"]) > 0, "{few}");
+    assert!(number(&few["skipped"]) > 0, "{few}");
 }
 
 fn check_figures(crawl: &Value) {
-    assert!(number(&crawl["requests"]) >= 6 && crawl["took_ms"].as_f64().unwrap() > 0.0);
+    assert!(number(&crawl["requests"]) >= 6 && crawl["elapsed_ms"].as_f64().unwrap() > 0.0);
     assert_eq!(
         number(&crawl["unanswered"]),
         2,
@@ -197,7 +197,7 @@ async fn a_crawl_ends_after(signal: Signal, code: i32) {
         (&true.into(), &false.into())
     );
     assert_eq!(
-        (number(&crawl["heard"]), number(&crawl["reachable"])),
+        (number(&crawl["discovered"]), number(&crawl["reachable"])),
         (21, 1),
         "{crawl}"
     );

@@ -109,7 +109,7 @@ fn an_unfinished_download_of_a_pinned_file_continues_after_a_restart() {
     first.wait_for_log("a pinned file could not be fetched");
     first.kill();
     let listed = run(&["pin", "ls", "--json", "--data", path(&data)]).json();
-    assert_eq!(listed["pinned"][0]["what"], "wanted");
+    assert_eq!(listed["pinned"][0]["kind"], "pending");
     assert_eq!(put(&at, &bytes, &[]).0, key);
     let second = Daemon::with_data(&data, Some(&holder));
     assert_eq!(second.next_json()["pinned"], key.as_str());
@@ -153,7 +153,7 @@ fn pinned_files_are_listed_with_their_replicas_and_can_be_unpinned() {
 
     let rows = |more: &[&str]| {
         let listed = run(&[&list[..], &["--json"], more].concat()).json();
-        assert_eq!((&listed["more"], &listed["damaged"]), (&json!(0), &json!(0)));
+        assert_eq!((&listed["omitted"], &listed["damaged"]), (&json!(0), &json!(0)));
         listed["pinned"].as_array().unwrap().clone()
     };
     let offline = rows(&[]);
@@ -166,7 +166,7 @@ fn pinned_files_are_listed_with_their_replicas_and_can_be_unpinned() {
         "a running node answers the same"
     );
     assert_eq!(
-        (&of(&small)["what"], &of(&small)["bytes"]),
+        (&of(&small)["kind"], &of(&small)["bytes"]),
         (&json!("value"), &json!(5))
     );
     assert_eq!(
@@ -175,7 +175,7 @@ fn pinned_files_are_listed_with_their_replicas_and_can_be_unpinned() {
     );
     let file = of(&encrypted);
     assert_eq!(
-        (&file["what"], &file["encrypted"], &file["code"]),
+        (&file["kind"], &file["encrypted"], &file["code"]),
         (&json!("file"), &json!(true), &json!("2+1"))
     );
     assert!(file["copies"].is_null() && file["expires_unix"].is_null());
@@ -193,7 +193,7 @@ fn pinned_files_are_listed_with_their_replicas_and_can_be_unpinned() {
     let online = rows(&[&at]);
     let copies = &row(&online, &large).unwrap()["copies"];
     // Both holders are found; the pinning node is stopped.
-    let counted = json!({ "wanted": 2, "min": 2, "median": 2, "max": 2, "records_counted": 4 });
+    let counted = json!({ "target": 2, "min": 2, "median": 2, "max": 2, "records_counted": 4 });
     assert_eq!(*copies, counted);
     let table = run(&[&list[..], &[&at]].concat()).text();
     assert!(
@@ -286,7 +286,7 @@ fn a_running_node_pins_further_files_and_refuses_malformed_requests() {
     assert!(sentence.contains("is a file"), "{sentence}");
     let listed = run(&["pin", "ls", "--data", path(&data), "--json", &at]).json();
     assert_eq!(
-        (&listed["pinned"][0]["key"], &listed["pinned"][0]["what"]),
+        (&listed["pinned"][0]["key"], &listed["pinned"][0]["kind"]),
         (&json!(key), &json!("value"))
     );
     assert_eq!(listed["pinned"][0]["copies"]["min"], 2);

@@ -37,7 +37,7 @@ fn a_running_node_reports_its_health_and_its_peers() {
         (&healthy["id"], &healthy["mode"]),
         (&json!(first.id), &json!("server"))
     );
-    assert!(healthy["free_bytes"].as_u64() > Some(0) && !text(&healthy["why"]).is_empty());
+    assert!(healthy["free_bytes"].as_u64() > Some(0) && !text(&healthy["mode_reason"]).is_empty());
     let shown = status(&[]).text();
     assert!(
         shown.starts_with("health") && shown.lines().next().unwrap().ends_with("healthy"),

@@ -69,7 +69,7 @@ impl World {
             builder = builder.bootstrap(address(0));
         }
         if let Some(judge) = judge {
-            builder = builder.judge(judge);
+            builder = builder.put_rule(judge);
         }
         let node = builder.spawn_with(keypair, transport).await.unwrap();
         if number > 0 {

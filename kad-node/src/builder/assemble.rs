@@ -242,7 +242,7 @@ impl Builder {
             local_id: Some(id),
             ..self.limits
         };
-        let (backend, judge) = (self.store.0.clone(), self.put_rule.0.clone());
+        let (backend, put_rule) = (self.store.0.clone(), self.put_rule.0.clone());
         // Opening reads an index entry of each record, which takes a second for a million of them.
         let started = tokio::task::spawn_blocking(move || {
             let mut store = match (backend, file) {
@@ -250,8 +250,8 @@ impl Builder {
                 (None, Some(path)) => Store::open(open_redb(path)?, limits)?,
                 (None, None) => Store::in_memory(limits),
             };
-            if let Some(judge) = judge {
-                store = store.with_put_rule(judge);
+            if let Some(put_rule) = put_rule {
+                store = store.with_put_rule(put_rule);
             }
             let reader = store.reader();
             let storage = Storage::start(store, policy.clone()).map_err(SpawnError::System)?;

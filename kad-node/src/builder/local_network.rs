@@ -218,7 +218,7 @@ mod tests {
     fn a_network_on_one_machine_is_announced_only_with_mdns_always() {
         let loopback = addresses(&["127.0.0.1:0", "[::1]:0"]);
         let wildcard = addresses(&["0.0.0.0:0"]);
-        for (listen, bootstrap, wanted) in [
+        for (listen, bootstrap, expected) in [
             (&loopback, peers(&[]), false),
             (&loopback, peers(&["192.168.1.7:4001"]), false),
             (&wildcard, peers(&[]), true),
@@ -228,12 +228,12 @@ mod tests {
         ] {
             assert_eq!(
                 Mdns::Auto.is_wanted(listen, &bootstrap),
-                wanted,
+                expected,
                 "{listen:?} {bootstrap:?}"
             );
             assert_eq!(
                 Mdns::ListenOnly.is_wanted(listen, &bootstrap),
-                wanted,
+                expected,
                 "{listen:?} {bootstrap:?}"
             );
             assert!(Mdns::Always.is_wanted(listen, &bootstrap) && !Mdns::Off.is_wanted(listen, &bootstrap));

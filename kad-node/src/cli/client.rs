@@ -78,7 +78,7 @@ pub(crate) async fn run<T>(
 /// Selects client mode, without a published peer record, NAT traversal or port mapping.
 pub(crate) fn client(builder: Builder, keypair: Keypair) -> Builder {
     let builder = builder.keypair(keypair).mode(ModePolicy::Client);
-    builder.peer_record(false).reach(false).port_mapping(false)
+    builder.peer_record(false).nat(false).port_mapping(false)
 }
 
 /// A node that only sends DHT requests.

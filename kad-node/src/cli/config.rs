@@ -40,7 +40,7 @@ pub(crate) struct Settings {
     pub(crate) network: String,
     pub(crate) network_secret_file: Option<PathBuf>,
     #[serde(alias = "role")]
-    pub(crate) mode: Mode,
+    pub(crate) mode: ModeSetting,
     pub(crate) peer_record: bool,
     pub(crate) stores: bool,
     pub(crate) relay: bool,
@@ -71,7 +71,7 @@ impl Default for Settings {
             key: None,
             network: DEFAULT_NETWORK.to_owned(),
             network_secret_file: None,
-            mode: Mode::Auto,
+            mode: ModeSetting::Auto,
             peer_record: true,
             stores: true,
             relay: true,
@@ -92,7 +92,7 @@ impl Default for Settings {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Mode {
+pub(crate) enum ModeSetting {
     /// Server mode while other nodes can reach this one
     Auto,
     /// Answer requests and store records, reachable or not
@@ -101,12 +101,12 @@ pub(crate) enum Mode {
     Client,
 }
 
-impl From<Mode> for ModePolicy {
-    fn from(mode: Mode) -> Self {
+impl From<ModeSetting> for ModePolicy {
+    fn from(mode: ModeSetting) -> Self {
         match mode {
-            Mode::Auto => Self::Auto,
-            Mode::Server => Self::Server,
-            Mode::Client => Self::Client,
+            ModeSetting::Auto => Self::Auto,
+            ModeSetting::Server => Self::Server,
+            ModeSetting::Client => Self::Client,
         }
     }
 }

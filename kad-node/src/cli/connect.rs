@@ -74,7 +74,7 @@ pub(crate) struct ConnectArgs {
 
 /// A node that connects to peers, also through NATs.
 pub(super) fn dialer(settings: &Settings, keypair: Keypair) -> Result<Builder, Failure> {
-    Ok(client(settings.builder(Mdns::ListenOnly)?, keypair).reach(true))
+    Ok(client(settings.builder(Mdns::ListenOnly)?, keypair).nat(true))
 }
 
 /// Connects to a peer. Also returns the time that it took to find its addresses.
@@ -201,7 +201,7 @@ pub(crate) async fn listen(mut args: ListenArgs) -> CommandResult {
     let settings = args.own.client.settings().await?;
     let builder = settings.builder(Mdns::Auto)?;
     let mut builder = client(builder, client_key(args.own.identity.as_deref())?)
-        .reach(true)
+        .nat(true)
         .peer_record(true)
         .port_mapping(settings.port_mapping);
     if settings.mainline && settings.bootstrap.is_empty() {

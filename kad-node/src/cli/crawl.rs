@@ -90,17 +90,17 @@ fn report_json(crawl: &CrawlReport) -> Value {
     });
     json!({
         "size": crawl.size,
-        "heard": crawl.discovered,
+        "discovered": crawl.discovered,
         "reachable": crawl.reachable,
         "refused": crawl.refused,
         "dead": crawl.dead,
         "unknown": crawl.unknown,
-        "left_out": crawl.skipped,
+        "skipped": crawl.skipped,
         "stopped": crawl.stopped,
         "complete": crawl.is_complete(),
         "requests": crawl.requests,
         "unanswered": crawl.unanswered,
-        "took_ms": millis(crawl.elapsed),
+        "elapsed_ms": millis(crawl.elapsed),
         "latency_ms": latency,
         "latency_histogram": histogram,
         "groups": {

@@ -90,7 +90,7 @@ pub(crate) async fn forward(args: ForwardArgs) -> CommandResult {
             node: node.clone(),
             id,
             path_log: PathLog::follow(&connection, started_at, Some(found)),
-            link: SharedConnection::new(connection),
+            shared: SharedConnection::new(connection),
             permits: Arc::new(Semaphore::new(MAX_FORWARDED)),
             done: AtomicU64::default(),
             failed: AtomicU64::default(),
@@ -131,7 +131,7 @@ struct Forwarder {
     node: Node,
     id: NodeId,
     path_log: PathLog,
-    link: SharedConnection<Connection>,
+    shared: SharedConnection<Connection>,
     permits: Arc<Semaphore>,
     done: AtomicU64,
     failed: AtomicU64,
@@ -209,7 +209,7 @@ impl Forwarder {
             self.path_log.switch_to(&connection);
             Ok(connection)
         };
-        self.link.get(ended, reconnect).await
+        self.shared.get(ended, reconnect).await
     }
 }
 

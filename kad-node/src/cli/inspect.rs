@@ -110,7 +110,7 @@ pub(crate) async fn closest(args: ClosestArgs) -> CommandResult {
             "key": target.to_string(),
             "closest": all,
             "requests": closest.stats.requests,
-            "took_ms": closest.stats.elapsed.as_millis() as u64,
+            "elapsed_ms": closest.stats.elapsed.as_millis() as u64,
         });
         Ok(Output::new(fields, text))
     })

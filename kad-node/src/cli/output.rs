@@ -254,11 +254,8 @@ impl From<NodeError> for Failure {
             NodeError::QuorumNotMet { acknowledged: 0, .. } => {
                 Self::new("no node acknowledged the record; try again")
             }
-            NodeError::QuorumNotMet {
-                acknowledged,
-                quorum: wanted,
-            } => Self::new(format!(
-                "{acknowledged} of the {wanted} nodes of the quorum acknowledged the record, and store it until it \
+            NodeError::QuorumNotMet { acknowledged, quorum } => Self::new(format!(
+                "{acknowledged} of the {quorum} nodes of the quorum acknowledged the record, and store it until it \
                  expires; try again, or lower --quorum"
             )),
             NodeError::HoldersFailed { .. } => Self::new(error).with_hint("try again later, or add nodes"),

@@ -46,7 +46,7 @@ fn path_json((at, path): &(Duration, PathReport)) -> Value {
         "remote": path.remote.map(|remote| remote.to_string()),
         "relay": path.relay.map(|relay| relay.to_string()),
         "rtt_ms": path.rtt.map(millis),
-        "why": &*path.reason,
+        "reason": &*path.reason,
     })
 }
 
@@ -142,7 +142,7 @@ impl PathLog {
             "connected_ms": stats.connected.map(millis),
             "first_byte_ms": stats.first_byte.map(millis),
             "direct_ms": stats.direct.map(millis),
-            "took_ms": millis(self.started_at.elapsed()),
+            "elapsed_ms": millis(self.started_at.elapsed()),
         })
     }
 

@@ -87,6 +87,6 @@ pub(crate) async fn remove(args: RemoveArgs) -> CommandResult {
     if let Ok(mut node) = ControlClient::connect(&data).await {
         return node.request(Request::Unpin(key.to_string())).await;
     }
-    let mut holdings = OfflinePins::open(&data, &settings.network, &settings.parameters)?;
-    list::unpinned(key, holdings.unpin(key, UnixTime::system())?)
+    let mut pins = OfflinePins::open(&data, &settings.network, &settings.parameters)?;
+    list::unpinned(key, pins.unpin(key, UnixTime::system())?)
 }

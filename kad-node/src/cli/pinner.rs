@@ -54,8 +54,8 @@ impl Pinner {
     /// Unpins a file or record. `None` if it is not pinned.
     pub(crate) async fn remove(&self, key: Key) -> Result<Option<Unpinned>, Failure> {
         let was_listed = self.files().remove(key)?;
-        let wanted = self.files().keys();
-        let removed = self.node.files().unpin(key, wanted).await?;
+        let roots = self.files().keys();
+        let removed = self.node.files().unpin(key, roots).await?;
         Ok(removed.or_else(|| was_listed.then(Unpinned::default)))
     }
 

@@ -42,11 +42,24 @@ const FAILURES: [Failure; 5] = [
 /// `Request` and `Cancel` go to the node, the others to the command.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Header {
-    Request { to: [u8; 32], at: Vec<SocketAddr> },
+    Request {
+        to: [u8; 32],
+        at: Vec<SocketAddr>,
+    },
     Cancel,
-    Progress { sent: bool },
-    Answer { warm: bool, took: Duration },
-    Failed { failure: usize, reason: String },
+    Progress {
+        sent: bool,
+    },
+    Answer {
+        #[serde(rename = "warm")]
+        reused: bool,
+        #[serde(rename = "took")]
+        rtt: Duration,
+    },
+    Failed {
+        failure: usize,
+        reason: String,
+    },
 }
 
 #[derive(Debug, Clone)]
@@ -72,11 +85,7 @@ impl Message {
 
     fn of_outcome(request_id: u64, outcome: Result<Answer, ProxyError>) -> Self {
         match outcome {
-            Ok(Answer {
-                frame,
-                reused: warm,
-                rtt: took,
-            }) => Self::new(request_id, Header::Answer { warm, took }, frame),
+            Ok(Answer { frame, reused, rtt }) => Self::new(request_id, Header::Answer { reused, rtt }, frame),
             Err(ProxyError { failure, reason }) => {
                 let failure = FAILURES.iter().position(|known| *known == failure).unwrap_or(0);
                 Self::without_frame(request_id, Header::Failed { failure, reason })
@@ -279,12 +288,8 @@ impl Transport for Proxy {
             pending.has_ended = !matches!(header, Header::Progress { .. });
             match header {
                 Header::Progress { sent } => progress(sent),
-                Header::Answer { warm, took } => {
-                    return Ok(Answer {
-                        frame,
-                        reused: warm,
-                        rtt: took,
-                    });
+                Header::Answer { reused, rtt } => {
+                    return Ok(Answer { frame, reused, rtt });
                 }
                 Header::Failed { failure, reason } => {
                     let failure = FAILURES.get(failure).copied().unwrap_or(Failure::Local);

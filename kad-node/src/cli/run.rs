@@ -20,7 +20,7 @@ use tokio::time::MissedTickBehavior;
 
 use self::control::Control;
 use super::arguments::JoinArgs;
-use super::config::{Mode, Settings, Table, given_or};
+use super::config::{ModeSetting, Settings, Table, given_or};
 use super::control::given_directory;
 use super::forward::serve::ForwardPolicy;
 use super::key::read_key;
@@ -55,7 +55,7 @@ pub(crate) struct Args {
     /// Server or client mode; `auto` becomes a server once other nodes can reach this one [default: that of the config
     /// file, or auto]
     #[arg(long, alias = "role", value_enum, value_name = "MODE")]
-    mode: Option<Mode>,
+    mode: Option<ModeSetting>,
     /// Routing table size: `kademlia`, or `full` to know every node and look up in one hop [default: that of the config
     /// file, or kademlia]
     #[arg(long, value_enum, value_name = "MODE")]
@@ -135,7 +135,7 @@ impl Args {
             builder = builder.keypair(read_key(path)?);
         }
         if let Some(path) = &settings.deny {
-            builder = builder.deny(DenyList::read(path)?);
+            builder = builder.deny_list(DenyList::read(path)?);
         }
         match &settings.data {
             Some(directory) => builder = builder.data(directory),

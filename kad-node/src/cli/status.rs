@@ -56,7 +56,7 @@ impl RunningNode {
         at.sort_unstable();
         at.dedup();
         let relays: Vec<_> = relays.map(|relay| relay.id.to_string()).collect();
-        let (mode, why) = (mode_name(node), mode_reason(node, self.mode, &reachability));
+        let (mode, reason) = (mode_name(node), mode_reason(node, self.mode, &reachability));
         let size = core.network_size.map(|size| size.nodes);
         let uptime = Duration::from_secs(self.started.elapsed().as_secs());
         let version = env!("CARGO_PKG_VERSION");
@@ -70,7 +70,7 @@ impl RunningNode {
         if let Some(warning) = &warning {
             row("warning", warning.clone());
         }
-        row("mode", format!("{mode}: {why}"));
+        row("mode", format!("{mode}: {reason}"));
         row("node id", node.id().to_string());
         row("addresses", at.join(", "));
         if !relays.is_empty() {
@@ -98,7 +98,7 @@ impl RunningNode {
             "warnings": warning.as_slice(),
             "id": node.id().to_string(),
             "mode": mode,
-            "why": why,
+            "mode_reason": reason,
             "addresses": at,
             "relays": relays,
             "contacts": core.contacts,

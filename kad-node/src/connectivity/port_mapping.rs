@@ -133,14 +133,14 @@ impl<R: Router> Mapper<R> {
                     }
                     last_error = None;
                 }
-                Err(why) => {
+                Err(error) => {
                     if !schedule.refused(now()) {
                         self.clear();
                     }
                     // Most networks have no such router, so log each reason only once.
-                    if last_error.as_ref() != Some(&why) {
-                        tracing::info!(?why, "the router forwards no port");
-                        last_error = Some(why);
+                    if last_error.as_ref() != Some(&error) {
+                        tracing::info!(?error, "the router forwards no port");
+                        last_error = Some(error);
                     }
                 }
             }

@@ -52,7 +52,7 @@ impl BucketCounts {
     }
 
     /// Adds the counters of a contact whose state is now known.
-    pub(super) fn settle(&mut self, mentions: Mentions, alive: bool) {
+    pub(super) fn resolve(&mut self, mentions: Mentions, alive: bool) {
         for (bucket, times) in mentions {
             self.count(bucket, alive, times);
         }
@@ -81,7 +81,7 @@ mod tests {
                 .buckets()
                 .all(|(_, counts)| counts.alive + counts.dead == 0)
         );
-        bucket_counts.settle(mentions, false);
+        bucket_counts.resolve(mentions, false);
         bucket_counts.named(3);
         bucket_counts.count(3, true, 1);
         let counts = |named, alive, dead| BucketCount { named, alive, dead };

@@ -122,9 +122,9 @@ pub(crate) struct Crawler<A> {
     in_flight: usize,
     pub(super) requests: u64,
     pub(super) unanswered: u64,
-    pub(super) left_out: u64,
+    pub(super) skipped: u64,
     /// Nodes whose state is known.
-    settled: usize,
+    resolved: usize,
     pub(super) bucket_counts: BucketCounts,
 }
 
@@ -143,8 +143,8 @@ impl<A: Clone + PartialEq> Crawler<A> {
             in_flight: 0,
             requests: 0,
             unanswered: 0,
-            left_out: 0,
-            settled: 0,
+            skipped: 0,
+            resolved: 0,
             bucket_counts: BucketCounts::new(),
         };
         for contact in contacts {
@@ -202,14 +202,14 @@ impl<A: Clone + PartialEq> Crawler<A> {
     }
 
     /// Handles an answer.
-    pub(crate) fn on_contacts(&mut self, mut dump: TableDump<A>, closer: Vec<Contact<A>>, took: Duration) {
+    pub(crate) fn on_contacts(&mut self, mut dump: TableDump<A>, closer: Vec<Contact<A>>, rtt: Duration) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.requests += 1;
         let id = dump.contact.id;
-        self.settle(id, State::Answered);
+        self.resolve(id, State::Answered);
         if let Some(node) = self.nodes.get_mut(&id) {
             node.address = dump.contact.address.clone();
-            let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX - 1);
+            let micros = u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX - 1);
             node.min_rtt = node.min_rtt.min(micros);
         }
         for (bucket, contact) in dump.on_contacts(closer) {
@@ -226,14 +226,14 @@ impl<A: Clone + PartialEq> Crawler<A> {
     }
 
     /// Handles a failed request.
-    pub(crate) fn on_failed(&mut self, mut dump: TableDump<A>, why: QueryError) {
+    pub(crate) fn on_failed(&mut self, mut dump: TableDump<A>, error: QueryError) {
         self.in_flight = self.in_flight.saturating_sub(1);
         let id = dump.contact.id;
-        match why {
+        match error {
             QueryError::Refused => {
                 self.requests += 1;
                 // An earlier answer takes precedence.
-                self.settle(id, State::Refused);
+                self.resolve(id, State::Refused);
                 self.resume_postponed();
             }
             QueryError::Unanswered => {
@@ -265,7 +265,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
     pub(crate) fn progress(&self) -> CrawlProgress {
         CrawlProgress {
             discovered: self.nodes.len(),
-            resolved: self.settled,
+            resolved: self.resolved,
             requests: self.requests,
         }
     }
@@ -310,7 +310,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
         let full = self.nodes.len() >= self.max_nodes;
         let Some(node) = self.nodes.get_mut(&contact.id) else {
             if full {
-                self.left_out += 1;
+                self.skipped += 1;
                 return;
             }
             let node = KnownNode {
@@ -350,20 +350,20 @@ impl<A: Clone + PartialEq> Crawler<A> {
                 node.address = address.clone();
                 self.queue.push_back(Contact::new(contact.id, address));
             }
-            None => self.settle(contact.id, State::Dead),
+            None => self.resolve(contact.id, State::Dead),
         }
     }
 
     /// Sets the state of a node, unless it has answered before. A dead node may answer at another address.
-    fn settle(&mut self, id: NodeId, state: State) {
+    fn resolve(&mut self, id: NodeId, state: State) {
         let Some(node) = self.unconfirmed(id) else { return };
         let (before, pending) = (std::mem::replace(&mut node.state, state), node.pending.take());
-        self.settled += usize::from(before == State::Unknown);
+        self.resolved += usize::from(before == State::Unknown);
         if let Some(pending) = pending {
             if let (Referrer::One(referrer), true) = (pending.referrer, state.is_alive()) {
                 self.reputations.entry(referrer).or_default().answered += 1;
             }
-            self.bucket_counts.settle(pending.mentions, state.is_alive());
+            self.bucket_counts.resolve(pending.mentions, state.is_alive());
         }
     }
 

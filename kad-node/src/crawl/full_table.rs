@@ -210,8 +210,8 @@ impl<A: WireAddress> TableCrawler<A> {
                 reachable = found.reachable,
                 dead = found.dead,
                 requests = found.requests,
-                left_out = found.skipped,
-                took = ?found.elapsed,
+                skipped = found.skipped,
+                elapsed = ?found.elapsed,
                 "crawled the network"
             );
             requests = found.requests;

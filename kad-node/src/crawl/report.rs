@@ -194,13 +194,13 @@ fn prefix(ip: IpAddr, v4: u32, v6: u32) -> String {
 
 impl<A: WireAddress> Crawler<A> {
     /// The result so far. `is_server` is the mode of the crawling node.
-    pub(crate) fn report(&self, is_server: bool, stopped: bool, took: Duration) -> CrawlReport {
+    pub(crate) fn report(&self, is_server: bool, stopped: bool, elapsed: Duration) -> CrawlReport {
         let count = |state| self.nodes.values().filter(|node| node.state == state).count();
         let (answered, refused) = (count(State::Answered), count(State::Refused));
         let reachable = answered + refused;
         let alive = self.nodes.values().filter(|node| node.state.is_alive());
         let ips = alive.filter_map(|node| node.address.sockets().first().map(std::net::SocketAddr::ip));
-        let census = |(bucket, BucketCount { named, alive, dead })| BucketStats {
+        let bucket_stats = |(bucket, BucketCount { named, alive, dead })| BucketStats {
             bucket,
             contacts: named as f64 / answered.max(1) as f64,
             known: alive + dead,
@@ -213,14 +213,14 @@ impl<A: WireAddress> Crawler<A> {
             refused,
             dead: count(State::Dead),
             unknown: count(State::Unknown),
-            skipped: self.left_out,
+            skipped: self.skipped,
             stopped,
             requests: self.requests,
             unanswered: self.unanswered,
-            elapsed: took,
+            elapsed,
             latency: Latency::new(self.nodes.values().filter_map(KnownNode::min_rtt)),
             groups: AddressGroupStats::new(ips),
-            buckets: self.bucket_counts.buckets().map(census).collect(),
+            buckets: self.bucket_counts.buckets().map(bucket_stats).collect(),
         }
     }
 }

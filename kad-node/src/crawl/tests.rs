@@ -174,7 +174,7 @@ fn a_full_crawl_only_counts_further_nodes() {
     let mut crawler = world.crawler(30);
     world.run(&mut crawler, 8);
     assert_eq!(crawler.nodes.len(), 30);
-    assert!(crawler.left_out > 0);
+    assert!(crawler.skipped > 0);
     assert!(crawler.nodes.values().all(|node| node.state == State::Answered));
 }
 
@@ -359,16 +359,16 @@ fn a_malicious_node_causes_few_lost_requests_and_hides_no_other_node() {
             in_flight.push(dump);
         }
         let Some(dump) = in_flight.pop() else { break };
-        let took = Duration::from_millis(1);
+        let rtt = Duration::from_millis(1);
         match dump.contact.address {
             MALICIOUS => {
                 answers += 1;
-                crawler.on_contacts(dump, invented(answers).collect(), took);
+                crawler.on_contacts(dump, invented(answers).collect(), rtt);
             }
             // The honest node answers last, with the correct address of a node that the malicious one has named too.
             1 if !in_flight.is_empty() => in_flight.insert(0, dump),
-            1 => crawler.on_contacts(dump, vec![real], took),
-            3 => crawler.on_contacts(dump, Vec::new(), took),
+            1 => crawler.on_contacts(dump, vec![real], rtt),
+            3 => crawler.on_contacts(dump, Vec::new(), rtt),
             _ => {
                 unresponsive += 1;
                 crawler.on_failed(dump, QueryError::Unanswered);

@@ -208,7 +208,7 @@ impl<T: Transport> Driver<T> {
         self.requests.remove(&id);
         match result {
             Ok(verified) => {
-                if let Some(address) = verified.proven {
+                if let Some(address) = verified.confirmed_address {
                     self.feed(Input::AddressVerified { id, address });
                 }
                 let VerifiedResponse { response, rtt, .. } = verified;

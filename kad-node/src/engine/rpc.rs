@@ -33,7 +33,7 @@ pub(super) struct VerifiedResponse<A> {
     pub(super) response: Response<A>,
     pub(super) rtt: Option<Duration>,
     /// The verified address of the peer, if it differs from the one that was asked.
-    pub(super) proven: Option<A>,
+    pub(super) confirmed_address: Option<A>,
 }
 
 impl<T: Transport> Rpc<T> {
@@ -76,7 +76,7 @@ impl<T: Transport> Rpc<T> {
             _ => false,
         };
         Ok(VerifiedResponse {
-            proven: self.transport.confirmed_address(to),
+            confirmed_address: self.transport.confirmed_address(to),
             response: self.policy.filter_response(response),
             rtt: measures_rtt.then_some(answer.rtt),
         })

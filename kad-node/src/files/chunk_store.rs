@@ -28,12 +28,12 @@ pub(super) trait ChunkStore: Sync {
     /// Finds a value, as [`Node::get`] does.
     fn get(&self, key: Key) -> impl Future<Output = Result<Option<Value>, NodeError>> + Send;
 
-    /// Whether a value has fewer than `wanted` replicas, and fewer than the network could hold.
+    /// Whether a value has fewer than `min_replicas` replicas, and fewer than the network could hold.
     fn is_under_replicated(
         &self,
         content: Content,
         value: &Bytes,
-        wanted: usize,
+        min_replicas: usize,
     ) -> impl Future<Output = Result<bool, NodeError>> + Send;
 
     /// Whether this node has pinned the value with this key.
@@ -73,7 +73,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         &self,
         content: Content,
         value: &Bytes,
-        wanted: usize,
+        min_replicas: usize,
     ) -> Result<bool, NodeError> {
         let now = UnixTime::system();
         let record = Record::with_content(content, value, now + Duration::from_secs(1), self.rules(), now)?;
@@ -81,7 +81,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         let holders = self.holders(key, Kind::Immutable).await?;
         // A holder of another record under this key is not a holder of the value.
         let held = holders.iter().filter(|holder| holder.digest == digest).count();
-        if held >= wanted {
+        if held >= min_replicas {
             return Ok(false);
         }
         // A small network has no other nodes that could hold it.

@@ -1,6 +1,6 @@
 //! Erasure coding: Reed-Solomon parity over the chunks of a stripe.
 //!
-//! A stripe has up to [`Code::data`] data chunks and [`Code::parity`] parity chunks. Any [`Code::data`] of them restore
+//! A stripe has up to [`ErasureCode::data`] data chunks and [`ErasureCode::parity`] parity chunks. Any [`ErasureCode::data`] of them restore
 //! the others. `docs/protocol.md` defines the code with a formula, and a test here compares the library with it.
 //!
 //! The library allocates tables of 8 MiB on first use and never frees them.
@@ -24,13 +24,13 @@ pub const MAX_PARITY: u8 = 128;
 /// An erasure code: `10+6` adds 6 parity chunks to every 10 data chunks.
 ///
 /// ```
-/// use kad_node::files::Code;
+/// use kad_node::files::ErasureCode;
 ///
-/// let code: Code = "10+6".parse()?;
+/// let code: ErasureCode = "10+6".parse()?;
 /// assert_eq!((code.data(), code.parity(), code.to_string().as_str()), (10, 6, "10+6"));
-/// assert_eq!(code, Code::new(10, 6)?);
-/// assert!("10".parse::<Code>().is_err());
-/// # Ok::<(), kad_node::files::CodeError>(())
+/// assert_eq!(code, ErasureCode::new(10, 6)?);
+/// assert!("10".parse::<ErasureCode>().is_err());
+/// # Ok::<(), kad_node::files::ErasureCodeError>(())
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ErasureCode {
@@ -105,8 +105,9 @@ impl ErasureCode {
             let parity = encoded.recovery_iter().take(self.parity.into());
             Ok::<_, reed_solomon_simd::Error>(parity.map(Bytes::copy_from_slice).collect())
         };
-        encode()
-            .expect("all shards have the same even length, and a Code is within the limits of the library")
+        encode().expect(
+            "all shards have the same even length, and an ErasureCode is within the limits of the library",
+        )
     }
 
     /// Restores the missing data chunks of a stripe. Returns each with its position, padded with zeros to `length`, the
@@ -330,8 +331,8 @@ mod tests {
                 None => prop_assert_eq!(lost.len(), 7),
                 Some(restored) => {
                     prop_assert!(lost.len() < 7);
-                    let wanted: Vec<_> = lost.iter().copied().filter(|i| *i < 10).collect();
-                    prop_assert_eq!(restored.iter().map(|(i, _)| *i).collect::<Vec<_>>(), wanted);
+                    let expected: Vec<_> = lost.iter().copied().filter(|i| *i < 10).collect();
+                    prop_assert_eq!(restored.iter().map(|(i, _)| *i).collect::<Vec<_>>(), expected);
                     for (i, chunk) in restored {
                         prop_assert_eq!(chunk, padded(&data[i], shard_length(length)));
                     }

@@ -72,14 +72,13 @@ pub(super) async fn fetch_to(
 ) -> Result<FetchedFile, GetFileError> {
     let mut partial = PartialFile::open(path, file).await?;
     let earlier = partial.earlier(file.secret.as_ref()).await?;
-    let room = partial.max_size().await.unwrap_or(u64::MAX);
-    let bounded = options.max_bytes(options.max_bytes.min(room));
+    let available = partial.max_size().await.unwrap_or(u64::MAX);
+    let bounded = options.max_bytes(options.max_bytes.min(available));
     let fetched = fetch(chunks, plan, bounded, file, earlier, partial.file(), progress).await;
     let fetched = fetched.map_err(|error| match error {
-        GetFileError::TooLarge { bytes, .. } if bytes <= options.max_bytes => GetFileError::DiskFull {
-            bytes,
-            available: room,
-        },
+        GetFileError::TooLarge { bytes, .. } if bytes <= options.max_bytes => {
+            GetFileError::DiskFull { bytes, available }
+        }
         other => other,
     })?;
     partial.finish(fetched.bytes).await?;

@@ -24,7 +24,7 @@ use super::{ErasureCode, Files};
 use crate::error::NodeError;
 use crate::storage::{blocking, slot};
 
-/// The most pins in a [`Listing`]; further ones are only counted.
+/// The most pins in a [`PinListing`]; further ones are only counted.
 pub const MAX_LISTED: usize = 10_000;
 
 /// The most keys in the sample of a pin, not counting its root. Counting one key's replicas takes about 20 requests.
@@ -171,7 +171,7 @@ impl<'a> OwnRecords<'a> {
             let Some(next) = page.next else { break };
             scan = scan.after(next);
         }
-        let order = |holding: &PinInfo| (matches!(holding.kind, PinKind::Provider { .. }), holding.key);
+        let order = |pin: &PinInfo| (matches!(pin.kind, PinKind::Provider { .. }), pin.key);
         own.signed.sort_by_key(order);
         Ok(own)
     }
@@ -192,34 +192,34 @@ impl<'a> OwnRecords<'a> {
                 is_withdrawn: record.is_tombstone(),
             },
         };
-        let holding = PinInfo::single(key, kind, bytes, Some(record.expiry()));
-        self.signed.push(holding);
+        let pin = PinInfo::single(key, kind, bytes, Some(record.expiry()));
+        self.signed.push(pin);
     }
 
     /// Groups the records into files. `roots` are listed even if they are missing.
     fn list(self, roots: &[Key]) -> Result<PinListing, StoreError> {
         let mut in_files = BTreeSet::new();
-        let mut holdings = Vec::new();
+        let mut pins = Vec::new();
         self.for_each_file(roots, |root, tree| {
-            holdings.push(PinInfo::file(root, &tree, |key| self.immutable.contains_key(key)));
+            pins.push(PinInfo::file(root, &tree, |key| self.immutable.contains_key(key)));
             in_files.extend(tree.keys);
         })?;
         let absent = roots.iter().filter(|key| !self.immutable.contains_key(key));
-        holdings.extend(absent.map(|key| PinInfo {
+        pins.extend(absent.map(|key| PinInfo {
             missing: 1,
             ..PinInfo::single(*key, PinKind::Pending, 0, None)
         }));
         for (key, (content, bytes)) in self.immutable {
             if content != Content::FileIndex && !in_files.contains(&key) {
-                holdings.push(PinInfo::single(key, PinKind::Value, bytes, None));
+                pins.push(PinInfo::single(key, PinKind::Value, bytes, None));
             }
         }
-        holdings.extend(self.signed);
-        let more = holdings.len().saturating_sub(MAX_LISTED) as u64;
-        holdings.truncate(MAX_LISTED);
+        pins.extend(self.signed);
+        let omitted = pins.len().saturating_sub(MAX_LISTED) as u64;
+        pins.truncate(MAX_LISTED);
         Ok(PinListing {
-            pins: holdings,
-            omitted: more,
+            pins,
+            omitted,
             damaged: self.damaged,
         })
     }
@@ -237,7 +237,7 @@ impl<'a> OwnRecords<'a> {
         let unshared = keys.difference(&needed);
         let mut slots: Vec<Slot> = unshared.map(|key| slot(*key, Kind::Immutable)).collect();
         let shared = (keys.len() - slots.len()) as u64;
-        let is_mutable = |holding: &PinInfo| matches!(holding.kind, PinKind::Mutable { .. });
+        let is_mutable = |pin: &PinInfo| matches!(pin.kind, PinKind::Mutable { .. });
         if self.signed.iter().any(|own| own.key == key && is_mutable(own)) {
             slots.push(slot(key, Kind::Mutable));
         }
@@ -280,14 +280,14 @@ impl<'a> OwnRecords<'a> {
 }
 
 impl PinInfo {
-    fn single(key: Key, kind: PinKind, bytes: u64, until: Option<UnixTime>) -> Self {
+    fn single(key: Key, kind: PinKind, bytes: u64, expires: Option<UnixTime>) -> Self {
         Self {
             key,
             kind,
             records: 1,
             missing: 0,
             bytes,
-            expires: until,
+            expires,
             sample: vec![key],
         }
     }

@@ -64,8 +64,12 @@ impl<C: ChunkStore> Fetcher<'_, C> {
             return repaired;
         }
         let maintained = async {
-            let wanted = content.replicas().of(repair.min_replicas);
-            if self.chunks.is_under_replicated(content, value, wanted).await? {
+            let min_replicas = content.replicas().of(repair.min_replicas);
+            if self
+                .chunks
+                .is_under_replicated(content, value, min_replicas)
+                .await?
+            {
                 put_with_retries(self.chunks, content, value, repair.put, self.plan.retry_delay).await?;
                 repaired.stored = 1;
             } else if pin {

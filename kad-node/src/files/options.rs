@@ -162,9 +162,9 @@ impl GetFileOptions {
 ///
 /// ```no_run
 /// # async fn example(node: kad_node::Node, key: kad_core::Key) -> Result<(), Box<dyn std::error::Error>> {
-/// use kad_node::files::{FetchOptions, Repair};
+/// use kad_node::files::{GetFileOptions, RepairOptions};
 ///
-/// let options = FetchOptions::default().repair(Repair::default().copies(10));
+/// let options = GetFileOptions::default().repair(RepairOptions::default().min_replicas(10));
 /// let fetched = node.files().get(key, tokio::io::sink(), options, |_| ()).await?;
 /// println!("{} of {} were stored again", fetched.repair.stored, fetched.repair.checked);
 /// # Ok(())
@@ -196,11 +196,8 @@ impl Default for RepairOptions {
 impl RepairOptions {
     /// Sets the number of sufficient replicas.
     #[must_use]
-    pub fn min_replicas(self, copies: usize) -> Self {
-        Self {
-            min_replicas: copies,
-            ..self
-        }
+    pub fn min_replicas(self, min_replicas: usize) -> Self {
+        Self { min_replicas, ..self }
     }
 
     /// Sets how missing replicas are stored.

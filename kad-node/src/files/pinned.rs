@@ -154,10 +154,10 @@ impl PinList {
     ///
     /// # Errors
     /// [`PinListError::Io`]; the change is not on disk then.
-    pub fn set_complete(&mut self, key: Key, is_whole: bool) -> Result<(), PinListError> {
+    pub fn set_complete(&mut self, key: Key, is_complete: bool) -> Result<(), PinListError> {
         match self.files.iter_mut().find(|file| file.key == key) {
-            Some(file) if file.is_complete != is_whole => {
-                file.is_complete = is_whole;
+            Some(file) if file.is_complete != is_complete => {
+                file.is_complete = is_complete;
                 self.save(&self.files)
             }
             _ => Ok(()),
@@ -206,9 +206,9 @@ fn read(path: &Path, network: NetworkId) -> Result<Vec<PinnedFile>, PinListError
         path: path.to_owned(),
         source,
     };
-    let invalid = |why: String| PinListError::Invalid {
+    let invalid = |reason: String| PinListError::Invalid {
         path: path.to_owned(),
-        reason: why,
+        reason,
     };
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

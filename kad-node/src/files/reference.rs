@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn a_malformed_reference_is_refused_and_the_error_names_the_wrong_part() {
         let good = "ab".repeat(32);
-        for (text, why) in [
+        for (text, error) in [
             (String::new(), ReferenceError::Key),
             ("#".to_owned(), ReferenceError::Key),
             (format!("#{good}"), ReferenceError::Key),
@@ -120,8 +120,8 @@ mod tests {
             (format!("{good}#{good}#{good}"), ReferenceError::Secret),
             (format!("{good}#xyz"), ReferenceError::Secret),
         ] {
-            assert_eq!(text.parse::<Reference>(), Err(why), "{text}");
-            assert!(!why.to_string().contains("xyz"));
+            assert_eq!(text.parse::<Reference>(), Err(error), "{text}");
+            assert!(!error.to_string().contains("xyz"));
         }
     }
 }

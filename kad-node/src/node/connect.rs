@@ -213,23 +213,23 @@ impl Node<QuicAddress> {
         protocol: Protocol,
     ) -> Result<Connection, ConnectError> {
         let Destination { id: peer, address } = peer.into();
-        let applications = self.applications_for(peer)?;
-        let cached = applications.peer_records().get(&peer, Instant::now());
+        let connector = self.connector_for(peer)?;
+        let cached = connector.peer_records().get(&peer, Instant::now());
         if let Some(found) = &cached {
-            match self.dial(applications, peer, found, &protocol).await {
+            match self.dial(connector, peer, found, &protocol).await {
                 Err(quic::ConnectError::Unreachable { reason }) => {
                     tracing::debug!(%peer, reason, "the cached peer record does not help; reading it again");
                 }
                 result => return Ok(result?),
             }
         }
-        applications.peer_records().remove(&peer);
+        connector.peer_records().remove(&peer);
         let mut lookup = std::pin::pin!(self.resolve(peer));
         let ping = std::pin::pin!(self.ping_first_address(peer, address));
         let found = match select(ping, &mut lookup).await {
             Either::Left((Some(contact), _)) => {
                 let found = KnownAddresses::at(contact);
-                match self.dial(applications, peer, &found, &protocol).await {
+                match self.dial(connector, peer, &found, &protocol).await {
                     Err(quic::ConnectError::Unreachable { reason }) => {
                         tracing::debug!(%peer, reason, "the peer answers, but a connection to this address fails");
                     }
@@ -245,10 +245,10 @@ impl Node<QuicAddress> {
                 _ => return Err(error),
             },
         };
-        let connection = self.dial(applications, peer, &found, &protocol).await;
+        let connection = self.dial(connector, peer, &found, &protocol).await;
         if connection.is_err() {
             // Do not cache addresses that do not work.
-            applications.peer_records().remove(&peer);
+            connector.peer_records().remove(&peer);
         }
         Ok(connection?)
     }
@@ -256,15 +256,15 @@ impl Node<QuicAddress> {
     /// Connects to a peer at the addresses that were found, and monitors the path to it.
     async fn dial(
         &self,
-        applications: &PeerConnector,
+        connector: &PeerConnector,
         peer: NodeId,
         found: &KnownAddresses,
         protocol: &Protocol,
     ) -> Result<Connection, quic::ConnectError> {
-        let (transport, hints) = (&applications.transport, applications.hints(&peer, found));
+        let (transport, hints) = (&connector.transport, connector.hints(&peer, found));
         let connecting = transport.connect_with_hints(peer, &found.peer_record, &hints, protocol.clone());
         let connection = connecting.await?;
-        if applications.monitored().insert(peer) {
+        if connector.monitored().insert(peer) {
             tokio::spawn(monitor(Arc::downgrade(&self.inner), peer, connection.path()));
         }
         Ok(connection)
@@ -285,21 +285,21 @@ impl Node<QuicAddress> {
     /// # Errors
     /// [`ConnectError::Listen`] if there already is a listener for the protocol.
     pub fn listen(&self, protocol: Protocol) -> Result<Listener, ConnectError> {
-        Ok(self.applications()?.transport.listen(protocol)?)
+        Ok(self.connector()?.transport.listen(protocol)?)
     }
 
-    fn applications(&self) -> Result<&PeerConnector, ConnectError> {
-        let applications = self.inner.connector.as_ref();
-        applications.ok_or(ConnectError::NoQuic)
+    fn connector(&self) -> Result<&PeerConnector, ConnectError> {
+        let connector = self.inner.connector.as_ref();
+        connector.ok_or(ConnectError::NoQuic)
     }
 
-    /// As [`Self::applications`], unless `peer` is this node.
-    fn applications_for(&self, peer: NodeId) -> Result<&PeerConnector, ConnectError> {
-        let applications = self.applications()?;
+    /// As [`Self::connector`], unless `peer` is this node.
+    fn connector_for(&self, peer: NodeId) -> Result<&PeerConnector, ConnectError> {
+        let connector = self.connector()?;
         if peer == self.id() {
             return Err(quic::ConnectError::SelfDial.into());
         }
-        Ok(applications)
+        Ok(connector)
     }
 
     /// The peer, once it has answered at the first known address: the given one, or that of a contact. A lookup adds
@@ -338,28 +338,21 @@ impl Node<QuicAddress> {
 
     /// The addresses of a peer, from the cache or from a lookup.
     async fn resolve(&self, peer: NodeId) -> Result<KnownAddresses, ConnectError> {
-        let applications = self.applications_for(peer)?;
-        if let Some(known) = applications.peer_records().get(&peer, Instant::now()) {
+        let connector = self.connector_for(peer)?;
+        if let Some(known) = connector.peer_records().get(&peer, Instant::now()) {
             return Ok(known);
         }
-        let (found, ()) = tokio::join!(
-            self.look_up(applications, peer),
-            applications.dial_neighbour(&peer)
-        );
+        let (found, ()) = tokio::join!(self.look_up(connector, peer), connector.dial_neighbour(&peer));
         let found = found?;
-        applications
+        connector
             .peer_records()
             .insert(peer, Instant::now(), found.clone());
         Ok(found)
     }
 
     /// Combines the peer record, the contact found by the lookup, and the mDNS addresses.
-    async fn look_up(
-        &self,
-        applications: &PeerConnector,
-        id: NodeId,
-    ) -> Result<KnownAddresses, ConnectError> {
-        let local = (applications.mdns_addresses)(&id);
+    async fn look_up(&self, connector: &PeerConnector, id: NodeId) -> Result<KnownAddresses, ConnectError> {
+        let local = (connector.mdns_addresses)(&id);
         let located = self.inner.engine.ask(Command::Locate { id }).await;
         let (contact, record) = match located {
             Ok((outcome::Located { closest, peer_record }, _)) => {
@@ -390,14 +383,14 @@ async fn monitor(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::
     while path.wait_for(|path| path.kind.is_none()).await.is_ok() && path.has_changed().is_ok() {
         let Some(inner) = node.upgrade() else { return };
         let node = Node { inner };
-        let Ok(applications) = node.applications() else {
+        let Ok(connector) = node.connector() else {
             return;
         };
-        applications.peer_records().remove(&peer);
+        connector.peer_records().remove(&peer);
         // A failed lookup is repeated in the next round.
         if let Ok(found) = node.resolve(peer).await {
-            let hints = applications.hints(&peer, &found);
-            let transport = &applications.transport;
+            let hints = connector.hints(&peer, &found);
+            let transport = &connector.transport;
             transport.update_peer_record(peer, &found.peer_record, &hints);
         }
         drop(node);
@@ -405,9 +398,9 @@ async fn monitor(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::
         let _ = timeout(LOOKUP_INTERVAL, path.changed()).await;
     }
     if let Some(node) = node.upgrade()
-        && let Some(applications) = &node.connector
+        && let Some(connector) = &node.connector
     {
-        applications.monitored().remove(&peer);
+        connector.monitored().remove(&peer);
     }
 }
 
@@ -453,7 +446,7 @@ mod tests {
         let protocol = Protocol::new("test/1").unwrap();
         let _listener = peer.listen(protocol.clone()).unwrap();
         let _connection = node.connect(peer.local().clone(), protocol).await.unwrap();
-        assert!(node.applications().unwrap().monitored().contains(&peer.id()));
+        assert!(node.connector().unwrap().monitored().contains(&peer.id()));
     }
 
     #[test]

@@ -46,12 +46,12 @@ impl<A: kad_net::WireAddress> Node<A> {
 /// The addresses that a majority of the answers contains. At least two must agree if several contacts were asked:
 /// otherwise a single malicious node would decide when the others do not answer.
 fn majority_addresses<A: kad_net::WireAddress>(answers: &[A], asked: usize) -> Vec<SocketAddr> {
-    let enough = 2.min(asked);
+    let quorum = 2.min(asked);
     let mut votes: BTreeMap<SocketAddr, usize> = BTreeMap::new();
     for socket in answers.iter().flat_map(|address| address.sockets()) {
         *votes.entry(*socket).or_default() += 1;
     }
-    let has_majority = |&(_, count): &(SocketAddr, usize)| count >= enough && 2 * count > answers.len();
+    let has_majority = |&(_, count): &(SocketAddr, usize)| count >= quorum && 2 * count > answers.len();
     let majority = votes.into_iter().filter(has_majority);
     majority.map(|(socket, _)| socket).collect()
 }

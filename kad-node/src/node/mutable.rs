@@ -132,14 +132,14 @@ impl<A: kad_net::WireAddress> Node<A> {
             .filter(|verdict| !verdict.declines_key())
             .count();
         let acknowledged = written.stored.replicas();
-        let wanted = match options.expected {
+        let quorum = match options.expected {
             Some(_) => put.quorum.max((3 * (acknowledged + refused)).div_ceil(4)),
             None => put.quorum,
         };
-        if let Some(current) = reported.filter(|_| acknowledged < wanted) {
+        if let Some(current) = reported.filter(|_| acknowledged < quorum) {
             return Err(NodeError::Conflict { current });
         }
-        let stored = written.check_quorum(wanted)?;
+        let stored = written.check_quorum(quorum)?;
         self.remember(key, Some(record));
         Ok(stored)
     }

@@ -52,7 +52,7 @@ impl<A: WireAddress> Node<A> {
             .map_err(|error| NodeError::Peer(error.reason))?;
         let codec = self.codec();
         match codec.decode_response::<A>(UnixTime::system(), answer.frame, &request) {
-            Ok(Response::Rejected(why)) => Ok(Some(why)),
+            Ok(Response::Rejected(reason)) => Ok(Some(reason)),
             Ok(_) => Ok(None),
             Err(error) => Err(NodeError::Peer(error.to_string())),
         }

@@ -68,13 +68,13 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.store(record, PutOptions::default().pin(true)).await
     }
 
-    /// Providers of the content that a key names: at least `wanted` different ones if there are enough, chosen at
+    /// Providers of the content that a key names: at least `count` different ones if there are enough, chosen at
     /// random.
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
-    pub async fn providers(&self, key: Key, wanted: usize) -> Result<Vec<Provider<A>>, NodeError> {
-        let (found, _) = self.find(key, Kind::Provider, Read::Providers(wanted)).await?;
+    pub async fn providers(&self, key: Key, count: usize) -> Result<Vec<Provider<A>>, NodeError> {
+        let (found, _) = self.find(key, Kind::Provider, Read::Providers(count)).await?;
         let provider = |record: Record| {
             let public_key = record.author()?;
             let (address, payload) = split_address(&record.value(), self.inner.scope);

@@ -30,10 +30,10 @@ pub struct PeerContacts<A> {
 
 impl<A> PeerContacts<A> {
     /// Converts the outcome of a [`Command::QueryPeer`](kad_core::Command::QueryPeer).
-    pub(crate) fn of(outcome::Contacts { closer, rtt: took }: outcome::Contacts<A>) -> Self {
+    pub(crate) fn of(outcome::Contacts { closer, rtt }: outcome::Contacts<A>) -> Self {
         Self {
             contacts: closer,
-            rtt: took,
+            rtt,
         }
     }
 }

@@ -41,12 +41,12 @@ impl WatchOptions {
         Self { after, ..self }
     }
 
-    /// Sets `soonest` and `latest`.
+    /// Sets `min_interval` and `max_interval`.
     #[must_use]
-    pub fn intervals(self, soonest: Duration, latest: Duration) -> Self {
+    pub fn intervals(self, min_interval: Duration, max_interval: Duration) -> Self {
         Self {
-            min_interval: soonest,
-            max_interval: latest,
+            min_interval,
+            max_interval,
             ..self
         }
     }

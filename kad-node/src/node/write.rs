@@ -47,9 +47,9 @@ const MIN_PINNED_LIFETIME: Duration = Duration::from_secs(10);
 impl PutOptions {
     /// Checks that a pinned record lives long enough to be renewed in time.
     pub(super) fn check(self) -> Result<(), NodeError> {
-        let least = MIN_PINNED_LIFETIME;
-        if self.pin && self.ttl < least {
-            return Err(NodeError::LifetimeTooShort { min: least });
+        let min = MIN_PINNED_LIFETIME;
+        if self.pin && self.ttl < min {
+            return Err(NodeError::LifetimeTooShort { min });
         }
         Ok(())
     }
@@ -66,13 +66,10 @@ impl PutOptions {
         Self { quorum, ..self }
     }
 
-    /// Sets `settle`.
+    /// Sets `wait_for_all`.
     #[must_use]
-    pub fn wait_for_all(self, settle: bool) -> Self {
-        Self {
-            wait_for_all: settle,
-            ..self
-        }
+    pub fn wait_for_all(self, wait_for_all: bool) -> Self {
+        Self { wait_for_all, ..self }
     }
 
     /// Sets `pin`.
@@ -168,8 +165,8 @@ impl<A> WriteOutcome<A> {
         }
     }
 
-    /// Fails if fewer than `wanted` nodes have stored the record, or if this node could not pin it.
-    pub(super) fn check_quorum(self, wanted: usize) -> Result<Stored<A>, NodeError> {
+    /// Fails if fewer than `quorum` nodes have stored the record, or if this node could not pin it.
+    pub(super) fn check_quorum(self, quorum: usize) -> Result<Stored<A>, NodeError> {
         let count = |verdict| self.refusals.iter().filter(|other| **other == verdict).count();
         let (acknowledged, refused) = (self.stored.replicas(), count(Verdict::RateLimited));
         // A read would more likely find an older version than this one.
@@ -179,16 +176,13 @@ impl<A> WriteOutcome<A> {
                 refused,
             });
         }
-        if acknowledged >= wanted {
+        if acknowledged >= quorum {
             self.pinned.map_or(Ok(()), check_pinned)?;
             return Ok(self.stored);
         }
-        let (refused, why) = match (count(Verdict::Failed), count(Verdict::Full)) {
+        let (refused, reason) = match (count(Verdict::Failed), count(Verdict::Full)) {
             (0, 0) => {
-                return Err(NodeError::QuorumNotMet {
-                    acknowledged,
-                    quorum: wanted,
-                });
+                return Err(NodeError::QuorumNotMet { acknowledged, quorum });
             }
             (0, full) => (full, "their stores are full"),
             (failed, _) => (failed, "their disks are full or fail"),
@@ -196,7 +190,7 @@ impl<A> WriteOutcome<A> {
         Err(NodeError::HoldersFailed {
             acknowledged,
             refused,
-            reason: why,
+            reason,
         })
     }
 }
@@ -207,7 +201,7 @@ fn check_pinned(verdict: Verdict) -> Result<(), NodeError> {
         Verdict::Stored | Verdict::Unchanged => Ok(()),
         Verdict::Full => Err(NodeError::StoreFull),
         Verdict::Stale { current } | Verdict::Conflict { current } => Err(NodeError::Conflict { current }),
-        Verdict::Refused(why) => Err(NodeError::Record(why)),
+        Verdict::Refused(reason) => Err(NodeError::Record(reason)),
         // The other verdicts occur only for records of other nodes, or if the disk fails.
         _ => Err(NodeError::NotPinned),
     }

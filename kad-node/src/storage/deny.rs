@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn a_bad_line_is_reported_with_its_number() {
         let error = |text: &str| text.parse::<DenyList>().unwrap_err().to_string();
-        for (text, says) in [
+        for (text, expected) in [
             ("# fine\n12", "line 2 is no key"),
             ("key\n", "line 1 is no key"),
             ("\n\nowner 1a", "line 3 begins with 'owner'"),
@@ -218,7 +218,7 @@ mod tests {
         ] {
             let error = error(text);
             assert!(
-                error.contains(says) && error.contains("64 hexadecimal digits"),
+                error.contains(expected) && error.contains("64 hexadecimal digits"),
                 "{error}"
             );
         }

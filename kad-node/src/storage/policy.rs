@@ -140,7 +140,7 @@ impl Policy {
     }
 
     /// Replaces the deny list. Records that were refused before may be fetched again.
-    pub(crate) fn deny(&self, list: DenyList) {
+    pub(crate) fn set_deny_list(&self, list: DenyList) {
         *self.denied.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(list);
         *self.refused() = RefusedRecords::default();
     }

@@ -229,7 +229,7 @@ fn purge_removes_exactly_the_records_on_the_new_deny_list_and_they_are_refused_f
     let denied: Vec<&Record> = records.iter().step_by(7).collect();
     denied.iter().for_each(|record| list.deny_key(record.key()));
     list.deny_publisher(Keypair::from_secret(&[2; 32]).node_id());
-    policy.deny(list);
+    policy.set_deny_list(list);
     assert_eq!(
         purge(&reader, &storage, &policy).unwrap(),
         denied.len() as u64 + 1
@@ -288,7 +288,7 @@ fn a_store_accepts_records_again_once_its_disk_has_space() {
     is_full.store(true, Ordering::SeqCst);
     assert!(!takes(2) && !takes(3));
     assert!(storage.stats().is_failing);
-    assert!(storage.error().is_some_and(|why| why.contains("refused")));
+    assert!(storage.error().is_some_and(|error| error.contains("refused")));
     is_full.store(false, Ordering::SeqCst);
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     while !takes(4) {

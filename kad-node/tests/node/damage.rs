@@ -83,8 +83,8 @@ async fn put(nodes: &[Node<SocketAddr>], last: &Node<SocketAddr>, value: &[u8]) 
 }
 
 /// Polls until a node reports a replica of the key.
-async fn until_held(asker: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) {
-    let waiting = async { while !holds(asker, node, key).await {} };
+async fn until_held(client: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) {
+    let waiting = async { while !holds(client, node, key).await {} };
     tokio::time::timeout(TIMEOUT, waiting)
         .await
         .expect("it never holds it");
@@ -99,8 +99,8 @@ async fn until_discarded(node: &Node<SocketAddr>, records: u64) {
 }
 
 /// Whether a node reports a replica of the key to another.
-async fn holds(asker: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) -> bool {
-    let holders = asker.holders(key, Kind::Immutable).await.unwrap();
+async fn holds(client: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) -> bool {
+    let holders = client.holders(key, Kind::Immutable).await.unwrap();
     holders
         .iter()
         .filter_map(|holder| holder.contact.as_ref())
@@ -110,11 +110,11 @@ async fn holds(asker: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) -> b
 /// Flips a bit in each copy of a value in a file.
 fn flip(file: &Path, value: &[u8]) {
     let mut bytes = std::fs::read(file).unwrap();
-    let places: Vec<_> = (0..bytes.len() - value.len())
+    let offsets: Vec<_> = (0..bytes.len() - value.len())
         .filter(|&at| bytes[at..].starts_with(value))
         .collect();
-    assert!(!places.is_empty(), "the value lies in the file as it is");
-    places.iter().for_each(|at| bytes[at + 5] ^= 1);
+    assert!(!offsets.is_empty(), "the value lies in the file as it is");
+    offsets.iter().for_each(|at| bytes[at + 5] ^= 1);
     std::fs::write(file, bytes).unwrap();
 }
 

@@ -52,18 +52,18 @@ fn every_default_has_the_value_that_the_table_says() {
     flatten(&mut settings, &QuicLimits::default(), &[]);
     flatten(&mut settings, &ReachabilityConfig::default(), &[]);
     // What it relays has a table of its own.
-    let reach = NatConfig {
+    let nat = NatConfig {
         relay: None,
         ..NatConfig::default()
     };
-    flatten(&mut settings, &reach, &["reachability"]);
-    settings.remove("ReachConfig.relay");
+    flatten(&mut settings, &nat, &["reachability"]);
+    settings.remove("NatConfig.relay");
     flatten(&mut settings, &RelayConfig::default(), &[]);
     flatten(&mut settings, &Limits::default(), &[]);
     flatten(&mut settings, &RedbConfig::default(), &[]);
     flatten(&mut settings, &Node::builder(), &["parameters", "limits", "quic"]);
     // Only for tests.
-    settings.remove("Builder.judge");
+    settings.remove("Builder.put_rule");
     flatten(&mut settings, &PutOptions::default(), &[]);
     flatten(&mut settings, &MutableOptions::default(), &["put"]);
     flatten(&mut settings, &PutFileOptions::default(), &["put"]);
@@ -73,18 +73,21 @@ fn every_default_has_the_value_that_the_table_says() {
     flatten(&mut settings, &FullTable::default(), &[]);
     assert!(settings.len() > 50, "the settings could not be read");
     for row in rows("docs/defaults.md") {
-        let (setting, told) = (&row[0], &row[1]);
+        let (setting, documented) = (&row[0], &row[1]);
         if setting.contains(" --") {
             continue; // A flag of the command.
         }
         let Some(actual) = settings.remove(setting) else {
             panic!("defaults.md has {setting}, which there is not");
         };
-        let same = match (number(told), number(&actual)) {
-            (Some(told), Some(actual)) => told == actual,
-            _ => *told == actual,
+        let same = match (number(documented), number(&actual)) {
+            (Some(documented), Some(actual)) => documented == actual,
+            _ => *documented == actual,
         };
-        assert!(same, "defaults.md says {told} of {setting}, the code {actual}");
+        assert!(
+            same,
+            "defaults.md says {documented} of {setting}, the code {actual}"
+        );
     }
     assert!(settings.is_empty(), "defaults.md lacks {settings:?}");
 }
@@ -97,7 +100,7 @@ fn every_flag_has_the_default_that_the_table_says() {
         .filter_map(|row| row[0].split_once(" --").zip(row.get(1)))
         .collect();
     assert!(flags.len() > 10, "the table of flags could not be read");
-    for ((command, flag), told) in flags {
+    for ((command, flag), documented) in flags {
         let help = Command::new(env!("CARGO_BIN_EXE_kad-node"))
             .args(command.split(' '))
             .arg("--help")
@@ -116,7 +119,7 @@ fn every_flag_has_the_default_that_the_table_says() {
             .and_then(|(_, rest)| rest.split_once(']'));
         assert_eq!(
             default.map(|(value, _)| value),
-            Some(told.as_str()),
+            Some(documented.as_str()),
             "{command} --{flag}"
         );
     }
@@ -125,9 +128,9 @@ fn every_flag_has_the_default_that_the_table_says() {
 #[test]
 fn every_reason_to_refuse_a_record_is_documented_and_shown_by_a_test() {
     let rows = rows("docs/security.md");
-    let told: Vec<&str> = rows.iter().map(|row| row[0].as_str()).collect();
+    let documented: Vec<&str> = rows.iter().map(|row| row[0].as_str()).collect();
     for (reason, _) in kad_core::Refused::default().by_name() {
-        assert!(told.contains(&reason), "security.md lacks {reason}");
+        assert!(documented.contains(&reason), "security.md lacks {reason}");
     }
     rows.iter().for_each(|row| is_shown(&row[3]));
 }

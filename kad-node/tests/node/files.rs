@@ -24,10 +24,10 @@ async fn network(size: usize, k: u16) -> Vec<Node> {
         builder.spawn().await.unwrap()
     };
     let first = spawn(Node::builder()).await;
-    let door = first.local().address.sockets()[0];
+    let bootstrap = first.local().address.sockets()[0];
     let mut nodes = vec![first];
     for _ in 1..size {
-        let node = spawn(Node::builder().bootstrap(door)).await;
+        let node = spawn(Node::builder().bootstrap(bootstrap)).await;
         node.joined().await.unwrap();
         nodes.push(node);
     }
@@ -173,12 +173,12 @@ async fn small_values_are_files_and_what_is_not_there_is_not_found() {
         .get(empty.key, tokio::io::sink(), options, |_| ());
     assert_eq!(fetched.await.unwrap().bytes, 0);
 
-    let nowhere = kad_core::Key::from_limbs([1, 2, 3, 4]);
+    let unknown = kad_core::Key::from_limbs([1, 2, 3, 4]);
     let error = nodes[0]
         .files()
-        .get(nowhere, tokio::io::sink(), options, |_| ())
+        .get(unknown, tokio::io::sink(), options, |_| ())
         .await;
-    assert!(matches!(error, Err(GetFileError::NotFound { key }) if key == nowhere));
+    assert!(matches!(error, Err(GetFileError::NotFound { key }) if key == unknown));
 
     let demanding = PutFileOptions::default().quorum(4);
     let error = nodes[0].files().put(&b"four copies"[..], demanding, |_| ()).await;
@@ -202,10 +202,10 @@ async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_i
     assert_eq!((stored.indexes, stored.min_replicas), (1, 4));
 
     // The node that joins later holds nothing until a repair runs.
-    let door = nodes[0].local().address.sockets()[0];
+    let bootstrap = nodes[0].local().address.sockets()[0];
     let late = Node::builder()
         .listen("127.0.0.1:0".parse().unwrap())
-        .bootstrap(door);
+        .bootstrap(bootstrap);
     nodes.push(late.spawn().await.unwrap());
     nodes[4].joined().await.unwrap();
     let repair = RepairOptions::default().put(PutOptions::default().wait_for_all(true));

@@ -49,10 +49,10 @@ async fn known(node: &Node<SocketAddr>) -> BTreeSet<NodeId> {
 }
 
 /// Waits until a node has exactly these contacts.
-async fn until_it_knows(node: &Node<SocketAddr>, wanted: &BTreeSet<NodeId>) {
+async fn until_it_knows(node: &Node<SocketAddr>, expected: &BTreeSet<NodeId>) {
     let mut events = node.events();
     let waiting = async {
-        while known(node).await != *wanted {
+        while known(node).await != *expected {
             // The table is read after each event, so missed events do no harm.
             let _ = events.recv().await;
         }
@@ -61,8 +61,8 @@ async fn until_it_knows(node: &Node<SocketAddr>, wanted: &BTreeSet<NodeId>) {
         let known = known(node).await;
         panic!(
             "it knows {} of {}",
-            known.intersection(wanted).count(),
-            wanted.len()
+            known.intersection(expected).count(),
+            expected.len()
         );
     }
 }
@@ -78,8 +78,8 @@ async fn crawls_fill_a_full_table_and_remove_dead_contacts() {
         .contacts(100)
         .crawl_interval(Duration::from_secs(1));
     let full = node(&network, 41, TableMode::Full(quick)).await;
-    let everybody: BTreeSet<NodeId> = others.iter().map(Node::id).collect();
-    until_it_knows(&full, &everybody).await;
+    let all_ids: BTreeSet<NodeId> = others.iter().map(Node::id).collect();
+    until_it_knows(&full, &all_ids).await;
     assert!(
         known(&others[7]).await.len() < 35,
         "the others are no test of anything"
@@ -90,7 +90,7 @@ async fn crawls_fill_a_full_table_and_remove_dead_contacts() {
     for n in 0..20u64 {
         let target = Key::from_limbs([n << 59, n, n, n]);
         let closest = full.closest(target).await.unwrap();
-        let mut nearest: Vec<NodeId> = everybody.iter().copied().collect();
+        let mut nearest: Vec<NodeId> = all_ids.iter().copied().collect();
         nearest.sort_by_key(|id| id.distance(target));
         let found: Vec<NodeId> = closest.contacts.iter().map(|contact| contact.id).collect();
         assert_eq!(found, nearest[..k], "{closest:?}");
@@ -143,7 +143,7 @@ async fn a_crawling_node_stops_when_its_last_handle_is_gone() {
 #[tokio::test]
 async fn an_invalid_table_is_refused_with_its_bounds() {
     let full = FullTable::default();
-    for (table, says) in [
+    for (table, expected) in [
         (full.contacts(0), "1 to 49152"),
         (full.contacts(50_000), "1 to 49152"),
         (full.crawl_interval(Duration::ZERO), "at least a second"),
@@ -152,7 +152,7 @@ async fn an_invalid_table_is_refused_with_its_bounds() {
         let spawned = builder().listen(loopback).table(TableMode::Full(table)).spawn();
         let error = spawned.await.expect_err("no such table");
         assert!(
-            matches!(error, SpawnError::Table(_)) && error.to_string().contains(says),
+            matches!(error, SpawnError::Table(_)) && error.to_string().contains(expected),
             "{error}"
         );
     }

@@ -45,29 +45,29 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
     version.seq = Some(2);
     let deleted = node.delete_mutable(&owner, b"b", version).await.unwrap().key;
     node.provide(&owner, value, b"here", pin).await.unwrap();
-    let wanted = Key::from_limbs([7; 4]);
+    let pending = Key::from_limbs([7; 4]);
 
-    let listing = node.files().pinned(vec![file.key, wanted]).await.unwrap();
+    let listing = node.files().pinned(vec![file.key, pending]).await.unwrap();
     assert!(matches!(open(), Err(OfflinePinsError::Running { .. })));
     node.shutdown().await.unwrap();
-    let mut holdings = open().unwrap();
+    let mut pins = open().unwrap();
     let later = now() + Duration::from_secs(11);
-    let mut on_disk = holdings.list(later).unwrap();
+    let mut on_disk = pins.list(later).unwrap();
     assert_eq!((on_disk.omitted, on_disk.damaged), (0, 0));
     // Leave out the expired value, and the root that only the caller named.
-    let is_left = |key: &Key| *key != brief && *key != wanted;
-    let left: Vec<_> = listing
+    let remains = |key: &Key| *key != brief && *key != pending;
+    let remaining: Vec<_> = listing
         .pins
         .iter()
-        .filter(|holding| is_left(&holding.key))
+        .filter(|pin| remains(&pin.key))
         .cloned()
         .collect();
-    on_disk.pins.retain(|holding| holding.key != brief);
-    assert_eq!(on_disk.pins, left);
+    on_disk.pins.retain(|pin| pin.key != brief);
+    assert_eq!(on_disk.pins, remaining);
 
     let kind = |key: Key| {
-        let found = listing.pins.iter().find(|holding| holding.key == key);
-        found.map(|holding| holding.kind)
+        let found = listing.pins.iter().find(|pin| pin.key == key);
+        found.map(|pin| pin.kind)
     };
     let erasure_coded = on_disk.pins[0].clone();
     assert_eq!(
@@ -87,7 +87,7 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
             replicas: ReplicaClass::Quarter
         }
     );
-    assert_eq!((kind(wanted), kind(other)), (Some(PinKind::Pending), None));
+    assert_eq!((kind(pending), kind(other)), (Some(PinKind::Pending), None));
     assert_eq!(
         kind(mutable),
         Some(PinKind::Mutable {
@@ -113,26 +113,22 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
         }
     );
 
-    let unpinned = holdings.unpin(file.key, later).unwrap().unwrap();
+    let unpinned = pins.unpin(file.key, later).unwrap().unwrap();
     assert_eq!((unpinned.records, unpinned.shared), (erasure_coded.records, 0));
-    assert_eq!(holdings.unpin(mutable, later).unwrap().unwrap().records, 1);
-    assert_eq!(holdings.unpin(value, later).unwrap().unwrap().records, 1);
-    for key in [file.key, other, wanted] {
-        assert_eq!(
-            holdings.unpin(key, later).unwrap(),
-            None,
-            "it is not the node's own"
-        );
+    assert_eq!(pins.unpin(mutable, later).unwrap().unwrap().records, 1);
+    assert_eq!(pins.unpin(value, later).unwrap().unwrap().records, 1);
+    for key in [file.key, other, pending] {
+        assert_eq!(pins.unpin(key, later).unwrap(), None, "it is not the node's own");
     }
-    let left: Vec<_> = holdings
+    let remaining: Vec<_> = pins
         .list(later)
         .unwrap()
         .pins
         .into_iter()
-        .map(|left| left.key)
+        .map(|remaining| remaining.key)
         .collect();
     assert_eq!(
-        left,
+        remaining,
         [brief, deleted, value],
         "pinned values do not expire; the deletion, and the announcement of the value"
     );
@@ -156,8 +152,8 @@ async fn a_running_node_unpins_a_file_without_damage_to_another_with_the_same_ch
 
     let unpinned = node.files().unpin(whole, Vec::new()).await.unwrap().unwrap();
     assert!(unpinned.records > 0 && unpinned.shared > 0, "{unpinned:?}");
-    let left = node.files().pinned(Vec::new()).await.unwrap().pins;
-    assert_eq!(left.len(), 1);
-    assert_eq!((left[0].key, left[0].missing), (beginning, 0));
+    let remaining = node.files().pinned(Vec::new()).await.unwrap().pins;
+    assert_eq!(remaining.len(), 1);
+    assert_eq!((remaining[0].key, remaining[0].missing), (beginning, 0));
     assert_eq!(node.files().unpin(whole, Vec::new()).await.unwrap(), None);
 }

@@ -18,10 +18,10 @@ async fn network(size: usize) -> Vec<Node> {
             .listen("127.0.0.1:0".parse().unwrap())
     };
     let first = at().spawn().await.unwrap();
-    let door = first.local().address.sockets()[0];
+    let bootstrap = first.local().address.sockets()[0];
     let mut nodes = vec![first];
     for _ in 1..size {
-        let node = at().bootstrap(door).spawn().await.unwrap();
+        let node = at().bootstrap(bootstrap).spawn().await.unwrap();
         node.joined().await.unwrap();
         nodes.push(node);
     }
@@ -126,20 +126,21 @@ async fn many_announcements_are_made_and_withdrawn_and_an_impossible_quorum_is_r
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bulk_put_stores_locally_without_contacts_and_fails_after_shutdown() {
-    let lone = network(1).await.remove(0);
-    let report = lone.put_many(["a", "b"], PutOptions::default(), |one| {
+    let isolated = network(1).await.remove(0);
+    let report = isolated.put_many(["a", "b"], PutOptions::default(), |one| {
         assert!(one.outcome.unwrap().local);
     });
     assert_eq!(report.await.unwrap().failed, 0);
     let none: [&str; 0] = [];
     assert_eq!(
-        lone.put_many(none, PutOptions::default(), |_| ())
+        isolated
+            .put_many(none, PutOptions::default(), |_| ())
             .await
             .unwrap()
             .keys,
         0
     );
-    lone.shutdown().await.unwrap();
-    let stopped = lone.put_many(["a"], PutOptions::default(), |_| ()).await;
+    isolated.shutdown().await.unwrap();
+    let stopped = isolated.put_many(["a"], PutOptions::default(), |_| ()).await;
     assert!(matches!(stopped, Err(NodeError::Stopped)), "{stopped:?}");
 }

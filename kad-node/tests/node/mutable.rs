@@ -11,7 +11,7 @@ use kad_node::{Change, MutableOptions, Node, NodeError, PutOptions, WatchOptions
 use kad_store::store::PutRule;
 
 /// Claims to hold a later version than was ever written.
-fn malicious_judge() -> PutRule {
+fn malicious_rule() -> PutRule {
     Arc::new(|held, record, expected| match record.kind() {
         Kind::Mutable => Verdict::Conflict { current: u64::MAX },
         _ => put_status(held, record, expected),
@@ -20,11 +20,11 @@ fn malicious_judge() -> PutRule {
 
 /// `count` nodes with 8 replicas per record. The last `malicious` of them lie.
 async fn nodes(count: u8, malicious: u8) -> Vec<Node<SocketAddr>> {
-    nodes_with(count, malicious, &malicious_judge()).await
+    nodes_with(count, malicious, &malicious_rule()).await
 }
 
 /// The same where the last `faulty` nodes have another judge.
-async fn nodes_with(count: u8, faulty: u8, judge: &PutRule) -> Vec<Node<SocketAddr>> {
+async fn nodes_with(count: u8, faulty: u8, put_rule: &PutRule) -> Vec<Node<SocketAddr>> {
     let network = Network::new(1, Conditions::default());
     let mut nodes = Vec::new();
     for number in 0..count {
@@ -40,7 +40,7 @@ async fn nodes_with(count: u8, faulty: u8, judge: &PutRule) -> Vec<Node<SocketAd
             builder = builder.bootstrap(address(0));
         }
         if number >= count - faulty {
-            builder = builder.judge(judge.clone());
+            builder = builder.put_rule(put_rule.clone());
         }
         let node = builder.spawn_with(keypair, transport).await.unwrap();
         if number > 0 {

@@ -77,11 +77,11 @@ async fn a_node_neither_stores_nor_reads_nor_publishes_what_its_application_refu
     assert_eq!(strict.stats().await.unwrap().core.requests_sent, sent);
 
     // It does not read such a record from other holders, but a less strict node does.
-    let lax = node(&network, 3, Node::builder()).await;
-    let bad = lax.put("bad", PutOptions::default()).await.unwrap().key;
+    let permissive = node(&network, 3, Node::builder()).await;
+    let bad = permissive.put("bad", PutOptions::default()).await.unwrap().key;
     assert_eq!(strict.get(bad).await.unwrap(), None);
     assert_eq!(client.get(bad).await.unwrap().unwrap().bytes, "bad");
-    for node in [strict, client, lax] {
+    for node in [strict, client, permissive] {
         node.shutdown().await.unwrap();
     }
 }
@@ -109,15 +109,15 @@ async fn a_version_that_the_validator_refuses_does_not_replace_the_stored_one() 
 #[tokio::test]
 async fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
     let network = Network::new(3, Conditions::default());
-    let lax = node(&network, 1, with_fast_repair()).await;
+    let permissive = node(&network, 1, with_fast_repair()).await;
     let mut keys: Vec<Key> = Vec::new();
     for value in ["bad", "listed", "good"] {
-        keys.push(lax.put(value, PutOptions::default()).await.unwrap().key);
+        keys.push(permissive.put(value, PutOptions::default()).await.unwrap().key);
     }
     let mut list = DenyList::default();
     list.deny_key(keys[1]);
-    list.deny_publisher(lax.id());
-    let strict = node(&network, 2, with_fast_repair().validator(Strict).deny(list)).await;
+    list.deny_publisher(permissive.id());
+    let strict = node(&network, 2, with_fast_repair().validator(Strict).deny_list(list)).await;
     let rounds = async |more| {
         let begun = strict.stats().await.unwrap().core.repairs;
         until(async || strict.stats().await.unwrap().core.repairs > begun + more).await;
@@ -135,10 +135,10 @@ async fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
         requests <= 3 * rounds / 2 + 2,
         "{requests} requests in {rounds} rounds"
     );
-    assert!(lax.holders(keys[0], Kind::Immutable).await.unwrap().len() == 1);
+    assert!(permissive.holders(keys[0], Kind::Immutable).await.unwrap().len() == 1);
     let denied = strict.get(keys[1]).await;
     assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
-    let denied = strict.get_mutable(&lax.keypair().public(), b"").await;
+    let denied = strict.get_mutable(&permissive.keypair().public(), b"").await;
     assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
     // A new deny list allows it.
     assert_eq!(strict.set_deny_list(DenyList::default()).await.unwrap(), 0);
@@ -149,11 +149,12 @@ async fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
 #[tokio::test]
 async fn repair_fetches_once_what_the_application_does_not_choose() {
     let network = Network::new(5, Conditions::default());
-    let lax = node(&network, 1, Node::builder()).await;
+    let permissive = node(&network, 1, Node::builder()).await;
     let strict = node(&network, 2, with_fast_repair().validator(Strict)).await;
-    let owner = lax.keypair();
+    let owner = permissive.keypair();
     for value in ["final", "more"] {
-        lax.put_mutable(owner, b"", value, MutableOptions::default())
+        permissive
+            .put_mutable(owner, b"", value, MutableOptions::default())
             .await
             .unwrap();
     }
@@ -201,18 +202,18 @@ async fn a_writer_that_exceeds_the_rate_limit_of_its_holders_is_notified() {
     for seq in 1..=16 {
         assert_eq!(write(seq).await.unwrap().replicas(), 3, "version {seq}");
     }
-    let hasty = write(17).await.unwrap_err();
+    let rate_limited = write(17).await.unwrap_err();
     assert!(
         matches!(
-            hasty,
+            rate_limited,
             NodeError::RateLimited {
                 acknowledged: 0,
                 refused: 3
             }
         ),
-        "{hasty:?}"
+        "{rate_limited:?}"
     );
-    assert!(hasty.to_string().contains("write it again"));
+    assert!(rate_limited.to_string().contains("write it again"));
     let read = client
         .get_mutable(&client.keypair().public(), b"")
         .await
@@ -229,15 +230,15 @@ async fn a_writer_that_exceeds_the_rate_limit_of_its_holders_is_notified() {
             .await
             .unwrap();
     }
-    let hasty = own.put_mutable(own.keypair(), b"", "x", version(17)).await;
+    let rate_limited = own.put_mutable(own.keypair(), b"", "x", version(17)).await;
     assert!(
         matches!(
-            hasty,
+            rate_limited,
             Err(NodeError::RateLimited {
                 acknowledged: 1,
                 refused: 2
             })
         ),
-        "{hasty:?}"
+        "{rate_limited:?}"
     );
 }

@@ -75,14 +75,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn tasks_that_wait_for_an_attempt_share_its_error() {
-        let (link, attempts) = (SharedConnection::new(0), Cell::new(0));
+        let (shared, attempts) = (SharedConnection::new(0), Cell::new(0));
         let attempt = async |()| {
             attempts.set(attempts.get() + 1);
             sleep(LONG).await;
             Err(format!("attempt {}", attempts.get()))
         };
         let started_at = Instant::now();
-        let outcomes = join_all((0..64).map(|_| link.get(|_, _| Some(()), attempt))).await;
+        let outcomes = join_all((0..64).map(|_| shared.get(|_, _| Some(()), attempt))).await;
         assert!(
             outcomes
                 .iter()
@@ -91,21 +91,21 @@ mod tests {
         assert_eq!((attempts.get(), started_at.elapsed()), (1, LONG));
         // A later task tries again.
         assert_eq!(
-            link.get(|_, _| Some(()), attempt).await,
+            shared.get(|_, _| Some(()), attempt).await,
             Err("attempt 2".to_owned())
         );
     }
 
     #[tokio::test(start_paused = true)]
     async fn tasks_that_wait_for_an_attempt_share_its_connection() {
-        let link = SharedConnection::new(0);
+        let shared = SharedConnection::new(0);
         let attempt = async |()| {
             sleep(LONG).await;
             Ok(1)
         };
         let started_at = Instant::now();
         let outcomes =
-            join_all((0..64).map(|_| link.get(|connection, _| (*connection == 0).then_some(()), attempt)))
+            join_all((0..64).map(|_| shared.get(|connection, _| (*connection == 0).then_some(()), attempt)))
                 .await;
         assert!(outcomes.iter().all(|outcome| *outcome == Ok((1, 1))));
         assert_eq!(started_at.elapsed(), LONG);

@@ -18,7 +18,7 @@ use crate::cli::output::{self, CommandResult, Failure, Output};
 use crate::cli::progress::Progress;
 
 /// Records whose replicas are counted at a time: a sixteenth of the queries of an application.
-const MAX_CENSUSES: usize = 16;
+const MAX_PARALLEL_COUNTS: usize = 16;
 
 impl From<OfflinePinsError> for Failure {
     fn from(error: OfflinePinsError) -> Self {
@@ -52,8 +52,8 @@ pub(crate) async fn list(args: ListArgs) -> CommandResult {
     let mut pinned = match ControlClient::connect(&data).await {
         Ok(mut node) => node.query(Request::Pinned).await?,
         Err(_) => {
-            let holdings = OfflinePins::open(&data, &settings.network, &settings.parameters)?;
-            PinReport::new(&holdings.list(UnixTime::system())?, k)
+            let pins = OfflinePins::open(&data, &settings.network, &settings.parameters)?;
+            PinReport::new(&pins.list(UnixTime::system())?, k)
         }
     };
     if join.has_bootstrap()? {
@@ -93,7 +93,7 @@ pub(crate) fn unpinned(key: Key, removed: Option<Unpinned>) -> CommandResult {
 pub(crate) struct PinReport {
     pinned: Vec<PinEntry>,
     /// Number of further entries that are not listed.
-    more: u64,
+    omitted: u64,
     /// Number of damaged records.
     damaged: u64,
 }
@@ -119,14 +119,14 @@ struct PinEntry {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(tag = "what", rename_all = "lowercase")]
+#[serde(tag = "kind", rename_all = "lowercase")]
 enum EntryKind {
     File {
         encrypted: bool,
         code: Option<String>,
     },
     /// A file that is not downloaded yet.
-    Wanted,
+    Pending,
     Value,
     Mutable {
         seq: u64,
@@ -142,7 +142,7 @@ enum EntryKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct ReplicaCounts {
     /// The target, or the number of nodes if the network has fewer.
-    wanted: usize,
+    target: usize,
     min: usize,
     median: usize,
     max: usize,
@@ -152,10 +152,10 @@ struct ReplicaCounts {
 impl PinReport {
     /// `k` is the number of replicas of a record in this network.
     pub(crate) fn new(listing: &PinListing, k: usize) -> Self {
-        let rows = listing.pins.iter().map(|holding| PinEntry::new(holding, k));
+        let rows = listing.pins.iter().map(|pin| PinEntry::new(pin, k));
         Self {
             pinned: rows.collect(),
-            more: listing.omitted,
+            omitted: listing.omitted,
             damaged: listing.damaged,
         }
     }
@@ -177,10 +177,10 @@ impl PinReport {
         let progress = Progress::items("counting replicas", total);
         let counting = stream::iter(records)
             .map(|(index, key, kind, seq)| async move { (index, seq, node.holders(key, kind).await) })
-            .buffer_unordered(MAX_CENSUSES);
+            .buffer_unordered(MAX_PARALLEL_COUNTS);
         let mut counting = std::pin::pin!(counting.enumerate());
-        while let Some((done, (index, seq, census))) = counting.next().await {
-            counts[index].push(match census {
+        while let Some((done, (index, seq, holders))) = counting.next().await {
+            counts[index].push(match holders {
                 Ok(holders) => replicas(&holders, seq),
                 // No node has answered.
                 Err(NodeError::Query(_)) => 0,
@@ -202,11 +202,11 @@ fn replicas<A>(holders: &[Holder<A>], seq: u64) -> usize {
 }
 
 impl ReplicaCounts {
-    fn new(mut counts: Vec<usize>, wanted: usize) -> Option<Self> {
+    fn new(mut counts: Vec<usize>, target: usize) -> Option<Self> {
         counts.sort_unstable();
-        let at = |index: usize| counts.get(index).map(|count| wanted.min(*count));
+        let at = |index: usize| counts.get(index).map(|count| target.min(*count));
         Some(Self {
-            wanted,
+            target,
             min: at(0)?,
             median: at(counts.len() / 2)?,
             max: at(counts.len() - 1)?,
@@ -216,19 +216,19 @@ impl ReplicaCounts {
 }
 
 impl PinEntry {
-    fn new(holding: &PinInfo, k: usize) -> Self {
-        let class = match holding.kind {
+    fn new(pin: &PinInfo, k: usize) -> Self {
+        let class = match pin.kind {
             PinKind::File { replicas, .. } => replicas,
             _ => ReplicaClass::All,
         };
-        let what = match holding.kind {
+        let what = match pin.kind {
             PinKind::File {
                 is_encrypted, code, ..
             } => EntryKind::File {
                 encrypted: is_encrypted,
                 code: code.map(|code| code.to_string()),
             },
-            PinKind::Pending => EntryKind::Wanted,
+            PinKind::Pending => EntryKind::Pending,
             PinKind::Mutable { seq, is_deleted } => EntryKind::Mutable {
                 seq,
                 deleted: is_deleted,
@@ -243,16 +243,16 @@ impl PinEntry {
             _ => EntryKind::Value,
         };
         Self {
-            key: holding.key.to_string(),
+            key: pin.key.to_string(),
             what,
-            bytes: holding.bytes,
-            records: holding.records,
-            missing: holding.missing,
-            expires: holding.expires.map(date),
-            expires_unix: holding.expires.map(UnixTime::as_secs),
+            bytes: pin.bytes,
+            records: pin.records,
+            missing: pin.missing,
+            expires: pin.expires.map(date),
+            expires_unix: pin.expires.map(UnixTime::as_secs),
             replicas: class.of(k),
             copies: None,
-            sample: holding.sample.iter().map(ToString::to_string).collect(),
+            sample: pin.sample.iter().map(ToString::to_string).collect(),
         }
     }
 }
@@ -262,7 +262,7 @@ impl EntryKind {
     /// it has providers of a key, but not which.
     const fn counted(&self) -> Option<(Kind, u64)> {
         match self {
-            Self::File { .. } | Self::Wanted | Self::Value => Some((Kind::Immutable, 0)),
+            Self::File { .. } | Self::Pending | Self::Value => Some((Kind::Immutable, 0)),
             Self::Mutable { seq, .. } => Some((Kind::Mutable, *seq)),
             Self::Provider { .. } => None,
         }
@@ -293,8 +293,8 @@ impl fmt::Display for PinReport {
             true => f.write_str("nothing is pinned")?,
             false => f.write_str(&table.trim_fmt())?,
         }
-        if self.more > 0 {
-            write!(f, "\nand {} more", self.more)?;
+        if self.omitted > 0 {
+            write!(f, "\nand {} more", self.omitted)?;
         }
         match self.damaged {
             0 => Ok(()),
@@ -306,11 +306,11 @@ impl fmt::Display for PinReport {
 impl fmt::Display for ReplicaCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.records_counted {
-            1 => write!(f, "{} of {}", self.min, self.wanted),
+            1 => write!(f, "{} of {}", self.min, self.target),
             _ => write!(
                 f,
                 "{} / {} / {} of {}",
-                self.min, self.median, self.max, self.wanted
+                self.min, self.median, self.max, self.target
             ),
         }
     }
@@ -323,7 +323,7 @@ impl fmt::Display for EntryKind {
                 f.write_str(if *encrypted { "file, encrypted" } else { "file" })?;
                 code.as_ref().map_or(Ok(()), |code| write!(f, ", code {code}"))
             }
-            Self::Wanted => f.write_str("file"),
+            Self::Pending => f.write_str("file"),
             Self::Value => f.write_str("value"),
             Self::Mutable { seq, deleted: true } => write!(f, "deletion {seq}"),
             Self::Mutable { seq, .. } => write!(f, "version {seq}"),

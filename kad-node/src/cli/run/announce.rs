@@ -7,7 +7,7 @@ use kad_node::Node;
 use serde_json::json;
 
 use crate::cli::bootstrap::MAINLINE_PREFIX;
-use crate::cli::config::{Mode, Settings, given_or};
+use crate::cli::config::{ModeSetting, Settings, given_or};
 use crate::cli::output;
 use crate::cli::status::mode_name;
 
@@ -38,7 +38,7 @@ pub(super) fn announce(node: &Node, settings: &Settings) {
         "mode": mode_name(node),
     });
     // In server mode, such a node stores its peer record in the Mainline DHT.
-    if settings.mainline && settings.peer_record && settings.mode != Mode::Client {
+    if settings.mainline && settings.peer_record && settings.mode != ModeSetting::Client {
         let bootstrap = format!("{MAINLINE_PREFIX}{}", node.keypair().public());
         text += &format!("\njoin it  --bootstrap {bootstrap}");
         fields["bootstrap"] = bootstrap.into();

@@ -103,8 +103,8 @@ impl Control {
                 Ok(Output::json_only(json!(membership)))
             }
             Request::Pinned => {
-                let wanted = pinner()?.files().keys();
-                let listing = node.files().pinned(wanted).await?;
+                let roots = pinner()?.files().keys();
+                let listing = node.files().pinned(roots).await?;
                 Ok(Output::json_only(json!(PinReport::new(&listing, self.k))))
             }
             Request::Pin(keys) => {

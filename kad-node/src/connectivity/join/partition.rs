@@ -30,7 +30,7 @@ pub(super) async fn check_for_partition<T: Transport>(
     };
     match identify(transport, &peers[index as usize]).await {
         Ok(contact) => merge_partitions(engine, transport.local().id, contact).await,
-        Err(why) => tracing::debug!(why, "a bootstrap node does not answer"),
+        Err(error) => tracing::debug!(error, "a bootstrap node does not answer"),
     }
 }
 

@@ -379,8 +379,8 @@ impl<A: WireAddress> Search<A> {
         let id = match identify_at(&*self.transport, &address.into()).await {
             Ok(contact) if expected.is_none_or(|expected| expected == contact.id) => contact.id,
             Ok(_) => return false,
-            Err(why) => {
-                tracing::debug!(%address, why, "no member is at an address from the Mainline DHT");
+            Err(error) => {
+                tracing::debug!(%address, error, "no member is at an address from the Mainline DHT");
                 return false;
             }
         };

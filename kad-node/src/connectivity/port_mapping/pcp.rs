@@ -35,12 +35,12 @@ impl PcpMapping {
             }
             mapping => mapping,
         };
-        let mapping = Self(mapping.map_err(|why| format!("PCP and NAT-PMP: {why}"))?);
+        let mapping = Self(mapping.map_err(|error| format!("PCP and NAT-PMP: {error}"))?);
         match mapping.granted().await {
             Ok(granted) => Ok((mapping, granted)),
-            Err(why) => {
+            Err(error) => {
                 mapping.remove().await;
-                Err(why)
+                Err(error)
             }
         }
     }
@@ -52,7 +52,7 @@ impl PcpMapping {
         self.0 = match self.0.mapping_type() {
             PortMappingType::NatPmp => {
                 let renewed = natpmp::port_mapping(gateway, Udp, port, options).await;
-                renewed.map_err(|why| format!("NAT-PMP: {why}"))?
+                renewed.map_err(|error| format!("NAT-PMP: {error}"))?
             }
             PortMappingType::Pcp {
                 client,
@@ -61,15 +61,15 @@ impl PcpMapping {
             } => {
                 let request = pcp::BaseMapRequest::new(gateway, client, Udp, port);
                 let renewed = pcp::port_mapping(request, Some(nonce), Some(external_ip), options).await;
-                renewed.map_err(|why| format!("PCP: {why}"))?
+                renewed.map_err(|error| format!("PCP: {error}"))?
             }
         };
         self.granted().await
     }
 
     pub(super) async fn remove(self) {
-        if let Err((why, _)) = self.0.try_drop().await {
-            tracing::debug!(%why, "the router did not remove the mapping, which will expire");
+        if let Err((error, _)) = self.0.try_drop().await {
+            tracing::debug!(%error, "the router did not remove the mapping, which will expire");
         }
     }
 
@@ -78,7 +78,7 @@ impl PcpMapping {
             PortMappingType::Pcp { external_ip, .. } => (external_ip.to_canonical(), "PCP"),
             PortMappingType::NatPmp => {
                 let request = natpmp::external_address(self.0.gateway(), Some(TIMEOUTS));
-                let ip = request.await.map_err(|why| format!("NAT-PMP: {why}"))?;
+                let ip = request.await.map_err(|error| format!("NAT-PMP: {error}"))?;
                 (ip.into(), "NAT-PMP")
             }
         };

@@ -252,10 +252,10 @@ async fn without_an_answer_the_error_names_all_protocols() {
         ssdp: "127.93.1.1:1900".parse().unwrap(),
         trusted: Vec::new(),
     };
-    let why = router_at(route).map(PORT).await.unwrap_err();
+    let error = router_at(route).map(PORT).await.unwrap_err();
     assert!(
-        why.contains("PCP and NAT-PMP: ") && why.contains("UPnP: "),
-        "{why}"
+        error.contains("PCP and NAT-PMP: ") && error.contains("UPnP: "),
+        "{error}"
     );
 }
 

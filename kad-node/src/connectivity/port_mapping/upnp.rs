@@ -62,9 +62,9 @@ impl UpnpMapping {
         }
         match mapping.granted().await {
             Ok(granted) => Ok((mapping, granted)),
-            Err(why) => {
+            Err(error) => {
                 mapping.remove().await;
-                Err(why)
+                Err(error)
             }
         }
     }
@@ -75,8 +75,8 @@ impl UpnpMapping {
     }
 
     pub(super) async fn remove(self) {
-        if let Err(why) = self.gateway.remove_port(UDP, self.external).await {
-            tracing::debug!(?why, "the router did not remove the mapping, which will expire");
+        if let Err(error) = self.gateway.remove_port(UDP, self.external).await {
+            tracing::debug!(?error, "the router did not remove the mapping, which will expire");
         }
     }
 

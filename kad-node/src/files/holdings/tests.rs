@@ -40,7 +40,7 @@ fn pins_beyond_the_limit_of_a_listing_are_counted() {
     store.flush().unwrap();
     let listing = listing(&store, "test");
     assert_eq!((listing.pins.len(), listing.omitted), (MAX_LISTED, 7));
-    assert!(listing.pins.is_sorted_by_key(|holding| holding.key));
+    assert!(listing.pins.is_sorted_by_key(|pin| pin.key));
 }
 
 #[test]
@@ -89,14 +89,14 @@ fn the_sample_of_a_file_is_limited_sorted_and_begins_with_its_root() {
             keys: keys.into_iter().chain([root]).collect(),
             is_complete: true,
         };
-        let holding = PinInfo::file(root, &tree, |_| false);
-        assert_eq!((holding.records, holding.missing), (count + 1, count + 1));
-        assert_eq!(holding.sample[0], root);
-        let (sample, most) = (holding.sample.len() as u64, MAX_SAMPLE + 1);
+        let pin = PinInfo::file(root, &tree, |_| false);
+        assert_eq!((pin.records, pin.missing), (count + 1, count + 1));
+        assert_eq!(pin.sample[0], root);
+        let (sample, most) = (pin.sample.len() as u64, MAX_SAMPLE + 1);
         assert!(
             sample <= most && sample >= (count + 1).min(most / 2),
             "{sample} of {count}"
         );
-        assert!(holding.sample[1..].is_sorted());
+        assert!(pin.sample[1..].is_sorted());
     }
 }

@@ -126,7 +126,7 @@ async fn wrong_missing_and_unexpected_secrets_are_reported_after_only_the_root_i
         file.secret = secret;
         file
     };
-    for (file, says) in [
+    for (file, expected) in [
         (
             with(stored.key, None),
             "this file is encrypted; give its whole key",
@@ -137,7 +137,7 @@ async fn wrong_missing_and_unexpected_secrets_are_reported_after_only_the_root_i
         map.calls.lock().unwrap().gets = 0;
         let (fetched, sink) = fetch(&map, &file).await;
         let error = fetched.unwrap_err().to_string();
-        assert!(error.contains(says), "{error}");
+        assert!(error.contains(expected), "{error}");
         assert_eq!((sink.len(), map.calls.lock().unwrap().gets), (0, 1));
     }
 }

@@ -242,11 +242,11 @@ mod tests {
                 Err(taken) => prop_assert_eq!(taken, fan_out.pow(u32::from(MAX_LEVEL))),
                 Ok((mut given, root)) => {
                     prop_assert!(lengths.len() as u64 <= fan_out.pow(u32::from(MAX_LEVEL)));
-                    let (mut wanted, wanted_root) = oracle(&lengths, shape);
-                    prop_assert_eq!(root, wanted_root);
+                    let (mut expected, expected_root) = oracle(&lengths, shape);
+                    prop_assert_eq!(root, expected_root);
                     given.sort_by_key(|node| (node.level, node.key));
-                    wanted.sort_by_key(|node| (node.level, node.key));
-                    prop_assert_eq!(given, wanted);
+                    expected.sort_by_key(|node| (node.level, node.key));
+                    prop_assert_eq!(given, expected);
                 }
             }
         }
@@ -263,11 +263,11 @@ mod tests {
             let shape = limits(chunk, fan_out).shape(format).unwrap();
             let lengths = lengths(total, shape.chunk);
             let (mut given, root) = build(&lengths, shape).unwrap();
-            let (mut wanted, wanted_root) = oracle(&lengths, shape);
-            prop_assert_eq!(root, wanted_root);
+            let (mut expected, expected_root) = oracle(&lengths, shape);
+            prop_assert_eq!(root, expected_root);
             given.sort_by_key(|node| (node.level, node.key));
-            wanted.sort_by_key(|node| (node.level, node.key));
-            prop_assert_eq!(given, wanted);
+            expected.sort_by_key(|node| (node.level, node.key));
+            prop_assert_eq!(given, expected);
         }
     }
 

@@ -101,7 +101,7 @@ fn refused_records_are_removed_from_responses() {
         wanted(policy.filter_reply(missing(), NOW)),
         [fine.as_raw().mark()]
     );
-    policy.deny(DenyList::default());
+    policy.set_deny_list(DenyList::default());
     assert_eq!(wanted(policy.filter_reply(missing(), NOW)).len(), 3);
 }
 
