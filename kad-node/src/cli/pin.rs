@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use kad_core::{Key, UnixTime};
-use kad_node::files::holdings::OfflinePins;
-use kad_node::files::pinned::{MAX_PINNED, PinListError};
+use kad_node::files::pin_list::{MAX_PINNED, PinListError};
+use kad_node::files::pins::OfflinePins;
 
 use super::arguments::NetworkArgs;
 use super::control::{ControlClient, NodeArgs, Request};

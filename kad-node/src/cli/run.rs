@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::TryFutureExt as _;
 use kad_core::{Key, NetworkId};
-use kad_node::files::pinned::{PinList, PinListError};
+use kad_node::files::pin_list::{PinList, PinListError};
 use kad_node::{Builder, DenyList, JoinError, Mdns, Node};
 use serde_json::{Map, json};
 use tokio::signal::unix::{Signal, SignalKind};

@@ -5,7 +5,7 @@ use std::fmt;
 use clap::Args;
 use futures::stream::{self, StreamExt as _};
 use kad_core::{Holder, Key, Kind, ReplicaClass, UnixTime};
-use kad_node::files::holdings::{OfflinePins, OfflinePinsError, PinInfo, PinKind, PinListing, Unpinned};
+use kad_node::files::pins::{OfflinePins, OfflinePinsError, PinInfo, PinKind, PinListing, Unpinned};
 use kad_node::{Node, NodeError};
 use serde::{Deserialize, Serialize};
 use serde_json::json;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use kad_core::Key;
-use kad_node::files::pinned::PinnedFile;
+use kad_node::files::pin_list::PinnedFile;
 
 /// Interval between two checks of a complete file. A check only reads the node's own disk, from which records may have expired
 /// while the node was stopped. Files without space are retried at the same interval.
@@ -83,7 +83,7 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use kad_core::{NetworkId, Parameters, UnixTime};
-    use kad_node::files::pinned::PinList;
+    use kad_node::files::pin_list::PinList;
 
     use super::*;
 

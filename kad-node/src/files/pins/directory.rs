@@ -7,7 +7,7 @@ use kad_store::{Limits, RedbBackend, RedbConfig, Store, StoreError};
 
 use super::{OwnRecords, PinListing};
 use crate::error::SpawnError;
-use crate::files::pinned::{PinList, PinListError};
+use crate::files::pin_list::{PinList, PinListError};
 use crate::storage::data_directory::DataDirectory;
 
 /// A data directory, locked while this value exists.

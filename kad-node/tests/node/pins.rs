@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kad_core::{Key, Keypair, Parameters, ReplicaClass, UnixTime};
-use kad_node::files::holdings::{OfflinePins, OfflinePinsError, PinKind};
+use kad_node::files::pins::{OfflinePins, OfflinePinsError, PinKind};
 use kad_node::files::{ErasureCode, PutFileOptions};
 use kad_node::{DEFAULT_NETWORK, MutableOptions, Node, PutOptions};
 
