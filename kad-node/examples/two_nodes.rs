@@ -16,7 +16,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     ben.joined().await?;
 
     let stored = ada.put("Hello, Ben!", PutOptions::default()).await?;
-    let value = ben.get(stored.key).await?.ok_or("nobody has it")?;
+    let value = ben.get(stored.key).await?.ok_or("not found")?;
     println!("{}: {}", stored.key, String::from_utf8_lossy(&value.bytes));
 
     ben.shutdown().await?;

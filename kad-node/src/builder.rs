@@ -319,8 +319,8 @@ impl Builder {
     }
 
     /// Whether to find members through BitTorrent's Mainline DHT when no known node answers, and to announce this node
-    /// there. Default false: firewalls of offices take this traffic for file sharing, and anyone who knows the name of a
-    /// network without a secret learns the addresses of its members. `docs/mainline.md` has the details.
+    /// there. Default false: firewalls of offices take this traffic for file sharing, and anyone who knows the name of
+    /// a network without a secret learns the addresses of its members. `docs/mainline.md` has the details.
     #[cfg(feature = "mainline")]
     #[must_use]
     pub fn mainline(mut self, mainline: bool) -> Self {

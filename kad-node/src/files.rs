@@ -18,7 +18,7 @@
 //!
 //! let film = tokio::fs::File::open("film.mkv").await?;
 //! let stored = node.files().put(film, PutFileOptions::default().quorum(3), |_| ()).await?;
-//! println!("{} ({} chunks, at least {} copies of each)", stored.key, stored.chunks, stored.min_replicas);
+//! println!("{} ({} chunks, at least {} replicas of each)", stored.key, stored.chunks, stored.min_replicas);
 //!
 //! let fetched = node
 //!     .files()
@@ -32,8 +32,9 @@
 //! ```
 //!
 //! Any node with the key can read a file, and holders can read their chunks, unless the file is encrypted
-//! ([`PutFileOptions::encrypt`]). Then readers also need the secret, which is part of the file's [`Reference`] and never
-//! enters the network. An erasure-coded file ([`PutFileOptions::code`]) survives the loss of chunks. Both can be combined:
+//! ([`PutFileOptions::encrypt`]). Then readers also need the secret, which is part of the file's [`Reference`] and
+//! never enters the network. An erasure-coded file ([`PutFileOptions::code`]) survives the loss of chunks. Both can be
+//! combined:
 //!
 //! ```no_run
 //! # async fn example(node: kad_node::Node) -> Result<(), Box<dyn std::error::Error>> {

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_public_key_is_told_apart_from_a_port() {
+    fn a_public_key_is_distinguished_from_a_port() {
         let parse = |text: &str| text.parse::<Bootstrap>();
         let key = PublicKey::from_bytes([0xab; 32]);
         assert_eq!(parse(&format!("mainline:{key}")), Ok(Bootstrap::Mainline(key)));

@@ -23,8 +23,8 @@ pub(crate) const NEW_SOCKET: &str = "control.new";
 /// Limit on a response in bytes: three times the longest list of pinned files.
 const MAX_RESPONSE: u64 = 64 << 20;
 
-/// Listing the pins reads all of the node's own records. That takes seconds with a full store of the default size, and minutes on
-/// a slow disk.
+/// Listing the pins reads all of the node's own records. That takes seconds with a full store of the default size, and
+/// minutes on a slow disk.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A request to a running node. Keys are hexadecimal.
@@ -83,8 +83,8 @@ pub(crate) fn given_directory(flag: Option<&PathBuf>) -> Option<PathBuf> {
     flag.cloned().or_else(|| variable().map(PathBuf::from))
 }
 
-/// The data directories of this user's running nodes. Nodes of other users are ignored, because they could lead commands
-/// into their own network. Empty on systems other than Linux, or if `KAD_DATA` is set.
+/// The data directories of this user's running nodes. Nodes of other users are ignored, because they could lead
+/// commands into their own network. Empty on systems other than Linux, or if `KAD_DATA` is set.
 pub(crate) fn running_nodes() -> Vec<PathBuf> {
     if std::env::var_os("KAD_DATA").is_some() {
         return Vec::new();

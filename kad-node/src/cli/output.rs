@@ -176,8 +176,8 @@ fn exit_status(signal: SignalKind) -> u8 {
     EXIT_SIGNAL_BASE + u8::try_from(signal.as_raw_value()).unwrap_or_default()
 }
 
-/// The error of a command: an exit status, and a message that says what was wrong and what to do. An empty message prints
-/// nothing.
+/// The error of a command: an exit status, and a message that says what was wrong and what to do. An empty message
+/// prints nothing.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Failure {
     pub(crate) code: u8,

@@ -27,8 +27,8 @@ enum CopyError {
     Write(io::Error),
 }
 
-/// Copies until the end of the input, or until `cancel` resolves while no input is ready. Calls `count` with the length of
-/// each write.
+/// Copies until the end of the input, or until `cancel` resolves while no input is ready. Calls `count` with the length
+/// of each write.
 async fn copy(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),

@@ -7,7 +7,8 @@
 //! The command opens no port: it shares the connections and the uplink of the node. Secrets and paths of files stay in
 //! the command.
 //!
-//! A message is the length of its header (4 bytes), the header in JSON, the length of its frame (4 bytes), and the frame.
+//! A message is the length of its header (4 bytes), the header in JSON, the length of its frame (4 bytes), and the
+//! frame.
 
 use std::collections::HashMap;
 use std::io;

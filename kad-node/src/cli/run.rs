@@ -69,8 +69,8 @@ pub(crate) struct Args {
     /// Print the status at this interval, for example 60s
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     report: Option<Duration>,
-    /// Serve metrics for Prometheus at http://ADDR/metrics; anyone who reaches the address can read them [default: that of
-    /// the config file]
+    /// Serve metrics for Prometheus at http://ADDR/metrics; anyone who reaches the address can read them [default: that
+    /// of the config file]
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     metrics: Option<SocketAddr>,
     /// Format of the log on standard error

@@ -10,7 +10,8 @@ pub(crate) fn catch_signal(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::usage(format!("signals cannot be caught: {error}")))
 }
 
-/// Catches SIGINT (Ctrl-C), SIGTERM (`kill`, `timeout`, a shutdown) and SIGHUP (a closed terminal) from its creation on.
+/// Catches SIGINT (Ctrl-C), SIGTERM (`kill`, `timeout`, a shutdown) and SIGHUP (a closed terminal) from its creation
+/// on.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,

@@ -154,7 +154,8 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Output, Vec<Node>, Str
     // The first node stays, since it is the bootstrap node of the others.
     let killed = (nodes.len() as f64 * args.kill).round() as usize;
     for node in nodes.drain(1..=killed) {
-        // The node stops sending before it is dropped, so that its peers are not notified. This returns false only without QUIC.
+        // The node stops sending before it is dropped, so that its peers are not notified. This returns false only
+        // without QUIC.
         let _ = node.blackhole();
     }
     print_step(&format!("{killed} nodes were killed without notice"));

@@ -61,7 +61,8 @@ pub(crate) struct Joiner<T: Transport> {
 }
 
 impl<T: Transport> Joiner<T> {
-    /// Joins, and joins again when necessary, until the node stops. `check` runs once, before the first bootstrap query.
+    /// Joins, and joins again when necessary, until the node stops. `check` runs once, before the first bootstrap
+    /// query.
     pub(crate) async fn run(
         self,
         mut check: Option<ReachabilityCheck<T::Address>>,

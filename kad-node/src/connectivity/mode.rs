@@ -1,8 +1,8 @@
 //! Server or client mode of this node: chosen by its operator, or by its reachability.
 //!
 //! A server is in the routing tables of others, answers them and stores their records, so they have to reach it. By
-//! default a node is a server while nodes that it has never contacted can reach it, and a client otherwise. The transport
-//! detects that (`kad_net::nat::reachability`), and this module passes it to the state machine.
+//! default a node is a server while nodes that it has never contacted can reach it, and a client otherwise. The
+//! transport detects that (`kad_net::nat::reachability`), and this module passes it to the state machine.
 
 use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;

@@ -47,7 +47,8 @@ pub(crate) struct PeerRecordPublisher<A> {
     pub(crate) engine: WeakDriverHandle<A>,
     /// Acknowledgements after which a write succeeds.
     pub(crate) quorum: usize,
-    /// The minimum interval between two writes; a change is delayed by a fifth of it. [`MIN_WRITE_INTERVAL`] except in tests.
+    /// The minimum interval between two writes; a change is delayed by a fifth of it. [`MIN_WRITE_INTERVAL`] except in
+    /// tests.
     pub(crate) min_interval: Duration,
 }
 

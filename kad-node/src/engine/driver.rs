@@ -7,8 +7,8 @@
 //!   timer ───────────►└────────┘◄──────────────────────────── completions ─────────────────────────┘
 //! ```
 //!
-//! Each turn handles a bounded batch of inputs, by priority: completions, the timer, commands, new requests of peers. So
-//! a request whose response has already arrived never times out. The driver awaits only its channels.
+//! Each turn handles a bounded batch of inputs, by priority: completions, the timer, commands, new requests of peers.
+//! So a request whose response has already arrived never times out. The driver awaits only its channels.
 
 mod effects;
 

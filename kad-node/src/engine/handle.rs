@@ -168,8 +168,8 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
         self.commands.upgrade().is_none_or(|sender| sender.is_closed())
     }
 
-    /// Runs a command, and returns its outcome. Dropping the future does not cancel the query at once: callers stop with
-    /// the node.
+    /// Runs a command, and returns its outcome. Dropping the future does not cancel the query at once: callers stop
+    /// with the node.
     pub(crate) async fn ask<T: Outcome<A>>(&self, command: Command<A>) -> Result<T, NodeError> {
         let (answer, outcome) = oneshot::channel();
         self.send(DriverCommand::Query { command, answer }).await?;

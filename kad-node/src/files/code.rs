@@ -1,7 +1,8 @@
 //! Erasure coding: Reed-Solomon parity over the chunks of a stripe.
 //!
-//! A stripe has up to [`ErasureCode::data`] data chunks and [`ErasureCode::parity`] parity chunks. Any [`ErasureCode::data`] of them restore
-//! the others. `docs/protocol.md` defines the code with a formula, and a test here compares the library with it.
+//! A stripe has up to [`ErasureCode::data`] data chunks and [`ErasureCode::parity`] parity chunks. Any
+//! [`ErasureCode::data`] of them restore the others. `docs/protocol.md` defines the code with a formula, and a test
+//! here compares the library with it.
 //!
 //! The library allocates tables of 8 MiB on first use and never frees them.
 //!

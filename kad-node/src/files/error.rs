@@ -196,8 +196,8 @@ pub enum GetFileError {
         /// Why it is invalid.
         source: IndexError,
     },
-    /// The file is larger than [`GetFileOptions::max_bytes`](super::GetFileOptions::max_bytes). Nothing was written, unless
-    /// the file is encrypted and exceeds the limit only with its last chunk.
+    /// The file is larger than [`GetFileOptions::max_bytes`](super::GetFileOptions::max_bytes). Nothing was written,
+    /// unless the file is encrypted and exceeds the limit only with its last chunk.
     #[error("the file has {bytes} bytes, more than the limit of {limit}")]
     TooLarge {
         /// Its size as given by the root. For an encrypted file, the bytes that it has at least.
@@ -206,7 +206,7 @@ pub enum GetFileError {
         limit: u64,
     },
     /// The file is larger than the free space on the disk. Nothing was written.
-    #[error("the file has {bytes} bytes, and there is room for {available} where it should go")]
+    #[error("the file has {bytes} bytes, but only {available} are free where it should go")]
     DiskFull {
         /// Its size in bytes, at least.
         bytes: u64,

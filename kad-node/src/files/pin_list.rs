@@ -20,6 +20,7 @@ pub const MAX_PINNED: usize = 4096;
 /// A larger list cannot be valid: the longest takes half of this.
 const MAX_BYTES: u64 = 2 << 20;
 
+/// Existing data directories have the list under this name.
 const FILE_NAME: &str = "kept.json";
 const VERSION: u32 = 1;
 

@@ -243,7 +243,8 @@ impl Chunker {
             ..Format::default()
         });
         let short_shape = short_shape.ok_or(PutFileError::MaxValueTooSmall { code: None })?;
-        // In a network of small values, an index node may not hold a stripe of a wide code. A single chunk needs neither.
+        // In a network of small values, an index node may not hold a stripe of a wide code. A single chunk needs
+        // neither.
         let long_shape = limits.shape(Format {
             code,
             commitment,

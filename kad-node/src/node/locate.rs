@@ -12,8 +12,8 @@ use crate::NodeError;
 pub struct NodeAddresses<A> {
     /// The node itself, if it answered during the lookup: it is in server mode and can be dialled there.
     pub contact: Option<Contact<A>>,
-    /// The newest peer record that the nodes nearest to its id hold. If it [has no addresses](PeerRecord::is_unreachable),
-    /// the node has announced that it stops.
+    /// The newest peer record that the nodes nearest to its id hold. If it [has no
+    /// addresses](PeerRecord::is_unreachable), the node has announced that it stops.
     pub peer_record: Option<PeerRecord<A>>,
     /// When the peer record expires.
     pub expires: Option<UnixTime>,

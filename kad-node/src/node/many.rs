@@ -107,12 +107,12 @@ impl<A: WireAddress> Node<A> {
     /// stop the others.
     ///
     /// A node that has just started first waits until it has [`joined`](Self::joined).
-    /// At most 16,384 values or 32 MiB are taken from the iterator at once. [`PutOptions::wait_for_all`] has no effect: all
-    /// holders are always awaited. The effort of each value is that of the whole query that stored it.
+    /// At most 16,384 values or 32 MiB are taken from the iterator at once. [`PutOptions::wait_for_all`] has no effect:
+    /// all holders are always awaited. The effort of each value is that of the whole query that stored it.
     ///
     /// # Errors
-    /// [`NodeError::LifetimeTooShort`] if the values are to be pinned and expire too soon for that; nothing is stored then.
-    /// [`NodeError::Stopped`]; values without an outcome may have been stored or not.
+    /// [`NodeError::LifetimeTooShort`] if the values are to be pinned and expire too soon for that; nothing is stored
+    /// then. [`NodeError::Stopped`]; values without an outcome may have been stored or not.
     ///
     /// # Cancel safety
     /// Dropping the future cancels the requests in flight. Values without an outcome may be stored by some nodes, and

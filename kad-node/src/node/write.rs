@@ -19,8 +19,8 @@ pub struct PutOptions {
     /// other nodes have them for half of it or more after this node has gone.
     pub ttl: Duration,
     /// Whether to pin the record: this node keeps a copy and republishes it before it expires. Default false. If it
-    /// cannot, the put fails with [`NodeError::StoreFull`] or [`NodeError::NotPinned`], even if other nodes have stored the
-    /// record. With a `ttl` below 10 s the put fails with [`NodeError::LifetimeTooShort`], and nothing is stored.
+    /// cannot, the put fails with [`NodeError::StoreFull`] or [`NodeError::NotPinned`], even if other nodes have stored
+    /// the record. With a `ttl` below 10 s the put fails with [`NodeError::LifetimeTooShort`], and nothing is stored.
     pub pin: bool,
     /// Acknowledgements that the put needs. Default 1, as small networks have few nodes; the result has their number.
     pub quorum: usize,

@@ -132,7 +132,7 @@ async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
     flip(&file, value);
 
     let last = node(&network, 4, open(), LONG_INTERVAL).await;
-    assert!(!holds(&nodes[0], &last, key).await, "it is served to nobody");
+    assert!(!holds(&nodes[0], &last, key).await, "the record is not served");
     until_discarded(&last, 1).await;
     let storage = last.stats().await.unwrap().storage;
     assert_eq!((storage.records, storage.failures), (0, 0), "{storage:?}");
@@ -156,7 +156,7 @@ async fn a_record_damaged_while_the_node_runs_is_discarded_when_requested() {
     let last = node(&network, 4, backend.clone(), SHORT_INTERVAL).await;
     let key = put(&nodes, &last, b"as it was put").await;
     observed::damage(&backend, key);
-    assert!(!holds(&nodes[0], &last, key).await, "it is served to nobody");
+    assert!(!holds(&nodes[0], &last, key).await, "the record is not served");
     until_discarded(&last, 1).await;
     until_held(&nodes[0], &last, key).await;
 }
@@ -205,7 +205,7 @@ async fn a_node_stops_when_its_store_panics() {
     nodes[0].put(b"value", options).await.unwrap();
     tokio::time::timeout(TIMEOUT, last.stopped())
         .await
-        .expect("whoever runs it learns that it has ended");
+        .expect("the application learns that the node has stopped");
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ async fn nodes(count: u8, malicious: u8) -> Vec<Node<SocketAddr>> {
     nodes_with(count, malicious, &malicious_rule()).await
 }
 
-/// The same where the last `faulty` nodes have another judge.
+/// The same where the last `faulty` nodes have another put rule.
 async fn nodes_with(count: u8, faulty: u8, put_rule: &PutRule) -> Vec<Node<SocketAddr>> {
     let network = Network::new(1, Conditions::default());
     let mut nodes = Vec::new();
@@ -290,7 +290,7 @@ async fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
     put("five").await.unwrap();
     put("six").await.unwrap();
     let (seq, _) = written(late.next().await);
-    assert!(seq > 4, "what it said it had is not told");
+    assert!(seq > 4, "versions that the caller has are not reported");
     assert_eq!(
         written(slow.next().await),
         (6, b"six".to_vec()),
@@ -298,7 +298,7 @@ async fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
     );
 
     nodes[7].shutdown().await.unwrap();
-    assert!(watch.next().await.is_none(), "there is nobody to ask any more");
+    assert!(watch.next().await.is_none(), "the node has stopped");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

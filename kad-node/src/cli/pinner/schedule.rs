@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use kad_core::Key;
 use kad_node::files::pin_list::PinnedFile;
 
-/// Interval between two checks of a complete file. A check only reads the node's own disk, from which records may have expired
-/// while the node was stopped. Files without space are retried at the same interval.
+/// Interval between two checks of a complete file. A check only reads the node's own disk, from which records may have
+/// expired while the node was stopped. Files without space are retried at the same interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// The retry delay after the first failure; it doubles up to [`BACKOFF_LIMIT`].

@@ -90,7 +90,8 @@ impl Entries {
         let mut batch = Vec::new();
         while batch.len() < MAX_BATCH {
             let counts = DialCounts::of(&self.dials, self.lookup);
-            // New addresses first, then hosts and holders with few failures, near holders, and addresses that many name.
+            // New addresses first, then hosts and holders with few failures, near holders, and addresses that many
+            // name.
             let rank = |position: usize, holder: SocketAddr, to: SocketAddr| {
                 let (history, votes) = (counts.rank(now, holder, to)?, Reverse(*votes.get(&to)?));
                 Some(((history, position, votes, self.order.hash_one(to)), holder, to))

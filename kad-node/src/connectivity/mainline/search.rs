@@ -8,8 +8,8 @@
 //! | joined, server mode | store the peer record; about 20 servers look up, dial unknown entries, and announce | poll, while it is not proven reachable |
 //! | joined, client mode | nothing | nothing |
 //!
-//! A poll asks the nearest holders for new entries and dials them. A newcomer behind a NAT has dialled this node before it
-//! announced itself, so its NAT admits that dial: the two punch a hole without any relay.
+//! A poll asks the nearest holders for new entries and dials them. A newcomer behind a NAT has dialled this node before
+//! it announced itself, so its NAT admits that dial: the two punch a hole without any relay.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -60,8 +60,8 @@ const MODE_SWITCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Batches of dials after a lookup. The rest of the limit is for entries that polls find.
 const MAX_BATCHES: usize = 3;
 
-/// The nearest nodes of a lookup that each poll asks (K of BEP 5). A newcomer's lookup may reach only some of them: with
-/// one holder for each poll, 9 of 80 pairs behind NATs needed more than 20 s, and 2 did not meet within 30 s.
+/// The nearest nodes of a lookup that each poll asks (K of BEP 5). A newcomer's lookup may reach only some of them:
+/// with one holder for each poll, 9 of 80 pairs behind NATs needed more than 20 s, and 2 did not meet within 30 s.
 const POLLED_HOLDERS: usize = 8;
 
 /// Servers that announce themselves in a round, however large the network is.
@@ -373,8 +373,8 @@ impl<A: WireAddress> Search<A> {
         !batch.is_empty()
     }
 
-    /// Dials an address, and returns whether a member is there. A server becomes a contact, through which a node without
-    /// contacts joins.
+    /// Dials an address, and returns whether a member is there. A server becomes a contact, through which a node
+    /// without contacts joins.
     async fn dial(&self, address: SocketAddr, expected: Option<NodeId>) -> bool {
         let id = match identify_at(&*self.transport, &address.into()).await {
             Ok(contact) if expected.is_none_or(|expected| expected == contact.id) => contact.id,
