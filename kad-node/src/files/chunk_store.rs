@@ -114,7 +114,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
     }
 }
 
-/// [`ChunkStore::put`] with up to [`ATTEMPTS`] attempts, if the error is transient.
+/// [`ChunkStore::put`] with up to [`CHUNK_ATTEMPTS`] attempts, if the error is transient.
 pub(super) async fn put_with_retries<C: ChunkStore>(
     chunks: &C,
     content: Content,
@@ -127,8 +127,8 @@ pub(super) async fn put_with_retries<C: ChunkStore>(
         .await
 }
 
-/// [`ChunkStore::get`] with up to [`ATTEMPTS`] attempts, if the error is transient. If `must_exist`, as for a value
-/// that a tree names, `None` is retried too.
+/// [`ChunkStore::get`] with up to [`CHUNK_ATTEMPTS`] attempts, if the error is transient. If `must_exist`, as for a
+/// value that a tree names, `None` is retried too.
 pub(super) async fn get_with_retries(
     chunks: &impl ChunkStore,
     key: Key,

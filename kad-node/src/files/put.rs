@@ -19,9 +19,10 @@ use crate::{PutOptions, Stored};
 impl<A: WireAddress> Files<'_, A> {
     /// Stores all bytes of `reader` as one file. The length need not be known, so pipes work too.
     ///
-    /// [`PutOptions::quorum`] holders must acknowledge each record, within [`ATTEMPTS`](super::ATTEMPTS) attempts. The
-    /// root is stored last, so a returned key always names a complete file. `progress` is called after each record and
-    /// must not block.
+    /// [`PutOptions::quorum`] holders must acknowledge each record, within [`CHUNK_ATTEMPTS`](super::CHUNK_ATTEMPTS)
+    /// attempts. The root is stored last, so a returned key always names a complete file.
+    ///
+    /// `progress` is called after each record and must not block.
     ///
     /// The same content gives the same key, unless it is encrypted: each call generates a new secret.
     ///
