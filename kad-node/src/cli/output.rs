@@ -176,8 +176,8 @@ fn exit_status(signal: SignalKind) -> u8 {
     EXIT_SIGNAL_BASE + u8::try_from(signal.as_raw_value()).unwrap_or_default()
 }
 
-/// The error of a command: an exit status, and a message that says what was wrong and what to do. An empty message prints
-/// nothing.
+/// The error of a command: an exit status, and a message that says what was wrong and what to do. An empty message
+/// prints nothing.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
@@ -254,11 +254,8 @@ impl From<NodeError> for Failure {
             NodeError::QuorumNotMet { acknowledged: 0, .. } => {
                 Self::new("no node acknowledged the record; try again")
             }
-            NodeError::QuorumNotMet {
-                acknowledged,
-                quorum: wanted,
-            } => Self::new(format!(
-                "{acknowledged} of the {wanted} nodes of the quorum acknowledged the record, and store it until it \
+            NodeError::QuorumNotMet { acknowledged, quorum } => Self::new(format!(
+                "{acknowledged} of the {quorum} nodes of the quorum acknowledged the record, and store it until it \
                  expires; try again, or lower --quorum"
             )),
             NodeError::HoldersFailed { .. } => Self::new(error).with_hint("try again later, or add nodes"),

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use kad_core::{Key, UnixTime};
-use kad_node::files::holdings::OfflinePins;
-use kad_node::files::pinned::{MAX_PINNED, PinListError};
+use kad_node::files::pin_list::{MAX_PINNED, PinListError};
+use kad_node::files::pins::OfflinePins;
 
 use super::arguments::NetworkArgs;
 use super::control::{ControlClient, NodeArgs, Request};
@@ -87,6 +87,6 @@ pub(crate) async fn remove(args: RemoveArgs) -> CommandResult {
     if let Ok(mut node) = ControlClient::connect(&data).await {
         return node.request(Request::Unpin(key.to_string())).await;
     }
-    let mut holdings = OfflinePins::open(&data, &settings.network, &settings.parameters)?;
-    list::unpinned(key, holdings.unpin(key, UnixTime::system())?)
+    let mut pins = OfflinePins::open(&data, &settings.network, &settings.parameters)?;
+    list::unpinned(key, pins.unpin(key, UnixTime::system())?)
 }

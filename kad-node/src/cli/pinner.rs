@@ -9,8 +9,8 @@ use std::time::Instant;
 use futures::stream::{self, StreamExt as _};
 use kad_core::{Key, UnixTime};
 use kad_node::Node;
-use kad_node::files::holdings::Unpinned;
-use kad_node::files::pinned::{PinList, PinListError, PinnedFile};
+use kad_node::files::pin_list::{PinList, PinListError, PinnedFile};
+use kad_node::files::pins::Unpinned;
 use kad_node::files::{FetchedFile, GetFileError, GetFileOptions};
 use serde_json::json;
 use tokio::sync::Notify;
@@ -54,8 +54,8 @@ impl Pinner {
     /// Unpins a file or record. `None` if it is not pinned.
     pub(crate) async fn remove(&self, key: Key) -> Result<Option<Unpinned>, Failure> {
         let was_listed = self.files().remove(key)?;
-        let wanted = self.files().keys();
-        let removed = self.node.files().unpin(key, wanted).await?;
+        let roots = self.files().keys();
+        let removed = self.node.files().unpin(key, roots).await?;
         Ok(removed.or_else(|| was_listed.then(Unpinned::default)))
     }
 

@@ -13,7 +13,7 @@ mod schedule;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kad_core::{Command, Keypair, MutableVersion, Record, Rules, Verdict, outcome};
+use kad_core::{Command, Keypair, MutableVersion, Record, Rules, UnixTime, Verdict, outcome};
 use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::peer_record::PeerRecord;
@@ -22,7 +22,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::schedule::Schedule;
-use crate::clock::unix_now;
 use crate::connectivity::mode::Reachability;
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::JoinState;
@@ -48,7 +47,8 @@ pub(crate) struct PeerRecordPublisher<A> {
     pub(crate) engine: WeakDriverHandle<A>,
     /// Acknowledgements after which a write succeeds.
     pub(crate) quorum: usize,
-    /// The minimum interval between two writes; a change is delayed by a fifth of it. [`MIN_WRITE_INTERVAL`] except in tests.
+    /// The minimum interval between two writes; a change is delayed by a fifth of it. [`MIN_WRITE_INTERVAL`] except in
+    /// tests.
     pub(crate) min_interval: Duration,
 }
 
@@ -170,7 +170,7 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
 
     async fn store(&self, peer_record: &PeerRecord<A>, seq: u64) -> Result<(), PublishError> {
         let value = peer_record.encode()?;
-        let issued = unix_now();
+        let issued = UnixTime::system();
         let version = MutableVersion {
             salt: b"",
             seq,

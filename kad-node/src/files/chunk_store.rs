@@ -9,7 +9,6 @@ use kad_net::WireAddress;
 use tracing::Instrument as _;
 
 use super::CHUNK_ATTEMPTS;
-use crate::clock::unix_now;
 use crate::storage::{blocking, slot};
 use crate::{Node, NodeError, PutOptions, Stored, Value};
 
@@ -29,12 +28,12 @@ pub(super) trait ChunkStore: Sync {
     /// Finds a value, as [`Node::get`] does.
     fn get(&self, key: Key) -> impl Future<Output = Result<Option<Value>, NodeError>> + Send;
 
-    /// Whether a value has fewer than `wanted` replicas, and fewer than the network could hold.
+    /// Whether a value has fewer than `min_replicas` replicas, and fewer than the network could hold.
     fn is_under_replicated(
         &self,
         content: Content,
         value: &Bytes,
-        wanted: usize,
+        min_replicas: usize,
     ) -> impl Future<Output = Result<bool, NodeError>> + Send;
 
     /// Whether this node has pinned the value with this key.
@@ -61,7 +60,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         options: PutOptions,
     ) -> Result<Stored<A>, NodeError> {
         let quorum = options.quorum.min(content.replicas().of(self.inner.k));
-        let now = unix_now();
+        let now = UnixTime::system();
         let record = Record::with_content(content, value, now + options.ttl, self.rules(), now)?;
         self.store(record, options.quorum(quorum)).await
     }
@@ -74,15 +73,15 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         &self,
         content: Content,
         value: &Bytes,
-        wanted: usize,
+        min_replicas: usize,
     ) -> Result<bool, NodeError> {
-        let now = unix_now();
+        let now = UnixTime::system();
         let record = Record::with_content(content, value, now + Duration::from_secs(1), self.rules(), now)?;
         let (key, digest) = (record.key(), record.digest());
         let holders = self.holders(key, Kind::Immutable).await?;
         // A holder of another record under this key is not a holder of the value.
         let held = holders.iter().filter(|holder| holder.digest == digest).count();
-        if held >= wanted {
+        if held >= min_replicas {
             return Ok(false);
         }
         // A small network has no other nodes that could hold it.
@@ -108,14 +107,14 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         ttl: Duration,
         expires: UnixTime,
     ) -> Result<(), NodeError> {
-        let now = unix_now();
+        let now = UnixTime::system();
         let record = Record::with_content(content, value, expires.max(now + ttl), self.rules(), now)?;
         let half = Duration::from_secs(expires.secs_since(now)).min(ttl) / 2;
         self.pin_record(record, now + half).await
     }
 }
 
-/// [`ChunkStore::put`] with up to [`ATTEMPTS`] attempts, if the error is transient.
+/// [`ChunkStore::put`] with up to [`CHUNK_ATTEMPTS`] attempts, if the error is transient.
 pub(super) async fn put_with_retries<C: ChunkStore>(
     chunks: &C,
     content: Content,
@@ -128,8 +127,8 @@ pub(super) async fn put_with_retries<C: ChunkStore>(
         .await
 }
 
-/// [`ChunkStore::get`] with up to [`ATTEMPTS`] attempts, if the error is transient. If `must_exist`, as for a value
-/// that a tree names, `None` is retried too.
+/// [`ChunkStore::get`] with up to [`CHUNK_ATTEMPTS`] attempts, if the error is transient. If `must_exist`, as for a
+/// value that a tree names, `None` is retried too.
 pub(super) async fn get_with_retries(
     chunks: &impl ChunkStore,
     key: Key,

@@ -1,46 +1,19 @@
 //! Sends the requests of other programs through a node.
 
 use bytes::Bytes;
-use kad_core::{Contact, Failure, NodeId, Rejection, Request, Response};
+use kad_core::{Contact, NodeId, Rejection, Request, Response, UnixTime};
 use kad_net::wire::Codec;
-use kad_net::{Answer, TransportError, WireAddress};
+use kad_net::{Answer, WireAddress};
 use tokio::sync::oneshot;
 use tokio::time::{Duration, Instant, timeout};
 
 use super::Node;
-use crate::clock::unix_now;
+use super::dyn_transport::ProxyError;
 use crate::engine::driver::DriverCommand;
 use crate::error::NodeError;
 
 /// Timeout for asking a node whether it accepts records, which it may have to find out from its disk.
 const STORE_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Why a request of [`Node::proxy_request`] has no answer.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{reason}")]
-pub struct ProxyError {
-    /// The kind of failure.
-    pub failure: Failure,
-    /// The error of the transport or of the codec.
-    pub reason: String,
-}
-
-impl ProxyError {
-    /// A failure that says nothing about the peer.
-    #[must_use]
-    pub fn local(reason: impl ToString) -> Self {
-        Self {
-            failure: Failure::Local,
-            reason: reason.to_string(),
-        }
-    }
-}
-
-impl TransportError for ProxyError {
-    fn failure(&self) -> Failure {
-        self.failure
-    }
-}
 
 impl<A: WireAddress> Node<A> {
     /// Sends a DHT request of a trusted client over the connections of this node, so that programs on one machine share
@@ -59,7 +32,7 @@ impl<A: WireAddress> Node<A> {
         frame: Bytes,
         progress: &(dyn Fn(bool) + Sync),
     ) -> Result<Answer, ProxyError> {
-        let decoded = self.codec().decode_request(unix_now(), frame);
+        let decoded = self.codec().decode_request(UnixTime::system(), frame);
         let request = decoded.map_err(ProxyError::local)?.request;
         match to.id == self.id() {
             true => self.answer(from, request).await,
@@ -78,8 +51,8 @@ impl<A: WireAddress> Node<A> {
             .map_err(|_| NodeError::Peer(format!("no answer in {} seconds", STORE_PROBE_TIMEOUT.as_secs())))?
             .map_err(|error| NodeError::Peer(error.reason))?;
         let codec = self.codec();
-        match codec.decode_response::<A>(unix_now(), answer.frame, &request) {
-            Ok(Response::Rejected(why)) => Ok(Some(why)),
+        match codec.decode_response::<A>(UnixTime::system(), answer.frame, &request) {
+            Ok(Response::Rejected(reason)) => Ok(Some(reason)),
             Ok(_) => Ok(None),
             Err(error) => Err(NodeError::Peer(error.to_string())),
         }
@@ -93,8 +66,11 @@ impl<A: WireAddress> Node<A> {
         request: &Request,
         progress: &(dyn Fn(bool) + Sync),
     ) -> Result<Answer, ProxyError> {
-        let frame = self.codec().encode_request(unix_now(), self.is_client(), request);
-        (self.inner.transport.request)(to, frame.map_err(ProxyError::local)?, progress).await
+        let frame = self
+            .codec()
+            .encode_request(UnixTime::system(), self.is_client(), request);
+        let frame = frame.map_err(ProxyError::local)?;
+        self.inner.transport.send_request(to, frame, progress).await
     }
 
     /// Answers a request of a client on this machine.
@@ -109,7 +85,7 @@ impl<A: WireAddress> Node<A> {
         let response = response
             .await
             .map_err(|_| ProxyError::local(NodeError::Stopped))?;
-        let frame = self.codec().encode_response(unix_now(), &response);
+        let frame = self.codec().encode_response(UnixTime::system(), &response);
         Ok(Answer {
             frame: frame.map_err(ProxyError::local)?,
             reused: true,

@@ -1,12 +1,13 @@
 //! Storing and reading values and provider announcements.
 
 use kad_core::record::immutable_key;
-use kad_core::{Command, Content, Holder, Key, Keypair, Kind, NodeId, QueryStats, Read, Record, outcome};
+use kad_core::{
+    Command, Content, Holder, Key, Keypair, Kind, NodeId, QueryStats, Read, Record, UnixTime, outcome,
+};
 use kad_net::wire::announcement::split_address;
 
 use super::announcer::Announcer;
 use super::{Node, Provider, PutOptions, Stored, Value};
-use crate::clock::unix_now;
 use crate::{NodeError, Refusal};
 
 /// The key of a topic, to [announce](Node::provide) a service and to find its [providers](Node::providers) by name. It
@@ -23,7 +24,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Record`] if the value is too large or the lifetime too long, [`NodeError::Denied`] if the deny list
     /// or the validator of this node refuses it, [`NodeError::QuorumNotMet`], [`NodeError::Query`].
     pub async fn put(&self, value: impl AsRef<[u8]>, options: PutOptions) -> Result<Stored<A>, NodeError> {
-        let now = unix_now();
+        let now = UnixTime::system();
         let record = Record::immutable(value.as_ref(), now + options.ttl, &self.inner.rules, now)?;
         self.store(record, options).await
     }
@@ -67,13 +68,13 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.store(record, PutOptions::default().pin(true)).await
     }
 
-    /// Providers of the content that a key names: at least `wanted` different ones if there are enough, chosen at
+    /// Providers of the content that a key names: at least `count` different ones if there are enough, chosen at
     /// random.
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
-    pub async fn providers(&self, key: Key, wanted: usize) -> Result<Vec<Provider<A>>, NodeError> {
-        let (found, _) = self.find(key, Kind::Provider, Read::Providers(wanted)).await?;
+    pub async fn providers(&self, key: Key, count: usize) -> Result<Vec<Provider<A>>, NodeError> {
+        let (found, _) = self.find(key, Kind::Provider, Read::Providers(count)).await?;
         let provider = |record: Record| {
             let public_key = record.author()?;
             let (address, payload) = split_address(&record.value(), self.inner.scope);

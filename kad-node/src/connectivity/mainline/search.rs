@@ -8,8 +8,8 @@
 //! | joined, server mode | store the peer record; about 20 servers look up, dial unknown entries, and announce | poll, while it is not proven reachable |
 //! | joined, client mode | nothing | nothing |
 //!
-//! A poll asks the nearest holders for new entries and dials them. A newcomer behind a NAT has dialled this node before it
-//! announced itself, so its NAT admits that dial: the two punch a hole without any relay.
+//! A poll asks the nearest holders for new entries and dials them. A newcomer behind a NAT has dialled this node before
+//! it announced itself, so its NAT admits that dial: the two punch a hole without any relay.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use kad_core::mainline::{Answer, Client, Id, Item};
-use kad_core::{Contact, Keypair, NodeId, PublicKey};
+use kad_core::{Contact, Keypair, NodeId, PublicKey, UnixTime};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::nat::observation::Family;
 use kad_net::peer_record::PeerRecord;
@@ -30,7 +30,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::dht::Dht;
 use super::entries::Entries;
 use super::rendezvous::Rendezvous;
-use crate::clock::unix_now;
 use crate::connectivity::backoff::Backoff;
 use crate::connectivity::join::partition::{merge_partitions, random_below};
 use crate::connectivity::mode::{Mode, ModePolicy};
@@ -61,8 +60,8 @@ const MODE_SWITCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Batches of dials after a lookup. The rest of the limit is for entries that polls find.
 const MAX_BATCHES: usize = 3;
 
-/// The nearest nodes of a lookup that each poll asks (K of BEP 5). A newcomer's lookup may reach only some of them: with
-/// one holder for each poll, 9 of 80 pairs behind NATs needed more than 20 s, and 2 did not meet within 30 s.
+/// The nearest nodes of a lookup that each poll asks (K of BEP 5). A newcomer's lookup may reach only some of them:
+/// with one holder for each poll, 9 of 80 pairs behind NATs needed more than 20 s, and 2 did not meet within 30 s.
 const POLLED_HOLDERS: usize = 8;
 
 /// Servers that announce themselves in a round, however large the network is.
@@ -232,7 +231,7 @@ impl<A: WireAddress> Search<A> {
 
     /// Looks up the info hashes, and replaces the entries.
     async fn look_up(&self, state: &mut RoundState, families: &[Family]) -> Result<(), JoinError> {
-        let hashes = self.rendezvous.info_hashes(unix_now());
+        let hashes = self.rendezvous.info_hashes(UnixTime::system());
         let look_up = async |family, hash| {
             let answers = self
                 .dht
@@ -374,14 +373,14 @@ impl<A: WireAddress> Search<A> {
         !batch.is_empty()
     }
 
-    /// Dials an address, and returns whether a member is there. A server becomes a contact, through which a node without
-    /// contacts joins.
+    /// Dials an address, and returns whether a member is there. A server becomes a contact, through which a node
+    /// without contacts joins.
     async fn dial(&self, address: SocketAddr, expected: Option<NodeId>) -> bool {
         let id = match identify_at(&*self.transport, &address.into()).await {
             Ok(contact) if expected.is_none_or(|expected| expected == contact.id) => contact.id,
             Ok(_) => return false,
-            Err(why) => {
-                tracing::debug!(%address, why, "no member is at an address from the Mainline DHT");
+            Err(error) => {
+                tracing::debug!(%address, error, "no member is at an address from the Mainline DHT");
                 return false;
             }
         };
@@ -466,7 +465,7 @@ impl<A: WireAddress> Search<A> {
         let answers = lookups.iter().flatten();
         let newest = answers.filter_map(|answer| answer.item.as_ref()?.seq()).max();
         let seq = newest.map_or(0, |seq| seq.saturating_add(1));
-        let seq = seq.max(unix_now().as_secs().cast_signed());
+        let seq = seq.max(UnixTime::system().as_secs().cast_signed());
         Item::signed(keypair, &self.rendezvous.salt(), seq, &record.encode().ok()?).ok()
     }
 
