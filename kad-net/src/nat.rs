@@ -3,7 +3,7 @@
 //! # How a node behind a NAT is reached
 //!
 //! Node B is behind a NAT, and node A knows only its id. R is any node in server mode. Words in capitals are
-//! [messages](crate::wire::reach).
+//! [messages](crate::wire::nat).
 //!
 //! **B prepares**, from its start on. Its [`agent`] takes these steps:
 //!
@@ -35,6 +35,7 @@
 
 pub mod agent;
 pub mod candidates;
+mod config;
 pub mod contacted;
 pub mod coordinator;
 pub mod dial_back;
@@ -48,6 +49,8 @@ pub(crate) mod rate_limit;
 pub mod reachability;
 pub mod relay;
 pub mod reservations;
+
+pub use self::config::NatConfig;
 
 #[cfg(test)]
 mod tests;

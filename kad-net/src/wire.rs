@@ -2,7 +2,7 @@
 //! module adds the messages about NAT traversal, the peer record, and the address in a provider record.
 
 pub mod announcement;
+pub mod nat;
 pub mod peer_record;
-pub mod reach;
 
 pub use kad_core::wire::*;

@@ -31,7 +31,7 @@ use super::reachability::{CheckRequest, Mode, ModePolicy, ProbeProgress, Reachab
 use super::relay::Relay;
 use super::reservations::Reservations;
 use crate::wire::Scope;
-use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
+use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 
 /// The configuration of an [`Agent`].
 #[derive(Debug, Clone)]

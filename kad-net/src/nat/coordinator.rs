@@ -11,7 +11,7 @@
 use kad_core::{Duration, Instant, NodeId};
 
 use super::rate_limit::RateLimiter;
-use crate::wire::reach::NatRefusal;
+use crate::wire::nat::NatRefusal;
 
 /// Introductions within [`PAIR_INTERVAL`]; more are refused. Fewer than the relay's sessions.
 const MAX_INTRODUCTIONS: usize = 120;

@@ -22,7 +22,7 @@ use super::keyed_rng::KeyedRng;
 use super::prefix::{Family, host, subnet};
 use super::rate_limit::{RateLimiter, TargetLimiter};
 use crate::wire::Scope;
-use crate::wire::reach::NatRefusal;
+use crate::wire::nat::NatRefusal;
 
 /// Size of a probe: its type and the nonce.
 const PROBE_BYTES: usize = 1 + 16;

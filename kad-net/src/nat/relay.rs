@@ -22,8 +22,8 @@ pub use self::config::RelayConfig;
 use super::keyed_rng::KeyedRng;
 use super::prefix::canonical;
 use super::rate_limit::RateLimiter;
-pub use crate::wire::reach::CircuitId;
-use crate::wire::reach::NatRefusal;
+pub use crate::wire::nat::CircuitId;
+use crate::wire::nat::NatRefusal;
 
 /// Upper limit of reservations for any configuration, as each keeps a connection open.
 const MAX_RESERVATIONS: usize = 1024;

@@ -11,7 +11,6 @@
 
 pub(crate) mod circuits;
 mod client;
-mod config;
 mod report;
 pub(crate) mod service;
 
@@ -20,10 +19,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{Notify, watch};
 
-pub use self::config::NatConfig;
 pub use self::report::NetworkReport;
 
 use crate::mutex::Mutex;
+pub use crate::nat::NatConfig;
 use crate::nat::agent::LocalNetwork;
 use crate::nat::reachability::Mode;
 use crate::wire::Scope;

@@ -3,9 +3,9 @@
 
 mod hostile;
 mod messages;
+mod nat;
 mod network;
 mod oracle;
-mod reach;
 mod reading;
 mod refusals;
 mod round_trip;

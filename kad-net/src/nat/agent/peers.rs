@@ -17,7 +17,7 @@ use super::{Action, Agent, Connection, NoAnswer};
 use crate::nat::observation::Family;
 use crate::nat::reachability::Mode;
 use crate::wire::Scope;
-use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
+use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 
 /// Peers that were asked. Full: an inbound one is replaced by a dialled one; otherwise no other is asked.
 const MAX_ASKED: usize = 64;

@@ -5,7 +5,7 @@ use kad_core::{Instant, NodeId};
 use super::{Action, Agent, Connection, Event};
 use crate::nat::reachability::Mode;
 use crate::nat::relay::{CircuitId, ClosedSession, Relay};
-use crate::wire::reach::{CircuitLimits, NatRefusal, NatRequest, NatResponse};
+use crate::wire::nat::{CircuitLimits, NatRefusal, NatRequest, NatResponse};
 
 impl Agent {
     pub(super) fn answer_as_relay(

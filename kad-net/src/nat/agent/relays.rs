@@ -4,7 +4,7 @@ use kad_core::{Instant, NodeId};
 
 use super::{Action, Agent, NoAnswer};
 use crate::nat::reservations::Request;
-use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
+use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 
 /// Consecutive lost refreshes after which a reservation counts as lost.
 const MAX_MISSED: u32 = 2;

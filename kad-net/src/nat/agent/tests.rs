@@ -64,7 +64,7 @@ impl Node {
                 NatRequest::Refresh => NatResponse::Refreshed { observed },
                 NatRequest::Reserve => NatResponse::Reserved {
                     lifetime: Duration::from_secs(3600),
-                    limits: crate::wire::reach::CircuitLimits::of(&Default::default()),
+                    limits: crate::wire::nat::CircuitLimits::of(&Default::default()),
                 },
                 _ => NatResponse::Done,
             };

@@ -2,7 +2,7 @@
 
 use kad_core::Duration;
 
-use crate::wire::reach::CircuitLimits;
+use crate::wire::nat::CircuitLimits;
 
 /// Limits on relaying for others. Values as in libp2p's Circuit Relay v2, but sessions of 8 MiB and 15 minutes instead
 /// of 128 KiB and two minutes, so that interactive use is possible. libp2p has no limits on rates.

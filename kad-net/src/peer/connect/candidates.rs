@@ -13,7 +13,7 @@ use crate::peer::reachability::circuits::Circuit;
 use crate::peer::session::accept::reset;
 use crate::quic::error::code;
 use crate::quic::rpc::STREAM_NAT;
-use crate::wire::reach::{MAX_NAT_FRAME, NatRefusal, NatRequest, NatResponse};
+use crate::wire::nat::{MAX_NAT_FRAME, NatRefusal, NatRequest, NatResponse};
 
 /// Timeout of the exchange: a few round trips.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use kad_core::Contact;
 use crate::peer::reachability::circuits::RelayError;
 use crate::quic::address::QuicAddress;
 use crate::quic::error::QuicError;
-use crate::wire::reach::NatRefusal;
+use crate::wire::nat::NatRefusal;
 
 /// Why one attempt failed. The texts are parts of a sentence about the peer.
 #[derive(Debug, thiserror::Error)]

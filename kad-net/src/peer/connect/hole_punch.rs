@@ -27,7 +27,7 @@ use crate::peer::sideband::{Packet, PunchEvent, PunchKey, PunchReceiver, Side};
 
 use crate::quic::error::{QuicError, code};
 use crate::wire::Scope;
-use crate::wire::reach::NatRefusal;
+use crate::wire::nat::NatRefusal;
 
 /// Label for the key of hole-punching packets, which is exported from the relayed connection (RFC 9846, section 7.5).
 /// The session id is the context.

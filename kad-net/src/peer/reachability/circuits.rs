@@ -22,7 +22,7 @@ use crate::quic::address::QuicAddress;
 use crate::quic::dial;
 use crate::quic::error::QuicError;
 use crate::quic::pool::ConnectionGuard;
-use crate::wire::reach::{CircuitLimits, NatRefusal, NatRequest, NatResponse};
+use crate::wire::nat::{CircuitLimits, NatRefusal, NatRequest, NatResponse};
 
 /// Closed circuits of which the relay is not notified yet. Full: it is not notified, and they time out there.
 const MAX_CLOSING: usize = 64;

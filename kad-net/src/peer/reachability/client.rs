@@ -11,7 +11,7 @@ use crate::quic::error::{QuicError, code};
 use crate::quic::pool::ConnectionGuard;
 use crate::quic::rpc::{self, STREAM_NAT};
 use crate::wire::Scope;
-use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
+use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 
 /// Timeout of a request: a round trip, and lost packets.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

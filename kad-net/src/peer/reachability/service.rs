@@ -36,7 +36,7 @@ use crate::quic::pool::{ConnectionGuard, PooledConnection};
 use crate::quic::state::Request;
 use crate::quic::tasks::TaskToken;
 use crate::wire::Scope;
-use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
+use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 
 /// Pending requests of this node, mostly about closed circuits. Full: further ones count as not answered.
 const MAX_PENDING_REQUESTS: usize = 512;

@@ -33,7 +33,7 @@ use crate::quic::socket::{self, DemuxSocket};
 use crate::quic::tasks::TaskTracker;
 use crate::quic::{QuicConfig, QuicTransport, dial};
 use crate::wire::Scope;
-use crate::wire::reach::{NatRequest, NatResponse};
+use crate::wire::nat::{NatRequest, NatResponse};
 use crate::{Transport, WireAddress};
 
 /// Long enough for a busy machine, and for checks that are seconds apart.

@@ -12,7 +12,7 @@ use crate::peer::reachability::client::{REQUEST_TIMEOUT, ask};
 use crate::peer::sideband::Side;
 use crate::quic::pool::ConnectionGuard;
 use crate::quic::state::Request;
-use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
+use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 
 impl Service {
     /// Handles a request. It is refused if the address of the peer has changed, as packets to third parties may depend

@@ -8,7 +8,7 @@ use crate::nat::reachability::Mode;
 use crate::peer::sideband::Packet;
 use crate::quic::rpc;
 use crate::quic::rpc::STREAM_NAT;
-use crate::wire::reach::{CircuitLimits, NatRefusal};
+use crate::wire::nat::{CircuitLimits, NatRefusal};
 
 const fn refused(why: NatRefusal) -> Result<NatResponse, NoAnswer> {
     Err(NoAnswer::Refused(why))

@@ -4,7 +4,7 @@ use super::*;
 use crate::nat::relay::RelayConfig;
 use crate::peer::reachability::circuits::RelayError;
 use crate::peer::sideband::Side;
-use crate::wire::reach::NatRefusal;
+use crate::wire::nat::NatRefusal;
 
 /// A relay, and two clients that have a reservation there.
 async fn relay_and_clients(first: u8, relay: RelayConfig) -> [Arc<QuicTransport>; 3] {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::nat::reachability::Mode;
-use crate::wire::reach::NatRefusal;
+use crate::wire::nat::NatRefusal;
 
 #[tokio::test]
 async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {

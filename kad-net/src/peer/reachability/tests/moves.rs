@@ -8,7 +8,7 @@ use tokio::net::UdpSocket;
 use super::*;
 use crate::Reply;
 
-use crate::wire::reach::NatRefusal;
+use crate::wire::nat::NatRefusal;
 
 /// What an on-path attacker does with the QUIC packets of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

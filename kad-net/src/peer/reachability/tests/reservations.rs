@@ -1,7 +1,7 @@
 //! Reservations at relays: requested, refreshed, lost and replaced.
 
 use super::*;
-use crate::wire::reach::{CircuitLimits, NatRefusal};
+use crate::wire::nat::{CircuitLimits, NatRefusal};
 
 /// A client of all these servers.
 async fn client_of(n: u8, servers: &[Arc<QuicTransport>]) -> Arc<QuicTransport> {

@@ -9,7 +9,7 @@ use kad_net::nat::model::PORT;
 use kad_net::nat::observation::Family;
 use kad_net::nat::punch;
 use kad_net::nat::relay::{CircuitId, RelayStats};
-use kad_net::wire::reach::{NatRequest, NatResponse};
+use kad_net::wire::nat::{NatRequest, NatResponse};
 
 use super::World;
 use super::words::Word;

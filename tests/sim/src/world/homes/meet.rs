@@ -13,7 +13,7 @@ use kad_net::nat::agent::NoAnswer;
 use kad_net::nat::model::PORT;
 use kad_net::nat::punch::{Dialler, Event};
 use kad_net::nat::relay::CircuitId;
-use kad_net::wire::reach::{NatRequest, NatResponse};
+use kad_net::wire::nat::{NatRequest, NatResponse};
 
 use super::World;
 use super::agent::For;

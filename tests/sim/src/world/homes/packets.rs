@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use kad_net::nat::agent::{Event, NoAnswer};
 use kad_net::nat::model::PORT;
-use kad_net::wire::reach::NatResponse;
+use kad_net::wire::nat::NatResponse;
 
 use super::words::Word;
 use crate::nat::{host, number};

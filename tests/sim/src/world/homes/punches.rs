@@ -6,7 +6,7 @@ use kad_core::{Duration, Instant};
 use kad_net::nat::candidates::{Candidate, CandidateKind, PeerPair as Encounter};
 use kad_net::nat::observation::Family;
 use kad_net::nat::punch::{Action, DIAL_RTT, Dialler, Event, HolePunch, PunchConfig};
-use kad_net::wire::reach::NatRequest;
+use kad_net::wire::nat::NatRequest;
 
 use super::agent::For;
 use super::meet::Errand;

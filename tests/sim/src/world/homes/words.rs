@@ -1,7 +1,7 @@
 //! Packets between nodes behind NATs.
 
 use kad_net::nat::relay::CircuitId;
-use kad_net::wire::reach::{NatRequest, NatResponse};
+use kad_net::wire::nat::{NatRequest, NatResponse};
 
 /// One message over a connection, or one raw packet.
 #[derive(Debug)]

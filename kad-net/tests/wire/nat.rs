@@ -10,7 +10,7 @@ use kad_net::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
 use kad_net::nat::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES};
 use kad_net::nat::observation::NatMapping;
 use kad_net::nat::relay::{CircuitId, RelayConfig};
-use kad_net::wire::reach::{CircuitLimits, LONGEST_WAIT, MAX_NAT_FRAME, NatRefusal, NatRequest, NatResponse};
+use kad_net::wire::nat::{CircuitLimits, LONGEST_WAIT, MAX_NAT_FRAME, NatRefusal, NatRequest, NatResponse};
 use kad_net::wire::{DecodeError, MAX_EXTENSION_BYTES, Scope};
 use proptest::collection::vec;
 use proptest::prelude::*;
