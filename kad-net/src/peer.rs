@@ -57,14 +57,15 @@ use tokio::time::Sleep;
 
 use self::connect::Connector;
 
+use self::reachability::ReachabilityHandle;
 use self::reachability::circuits::CircuitTable;
 use self::reachability::service::Service;
-use self::reachability::{NatConfig, ReachabilityHandle};
 use self::session::SessionTable;
 use self::session::header::ConnectionId;
 use self::sideband::Sideband;
 use self::virtual_socket::EndpointFactory;
 use crate::mutex::Mutex;
+use crate::nat::NatConfig;
 use crate::nat::relay::RelayStats;
 use crate::quic::address::is_virtual;
 use crate::quic::clock::Clock;
@@ -110,13 +111,16 @@ impl PeerNetwork {
         let server = factory.server(endpoint::server_config(&transport.setup))?;
         let relayed = factory.relayed()?;
         let (circuits, closed_circuits) = CircuitTable::new();
+        let mode = config
+            .reachability
+            .initial_mode(config.scope, config.is_first_node);
         let network = Arc::new_cyclic(|network| Self {
             sessions: SessionTable::new(transport, factory, connect::candidates_handler(network.clone())),
             inbound_paths: FairSemaphore::new(transport.limits.connections),
             transport: transport.clone(),
             path_config,
             sideband: hooks.sideband.clone(),
-            reach: ReachabilityHandle::new(config.first_mode()),
+            reach: ReachabilityHandle::new(mode),
             circuits,
             connector: Connector::new(&config),
             endpoints: Mutex::new(vec![server.clone(), relayed]),
@@ -124,16 +128,8 @@ impl PeerNetwork {
         // Each transport has hooks of its own.
         let _ = hooks.network.set(Arc::downgrade(&network));
         tokio::spawn(accept::listen(transport.clone(), server, alive.clone()));
-        let service = Service::new(
-            network.clone(),
-            config,
-            keypair,
-            bound,
-            requests,
-            closed_circuits,
-            alive.clone(),
-        );
-        tokio::spawn(service.run());
+        let service = Service::new(network.clone(), config, keypair, bound, requests, closed_circuits);
+        transport.tasks.spawn(service.run());
         Ok(network)
     }
 
@@ -227,12 +223,10 @@ impl Extension for PeerExtension {
         } = inbound;
         let id = tls::server_name(&connection).and_then(|name| ConnectionId::from_name(&name));
         if let Some(id) = id {
-            if let Some(alive) = network.transport.tasks.token() {
-                tokio::spawn(async move {
-                    session::accept::accept_connection(&network, connection, peer, id).await;
-                    drop(alive);
-                });
-            }
+            let transport = network.transport.clone();
+            transport
+                .tasks
+                .spawn(session::accept::accept_connection(network, connection, peer, id));
             return None;
         }
         if !is_virtual(from.ip()) {

@@ -61,9 +61,10 @@ pub use self::datagram_socket::DatagramSocket;
 pub use self::error::{BindError, QuicError};
 pub use self::state::QuicReply;
 pub use self::tls::NetworkSecret;
+pub use crate::nat::NatConfig;
 pub use crate::peer::connect::AddressHints;
 pub use crate::peer::krpc_socket::KrpcSocket;
-pub use crate::peer::reachability::{NatConfig, NetworkReport, ReachabilityHandle};
+pub use crate::peer::reachability::{NetworkReport, ReachabilityHandle};
 pub use crate::peer::session::connection::Connection;
 pub use crate::peer::session::connection::error::{ConnectError, ConnectionError, DatagramError};
 pub use crate::peer::session::connection::protocol::{InvalidProtocol, MAX_PROTOCOL, Protocol};
@@ -389,7 +390,7 @@ impl Transport for QuicTransport {
                 }
                 Err(_) if state.tasks.is_closed() => return Err(QuicError::Closed),
                 // The peer has restarted or closed the connection meanwhile. A new connection cannot be stale.
-                Err(e) if e.is_retryable && warm && may_retry => state.pool.remove(link.link()),
+                Err(e) if e.is_retryable && warm && may_retry => state.pool.remove(&link),
                 Err(e) => return Err(e.error),
             }
             may_retry = false;

@@ -24,31 +24,15 @@ use kad_core::{Duration, Instant, NodeId};
 pub use self::addresses::LocalNetwork;
 use self::peers::AskedPeer;
 use self::relays::Refresh;
+use super::NatConfig;
 use super::coordinator::Coordinator;
 use super::dial_back::{DialBack, Probe};
 use super::observation::{Family, Observations};
-use super::reachability::{CheckRequest, Mode, ModePolicy, ProbeProgress, Reachability, ReachabilityConfig};
+use super::reachability::{CheckRequest, Mode, ModePolicy, ProbeProgress, Reachability};
 use super::relay::Relay;
 use super::reservations::Reservations;
 use crate::wire::Scope;
 use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
-
-/// The configuration of an [`Agent`].
-#[derive(Debug, Clone)]
-pub struct AgentConfig {
-    /// Whether only global addresses are used, or private ones too.
-    pub scope: Scope,
-    /// The checks, and the choice between server and client mode.
-    pub reachability: ReachabilityConfig,
-    /// Whether this is the first node of a network, which starts in server mode.
-    pub is_first_node: bool,
-    /// Whether the node makes no checks and no reservations, as a short-lived client.
-    pub is_passive: bool,
-    /// Interval of keep-alives for NAT mappings and reservations.
-    pub refresh_interval: Duration,
-    /// Time without traffic after which connections close.
-    pub idle_timeout: Duration,
-}
 
 /// An open connection to an authenticated peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -201,7 +185,9 @@ pub const fn delegated(target: &Result<NatResponse, NoAnswer>) -> NatResponse {
 /// The NAT agent of a node.
 #[derive(Debug)]
 pub struct Agent {
-    config: AgentConfig,
+    config: NatConfig,
+    /// Time without traffic after which connections close.
+    idle_timeout: Duration,
     /// Local addresses of the sockets, one for each address family.
     sockets: Vec<SocketAddr>,
     network: LocalNetwork,
@@ -222,10 +208,10 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Begins without peers. `sockets` are the local addresses of the sockets, one for each address family. The seed
-    /// must be secret.
+    /// Begins without peers. `sockets` are the local addresses of the sockets, one for each address family, and
+    /// connections close after `idle_timeout` without traffic. The seed must be secret.
     #[must_use]
-    pub fn new(config: AgentConfig, sockets: Vec<SocketAddr>, seed: &[u8; 32]) -> Self {
+    pub fn new(config: NatConfig, idle_timeout: Duration, sockets: Vec<SocketAddr>, seed: &[u8; 32]) -> Self {
         let scope = config.scope;
         let mut agent = Self {
             observations: Observations::new(scope),
@@ -233,6 +219,7 @@ impl Agent {
             dial_back: DialBack::new(scope, seed),
             reservations: Reservations::new(scope, seed),
             config,
+            idle_timeout,
             sockets,
             network: LocalNetwork::default(),
             routes: Vec::new(),

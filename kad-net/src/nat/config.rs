@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::nat::reachability::{Mode, Reachability, ReachabilityConfig};
-use crate::nat::relay::RelayConfig;
+use super::reachability::ReachabilityConfig;
+use super::relay::RelayConfig;
 use crate::wire::Scope;
 
 /// How a node finds out whether it is reachable, and what it does for others.
@@ -25,20 +25,6 @@ pub struct NatConfig {
     /// Interval of refreshes at relays. Default 15 seconds: Linux forgets an unanswered UDP flow after 30 seconds, and
     /// routers that follow RFC 4787 (REQ-5) after at least two minutes.
     pub refresh_interval: Duration,
-}
-
-impl NatConfig {
-    /// The mode before any check.
-    pub(crate) fn first_mode(&self) -> Mode {
-        // The seed is not used.
-        Reachability::new(
-            self.reachability.clone(),
-            self.scope,
-            self.is_first_node,
-            &[0; 32],
-        )
-        .mode()
-    }
 }
 
 impl Default for NatConfig {

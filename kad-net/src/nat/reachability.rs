@@ -89,15 +89,14 @@ pub(crate) struct Reachability {
 }
 
 impl Reachability {
-    /// The node starts as a server if the operator says so, if it is `alone`, or if addresses are
-    /// [not global](Scope::Any) and [`presume`](ReachabilityConfig::assume_reachable) is set.
-    pub(crate) fn new(config: ReachabilityConfig, scope: Scope, alone: bool, seed: &[u8; 32]) -> Self {
-        let assumed_reachable = alone || scope == Scope::Any && config.assume_reachable;
-        let mode = match config.mode {
-            ModePolicy::Server => Mode::Server,
-            ModePolicy::Auto if assumed_reachable => Mode::Server,
-            ModePolicy::Auto | ModePolicy::Client => Mode::Client,
-        };
+    pub(crate) fn new(
+        config: ReachabilityConfig,
+        scope: Scope,
+        is_first_node: bool,
+        seed: &[u8; 32],
+    ) -> Self {
+        let assumed_reachable = is_first_node || config.needs_no_proof(scope);
+        let mode = config.initial_mode(scope, is_first_node);
         Self {
             config,
             scope,
@@ -146,7 +145,7 @@ impl Reachability {
 
     /// Whether this node is in a private network, and configured to assume reachability there.
     pub(super) fn needs_no_proof(&self) -> bool {
-        self.scope == Scope::Any && self.config.assume_reachable
+        self.config.needs_no_proof(self.scope)
     }
 
     /// The best progress of all addresses.

@@ -22,7 +22,6 @@ use tokio::sync::{Notify, watch};
 pub use self::report::NetworkReport;
 
 use crate::mutex::Mutex;
-pub use crate::nat::NatConfig;
 use crate::nat::agent::LocalNetwork;
 use crate::nat::reachability::Mode;
 use crate::wire::Scope;

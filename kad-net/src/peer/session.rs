@@ -162,10 +162,10 @@ impl PeerSession {
     /// Adds a path on which the peer is authenticated, and serves it. Returns whether it was accepted; if not, it is
     /// closed.
     pub(crate) fn add_path(self: &Arc<Self>, connection: quinn::Connection, info: PathInfo) -> bool {
-        let Some(alive) = self.all.token() else {
+        if self.all.tasks.is_closed() {
             connection.close(code::SHUTDOWN, b"");
             return false;
-        };
+        }
         let dialled = info.dialled;
         let path = {
             let mut inner = self.inner.lock();
@@ -183,9 +183,9 @@ impl PeerSession {
             path
         };
         if dialled {
-            tokio::spawn(accept::report_kind(path.clone(), alive.clone()));
+            self.all.tasks.spawn(accept::report_kind(path.clone()));
         }
-        tokio::spawn(accept::serve(self.clone(), path, alive));
+        self.all.tasks.spawn(accept::serve(self.clone(), path));
         self.wake();
         // The caller may use it at once.
         self.select_path();
@@ -228,7 +228,7 @@ impl PeerSession {
         let mut best = self.best();
 
         let deadline = self.all.limits.stream_deadline;
-        let alive = self.all.token().ok_or(ConnectError::Closed)?;
+        let alive = self.all.tasks.token().ok_or(ConnectError::Closed)?;
         // Its handshake runs at the same time.
         tokio::spawn(state.clone().run(alive, None));
         loop {
@@ -318,7 +318,7 @@ impl PeerSession {
             Err(TrySendError::Closed(_)) => return Answer::NotListening,
             Err(TrySendError::Full(_)) => return Answer::Busy,
         };
-        let Some(alive) = self.all.token() else {
+        let Some(alive) = self.all.tasks.token() else {
             return Answer::Busy;
         };
         let Ok(state) = self.insert_connection(id, protocol, false) else {

@@ -163,16 +163,12 @@ impl ConnectionGuard {
     pub(crate) fn is_closed(&self) -> bool {
         self.0.users.load(Ordering::Acquire) >= CLOSED
     }
-
-    pub(crate) fn link(&self) -> &Arc<PooledConnection> {
-        &self.0
-    }
 }
 
 impl Deref for ConnectionGuard {
-    type Target = PooledConnection;
+    type Target = Arc<PooledConnection>;
 
-    fn deref(&self) -> &PooledConnection {
+    fn deref(&self) -> &Self::Target {
         &self.0
     }
 }

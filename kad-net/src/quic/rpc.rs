@@ -147,7 +147,7 @@ impl Drop for CancelOnDrop<'_> {
         if !self.is_finished {
             self.sender.abandon();
             if !self.state.sockets.is_blackholed() && self.link.is_unresponsive_after_cancel() {
-                self.state.pool.discard(self.link.link());
+                self.state.pool.discard(self.link);
             }
         }
     }
@@ -202,7 +202,7 @@ pub(super) async fn receive(
 /// Queues a complete request. If the queue is full or closed, the request is dropped and so refused as busy. That of
 /// the DHT is never full, as it has capacity for all admitted requests.
 fn deliver(is_nat: bool, frame: Bytes, reply: QuicReply) {
-    let (state, link) = (&reply.state, reply.link.link());
+    let (state, link) = (&reply.state, &reply.link);
     let (counters, mut address) = (&state.counters, QuicAddress::from(link.at));
     state.pool.mark_used(link);
     counters.bytes_received.fetch_add(frame.len() as u64, Relaxed);

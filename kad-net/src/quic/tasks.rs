@@ -7,6 +7,7 @@ use tokio::sync::watch;
 pub(crate) struct TaskToken(watch::Receiver<bool>);
 
 /// Issues tokens and waits until all are dropped. The value of the channel is whether the transport is closed.
+#[derive(Clone)]
 pub(crate) struct TaskTracker(watch::Sender<bool>);
 
 impl TaskTracker {

@@ -2,7 +2,7 @@
 //!
 //! They are asked only while observations, servers or relays are missing, and only over connections that this node has
 //! dialled, as inbound ones may come from an attacker. So an idle node asks eight servers in ten minutes. A server
-//! behind a NAT sends one request per [`AgentConfig::refresh_interval`](super::AgentConfig::refresh_interval) to keep its mapping.
+//! behind a NAT sends one request per refresh interval to keep its mapping.
 //!
 //! A server needs others that can probe for joining nodes, even in an idle network. So it repeats HELLO before
 //! connections time out. The first node of a network has dialled few nodes, so it also asks inbound peers; it lets them
@@ -158,7 +158,7 @@ impl Agent {
         let asked = AskedPeer {
             connection,
             ask_at: now + ANSWER_LIFETIME,
-            keep_alive_at: now + self.config.idle_timeout / 4 * 3,
+            keep_alive_at: now + self.idle_timeout / 4 * 3,
             is_server: known.is_some_and(|known| known.is_server),
         };
         self.asked.insert(peer, asked);

@@ -1,15 +1,18 @@
 use super::*;
 
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+
 pub(super) fn agent() -> Agent {
-    let config = AgentConfig {
+    let config = NatConfig {
         scope: Scope::Global,
-        reachability: ReachabilityConfig::default(),
-        is_first_node: false,
-        is_passive: false,
-        refresh_interval: Duration::from_secs(15),
-        idle_timeout: Duration::from_secs(300),
+        ..NatConfig::default()
     };
-    Agent::new(config, vec![SocketAddr::from(([0, 0, 0, 0], 4001))], &[7; 32])
+    Agent::new(
+        config,
+        IDLE_TIMEOUT,
+        vec![SocketAddr::from(([0, 0, 0, 0], 4001))],
+        &[7; 32],
+    )
 }
 
 /// A dialled connection to the server `n`, which is in a subnet of its own.
@@ -133,7 +136,7 @@ fn a_reservation_is_refreshed_every_15_seconds_and_lost_after_two_silent_refresh
 
 #[test]
 fn only_a_dial_into_the_internet_ends_the_private_scope() {
-    let config = AgentConfig {
+    let config = NatConfig {
         scope: Scope::Any,
         ..agent().config
     };
@@ -142,7 +145,7 @@ fn only_a_dial_into_the_internet_ends_the_private_scope() {
         ..connection(1)
     };
     let mut node = Node {
-        agent: Agent::new(config, agent().sockets, &[7; 32]),
+        agent: Agent::new(config, IDLE_TIMEOUT, agent().sockets, &[7; 32]),
         now: Instant::ZERO,
         open: vec![private],
     };
@@ -169,7 +172,7 @@ fn after_a_dial_into_the_internet_relays_are_public_and_in_different_subnets() {
         ..connection(n.into())
     };
     let mut node = Node {
-        agent: Agent::new(config, agent().sockets, &[7; 32]),
+        agent: Agent::new(config, IDLE_TIMEOUT, agent().sockets, &[7; 32]),
         now: Instant::ZERO,
         open: (1..=3).map(|n| at(n, [192, 168, 1])).collect(),
     };

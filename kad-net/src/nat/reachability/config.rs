@@ -2,6 +2,8 @@
 
 use kad_core::Duration;
 
+use crate::wire::Scope;
+
 /// Mode of a node in the DHT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
@@ -32,9 +34,25 @@ pub struct ReachabilityConfig {
     /// How long an address must be reachable before the node becomes a server, so that short-lived nodes do not enter
     /// routing tables. HyperDHT waits 20 minutes, longer than many nodes run.
     pub server_delay: Duration,
-    /// Whether a node assumes to be reachable where addresses are [not global](crate::wire::Scope::Any). Most such
+    /// Whether a node assumes to be reachable where addresses are [not global](Scope::Any). Most such
     /// networks have too few uncontacted hosts for a proof.
     pub assume_reachable: bool,
+}
+
+impl ReachabilityConfig {
+    /// The mode before any check.
+    pub(crate) fn initial_mode(&self, scope: Scope, is_first_node: bool) -> Mode {
+        match self.mode {
+            ModePolicy::Server => Mode::Server,
+            ModePolicy::Auto if is_first_node || self.needs_no_proof(scope) => Mode::Server,
+            ModePolicy::Auto | ModePolicy::Client => Mode::Client,
+        }
+    }
+
+    /// Whether nodes in this scope count as reachable without a check.
+    pub(super) fn needs_no_proof(&self, scope: Scope) -> bool {
+        scope == Scope::Any && self.assume_reachable
+    }
 }
 
 impl Default for ReachabilityConfig {

@@ -117,7 +117,7 @@ fn targets(
 ) -> Vec<Target> {
     let mut targets = Vec::new();
     if let Some(link) = network.transport.pool.get(&peer) {
-        let address = link.link().at;
+        let address = link.at;
         targets.push(Target {
             address,
             kind: PathKind::of_address(address),

@@ -54,22 +54,19 @@ pub(crate) async fn open(
         relayed.close(code::UNUSED, b"");
         return Ok(());
     }
-    let alive = network.transport.tasks.token().ok_or(DialError::Closed)?;
+    if network.transport.tasks.is_closed() {
+        return Err(DialError::Closed);
+    }
     if !session.add_path(relayed.clone(), path_info(&circuit, true)) {
         return Err(DialError::TooMany);
     }
-    let (network, session) = (network.clone(), session.clone());
-    tokio::spawn(async move {
-        let _alive = alive;
-        HolePunchTask {
-            network,
-            session,
-            circuit,
-            relayed,
-        }
-        .initiate()
-        .await;
-    });
+    let task = HolePunchTask {
+        network: network.clone(),
+        session: session.clone(),
+        circuit,
+        relayed,
+    };
+    network.transport.tasks.spawn(task.initiate());
     Ok(())
 }
 
@@ -91,7 +88,7 @@ pub(crate) fn may_dial(network: &PeerNetwork, relay: &Contact<QuicAddress>) -> b
     if let Some(link) = network.transport.pool.get(&relay.id)
         && hosts
             .clone()
-            .any(|host| Family::of(host) == Family::of(link.link().at.ip()))
+            .any(|host| Family::of(host) == Family::of(link.at.ip()))
     {
         return true;
     }

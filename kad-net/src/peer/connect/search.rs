@@ -161,7 +161,7 @@ async fn run(network: Arc<PeerNetwork>, search: Arc<Search>, guard: SessionGuard
 /// lock, so that [`start`] never joins a search that is ending.
 fn remove_if_unneeded(network: &PeerNetwork, needs_path: &watch::Receiver<bool>, peer: NodeId) -> bool {
     let mut searches = network.connector.searches.lock();
-    let is_needed = network.transport.tasks.token().is_some() && *needs_path.borrow();
+    let is_needed = !network.transport.tasks.is_closed() && *needs_path.borrow();
     if !is_needed {
         searches.remove(&peer);
     }

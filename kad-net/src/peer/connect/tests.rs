@@ -7,11 +7,11 @@ use kad_core::Contact;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
+use crate::nat::NatConfig;
 use crate::nat::candidates::{Candidate, CandidateKind};
 use crate::nat::prefix::Family;
 use crate::nat::reachability::ModePolicy;
 use crate::nat::relay::RelayConfig;
-use crate::peer::reachability::NatConfig;
 use crate::peer::reachability::tests::{
     config, dial, enable_filtering, eventually, key, node, socket_of, soon, wait_for_report,
 };

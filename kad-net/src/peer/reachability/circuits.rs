@@ -100,12 +100,12 @@ impl Circuit {
         link: &ConnectionGuard,
         info: CircuitInfo,
     ) -> Option<Arc<Self>> {
-        let (circuits, relay) = (&network.circuits, link.link().peer);
+        let (circuits, relay) = (&network.circuits, link.peer);
         // Outbound circuits have other limits.
         if info.side == Side::Responder && circuits.count_at(relay) >= MAX_PER_RELAY {
             return None;
         }
-        let Some(route) = network.sideband.routes.add(link.link().at, info.session) else {
+        let Some(route) = network.sideband.routes.add(link.at, info.session) else {
             if info.side == Side::Initiator {
                 let _ = circuits.closing.try_send((link.clone(), info.session));
             }
@@ -179,12 +179,10 @@ impl Circuit {
         if let Some(test) = &*self.network.circuits.intercepted.lock() {
             return test.try_send(self.clone()).expect("the test takes its circuits");
         }
-        if let Some(alive) = self.network.transport.tasks.token() {
-            tokio::spawn(async move {
-                let _alive = alive;
-                let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.closed()).await;
-            });
-        }
+        let transport = self.network.transport.clone();
+        transport.tasks.spawn(async move {
+            let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.closed()).await;
+        });
     }
 
     /// Asks the relay to start a round of hole punching at both ends (MEET). Returns the delay before the first packet.
@@ -222,10 +220,10 @@ impl Circuit {
         let relay_lost = async {
             let mut link = self.link.clone();
             loop {
-                link.link().connection.closed().await;
+                link.connection.closed().await;
                 // After a change of this node's address there is another one.
                 match self.network.transport.pool.get(&self.relay) {
-                    Some(other) if !Arc::ptr_eq(other.link(), link.link()) => link = other,
+                    Some(other) if !Arc::ptr_eq(&other, &link) => link = other,
                     _ => return,
                 }
             }

@@ -48,10 +48,9 @@ pub(crate) async fn ask_or_reconnect(
 ) -> (Result<NatResponse, NoAnswer>, Option<ConnectionGuard>) {
     const MOVED: Result<NatResponse, NoAnswer> = Err(NoAnswer::Refused(NatRefusal::AddressChanged));
     let (mut answer, mut new) = (ask(network, link, request, timeout).await, None);
-    let held = link.link();
-    if answer == MOVED && held.dialled {
-        network.transport.pool.discard(held);
-        let peer = Contact::new(held.peer, held.at.into());
+    if answer == MOVED && link.dialled {
+        network.transport.pool.discard(link);
+        let peer = Contact::new(link.peer, link.at.into());
         new = dial::get_or_dial_in_family(&network.transport, &peer).await.ok();
         answer = match &new {
             Some(new) => ask(network, new, request, timeout).await,

@@ -17,11 +17,12 @@ use futures::stream::FuturesUnordered;
 use kad_core::{Contact, Duration, Instant, Keypair, NodeId};
 use tokio::sync::mpsc;
 
+use super::NetworkReport;
 use super::circuits::Closing;
 use super::client::{REQUEST_TIMEOUT, ask, ask_or_reconnect};
-use super::{NatConfig, NetworkReport};
 use crate::mutex::Mutex;
-use crate::nat::agent::{Action, Agent, AgentConfig, Connection, Event, NoAnswer};
+use crate::nat::NatConfig;
+use crate::nat::agent::{Action, Agent, Connection, Event, NoAnswer};
 use crate::nat::dial_back::Probe;
 use crate::nat::observation::Family;
 use crate::nat::reachability::Mode;
@@ -34,7 +35,6 @@ use crate::quic::dial;
 use crate::quic::dual_stack::{has_default_route, has_route};
 use crate::quic::pool::{ConnectionGuard, PooledConnection};
 use crate::quic::state::Request;
-use crate::quic::tasks::TaskToken;
 use crate::wire::Scope;
 use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 
@@ -70,7 +70,6 @@ struct Completion {
 /// The state of the task that drives the NAT agent.
 pub(crate) struct Service {
     network: Arc<PeerNetwork>,
-    alive: TaskToken,
     agent: Agent,
     /// Connections to relays with a reservation. They stay in use.
     relays: BTreeMap<NodeId, ConnectionGuard>,
@@ -84,7 +83,7 @@ pub(crate) struct Service {
     connections: mpsc::Receiver<AcceptedConnection>,
     next_tick: Instant,
     /// Interval of refreshes at relays.
-    refresh: Duration,
+    refresh_interval: Duration,
     /// Next refresh at the relays of open circuits.
     refresh_circuits_at: Instant,
     /// The latest or next refresh because of a silent path.
@@ -113,38 +112,30 @@ impl Service {
         bound: Vec<SocketAddr>,
         requests: mpsc::Receiver<Request>,
         closed_circuits: mpsc::Receiver<Closing>,
-        alive: TaskToken,
     ) -> Self {
         let seed = secret_seed(keypair);
-        if let Some(mut relay) = config.relay {
+        if let Some(mut relay) = config.relay.clone() {
             // Each reservation keeps a connection open, and half of the pool is for other uses.
             relay.reservations = relay.reservations.min(network.transport.limits.connections / 2);
             network.sideband.serve_relay(Relay::new(relay, &seed));
         }
-        let agent = AgentConfig {
-            scope: config.scope,
-            reachability: config.reachability,
-            is_first_node: config.is_first_node,
-            is_passive: config.is_passive,
-            refresh_interval: config.refresh_interval,
-            idle_timeout: network.transport.limits.idle_timeout,
-        };
+        let (refresh_interval, idle_timeout) =
+            (config.refresh_interval, network.transport.limits.idle_timeout);
         Self {
             closed_circuits,
             probes: network.sideband.probes().expect("there is one service"),
             connections: network.sideband.connections().expect("there is one service"),
-            agent: Agent::new(agent, bound, &seed),
+            agent: Agent::new(config, idle_timeout, bound, &seed),
             relays: BTreeMap::new(),
             clients: BTreeMap::new(),
             pending: FuturesUnordered::new(),
             next_tick: Instant::ZERO,
-            refresh: config.refresh_interval,
+            refresh_interval,
             refresh_circuits_at: Instant::ZERO,
             early_refresh_at: Instant::ZERO,
             is_early_refresh_due: false,
             has_warned: false,
             network,
-            alive,
             requests,
         }
     }
@@ -269,11 +260,11 @@ impl Service {
                 Action::Reserve { relay, at } => self.reserve(relay, at),
                 Action::Probe(Probe { to, nonce }) => self.network.sideband.send(to, Packet::Probe { nonce }),
                 Action::Claimed { peer, at } => {
-                    self.network.transport.address_book.claim(self.now(), peer, at)
+                    self.network.transport.address_book.claim(self.now(), peer, at);
                 }
                 Action::Discard { relay } => {
                     if let Some(link) = self.relays.get(&relay) {
-                        self.network.transport.pool.discard(link.link());
+                        self.network.transport.pool.discard(link);
                     }
                 }
                 Action::NetworkChanged => self.network.network_changed(),
@@ -316,7 +307,7 @@ impl Service {
     /// The open connection to a peer.
     fn connection(&self, peer: &NodeId) -> Option<ConnectionGuard> {
         let held = self.relays.get(peer).or_else(|| self.clients.get(peer));
-        let held = held.filter(|link| is_open(link.link())).cloned();
+        let held = held.filter(|link| is_open(link)).cloned();
         let pooled = held.or_else(|| self.network.transport.pool.get(peer));
         pooled.or_else(|| self.network.circuits.relay_links().remove(peer))
     }
@@ -410,18 +401,18 @@ impl Service {
 
     /// Detects closed connections to relays and of clients.
     fn check_held_connections(&mut self) {
-        let relays = self.relays.extract_if(.., |_, link| !is_open(link.link()));
+        let relays = self.relays.extract_if(.., |_, link| !is_open(link));
         for (relay, _) in relays.collect::<Vec<_>>() {
             self.handle(Event::RelayGone { relay });
         }
         if let Some(relay) = self.network.sideband.relay().map(Mutex::lock) {
             self.clients.retain(|peer, _| relay.has_client(*peer));
         }
-        let clients = self.clients.extract_if(.., |_, link| !is_open(link.link()));
+        let clients = self.clients.extract_if(.., |_, link| !is_open(link));
         for (peer, _) in clients.collect::<Vec<_>>() {
             // The peer may have opened another connection meanwhile.
             match self.network.transport.pool.get(&peer) {
-                Some(other) if is_open(other.link()) => drop(self.clients.insert(peer, other)),
+                Some(other) if is_open(&other) => drop(self.clients.insert(peer, other)),
                 _ => self.handle(Event::ClientGone { peer }),
             }
         }
@@ -433,7 +424,7 @@ impl Service {
         if now < self.refresh_circuits_at {
             return;
         }
-        self.refresh_circuits_at = now + self.refresh;
+        self.refresh_circuits_at = now + self.refresh_interval;
         for relay in self.network.circuits.relay_links().into_keys() {
             if !self.relays.contains_key(&relay) {
                 self.ask_peer(relay, NatRequest::Hello);

@@ -15,9 +15,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, NetworkId, NodeId, Parameters};
 
+use super::NetworkReport;
 use super::circuits::{Circuit, CircuitInfo};
 use super::client::ask;
-use super::{NatConfig, NetworkReport};
+use crate::nat::NatConfig;
 use crate::nat::agent::NoAnswer;
 use crate::nat::reachability::{ModePolicy, ReachabilityConfig};
 use crate::nat::relay::RelayConfig;

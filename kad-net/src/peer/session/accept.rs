@@ -18,7 +18,6 @@ use super::{Path, PeerSession};
 use crate::peer::PeerNetwork;
 use crate::quic::error::code;
 use crate::quic::rpc::STREAM_NAT;
-use crate::quic::tasks::TaskToken;
 
 /// A request about NAT traversal on a path; its first byte is already read.
 pub(crate) struct NatStream {
@@ -33,7 +32,7 @@ pub(crate) type NatHandler = Box<dyn Fn(NatStream) + Send + Sync>;
 
 /// Accepts the QUIC connection of an application connection, once the peer has requested that.
 pub(crate) async fn accept_connection(
-    network: &Arc<PeerNetwork>,
+    network: Arc<PeerNetwork>,
     connection: Connection,
     peer: NodeId,
     id: ConnectionId,
@@ -76,13 +75,13 @@ pub(crate) fn accept_path(
 }
 
 /// Serves a path until it ends.
-pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<Path>, alive: TaskToken) {
+pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<Path>) {
     let connection = path.connection.clone();
     loop {
         tokio::select! {
             accepted = connection.accept_bi() => {
                 let Ok((send, recv)) = accepted else { break };
-                tokio::spawn(serve_stream(session.clone(), path.clone(), send, recv, alive.clone()));
+                session.all.tasks.spawn(serve_stream(session.clone(), path.clone(), send, recv));
             }
             // Datagrams are only pings.
             datagram = connection.read_datagram() => if datagram.is_err() { break },
@@ -103,7 +102,6 @@ async fn serve_stream(
     path: Arc<Path>,
     mut send: SendStream,
     mut recv: RecvStream,
-    _alive: TaskToken,
 ) {
     let read_header = async {
         match read_array(&mut recv).await? {
@@ -147,7 +145,7 @@ async fn serve_stream(
 }
 
 /// Reports the kind of a dialled path to the peer. Otherwise the peer judges it by the address.
-pub(crate) async fn report_kind(path: Arc<Path>, _alive: TaskToken) {
+pub(crate) async fn report_kind(path: Arc<Path>) {
     let kind = path.kind();
     let _ = ask(&path, &Header::Path { kind }).await;
 }

@@ -21,7 +21,7 @@ use crate::peer::virtual_socket::EndpointFactory;
 use crate::quic::config::QuicLimits;
 use crate::quic::error::code;
 use crate::quic::state::TransportState;
-use crate::quic::tasks::TaskToken;
+use crate::quic::tasks::TaskTracker;
 
 /// Peers with paths or connections. Full: one without connections is removed, or the new one is refused.
 pub(crate) const MAX_PEERS: usize = 128;
@@ -46,8 +46,7 @@ pub(crate) struct SessionTable {
     pub(crate) runtime: tokio::runtime::Handle,
     /// How many times a path has fallen silent.
     silences: watch::Sender<u64>,
-    /// `None` once the transport is closed.
-    alive: Mutex<Option<TaskToken>>,
+    pub(crate) tasks: TaskTracker,
     random: RandomState,
     counter: AtomicU64,
 }
@@ -85,7 +84,7 @@ impl SessionTable {
             endpoints,
             runtime: tokio::runtime::Handle::current(),
             silences: watch::Sender::new(0),
-            alive: Mutex::new(transport.tasks.token()),
+            tasks: transport.tasks.clone(),
             random: RandomState::new(),
             counter: AtomicU64::new(0),
         })
@@ -112,7 +111,7 @@ impl SessionTable {
         if peer == self.local {
             return Err(ConnectError::SelfDial);
         }
-        let alive = self.token().ok_or(ConnectError::Closed)?;
+        let alive = self.tasks.token().ok_or(ConnectError::Closed)?;
         let mut inner = self.inner.lock();
         if let Some(guard) = inner.peers.get(&peer).and_then(PeerSession::guard) {
             return Ok(guard);
@@ -165,7 +164,7 @@ impl SessionTable {
         protocol: Protocol,
         queue: mpsc::Sender<Connection>,
     ) -> Result<(), ListenError> {
-        if self.token().is_none() {
+        if self.tasks.is_closed() {
             return Err(ListenError::Closed);
         }
         let mut inner = self.inner.lock();
@@ -208,13 +207,8 @@ impl SessionTable {
         ConnectionId(high << 64 | low)
     }
 
-    pub(crate) fn token(&self) -> Option<TaskToken> {
-        self.alive.lock().clone()
-    }
-
-    /// Ends all sessions and their tasks.
+    /// Ends all sessions and their tasks. The tracker is closed first, so that no new one begins.
     pub(crate) fn close(&self) {
-        self.alive.lock().take();
         let Inner { peers, listeners } = std::mem::take(&mut *self.inner.lock());
         for session in peers.into_values() {
             session.end(&ConnectionError::TransportClosed, code::SHUTDOWN);

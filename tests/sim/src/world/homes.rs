@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use kad_core::{Input, Instant};
-use kad_net::nat::agent::{Agent, AgentConfig, Event, LocalNetwork};
+use kad_net::nat::NatConfig;
+use kad_net::nat::agent::{Agent, Event, LocalNetwork};
 use kad_net::nat::contacted::ContactedHosts;
 use kad_net::nat::model::{Mapping, Nat, PORT};
 use kad_net::nat::observation::{Family, NatMapping};
@@ -32,9 +33,6 @@ use crate::{Links, SimRng};
 
 /// All nodes have global addresses.
 const SCOPE: Scope = Scope::Global;
-
-/// Interval of refreshes at relays, as in the transport.
-const REFRESH: kad_core::Duration = kad_core::Duration::from_secs(15);
 
 /// A node behind its NAT.
 pub(super) struct Home {
@@ -261,13 +259,10 @@ impl Home {
         }
         let mut reachability = ReachabilityConfig::default();
         reachability.mode = choice;
-        let config = AgentConfig {
+        let config = NatConfig {
             scope: SCOPE,
             reachability,
-            is_first_node: false,
-            is_passive: false,
-            refresh_interval: REFRESH,
-            idle_timeout: links.idle,
+            ..NatConfig::default()
         };
         // Each reservation keeps a connection; half of them are for other uses, as in the transport.
         let mut relay = RelayConfig::default();
@@ -277,7 +272,7 @@ impl Home {
             nat: nat(front, number),
             front,
             choice,
-            agent: Agent::new(config, vec![SocketAddr::from(([0; 4], PORT))], &seed),
+            agent: Agent::new(config, links.idle, vec![SocketAddr::from(([0; 4], PORT))], &seed),
             relay: Relay::new(relay, &seed),
             contacted: ContactedHosts::default(),
             network: local_network(front, number),

@@ -19,7 +19,7 @@ impl Service {
     /// on the address.
     pub(super) fn on_inbound(&mut self, inbound: Request) {
         match NatRequest::decode(&inbound.frame, self.agent.scope()) {
-            Ok(request) if request.depends_on_address() && inbound.reply.link.link().has_migrated() => {
+            Ok(request) if request.depends_on_address() && inbound.reply.link.has_migrated() => {
                 self.refuse(inbound, &request, NatRefusal::AddressChanged);
             }
             Ok(request) => self.on_request(inbound, &request),
@@ -30,7 +30,7 @@ impl Service {
     /// Handles requests about circuits that end at this node, and passes all others to the agent.
     fn on_request(&mut self, inbound: Request, request: &NatRequest) {
         let link = inbound.reply.link.clone();
-        let find_circuit = |session| self.network.circuits.find(link.link().peer, session);
+        let find_circuit = |session| self.network.circuits.find(link.peer, session);
         let result = match *request {
             NatRequest::Incoming {
                 session,
@@ -66,7 +66,7 @@ impl Service {
 
     /// Accepts a circuit that a peer has opened, if this node has a reservation at its relay.
     fn accept_circuit(&self, link: &ConnectionGuard, info: CircuitInfo) -> Result<(), NatRefusal> {
-        if !self.relays.contains_key(&link.link().peer) {
+        if !self.relays.contains_key(&link.peer) {
             return Err(NatRefusal::NoReservation);
         }
         let circuit = Circuit::register(&self.network, link, info).ok_or(NatRefusal::Full)?;
@@ -77,7 +77,7 @@ impl Service {
     fn ask_agent(&mut self, inbound: Request, request: &NatRequest) {
         let (mut out, network) = (Vec::new(), self.network.clone());
         let link = inbound.reply.link.clone();
-        let from = connection(link.link());
+        let from = connection(&link);
         let mut relay = network.sideband.relay().map(Mutex::lock);
         let response = self.agent.answer(
             network.now(),
@@ -135,12 +135,8 @@ impl Service {
     /// Sends an answer on a task of its own, as the peer may read slowly. The limit on requests bounds the number of
     /// tasks.
     fn reply(&self, inbound: Request, frame: Option<Bytes>) {
-        let (alive, Some(frame)) = (self.alive.clone(), frame) else {
-            return;
-        };
-        tokio::spawn(async move {
-            inbound.reply.send(frame).await;
-            drop(alive);
-        });
+        if let Some(frame) = frame {
+            self.network.transport.tasks.spawn(inbound.reply.send(frame));
+        }
     }
 }

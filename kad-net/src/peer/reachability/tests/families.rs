@@ -65,7 +65,7 @@ async fn a_connection_in_the_wanted_family_replaces_another() {
             &contact_in(&relay, family),
         ))
         .await;
-        let at = met.unwrap().link().connection.remote_address();
+        let at = met.unwrap().connection.remote_address();
         assert_eq!(at, socket(&relay, family));
     }
     // One that fits is used again.
@@ -89,11 +89,7 @@ async fn dual_stack_peers_are_dialled_in_both_families() {
     let mut met = Vec::new();
     for n in 209..217 {
         let peer = of_both(n);
-        let at = link(&subject, &peer.local())
-            .await
-            .link()
-            .connection
-            .remote_address();
+        let at = link(&subject, &peer.local()).await.connection.remote_address();
         let first = dual_stack::preferred_family(subject.local().id, peer.local().id);
         assert_eq!(Family::of(at.ip()), first);
         met.push(first);

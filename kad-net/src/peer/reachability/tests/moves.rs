@@ -198,7 +198,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
     let arrived = arrival(&mut arrivals).await;
     let (genuine, victim) = (router.address(), router.victim.local_addr().unwrap());
     let link_at_relay = topology.link_at_relay();
-    assert_eq!(link_at_relay.link().at, genuine);
+    assert_eq!(link_at_relay.at, genuine);
     // The client is reported to be in both IP families, and the relay is about to pass that on.
     relay.peers.connector.enter_public_scope();
     let claimed = QuicAddress::new(&[genuine, "[2001:db8::9]:4001".parse().unwrap()]).unwrap();
@@ -233,7 +233,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
                 .confirmed_address(&claimed)
                 .is_none_or(|address| address == genuine.into())
         );
-        if link_at_relay.link().connection.remote_address() == victim {
+        if link_at_relay.connection.remote_address() == victim {
             redirects += 1;
         }
         received.extend(router.at_victim());
@@ -267,7 +267,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
     }
     let hello = topology.ask(&NatRequest::Hello).await;
     assert!(matches!(hello, Ok(NatResponse::Hello { .. })), "{hello:?}");
-    assert!(!link_at_relay.link().has_migrated() && link_at_relay.link().connection.close_reason().is_none());
+    assert!(!link_at_relay.has_migrated() && link_at_relay.connection.close_reason().is_none());
 
     // All that the victim was sent are packets of the connection itself, and not more than QUIC allows for each move.
     received.extend(router.at_victim());
@@ -316,7 +316,7 @@ async fn a_peer_that_moves_connects_again_and_keeps_its_sessions() {
         let second = soon(Circuit::open(&client.peers, &router.contact(relay), other.id)).await;
         let second = second.expect("it connects again and repeats its request");
         assert_eq!(second.info.seen, router.address());
-        assert_eq!(topology.link_at_relay().link().at, router.address());
+        assert_eq!(topology.link_at_relay().at, router.address());
         // The session that was there before goes on.
         let relayed_before = client.quic_stats().socket.relayed;
         eventually("it comes through", || {
@@ -349,7 +349,7 @@ async fn a_session_end_follows_its_peer_without_a_request() {
         topology.client.quic_stats().socket.relayed > relayed_before
     })
     .await;
-    assert_eq!(topology.link_at_relay().link().at, topology.router.address());
+    assert_eq!(topology.link_at_relay().at, topology.router.address());
 }
 
 #[tokio::test]
@@ -368,7 +368,7 @@ async fn a_silent_path_triggers_an_immediate_keep_alive_to_the_relays() {
         eventually("the relay gets a request", || asked() > before).await;
         eventually("the relay has the new address", || {
             let link_at_relay = topology.relay.state.pool.get(&topology.client.id);
-            link_at_relay.is_some_and(|link_at_relay| link_at_relay.link().at == topology.router.address())
+            link_at_relay.is_some_and(|link_at_relay| link_at_relay.at == topology.router.address())
         })
         .await;
     }
