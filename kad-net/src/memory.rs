@@ -319,7 +319,7 @@ impl MemoryTransport {
             self.member.count(|stats| stats.wrong_identity += 1);
             return Err(MemoryError::WrongIdentity);
         }
-        let warm = self.connect(&peer);
+        let reused = self.connect(&peer);
         let (reply, answer) = oneshot::channel();
         let bytes = frame.len() as u64;
         let inbound = Inbound {
@@ -355,12 +355,8 @@ impl MemoryTransport {
             Ok(frame) => {
                 self.member
                     .count(|stats| stats.bytes_received += frame.len() as u64);
-                let took = started.elapsed();
-                Ok(Answer {
-                    frame,
-                    reused: warm,
-                    rtt: took,
-                })
+                let rtt = started.elapsed();
+                Ok(Answer { frame, reused, rtt })
             }
             Err(_) if peer.state() == State::Closed => Err(MemoryError::Unreachable),
             Err(_) => Err(MemoryError::Busy),

@@ -13,15 +13,15 @@
 //!    [`dial_back`]. If the probes arrive, B enters server mode and is dialled directly. Otherwise it stays in client
 //!    mode ([`reachability`], as in AutoNAT).
 //! 3. In client mode, B holds [`reservations`] at up to three relays (RESERVE), and keeps its NAT open for them
-//!    (KEEP). `kad-node` publishes the relays and addresses in the DHT, as the [peer record](crate::peer_record) of B.
+//!    (REFRESH). `kad-node` publishes the relays and addresses in the DHT, as the [peer record](crate::peer_record) of B.
 //!
 //! **A connects**, after it has read the peer record. `peer/connect/` takes these steps:
 //!
-//! 4. A dials the addresses of B, and at the same time opens a session at R (OPEN), which notifies B (INCOMING). R
+//! 4. A dials the addresses of B, and at the same time opens a circuit at R (OPEN), which notifies B (INCOMING). R
 //!    forwards the packets of a QUIC connection between them, within limits ([`relay`], as in Circuit Relay v2).
 //! 5. A and B exchange their addresses over that connection (CANDIDATES), and each selects those that it may send to
 //!    ([`candidates`], as in ICE).
-//! 6. A asks R for a common start (MEET), and R sends it to B (GO; [`coordinator`], as in DCUtR).
+//! 6. A asks R for a common start (SYNC_REQUEST), and R sends it to B (SYNC; [`coordinator`], as in DCUtR).
 //! 7. Both send packets to each other at that moment, so that each NAT takes the other's for replies ([`punch`]). If
 //!    one arrives, they open a direct connection. Otherwise the relayed one stays in use.
 //!

@@ -85,7 +85,7 @@ pub(crate) struct PeerNetwork {
     pub(crate) transport: Arc<TransportState>,
     path_config: ClientConfig,
     pub(crate) sideband: Arc<Sideband>,
-    pub(crate) reach: ReachabilityHandle,
+    pub(crate) reachability: ReachabilityHandle,
     circuits: CircuitTable,
     pub(crate) sessions: Arc<SessionTable>,
     pub(crate) connector: Connector,
@@ -99,7 +99,7 @@ impl PeerNetwork {
     /// Starts the tasks for connections by id. `bound` are the local addresses of the sockets.
     pub(crate) fn start(
         transport: &Arc<TransportState>,
-        hooks: &PeerExtension,
+        extension: &PeerExtension,
         config: NatConfig,
         keypair: &Keypair,
         bound: Vec<SocketAddr>,
@@ -107,7 +107,7 @@ impl PeerNetwork {
         alive: &TaskToken,
     ) -> io::Result<Arc<Self>> {
         let path_config = endpoint::path_client_config(&transport.setup);
-        let factory = EndpointFactory::new(&transport.setup, path_config.clone(), hooks.sideband.clone());
+        let factory = EndpointFactory::new(&transport.setup, path_config.clone(), extension.sideband.clone());
         let server = factory.server(endpoint::server_config(&transport.setup))?;
         let relayed = factory.relayed()?;
         let (circuits, closed_circuits) = CircuitTable::new();
@@ -119,14 +119,14 @@ impl PeerNetwork {
             inbound_paths: FairSemaphore::new(transport.limits.connections),
             transport: transport.clone(),
             path_config,
-            sideband: hooks.sideband.clone(),
-            reach: ReachabilityHandle::new(mode),
+            sideband: extension.sideband.clone(),
+            reachability: ReachabilityHandle::new(mode),
             circuits,
             connector: Connector::new(&config),
             endpoints: Mutex::new(vec![server.clone(), relayed]),
         });
         // Each transport has hooks of its own.
-        let _ = hooks.network.set(Arc::downgrade(&network));
+        let _ = extension.network.set(Arc::downgrade(&network));
         tokio::spawn(accept::listen(transport.clone(), server, alive.clone()));
         let service = Service::new(network.clone(), config, keypair, bound, requests, closed_circuits);
         transport.tasks.spawn(service.run());
@@ -249,13 +249,13 @@ impl Extension for PeerExtension {
 
     fn dialled(&self, host: IpAddr) {
         if let Some(network) = self.network() {
-            network.reach.on_dialled(host, network.connector.scope());
+            network.reachability.on_dialled(host, network.connector.scope());
         }
     }
 
     fn disconnected(&self) {
         if let Some(network) = self.network() {
-            network.reach.on_disconnected();
+            network.reachability.on_disconnected();
         }
     }
 }

@@ -179,12 +179,12 @@ impl QuicTransport {
             TaskTracker::new(),
         );
         let token = tasks.token().expect("the tracker is new, so it is not closed");
-        let hooks = Arc::new(PeerExtension::new(sockets.clone(), clock));
+        let extension = Arc::new(PeerExtension::new(sockets.clone(), clock));
         let (mut bound, mut endpoints) = (Vec::new(), Vec::new());
         for socket in opened {
             let address = socket.address;
             let failed = |e| BindError::from_io(address, e);
-            let socket = DemuxSocket::wrap(socket, sockets.clone(), hooks.clone(), token.clone());
+            let socket = DemuxSocket::wrap(socket, sockets.clone(), extension.clone(), token.clone());
             let endpoint = setup.endpoint(socket).map_err(failed)?;
             bound.push(endpoint.local_addr().map_err(failed)?);
             endpoints.push(endpoint);
@@ -205,7 +205,7 @@ impl QuicTransport {
             sockets,
             clock,
             tasks,
-            extension: hooks.clone(),
+            extension: extension.clone(),
             endpoints: Mutex::new(endpoints.clone()),
             queues: Mutex::new(Some(Queues { dht, nat })),
             address_book: Default::default(),
@@ -215,7 +215,15 @@ impl QuicTransport {
             pending_requests: Default::default(),
             handshakes: Default::default(),
         });
-        let peers = PeerNetwork::start(&state, &hooks, config.nat, keypair, bound, nat_requests, &token);
+        let peers = PeerNetwork::start(
+            &state,
+            &extension,
+            config.nat,
+            keypair,
+            bound,
+            nat_requests,
+            &token,
+        );
         let peers = peers.map_err(|e| BindError::from_io(first, e))?;
         for endpoint in endpoints {
             tokio::spawn(accept::listen(state.clone(), endpoint, token.clone()));
@@ -310,7 +318,7 @@ impl QuicTransport {
     /// The reachability of this node.
     #[must_use]
     pub fn reachability(&self) -> &ReachabilityHandle {
-        &self.peers.reach
+        &self.peers.reachability
     }
 
     /// Statistics beyond [`TransportStats`].
@@ -323,7 +331,7 @@ impl QuicTransport {
             slow_streams: counters.slow_streams.load(Relaxed),
             refused_streams: self.peers.sessions.refused_streams.load(Relaxed),
             retries: counters.retries.load(Relaxed),
-            nat_requests: counters.reach_requests.load(Relaxed),
+            nat_requests: counters.nat_requests.load(Relaxed),
             relay: self.peers.relay_stats(),
         }
     }
@@ -356,12 +364,12 @@ impl Transport for QuicTransport {
     /// Connects to an address within [`QuicLimits::handshake_timeout`] and returns the node there, with the socket
     /// address that answered first.
     async fn identify(&self, address: &QuicAddress) -> Result<Contact<QuicAddress>, QuicError> {
-        let link = dial::dial(&self.state, address, None).await?;
-        let address = match link.dialled {
-            true => link.at.into(),
+        let pooled = dial::dial(&self.state, address, None).await?;
+        let address = match pooled.dialled {
+            true => pooled.address.into(),
             false => address.clone(),
         };
-        Ok(Contact::new(link.peer, address))
+        Ok(Contact::new(pooled.peer, address))
     }
 
     async fn request(&self, to: &Contact<QuicAddress>, frame: Bytes) -> Result<Answer, QuicError> {
@@ -379,18 +387,14 @@ impl Transport for QuicTransport {
         }
         let (state, mut may_retry) = (&self.state, true);
         loop {
-            let (link, warm) = dial::get_or_dial(state, to).await?;
-            match rpc::request_with_progress(state, &link, rpc::STREAM_RPC, frame.clone(), progress).await {
-                Ok((frame, took)) => {
-                    return Ok(Answer {
-                        frame,
-                        reused: warm,
-                        rtt: took,
-                    });
+            let (pooled, reused) = dial::get_or_dial(state, to).await?;
+            match rpc::request_with_progress(state, &pooled, rpc::STREAM_RPC, frame.clone(), progress).await {
+                Ok((frame, rtt)) => {
+                    return Ok(Answer { frame, reused, rtt });
                 }
                 Err(_) if state.tasks.is_closed() => return Err(QuicError::Closed),
                 // The peer has restarted or closed the connection meanwhile. A new connection cannot be stale.
-                Err(e) if e.is_retryable && warm && may_retry => state.pool.remove(&link),
+                Err(e) if e.is_retryable && reused && may_retry => state.pool.remove(&pooled),
                 Err(e) => return Err(e.error),
             }
             may_retry = false;
@@ -400,17 +404,17 @@ impl Transport for QuicTransport {
     /// The addresses at which this node has reached the peer. `None` in client mode, where no contacts are passed on,
     /// and in private networks.
     fn confirmed_address(&self, to: &Contact<QuicAddress>) -> Option<QuicAddress> {
-        let is_server = self.peers.reach.network_report().borrow().mode == Mode::Server;
+        let is_server = self.peers.reachability.network_report().borrow().mode == Mode::Server;
         if !is_server || self.peers.connector.scope() == Scope::Any {
             return None;
         }
-        let link = self.state.pool.get(&to.id)?;
+        let pooled = self.state.pool.get(&to.id)?;
         // An inbound connection may come from another port than the server's.
-        let at = match to.address.sockets() {
-            [one] if !link.dialled => *one,
-            _ => link.at,
+        let socket = match to.address.sockets() {
+            [one] if !pooled.dialled => *one,
+            _ => pooled.address,
         };
-        let address = self.state.with_other_family(&to.id, at.into());
+        let address = self.state.with_other_family(&to.id, socket.into());
         (address != to.address).then_some(address)
     }
 

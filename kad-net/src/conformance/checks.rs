@@ -258,10 +258,10 @@ impl<F: Factory> Fixture<'_, F> {
         };
         let both = async { tokio::try_join!(client, server) };
         let ((answer, total), delay) = self.with_timeout("an exchange", both).await??;
-        let (rtt, warm) = (answer.rtt, answer.reused);
+        let (rtt, reused) = (answer.rtt, answer.reused);
         ensure(
             (delay..=total).contains(&rtt),
-            format_args!("the round trip is {rtt:?} (reused: {warm}), not between {delay:?} and {total:?}"),
+            format_args!("the round trip is {rtt:?} (reused: {reused}), not between {delay:?} and {total:?}"),
         )?;
         Ok(total - rtt)
     }

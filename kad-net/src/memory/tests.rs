@@ -55,7 +55,7 @@ async fn the_first_handshake_is_not_part_of_the_round_trip_time() {
     let delay = Duration::from_millis(30)..=Duration::from_millis(30);
     let network = Network::new(1, Conditions { delay, loss: 0.0 });
     let (alice, bob) = pair(&network);
-    for (warm, all) in [(false, 120), (true, 60)] {
+    for (reused, all) in [(false, 120), (true, 60)] {
         let started = Instant::now();
         let answer = ask(&alice, &bob).await.unwrap();
         // Timers are at most one millisecond late.
@@ -65,7 +65,7 @@ async fn the_first_handshake_is_not_part_of_the_round_trip_time() {
             started.elapsed()
         );
         assert!(answer.rtt.as_millis().abs_diff(60) <= 2, "{answer:?}");
-        assert_eq!(answer.reused, warm);
+        assert_eq!(answer.reused, reused);
     }
     // The answering node is connected as well.
     let started = Instant::now();
@@ -310,6 +310,9 @@ async fn answers_queue_on_the_uplink_of_the_answering_node() {
         answers = join_all(requests) => assert!(answers.iter().all(Result::is_ok)),
         () = echo(&bob) => panic!("the transport was closed"),
     }
-    let took = started.elapsed().as_millis();
-    assert!((2200..2450).contains(&took), "256 KiB at 1 Mbit/s: {took} ms");
+    let elapsed = started.elapsed().as_millis();
+    assert!(
+        (2200..2450).contains(&elapsed),
+        "256 KiB at 1 Mbit/s: {elapsed} ms"
+    );
 }

@@ -2,7 +2,7 @@
 //! at relays if they cannot.
 //!
 //! ```text
-//!   peers ─► HELLO ─► observation ─► reachability ─► mode ─► reservations ─► RESERVE, KEEP
+//!   peers ─► HELLO ─► observation ─► reachability ─► mode ─► reservations ─► RESERVE, REFRESH
 //!                                         │
 //!                                         └─► CHECK          dial_back ◄── CHECK, DIAL_BACK of other nodes
 //! ```
@@ -42,7 +42,7 @@ pub struct Connection {
     /// Differs from those of earlier connections to the peer.
     pub id: u64,
     /// Its validated address.
-    pub at: SocketAddr,
+    pub address: SocketAddr,
     /// Whether this node dialled it.
     pub dialled: bool,
     /// The round-trip time.
@@ -80,7 +80,7 @@ pub enum Event {
         /// The relay.
         relay: NodeId,
     },
-    /// The connection of a peer with a reservation or session here is closed, and there is no other one.
+    /// The connection of a peer with a reservation or circuit here is closed, and there is no other one.
     ClientGone {
         /// The peer.
         peer: NodeId,
@@ -128,13 +128,13 @@ pub enum Action {
         /// The request.
         request: NatRequest,
     },
-    /// Send RESERVE over a connection in the address family of `at`, and dial `at` if there is none. The connection
+    /// Send RESERVE over a connection in the address family of `address`, and dial `address` if there is none. The connection
     /// stays open while [`Agent::has_reservation_at`]. [`Event::Answered`] is due.
     Reserve {
         /// The relay.
         relay: NodeId,
         /// Its address, which may be a claimed one.
-        at: SocketAddr,
+        address: SocketAddr,
     },
     /// Send one probe.
     Probe(Probe),
@@ -143,7 +143,7 @@ pub enum Action {
         /// The server.
         peer: NodeId,
         /// The claimed address.
-        at: SocketAddr,
+        address: SocketAddr,
     },
     /// The connection to this relay is unresponsive: use it for nothing else.
     Discard {
@@ -202,7 +202,7 @@ pub struct Agent {
     mapping_until: Instant,
     /// One for each reservation.
     refreshes: BTreeMap<NodeId, Refresh>,
-    /// Round-trip times of peers with a reservation or session here.
+    /// Round-trip times of peers with a reservation or circuit here.
     client_rtts: BTreeMap<NodeId, Duration>,
     coordinator: Coordinator,
 }
@@ -325,8 +325,8 @@ impl Agent {
         self.reachability.probe_progress(now)
     }
 
-    /// Answers a request of another node. `bytes` is its size. The driver itself answers INCOMING, GO, CANDIDATES,
-    /// and CLOSE for sessions of which this node is an end.
+    /// Answers a request of another node. `bytes` is its size. The driver itself answers INCOMING, SYNC, CANDIDATES,
+    /// and CLOSE for circuits of which this node is an end.
     pub fn answer(
         &mut self,
         now: Instant,
@@ -339,12 +339,15 @@ impl Agent {
         let is_server = self.mode() == Mode::Server;
         let answer = match *request {
             NatRequest::Check { address, nonce } if is_server => {
-                match self.dial_back.check(now, from.peer, from.at.ip(), address, bytes) {
+                match self
+                    .dial_back
+                    .check(now, from.peer, from.address.ip(), address, bytes)
+                {
                     Ok(target) => {
                         let request = NatRequest::DialBack { address, nonce };
                         return Response::AskTarget { target, request };
                     }
-                    Err(why) => Err(why),
+                    Err(reason) => Err(reason),
                 }
             }
             NatRequest::DialBack { address: to, nonce } if is_server => {
@@ -370,7 +373,7 @@ impl Agent {
             NatRequest::Hello => Ok(self.answer_hello(from, false)),
             NatRequest::Release | NatRequest::Close { .. } => Ok(NatResponse::Done),
             NatRequest::Refresh | NatRequest::Open { .. } => Err(NatRefusal::NoReservation),
-            NatRequest::SyncRequest { .. } => Err(NatRefusal::NoSession),
+            NatRequest::SyncRequest { .. } => Err(NatRefusal::NoCircuit),
             _ => Err(NatRefusal::Unsupported),
         }
     }
@@ -378,10 +381,10 @@ impl Agent {
     fn answer_hello(&self, from: &Connection, relays: bool) -> NatResponse {
         let is_server = self.mode() == Mode::Server;
         NatResponse::Hello {
-            observed: from.at,
+            observed: from.address,
             is_server,
             relays,
-            other_address: self.address_in_other_family(from.at).filter(|_| is_server),
+            other_address: self.address_in_other_family(from.address).filter(|_| is_server),
         }
     }
 

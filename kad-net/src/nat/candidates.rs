@@ -122,7 +122,7 @@ mod tests {
     use super::CandidateKind::{Lan, Mapped, Observed, Relayed, Verified};
     use super::*;
 
-    fn meeting(own: &str, peer: &str) -> PeerPair {
+    fn pair(own: &str, peer: &str) -> PeerPair {
         PeerPair {
             scope: Scope::Global,
             own_host: own.parse().unwrap(),
@@ -163,8 +163,8 @@ mod tests {
             "8.8.8.8:4001",
             "9.9.9.9:4000",
         ];
-        assert_eq!(addresses(&meeting("7.7.7.7", "8.8.8.8").rank(&all)), order);
-        let together = meeting("8.8.8.8", "::ffff:8.8.8.8").rank(&all);
+        assert_eq!(addresses(&pair("7.7.7.7", "8.8.8.8").rank(&all)), order);
+        let together = pair("8.8.8.8", "::ffff:8.8.8.8").rank(&all);
         assert_eq!(addresses(&together)[0], "192.168.0.7:4001");
         assert_eq!(together.len(), 6);
     }
@@ -183,12 +183,12 @@ mod tests {
             candidate(Lan, "169.254.0.1:4001"),
             candidate(Relayed, "8.8.8.8:4000"),
         ];
-        let apart = meeting("7.7.7.7", "8.8.8.8");
+        let apart = pair("7.7.7.7", "8.8.8.8");
         assert_eq!(
             apart.targets(&apart.rank(&all)),
             ["8.8.8.8:4001".parse().unwrap()]
         );
-        let together = meeting("8.8.8.8", "8.8.8.8");
+        let together = pair("8.8.8.8", "8.8.8.8");
         let targets = together.targets(&together.rank(&all));
         assert_eq!(
             targets,
@@ -209,15 +209,15 @@ mod tests {
                 .into_iter()
                 .map(|(kind, last, port)| Candidate { address: ([8, 8, 8, last], port).into(), kind: kinds[kind] })
                 .collect();
-            let meeting = meeting("7.7.7.7", "8.8.8.1");
-            let ranked = meeting.rank(&all);
+            let pair = pair("7.7.7.7", "8.8.8.1");
+            let ranked = pair.rank(&all);
             prop_assert!(ranked.len() <= MAX_CANDIDATES);
             prop_assert!(ranked.windows(2).all(|two| two[0].kind <= two[1].kind));
-            let targets = meeting.targets(&ranked);
+            let targets = pair.targets(&ranked);
             prop_assert!(targets.len() <= MAX_TARGETS);
             // Also for candidates that were not ranked first.
-            for target in targets.into_iter().chain(meeting.targets(&all)) {
-                prop_assert!(target.ip() == meeting.peer_host && target.port() >= 1024);
+            for target in targets.into_iter().chain(pair.targets(&all)) {
+                prop_assert!(target.ip() == pair.peer_host && target.port() >= 1024);
             }
         }
     }

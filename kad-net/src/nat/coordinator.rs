@@ -13,7 +13,7 @@ use kad_core::{Duration, Instant, NodeId};
 use super::rate_limit::RateLimiter;
 use crate::wire::nat::NatRefusal;
 
-/// Introductions within [`PAIR_INTERVAL`]; more are refused. Fewer than the relay's sessions.
+/// Introductions within [`PAIR_INTERVAL`]; more are refused. Fewer than the relay's circuits.
 const MAX_INTRODUCTIONS: usize = 120;
 
 /// Least time between two introductions of one pair, longer than the 30 s for which routers remember an early packet.
@@ -117,11 +117,11 @@ mod tests {
     }
 
     #[test]
-    fn ten_simultaneous_visitors_are_introduced_and_a_thousand_are_not() {
+    fn ten_simultaneous_peers_are_introduced_and_a_thousand_are_not() {
         let mut coordinator = Coordinator::new();
         let host = party(0, 10);
-        let mut met = |secs, visitors: std::ops::Range<u64>| {
-            visitors
+        let mut met = |secs, peers: std::ops::Range<u64>| {
+            peers
                 .filter(|n| coordinator.introduce(at(secs), party(*n, 10), host).is_ok())
                 .count()
         };

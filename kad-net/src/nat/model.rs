@@ -91,7 +91,7 @@ impl Kind {
 
     /// The class that observations yield.
     #[must_use]
-    pub const fn class(self) -> NatMapping {
+    pub const fn nat_mapping(self) -> NatMapping {
         match self.mapping() {
             Mapping::EndpointDependent => NatMapping::EndpointDependent,
             _ if matches!(self, Self::Block) => NatMapping::Unknown,

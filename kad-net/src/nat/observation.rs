@@ -1,6 +1,6 @@
 //! Observed addresses: where peers see this node, and the mapping behaviour of its NAT.
 //!
-//! Peers report at which address they see this node (HELLO, KEEP). A single peer may lie, so each address
+//! Peers report at which address they see this node (HELLO, REFRESH). A single peer may lie, so each address
 //! group has one vote, and an address counts once several groups agree. An observed address may still refuse
 //! unsolicited packets, as behind a stateful firewall: [`reachability`](super::reachability) tests that.
 
@@ -52,7 +52,7 @@ pub(super) struct Change {
 struct Vote {
     /// The address group of the peer.
     observer: IpAddr,
-    seen: SocketAddr,
+    observed: SocketAddr,
     at: Instant,
 }
 
@@ -61,7 +61,7 @@ struct Vote {
 struct Tally {
     votes: Vec<Vote>,
     candidates: Vec<SocketAddr>,
-    class: NatMapping,
+    mapping: NatMapping,
     /// The host on which a quorum agreed last.
     host: Option<IpAddr>,
 }
@@ -80,17 +80,17 @@ impl Observations {
         Self { scope, tallies }
     }
 
-    /// Records that an authenticated peer at `observer` sees this node at `seen`.
-    pub(super) fn vote(&mut self, now: Instant, observer: IpAddr, seen: SocketAddr) -> Option<Change> {
-        let family = Family::of(seen.ip());
+    /// Records that an authenticated peer at `observer` sees this node at `observed`.
+    pub(super) fn vote(&mut self, now: Instant, observer: IpAddr, observed: SocketAddr) -> Option<Change> {
+        let family = Family::of(observed.ip());
         let is_plausible = Family::of(observer) == family
-            && seen.port() != 0
+            && observed.port() != 0
             && self.scope.admits_host(observer)
-            && self.scope.admits_host(seen.ip());
+            && self.scope.admits_host(observed.ip());
         if !is_plausible {
             return None;
         }
-        let (observer, seen) = (address_group(observer), canonical(seen));
+        let (observer, observed) = (address_group(observer), canonical(observed));
         let tally = self.tallies.entry(family).or_default();
         tally
             .votes
@@ -100,7 +100,7 @@ impl Observations {
         }
         tally.votes.push(Vote {
             observer,
-            seen,
+            observed,
             at: now,
         });
         tally.recount(family)
@@ -133,10 +133,10 @@ impl Observations {
         candidates.copied().collect()
     }
 
-    pub(super) fn class(&self, family: Family) -> NatMapping {
+    pub(super) fn mapping(&self, family: Family) -> NatMapping {
         self.tallies
             .get(&family)
-            .map_or(NatMapping::Unknown, |tally| tally.class)
+            .map_or(NatMapping::Unknown, |tally| tally.mapping)
     }
 
     /// The number of votes of this family that are younger than `window`.
@@ -167,14 +167,18 @@ impl Tally {
         // vote.
         let mut scores: BTreeMap<SocketAddr, (usize, bool, usize)> = BTreeMap::new();
         for (index, vote) in self.votes.iter().enumerate() {
-            let score = scores.entry(vote.seen).or_default();
-            *score = (score.0 + 1, self.candidates.first() == Some(&vote.seen), index);
+            let score = scores.entry(vote.observed).or_default();
+            *score = (
+                score.0 + 1,
+                self.candidates.first() == Some(&vote.observed),
+                index,
+            );
         }
         let mut ranked: Vec<_> = scores.into_iter().collect();
         ranked.sort_unstable_by_key(|(_, score)| Reverse(*score));
         let most = ranked.first().map_or(0, |(_, (votes, ..))| *votes);
-        let ports: BTreeSet<u16> = self.votes.iter().map(|vote| vote.seen.port()).collect();
-        let class = match self.votes.len() {
+        let ports: BTreeSet<u16> = self.votes.iter().map(|vote| vote.observed.port()).collect();
+        let mapping = match self.votes.len() {
             ..VOTES_TO_CLASSIFY => NatMapping::Unknown,
             // One lying observer in four does not change the class.
             all if 4 * most >= 3 * all => NatMapping::EndpointIndependent,
@@ -182,11 +186,14 @@ impl Tally {
             _ => NatMapping::Unknown,
         };
         let agreed = ranked.into_iter().filter(|(_, (votes, ..))| *votes >= QUORUM);
-        let candidates: Vec<_> = agreed.map(|(seen, _)| seen).take(MAX_CANDIDATES).collect();
+        let candidates: Vec<_> = agreed
+            .map(|(observed, _)| observed)
+            .take(MAX_CANDIDATES)
+            .collect();
         let host = candidates.first().map(SocketAddr::ip).or(self.host);
         let is_new_host = self.host.is_some() && self.host != host;
-        let has_changed = candidates != self.candidates || class != self.class;
-        (self.candidates, self.class, self.host) = (candidates, class, host);
+        let has_changed = candidates != self.candidates || mapping != self.mapping;
+        (self.candidates, self.mapping, self.host) = (candidates, mapping, host);
         has_changed.then_some(Change { family, is_new_host })
     }
 }

@@ -1,7 +1,7 @@
 //! Hole punching between two peers that are connected through a relay (DCUtR).
 //!
 //! ```text
-//!   Waiting ─ GO ─► Armed ─ wait is over ─► Punching ─ Connected ─► Direct ─ closed ─┐
+//!   Waiting ─ SYNC ─► Armed ─ wait is over ─► Punching ─ Connected ─► Direct ─ closed ─┐
 //!      ▲                                       │                                     │
 //!      └── the asking side, after 35 s ────── Silent ◄── nothing in 2.5 s ───────────┘
 //! ```
@@ -52,7 +52,7 @@ const GAP_TOLERANCE: Duration = Duration::from_secs(2);
 const FAILURE_BACKOFF: Duration = Duration::from_secs(600);
 
 /// How long the asking side waits for the coordinator.
-const GO_TIMEOUT: Duration = Duration::from_secs(10);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Retry interval while the coordinator is busy. Nothing was sent, so [`ROUND_GAP`] does not apply.
 const BUSY_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -78,9 +78,9 @@ pub struct PunchConfig {
     /// Whether this node asks the coordinator for rounds. The initiator of the connection does.
     pub is_initiator: bool,
     /// The class of this node's NAT.
-    pub own_class: NatMapping,
+    pub own_mapping: NatMapping,
     /// The class of the peer's NAT, as the peer reports it.
-    pub peer_class: NatMapping,
+    pub peer_mapping: NatMapping,
     /// Addresses to punch ([`Meeting::targets`](super::candidates::Meeting::targets)), of which the first
     /// [`MAX_TARGETS`] are used.
     pub targets: Vec<SocketAddr>,
@@ -100,7 +100,7 @@ pub enum PunchImpossible {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Waits for GO. Only the asking side has a timeout.
+    /// Waits for SYNC. Only the asking side has a timeout.
     Waiting {
         until: Option<Instant>,
     },
@@ -120,7 +120,7 @@ enum State {
 /// Hole punching with one peer.
 #[derive(Debug)]
 pub struct HolePunch {
-    setup: PunchConfig,
+    config: PunchConfig,
     state: State,
     /// Failed rounds since the last connection or change of addresses.
     failed_rounds: u32,
@@ -135,17 +135,17 @@ impl HolePunch {
     ///
     /// # Errors
     /// If hole punching cannot succeed, so that only the relay remains.
-    pub fn new(mut setup: PunchConfig, now: Instant) -> Result<Self, PunchImpossible> {
-        if [setup.own_class, setup.peer_class] == [NatMapping::EndpointDependent; 2] {
+    pub fn new(mut config: PunchConfig, now: Instant) -> Result<Self, PunchImpossible> {
+        if [config.own_mapping, config.peer_mapping] == [NatMapping::EndpointDependent; 2] {
             return Err(PunchImpossible::BothEndpointDependent);
         }
-        if setup.targets.is_empty() {
+        if config.targets.is_empty() {
             return Err(PunchImpossible::NoTarget);
         }
-        setup.targets.truncate(MAX_TARGETS);
-        let until = setup.is_initiator.then(|| now + GO_TIMEOUT);
+        config.targets.truncate(MAX_TARGETS);
+        let until = config.is_initiator.then(|| now + SYNC_TIMEOUT);
         Ok(Self {
-            setup,
+            config,
             state: State::Waiting { until },
             failed_rounds: 0,
             refusals: 0,
@@ -156,7 +156,7 @@ impl HolePunch {
     /// Handles one event and appends the resulting actions to `out`, at most eight.
     pub fn handle(&mut self, now: Instant, event: Event, out: &mut Vec<Action>) {
         match event {
-            Event::Sync { wait } => self.on_go(now, wait),
+            Event::Sync { wait } => self.on_sync(now, wait),
             Event::Busy => self.on_busy(now),
             Event::PunchReceived { from } => self.on_punch(now, from, out),
             Event::HandshakeReceived => {
@@ -182,7 +182,7 @@ impl HolePunch {
             State::Waiting { until } => until,
             State::Armed { at } => Some(at),
             State::Punching(round) => Some(round.next()),
-            State::Silent { until } => self.setup.is_initiator.then_some(until),
+            State::Silent { until } => self.config.is_initiator.then_some(until),
             State::Direct(_) => None,
         }
     }
@@ -204,18 +204,18 @@ impl HolePunch {
 
     /// The side whose connection stays if both dialled.
     fn preferred(&self) -> Dialler {
-        if self.setup.local < self.setup.peer {
+        if self.config.local < self.config.peer {
             Dialler::Local
         } else {
             Dialler::Remote
         }
     }
 
-    fn on_go(&mut self, now: Instant, wait: Duration) {
+    fn on_sync(&mut self, now: Instant, wait: Duration) {
         let ready = match self.state {
             State::Waiting { .. } => true,
             // The asking side leaves this state before it asks.
-            State::Silent { until } => !self.setup.is_initiator && now + GAP_TOLERANCE >= until,
+            State::Silent { until } => !self.config.is_initiator && now + GAP_TOLERANCE >= until,
             State::Armed { .. } | State::Punching(_) | State::Direct(_) => false,
         };
         if ready {
@@ -241,7 +241,7 @@ impl HolePunch {
     fn on_punch(&mut self, now: Instant, from: SocketAddr, out: &mut Vec<Action>) {
         let from = canonical(from);
         // The peer may choose the port, never the host.
-        if !self.setup.targets.iter().any(|target| target.ip() == from.ip()) {
+        if !self.config.targets.iter().any(|target| target.ip() == from.ip()) {
             return;
         }
         let mut round = match self.state {
@@ -292,10 +292,10 @@ impl HolePunch {
             }
             State::Punching(round) if round.ends() <= now => self.fail_round(now, out),
             State::Punching(round) => self.continue_round(now, round, out),
-            State::Silent { until } if until <= now && self.setup.is_initiator => {
+            State::Silent { until } if until <= now && self.config.is_initiator => {
                 out.push(Action::RequestSync);
                 self.state = State::Waiting {
-                    until: Some(now + GO_TIMEOUT),
+                    until: Some(now + SYNC_TIMEOUT),
                 };
             }
             State::Waiting { .. } | State::Armed { .. } | State::Silent { .. } | State::Direct(_) => {}
@@ -307,7 +307,7 @@ impl HolePunch {
         if round.is_due(now) {
             match round.received {
                 Some((to, _)) => out.push(Action::Punch { to }),
-                None => out.extend(self.setup.targets.iter().map(|&to| Action::Punch { to })),
+                None => out.extend(self.config.targets.iter().map(|&to| Action::Punch { to })),
             }
             self.last_sent = Some(now);
             round.skip_to(now);

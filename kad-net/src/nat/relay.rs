@@ -1,13 +1,13 @@
 //! The relay server: which datagrams this node forwards for others, and within which limits (Circuit Relay v2).
 //!
-//! A peer that cannot be dialled makes a *reservation* over its own connection, and others open *sessions* to it. A
-//! session has two ends, the addresses of two authenticated connections. Datagrams between them are forwarded one to
+//! A peer that cannot be dialled makes a *reservation* over its own connection, and others open *circuits* to it. A
+//! circuit has two ends, the addresses of two authenticated connections. Datagrams between them are forwarded one to
 //! one and unread.
 //!
-//! A relay is neither an amplifier nor an open proxy. A datagram creates no state: it is forwarded if its session
+//! A relay is neither an amplifier nor an open proxy. A datagram creates no state: it is forwarded if its circuit
 //! exists and it comes from one of the two ends, and otherwise dropped without an answer. The address of an end changes
-//! only with the connection of the peer. Reservations, sessions, bytes and rates are limited. Datagrams over a limit
-//! are dropped, never queued. When all reservations or all sessions are taken, the address group with the most loses
+//! only with the connection of the peer. Reservations, circuits, bytes and rates are limited. Datagrams over a limit
+//! are dropped, never queued. When all reservations or all circuits are taken, the address group with the most loses
 //! one to a newcomer whose group has fewer ([`eviction_victim`]).
 
 mod config;
@@ -28,20 +28,20 @@ use crate::wire::nat::NatRefusal;
 /// Upper limit of reservations for any configuration, as each keeps a connection open.
 const MAX_RESERVATIONS: usize = 1024;
 
-/// Upper limit of sessions for any configuration, as each datagram looks up its session.
-const MAX_SESSIONS: usize = 256;
+/// Upper limit of circuits for any configuration, as each datagram looks up its circuit.
+const MAX_CIRCUITS: usize = 256;
 
 /// The largest datagram that is forwarded, without the header of the relay. Larger ones are dropped, as they do not
 /// pass the internet.
 pub const MAX_DATAGRAM: usize = 1500;
 
-/// Sessions that all peers may open per minute: 16 concurrent ones of four seconds each. More are refused.
+/// Circuits that all peers may open per minute: 16 concurrent ones of four seconds each. More are refused.
 const MAX_OPENED: usize = 240;
 
-/// Sessions that one peer may open per minute. A connection needs one, and another one when that is lost.
+/// Circuits that one peer may open per minute. A connection needs one, and another one when that is lost.
 const MAX_OPENED_BY_PEER: usize = 20;
 
-/// Sessions that all others may open to one peer per minute, as each costs that peer a notification.
+/// Circuits that all others may open to one peer per minute, as each costs that peer a notification.
 const MAX_OPENED_TO_PEER: usize = 60;
 
 const RATE_WINDOW: Duration = Duration::from_secs(60);
@@ -52,8 +52,8 @@ const RATE_WINDOW: Duration = Duration::from_secs(60);
 pub struct RelayStats {
     /// Current reservations.
     pub reservations: usize,
-    /// Current sessions.
-    pub sessions: usize,
+    /// Current circuits.
+    pub circuits: usize,
     /// Forwarded datagrams.
     pub forwarded: u64,
     /// Their bytes.
@@ -68,38 +68,38 @@ pub struct RelayStats {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DropReason {
-    /// The session does not exist.
-    NoSession,
+    /// The circuit does not exist.
+    NoCircuit,
     /// It comes from neither end.
     UnknownSender,
     /// It is empty or too large.
     Size,
-    /// The session has reached its limit of time or bytes.
+    /// The circuit has reached its limit of time or bytes.
     Exhausted,
-    /// The session sends too fast.
-    SessionRate,
-    /// All sessions together send too fast.
+    /// The circuit sends too fast.
+    CircuitRate,
+    /// All circuits together send too fast.
     Rate,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CloseReason {
-    /// One end has closed the session.
+    /// One end has closed the circuit.
     Closed,
     /// One end is disconnected.
     Gone,
     Time,
     Bytes,
-    /// A session of an address group with fewer sessions has replaced it.
+    /// A circuit of an address group with fewer circuits has replaced it.
     Evicted,
 }
 
-/// A session whose ends have to be notified that it is closed.
+/// A circuit whose ends have to be notified that it is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ClosedSession {
-    pub(super) session: CircuitId,
+pub(super) struct ClosedCircuit {
+    pub(super) circuit: CircuitId,
     pub(super) peers: [NodeId; 2],
-    pub(super) why: CloseReason,
+    pub(super) reason: CloseReason,
 }
 
 #[derive(Debug)]
@@ -109,7 +109,7 @@ struct Reservation {
 }
 
 #[derive(Debug)]
-struct Session {
+struct Circuit {
     /// The peer that opened it, and the one with the reservation.
     peers: [NodeId; 2],
     addresses: [SocketAddr; 2],
@@ -124,16 +124,16 @@ struct Session {
 
 /// The relay of a node. The [`Agent`](super::agent::Agent) passes requests to it, and the driver datagrams.
 ///
-/// Each request first ends expired reservations and sessions, however late the timer is.
+/// Each request first ends expired reservations and circuits, however late the timer is.
 #[derive(Debug)]
 pub struct Relay {
     config: RelayConfig,
     rng: KeyedRng,
     reservations: BTreeMap<NodeId, Reservation>,
-    sessions: BTreeMap<CircuitId, Session>,
+    circuits: BTreeMap<CircuitId, Circuit>,
     /// The agent takes them after each request.
-    closed: Vec<ClosedSession>,
-    /// The peers of recent sessions, and the host that opened each.
+    closed: Vec<ClosedCircuit>,
+    /// The peers of recent circuits, and the host that opened each.
     opened: RateLimiter<([NodeId; 2], Source)>,
     bucket: TokenBucket,
     stats: RelayStats,
@@ -147,7 +147,7 @@ impl Relay {
             bucket: per_second(config.rate),
             rng: KeyedRng::new(seed, "nautilus-kad 2026-11 relay sessions"),
             reservations: BTreeMap::new(),
-            sessions: BTreeMap::new(),
+            circuits: BTreeMap::new(),
             closed: Vec::new(),
             opened: RateLimiter::new(RATE_WINDOW, MAX_OPENED),
             stats: RelayStats::default(),
@@ -162,11 +162,11 @@ impl Relay {
     pub fn forward(
         &mut self,
         now: Instant,
-        session: CircuitId,
+        circuit: CircuitId,
         from: SocketAddr,
         bytes: usize,
     ) -> Result<SocketAddr, DropReason> {
-        let to = self.route(now, session, from, bytes);
+        let to = self.route(now, circuit, from, bytes);
         if to.is_ok() {
             self.stats.forwarded += 1;
             self.stats.bytes += bytes as u64;
@@ -176,19 +176,19 @@ impl Relay {
         to
     }
 
-    /// When the next reservation or session expires.
+    /// When the next reservation or circuit expires.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let reservations = self.reservations.values().map(|reservation| reservation.until);
         reservations
-            .chain(self.sessions.values().map(Session::expires_at))
+            .chain(self.circuits.values().map(Circuit::expires_at))
             .min()
     }
 
-    /// Whether a peer has a reservation or a session, so that its connection has to stay open.
+    /// Whether a peer has a reservation or a circuit, so that its connection has to stay open.
     #[must_use]
     pub fn has_client(&self, peer: NodeId) -> bool {
-        self.has_reservation(peer) || self.sessions.values().any(|it| it.peers.contains(&peer))
+        self.has_reservation(peer) || self.circuits.values().any(|it| it.peers.contains(&peer))
     }
 
     /// The counters.
@@ -196,7 +196,7 @@ impl Relay {
     pub fn stats(&self) -> RelayStats {
         RelayStats {
             reservations: self.reservations.len(),
-            sessions: self.sessions.len(),
+            circuits: self.circuits.len(),
             ..self.stats
         }
     }
@@ -215,13 +215,13 @@ impl Relay {
         Some(self.reservations.get(&peer)?.address)
     }
 
-    /// The peer that opened a session, and the one with the reservation.
-    pub(super) fn peers_of(&self, session: CircuitId) -> Option<[NodeId; 2]> {
-        Some(self.sessions.get(&session)?.peers)
+    /// The peer that opened a circuit, and the one with the reservation.
+    pub(super) fn peers_of(&self, circuit: CircuitId) -> Option<[NodeId; 2]> {
+        Some(self.circuits.get(&circuit)?.peers)
     }
 
-    /// The sessions that were closed since the last call.
-    pub(super) fn take_closed(&mut self) -> Vec<ClosedSession> {
+    /// The circuits that were closed since the last call.
+    pub(super) fn take_closed(&mut self) -> Vec<ClosedCircuit> {
         std::mem::take(&mut self.closed)
     }
 
@@ -239,7 +239,7 @@ impl Relay {
             .inspect_err(|_| self.stats.refused += 1)
     }
 
-    /// Opens a session to the peer `to`, which has a reservation.
+    /// Opens a circuit to the peer `to`, which has a reservation.
     pub(crate) fn open(
         &mut self,
         now: Instant,
@@ -249,26 +249,26 @@ impl Relay {
         to: NodeId,
     ) -> Result<CircuitId, NatRefusal> {
         self.admit(now, peer, address, is_relayed)
-            .and_then(|address| self.add_session(now, [peer, to], address))
+            .and_then(|address| self.add_circuit(now, [peer, to], address))
             .inspect_err(|_| self.stats.refused += 1)
     }
 
-    /// Ends a reservation. Its sessions continue, as they may carry connections without a better path.
+    /// Ends a reservation. Its circuits continue, as they may carry connections without a better path.
     pub(super) fn release(&mut self, now: Instant, peer: NodeId) {
         self.expire(now);
         self.reservations.remove(&peer);
     }
 
-    /// Closes a session if `peer` is one of its ends.
-    pub(super) fn close(&mut self, now: Instant, session: CircuitId, peer: NodeId) {
+    /// Closes a circuit if `peer` is one of its ends.
+    pub(super) fn close(&mut self, now: Instant, circuit: CircuitId, peer: NodeId) {
         self.expire(now);
-        self.close_if(|id, it| (id == session && it.peers.contains(&peer)).then_some(CloseReason::Closed));
+        self.close_if(|id, it| (id == circuit && it.peers.contains(&peer)).then_some(CloseReason::Closed));
     }
 
-    /// Ends the reservation and the sessions of a disconnected peer.
+    /// Ends the reservation and the circuits of a disconnected peer.
     pub(super) fn remove_peer(&mut self, now: Instant, peer: NodeId) {
         self.release(now, peer);
-        self.close_if(|_, session| session.peers.contains(&peer).then_some(CloseReason::Gone));
+        self.close_if(|_, circuit| circuit.peers.contains(&peer).then_some(CloseReason::Gone));
     }
 
     /// Records the validated address of a peer, which may have changed.
@@ -278,8 +278,8 @@ impl Relay {
         if let Some(reservation) = self.reservations.get_mut(&peer) {
             reservation.address = address;
         }
-        for session in self.sessions.values_mut() {
-            for (end, old) in session.peers.iter().zip(&mut session.addresses) {
+        for circuit in self.circuits.values_mut() {
+            for (end, old) in circuit.peers.iter().zip(&mut circuit.addresses) {
                 // An end exchanges datagrams with one address of this relay, so it cannot change its address family.
                 if *end == peer && old.is_ipv4() == address.is_ipv4() {
                     *old = address;
@@ -292,9 +292,9 @@ impl Relay {
 
     pub(super) fn expire(&mut self, now: Instant) {
         self.reservations.retain(|_, reservation| now < reservation.until);
-        self.close_if(|_, session| match session.is_exhausted {
+        self.close_if(|_, circuit| match circuit.is_exhausted {
             true => Some(CloseReason::Bytes),
-            false => (session.until <= now).then_some(CloseReason::Time),
+            false => (circuit.until <= now).then_some(CloseReason::Time),
         });
     }
 
@@ -305,31 +305,31 @@ impl Relay {
         from: SocketAddr,
         bytes: usize,
     ) -> Result<SocketAddr, DropReason> {
-        let session = self.sessions.get_mut(&id).ok_or(DropReason::NoSession)?;
-        let side = session.addresses.iter().position(|address| *address == from);
+        let circuit = self.circuits.get_mut(&id).ok_or(DropReason::NoCircuit)?;
+        let side = circuit.addresses.iter().position(|address| *address == from);
         let side = side.ok_or(DropReason::UnknownSender)?;
         if bytes == 0 || bytes > MAX_DATAGRAM {
             return Err(DropReason::Size);
         }
         let size = bytes as u64;
-        if session.expires_at() <= now {
+        if circuit.expires_at() <= now {
             return Err(DropReason::Exhausted);
         }
-        if session.used[side].saturating_add(size) > self.config.session_bytes {
-            session.is_exhausted = true;
+        if circuit.used[side].saturating_add(size) > self.config.circuit_bytes {
+            circuit.is_exhausted = true;
             return Err(DropReason::Exhausted);
         }
-        if session.bucket.available(now) < size {
-            return Err(DropReason::SessionRate);
+        if circuit.bucket.available(now) < size {
+            return Err(DropReason::CircuitRate);
         }
         if self.bucket.available(now) < size {
             return Err(DropReason::Rate);
         }
-        session.bucket.take(now, size);
+        circuit.bucket.take(now, size);
         self.bucket.take(now, size);
-        session.used[side] += size;
-        session.last_used = now;
-        Ok(session.addresses[1 - side])
+        circuit.used[side] += size;
+        circuit.last_used = now;
+        Ok(circuit.addresses[1 - side])
     }
 
     /// Refuses relayed peers, as a chain of relays would turn one datagram into several. Returns the address of others,
@@ -358,15 +358,15 @@ impl Relay {
         let others = self.reservations.iter().filter(|(id, _)| **id != peer);
         if others.clone().count() >= self.config.reservations.min(MAX_RESERVATIONS) {
             let evicted = choose_eviction(others.map(|(id, it)| (*id, it.address, it.until)), address)?;
-            // The peer notices at its next refresh, and reserves elsewhere. Its sessions continue.
+            // The peer notices at its next refresh, and reserves elsewhere. Its circuits continue.
             self.reservations.remove(&evicted);
         }
-        let until = now + self.config.reservation;
+        let until = now + self.config.reservation_duration;
         self.reservations.insert(peer, Reservation { address, until });
-        Ok(self.config.reservation)
+        Ok(self.config.reservation_duration)
     }
 
-    fn add_session(
+    fn add_circuit(
         &mut self,
         now: Instant,
         peers: [NodeId; 2],
@@ -381,22 +381,22 @@ impl Relay {
         if !self.is_within_rates(now, peers, host) {
             return Err(NatRefusal::Busy);
         }
-        self.free_session_slot(peers, address)?;
+        self.free_circuit_slot(peers, address)?;
         // An id in use is drawn about once in 2^56 times.
         let mut id = CircuitId(self.rng.next_u64());
-        while self.sessions.contains_key(&id) {
+        while self.circuits.contains_key(&id) {
             id = CircuitId(self.rng.next_u64());
         }
-        let session = Session {
+        let circuit = Circuit {
             peers,
             addresses: [address, other],
-            until: now + self.config.session,
+            until: now + self.config.circuit_duration,
             last_used: now,
             used: [0; 2],
             is_exhausted: false,
-            bucket: per_second(self.config.session_rate),
+            bucket: per_second(self.config.circuit_rate),
         };
-        self.sessions.insert(id, session);
+        self.circuits.insert(id, circuit);
         self.opened.take(now, (peers, host));
         Ok(id)
     }
@@ -409,19 +409,19 @@ impl Relay {
             && is_within_share(recent().map(|(_, host)| *host), host, MAX_OPENED)
     }
 
-    /// Checks the limits on concurrent sessions, and evicts a session if the target or this relay is full.
-    fn free_session_slot(&mut self, [peer, to]: [NodeId; 2], address: SocketAddr) -> Result<(), NatRefusal> {
-        let pairs = || self.sessions.values().map(|session| session.peers);
-        // Openers and targets have separate limits, so that sessions to a peer do not keep it from opening its own.
-        if pairs().filter(|pair| *pair == [peer, to]).count() >= self.config.sessions_per_pair
-            || pairs().filter(|pair| pair[0] == peer).count() >= self.config.sessions_per_opener
+    /// Checks the limits on concurrent circuits, and evicts a circuit if the target or this relay is full.
+    fn free_circuit_slot(&mut self, [peer, to]: [NodeId; 2], address: SocketAddr) -> Result<(), NatRefusal> {
+        let pairs = || self.circuits.values().map(|circuit| circuit.peers);
+        // Openers and targets have separate limits, so that circuits to a peer do not keep it from opening its own.
+        if pairs().filter(|pair| *pair == [peer, to]).count() >= self.config.circuits_per_pair
+            || pairs().filter(|pair| pair[0] == peer).count() >= self.config.circuits_per_opener
         {
             return Err(NatRefusal::Full);
         }
-        let is_target_full = pairs().filter(|pair| pair[1] == to).count() >= self.config.sessions_per_target;
-        if is_target_full || self.sessions.len() >= self.config.sessions.min(MAX_SESSIONS) {
+        let is_target_full = pairs().filter(|pair| pair[1] == to).count() >= self.config.circuits_per_target;
+        if is_target_full || self.circuits.len() >= self.config.circuits.min(MAX_CIRCUITS) {
             let entries = self
-                .sessions
+                .circuits
                 .iter()
                 .filter(|(_, it)| !is_target_full || it.peers[1] == to);
             let entries = entries.map(|(id, it)| (*id, it.addresses[0], it.last_used));
@@ -431,17 +431,20 @@ impl Relay {
         Ok(())
     }
 
-    fn close_if(&mut self, reason: impl Fn(CircuitId, &Session) -> Option<CloseReason>) {
-        self.sessions.retain(|&session, it| {
-            let (peers, why) = (it.peers, reason(session, it));
-            self.closed
-                .extend(why.map(|why| ClosedSession { session, peers, why }));
-            why.is_none()
+    fn close_if(&mut self, close_reason: impl Fn(CircuitId, &Circuit) -> Option<CloseReason>) {
+        self.circuits.retain(|&circuit, it| {
+            let (peers, reason) = (it.peers, close_reason(circuit, it));
+            self.closed.extend(reason.map(|reason| ClosedCircuit {
+                circuit,
+                peers,
+                reason,
+            }));
+            reason.is_none()
         });
     }
 }
 
-impl Session {
+impl Circuit {
     const fn expires_at(&self) -> Instant {
         if self.is_exhausted {
             Instant::ZERO

@@ -65,9 +65,9 @@ enum State {
 struct Relay {
     id: NodeId,
     /// The address to which the reservation connects. It does not change while there is a reservation.
-    at: SocketAddr,
+    address: SocketAddr,
     /// Its address in the other family.
-    also: Option<SocketAddr>,
+    other_address: Option<SocketAddr>,
     subnet: IpAddr,
     rtt: Duration,
     state: State,
@@ -161,7 +161,7 @@ impl Reservations {
     /// The addresses of a relay: the one that this node uses, and the one in the other family.
     pub(super) fn address(&self, id: NodeId) -> Option<(SocketAddr, Option<SocketAddr>)> {
         let relay = self.relays.iter().find(|relay| relay.id == id)?;
-        Some((relay.at, relay.also))
+        Some((relay.address, relay.other_address))
     }
 
     /// Whether reservations are needed, but each known relay of this family is in backoff or none is known. A relay
@@ -181,15 +181,21 @@ impl Reservations {
     }
 
     /// Adds a server that has a direct connection to this node, or updates its round-trip time.
-    pub(super) fn add_relay(&mut self, id: NodeId, at: SocketAddr, also: Option<SocketAddr>, rtt: Duration) {
-        if !self.scope.admits_host(at.ip()) {
+    pub(super) fn add_relay(
+        &mut self,
+        id: NodeId,
+        address: SocketAddr,
+        other_address: Option<SocketAddr>,
+        rtt: Duration,
+    ) {
+        if !self.scope.admits_host(address.ip()) {
             return;
         }
-        let subnet = subnet(at.ip(), self.scope);
+        let subnet = subnet(address.ip(), self.scope);
         if let Some(known) = find(&mut self.relays, id) {
             known.rtt = rtt;
             if known.is_idle() {
-                (known.at, known.also, known.subnet) = (at, also, subnet);
+                (known.address, known.other_address, known.subnet) = (address, other_address, subnet);
             }
             return;
         }
@@ -203,8 +209,8 @@ impl Reservations {
         let backoff_until = Instant::ZERO;
         self.relays.push(Relay {
             id,
-            at,
-            also,
+            address,
+            other_address,
             subnet,
             rtt,
             state: State::Idle { backoff_until },
@@ -220,8 +226,8 @@ impl Reservations {
     pub(super) fn enter_global_scope(&mut self) {
         self.scope = Scope::Global;
         self.relays.retain_mut(|relay| {
-            relay.subnet = subnet(relay.at.ip(), Scope::Global);
-            let is_global = Scope::Global.admits_host(relay.at.ip());
+            relay.subnet = subnet(relay.address.ip(), Scope::Global);
+            let is_global = Scope::Global.admits_host(relay.address.ip());
             if !is_global && !relay.is_idle() {
                 self.requests.push(Request::Release { relay: relay.id });
             }

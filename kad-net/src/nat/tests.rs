@@ -107,11 +107,11 @@ impl World {
         for n in 0..CONNECTED {
             let (helper, ip) = (id(n), server(n).ip());
             self.contacted.insert(self.now, ip);
-            let Some(seen) = self.nat.send(self.now, server(n)) else {
+            let Some(observed) = self.nat.send(self.now, server(n)) else {
                 continue;
             };
             self.reachability.add_helper(self.now, helper, ip);
-            self.observations.vote(self.now, ip, seen);
+            self.observations.vote(self.now, ip, observed);
         }
         // An address with endpoint-dependent mapping is checked too, as its filtering may be endpoint-independent.
         let mut candidates = self.observations.candidates();
@@ -171,6 +171,6 @@ fn each_type_of_nat_is_classified() {
             Kind::Block => NatMapping::Unknown,
             _ => NatMapping::EndpointIndependent,
         };
-        assert_eq!(world.observations.class(Family::V4), expected, "{kind:?}");
+        assert_eq!(world.observations.mapping(Family::V4), expected, "{kind:?}");
     }
 }

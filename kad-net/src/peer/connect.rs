@@ -104,7 +104,7 @@ impl Connector {
     }
 
     /// The node moved from a private network to the internet, where third parties need protection.
-    pub(crate) fn enter_public_scope(&self) {
+    pub(crate) fn enter_global_scope(&self) {
         self.public.store(true, Ordering::Relaxed);
     }
 

@@ -36,9 +36,9 @@ pub struct ReachabilityHandle {
     /// Wakes the service after a change of addresses or connections.
     wakeup: Notify,
     /// Whether each newly dialled node is queried at once.
-    is_eager: AtomicBool,
+    needs_servers: AtomicBool,
     /// Set by `assume_reachable`, until the service has seen it.
-    presumes_reachable: AtomicBool,
+    is_first_node: AtomicBool,
 }
 
 impl ReachabilityHandle {
@@ -47,8 +47,8 @@ impl ReachabilityHandle {
             network_report: watch::Sender::new(NetworkReport::new(mode)),
             local_network: Mutex::default(),
             wakeup: Notify::new(),
-            is_eager: AtomicBool::new(false),
-            presumes_reachable: AtomicBool::new(false),
+            needs_servers: AtomicBool::new(false),
+            is_first_node: AtomicBool::new(false),
         }
     }
 
@@ -78,7 +78,7 @@ impl ReachabilityHandle {
     /// Makes this node the first of its network, as [`NatConfig::is_first_node`] does at the start: it is a server until
     /// checks show that it is unreachable, or its network changes. Has no effect with a fixed mode.
     pub fn assume_reachable(&self) {
-        self.presumes_reachable.store(true, Ordering::Relaxed);
+        self.is_first_node.store(true, Ordering::Relaxed);
         self.wakeup.notify_one();
     }
 
@@ -90,7 +90,7 @@ impl ReachabilityHandle {
     /// This node, whose addresses have this scope, has dialled a host.
     pub(crate) fn on_dialled(&self, host: IpAddr, scope: Scope) {
         let leaves_private_network = scope == Scope::Any && Scope::Global.admits_host(host);
-        if leaves_private_network || self.is_eager.load(Ordering::Relaxed) {
+        if leaves_private_network || self.needs_servers.load(Ordering::Relaxed) {
             self.wakeup.notify_one();
         }
     }

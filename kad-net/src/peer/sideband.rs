@@ -259,17 +259,17 @@ impl Sideband {
         let from = canonical(from);
         match Packet::parse(datagram) {
             Some(Packet::Relay {
-                session,
+                circuit,
                 datagram: inner,
-            }) => match self.routes.source(from, session) {
+            }) => match self.routes.source(from, circuit) {
                 Some(peer) => {
                     self.counters.count(Count::Relayed);
                     self.inboxes.take(peer, inner, inner.len(), None);
                 }
-                None => self.forward(session, from, inner.len(), datagram),
+                None => self.forward(circuit, from, inner.len(), datagram),
             },
-            Some(Packet::Punch { session, mac }) => {
-                self.counters.count(self.punches.take(session, mac, from));
+            Some(Packet::Punch { circuit, mac }) => {
+                self.counters.count(self.punches.take(circuit, mac, from));
             }
             Some(Packet::Probe { nonce }) => {
                 let is_unsolicited = !self.has_contacted(from.ip());
@@ -287,11 +287,11 @@ impl Sideband {
     }
 
     /// Forwards a datagram unchanged to the other end of the circuit, if the relay server allows it.
-    fn forward(&self, session: CircuitId, from: SocketAddr, size: usize, whole: &[u8]) {
+    fn forward(&self, circuit: CircuitId, from: SocketAddr, size: usize, whole: &[u8]) {
         let now = self.now();
         let verdict = self
             .relay()
-            .map(|relay| relay.lock().forward(now, session, from, size));
+            .map(|relay| relay.lock().forward(now, circuit, from, size));
         if let Some(Ok(to)) = verdict {
             self.counters.count(Count::Forwarded);
             self.transmit(to, whole);
@@ -303,9 +303,9 @@ impl Sideband {
     /// Sends a datagram through the relay of its route.
     pub(crate) fn send_relayed(&self, virtual_address: SocketAddr, datagram: &[u8]) {
         if datagram.len() <= MAX_DATAGRAM
-            && let Some((relay, session)) = self.routes.resolve(virtual_address)
+            && let Some((relay, circuit)) = self.routes.resolve(virtual_address)
         {
-            self.send(relay, Packet::Relay { session, datagram });
+            self.send(relay, Packet::Relay { circuit, datagram });
         } else {
             self.counters.count(Count::Lost);
         }

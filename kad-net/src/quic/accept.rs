@@ -103,28 +103,28 @@ async fn connected(state: Arc<TransportState>, inbound: InboundConnection) {
     let Some(connection) = state.extension.connected(inbound) else {
         return;
     };
-    let link = PooledConnection::new(peer, connection, from, false, state.source(from.ip()));
+    let pooled = PooledConnection::new(peer, connection, from, false, state.source(from.ip()));
     let open = state.connections.try_increment(state.max_connections());
-    let Some(open) = open.filter(|_| state.pool.admit(&link).is_some()) else {
+    let Some(open) = open.filter(|_| state.pool.admit(&pooled).is_some()) else {
         state.counters.refused.fetch_add(1, Relaxed);
-        link.connection.close(code::BUSY, b"");
+        pooled.connection.close(code::BUSY, b"");
         return;
     };
     state.counters.accepted.fetch_add(1, Relaxed);
-    serve(state, link, open).await;
+    serve(state, pooled, open).await;
 }
 
 /// Accepts requests of one peer until its connection ends or has drained.
-pub(super) async fn serve(state: Arc<TransportState>, link: Arc<PooledConnection>, _open: GaugeGuard) {
+pub(super) async fn serve(state: Arc<TransportState>, pooled: Arc<PooledConnection>, _open: GaugeGuard) {
     loop {
         let linger = async {
-            link.draining_started().await;
+            pooled.draining_started().await;
             tokio::time::sleep(DRAIN_LINGER).await;
         };
         let accepted = tokio::select! {
             biased;
-            accepted = link.connection.accept_bi() => accepted,
-            datagram = link.connection.read_datagram() => {
+            accepted = pooled.connection.accept_bi() => accepted,
+            datagram = pooled.connection.read_datagram() => {
                 // Peers send no datagrams here. They are read so that they take no memory.
                 if datagram.is_err() {
                     break;
@@ -133,8 +133,8 @@ pub(super) async fn serve(state: Arc<TransportState>, link: Arc<PooledConnection
                 continue;
             }
             () = linger => {
-                if link.is_idle() {
-                    link.connection.close(code::UNUSED, b"");
+                if pooled.is_idle() {
+                    pooled.connection.close(code::UNUSED, b"");
                     break;
                 }
                 continue;
@@ -143,7 +143,7 @@ pub(super) async fn serve(state: Arc<TransportState>, link: Arc<PooledConnection
         let Ok((send, recv)) = accepted else {
             break;
         };
-        let guard = link.guard();
+        let guard = pooled.guard();
         if guard.is_closed() {
             break;
         }
@@ -154,6 +154,6 @@ pub(super) async fn serve(state: Arc<TransportState>, link: Arc<PooledConnection
             state.tasks.spawn(receive);
         }
     }
-    state.pool.remove(&link);
+    state.pool.remove(&pooled);
     state.extension.disconnected();
 }

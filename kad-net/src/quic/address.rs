@@ -51,7 +51,10 @@ impl QuicAddress {
 
     /// The first socket address of this family.
     pub(crate) fn socket_of(&self, family: Family) -> Option<SocketAddr> {
-        self.0.iter().copied().find(|at| Family::of(at.ip()) == family)
+        self.0
+            .iter()
+            .copied()
+            .find(|address| Family::of(address.ip()) == family)
     }
 }
 

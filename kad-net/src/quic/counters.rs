@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 /// Counters of all sockets of a transport, and the switch that silences them.
 #[derive(Debug, Default)]
 pub(crate) struct SocketCounters {
-    silent: AtomicBool,
+    is_blackholed: AtomicBool,
     sent: AtomicU64,
     sent_bytes: AtomicU64,
     received: AtomicU64,
@@ -42,11 +42,11 @@ impl Count {
 
 impl SocketCounters {
     pub(crate) fn blackhole(&self) {
-        self.silent.store(true, Relaxed);
+        self.is_blackholed.store(true, Relaxed);
     }
 
     pub(crate) fn is_blackholed(&self) -> bool {
-        self.silent.load(Relaxed)
+        self.is_blackholed.load(Relaxed)
     }
 
     pub(crate) fn count(&self, what: Count) {

@@ -49,7 +49,7 @@ pub(crate) async fn get_or_dial(
         }
     };
     match receiver.wait_for(Option::is_some).await.as_deref() {
-        Ok(Some(Ok(link))) => Ok((ConnectionGuard::clone(link), false)),
+        Ok(Some(Ok(pooled))) => Ok((ConnectionGuard::clone(pooled), false)),
         Ok(Some(Err(error))) => Err(error.clone()),
         // The transport was closed before the dial had a result.
         _ => Err(QuicError::Closed),
@@ -71,7 +71,8 @@ pub(crate) async fn get_or_dial_in_family(
     state: &Arc<TransportState>,
     to: &Contact<QuicAddress>,
 ) -> Result<ConnectionGuard, QuicError> {
-    let same_family = |link: &ConnectionGuard| to.address.socket_of(Family::of(link.at.ip())).is_some();
+    let same_family =
+        |pooled: &ConnectionGuard| to.address.socket_of(Family::of(pooled.address.ip())).is_some();
     match state.pool.get(&to.id).filter(same_family) {
         Some(open) => Ok(open),
         None if to.id == state.local => Err(QuicError::SelfDial),
@@ -87,24 +88,24 @@ pub(crate) async fn dial(
 ) -> Result<ConnectionGuard, QuicError> {
     let (connection, peer) = connect(state, &state.setup.client, address, expected).await?;
     // A QUIC server does not migrate, so the peer has this address.
-    let at = canonical(connection.remote_address());
+    let remote = canonical(connection.remote_address());
     let now = state.clock.now();
-    state.address_book.insert(now, peer, at);
+    state.address_book.insert(now, peer, remote);
     // The other address is passed on to peers only after a dial has confirmed it.
-    if let Some(other) = address.socket_of(Family::of(at.ip()).other()) {
+    if let Some(other) = address.socket_of(Family::of(remote.ip()).other()) {
         state.address_book.claim(now, peer, other);
     }
-    let link = PooledConnection::new(peer, connection, at, true, Source::UNKNOWN);
+    let pooled = PooledConnection::new(peer, connection, remote, true, Source::UNKNOWN);
     if state.tasks.is_closed() {
         return Err(QuicError::Closed);
     }
-    let Some(usable) = state.pool.admit(&link) else {
-        link.connection.close(code::UNUSED, b"");
+    let Some(usable) = state.pool.admit(&pooled) else {
+        pooled.connection.close(code::UNUSED, b"");
         return Err(QuicError::PoolFull);
     };
     let open = state.connections.increment();
-    state.tasks.spawn(accept::serve(state.clone(), link, open));
-    state.extension.dialled(at.ip());
+    state.tasks.spawn(accept::serve(state.clone(), pooled, open));
+    state.extension.dialled(remote.ip());
     Ok(usable)
 }
 

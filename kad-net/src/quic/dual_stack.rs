@@ -73,7 +73,7 @@ struct Inner {
 
 impl AddressBook {
     /// Records that a dial to this address reached the authenticated peer.
-    pub(crate) fn insert(&self, now: Instant, peer: NodeId, at: SocketAddr) {
+    pub(crate) fn insert(&self, now: Instant, peer: NodeId, address: SocketAddr) {
         let peers = &mut self.0.lock().peers;
         if peers.len() >= MAX_PEERS && !peers.contains_key(&peer) {
             let oldest = peers
@@ -83,20 +83,20 @@ impl AddressBook {
                 peers.remove(&oldest);
             }
         }
-        peers.entry(peer).or_default()[Family::of(at.ip()) as usize] = Some((at, now));
+        peers.entry(peer).or_default()[Family::of(address.ip()) as usize] = Some((address, now));
     }
 
     /// Removes an address at which the peer no longer answers.
-    pub(crate) fn remove(&self, peer: NodeId, at: SocketAddr) {
+    pub(crate) fn remove(&self, peer: NodeId, address: SocketAddr) {
         if let Some(entries) = self.0.lock().peers.get_mut(&peer) {
-            entries[Family::of(at.ip()) as usize].take_if(|(address, _)| *address == at);
+            entries[Family::of(address.ip()) as usize].take_if(|(known, _)| *known == address);
         }
     }
 
     /// The address at which a peer was reached in this family.
     pub(crate) fn get(&self, now: Instant, peer: &NodeId, family: Family) -> Option<SocketAddr> {
-        let (at, since) = self.0.lock().peers.get(peer)?[family as usize]?;
-        (now.since(since) < ADDRESS_LIFETIME).then_some(at)
+        let (address, since) = self.0.lock().peers.get(peer)?[family as usize]?;
+        (now.since(since) < ADDRESS_LIFETIME).then_some(address)
     }
 
     /// `known` together with the peer's address in the other family, if it was reached there.
@@ -106,15 +106,15 @@ impl AddressBook {
     }
 
     /// Queues an unconfirmed address for a dial, unless the peer was already reached in that family.
-    pub(crate) fn claim(&self, now: Instant, peer: NodeId, at: SocketAddr) {
-        if self.get(now, &peer, Family::of(at.ip())).is_some() {
+    pub(crate) fn claim(&self, now: Instant, peer: NodeId, address: SocketAddr) {
+        if self.get(now, &peer, Family::of(address.ip())).is_some() {
             return;
         }
         let claims = &mut self.0.lock().claims;
         if let Some(claim) = claims.iter_mut().find(|claim| claim.0 == peer) {
-            claim.1 = at;
+            claim.1 = address;
         } else if claims.len() < MAX_CLAIMS {
-            claims.push_back((peer, at));
+            claims.push_back((peer, address));
         }
     }
 

@@ -39,18 +39,18 @@ impl Duplicates {
         local: NodeId,
         tasks: &TaskTracker,
     ) {
-        let mut session = [0; 32];
-        let exported = connection.export_keying_material(&mut session, LABEL, b"");
-        if exported.is_err() || self.is_reported.load(Relaxed) || !self.is_first_end(session) {
+        let mut material = [0; 32];
+        let exported = connection.export_keying_material(&mut material, LABEL, b"");
+        if exported.is_err() || self.is_reported.load(Relaxed) || !self.is_first_end(material) {
             return;
         }
-        let (duplicates, at) = (self.clone(), connection.remote_address());
+        let (duplicates, address) = (self.clone(), connection.remote_address());
         tasks.spawn(async move {
             tokio::time::sleep(OTHER_END_TIMEOUT).await;
-            if duplicates.take(&session) && !duplicates.is_reported.swap(true, Relaxed) {
+            if duplicates.take(&material) && !duplicates.is_reported.swap(true, Relaxed) {
                 tracing::warn!(
                     id = %local,
-                    %at,
+                    %address,
                     "another node runs with the key of this one; if its data directory is a copy, stop the copy, delete the \
                      file 'key' there and start it again: it then gets an identity of its own"
                 );
@@ -59,14 +59,14 @@ impl Duplicates {
     }
 
     /// Records the first end of a handshake, or removes it when the second appears. Returns whether it was recorded.
-    fn is_first_end(&self, session: [u8; 32]) -> bool {
+    fn is_first_end(&self, material: [u8; 32]) -> bool {
         let mut pending = self.pending.lock();
-        !pending.remove(&session) && pending.len() < MAX_PENDING && pending.insert(session)
+        !pending.remove(&material) && pending.len() < MAX_PENDING && pending.insert(material)
     }
 
     /// Removes a handshake. Returns whether it was recorded.
-    fn take(&self, session: &[u8; 32]) -> bool {
-        self.pending.lock().remove(session)
+    fn take(&self, material: &[u8; 32]) -> bool {
+        self.pending.lock().remove(material)
     }
 }
 

@@ -51,7 +51,7 @@ pub(crate) struct PooledConnection {
     pub(crate) peer: NodeId,
     pub(crate) connection: quinn::Connection,
     /// The address of the handshake, which is validated. The current one may be spoofed.
-    pub(crate) at: SocketAddr,
+    pub(crate) address: SocketAddr,
     /// Whether this node dialled it.
     pub(crate) dialled: bool,
     /// The host of an inbound connection if that is known, else the peer.
@@ -76,14 +76,14 @@ impl PooledConnection {
     pub(crate) fn new(
         peer: NodeId,
         connection: quinn::Connection,
-        at: SocketAddr,
+        address: SocketAddr,
         dialled: bool,
         source: Source,
     ) -> Arc<Self> {
         Arc::new(Self {
             peer,
             connection,
-            at: canonical(at),
+            address: canonical(address),
             dialled,
             source: match source.is_unknown() {
                 true => Source::of_id(peer),
@@ -109,7 +109,7 @@ impl PooledConnection {
     /// Whether packets of the peer come from another address than during the handshake. quinn migrates before that
     /// address is validated and does not report the validation, so the peer has to connect again.
     pub(crate) fn has_migrated(&self) -> bool {
-        canonical(self.connection.remote_address()) != self.at
+        canonical(self.connection.remote_address()) != self.address
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -205,7 +205,7 @@ pub(crate) struct Pool {
 #[derive(Default)]
 struct Inner {
     closed: bool,
-    links: HashMap<NodeId, Arc<PooledConnection>>,
+    connections: HashMap<NodeId, Arc<PooledConnection>>,
     /// Draining connections, at most half as many as the pool holds. Full: the oldest one is closed.
     draining: VecDeque<Arc<PooledConnection>>,
     /// Dials in progress; the dialling task removes them.
@@ -225,16 +225,16 @@ impl Pool {
     /// The open connection to a peer.
     pub(crate) fn get(&self, peer: &NodeId) -> Option<ConnectionGuard> {
         let inner = self.inner.lock();
-        inner.links.get(peer).map(|link| self.touch(link))
+        inner.connections.get(peer).map(|pooled| self.touch(pooled))
     }
 
     /// The open connection to a peer, or the dial that opens it.
     pub(super) fn lookup(&self, to: &Contact<QuicAddress>) -> Result<PoolEntry, QuicError> {
         let mut inner = self.inner.lock();
-        if let Some(link) = inner.links.get(&to.id) {
-            return Ok(PoolEntry::Open(self.touch(link)));
+        if let Some(pooled) = inner.connections.get(&to.id) {
+            return Ok(PoolEntry::Open(self.touch(pooled)));
         }
-        let is_full = inner.links.len() >= self.capacity
+        let is_full = inner.connections.len() >= self.capacity
             && self
                 .eviction_candidate(&inner, Source::of_id(to.id), true)
                 .is_none();
@@ -266,25 +266,31 @@ impl Pool {
         source: Source,
         dialled: bool,
     ) -> Option<Arc<PooledConnection>> {
-        let outbound = inner.links.values().filter(|link| link.dialled).count();
+        let outbound = inner.connections.values().filter(|pooled| pooled.dialled).count();
         let reserved = self.capacity / OUTBOUND_RESERVE_DIVISOR;
         let protects_outbound = outbound + usize::from(dialled) <= reserved;
-        let age = |link: &PooledConnection| Reverse(link.last_used.load(Ordering::Relaxed));
+        let age = |pooled: &PooledConnection| Reverse(pooled.last_used.load(Ordering::Relaxed));
         // Within the largest group, idle connections are evicted first, and of these the least recently used one.
         let candidates = inner
-            .links
+            .connections
             .values()
-            .filter(|link| !(protects_outbound && link.dialled))
-            .map(|link| (Some(link), link.source, (!link.has_pending_request(), age(link))));
+            .filter(|pooled| !(protects_outbound && pooled.dialled))
+            .map(|pooled| {
+                (
+                    Some(pooled),
+                    pooled.source,
+                    (!pooled.has_pending_request(), age(pooled)),
+                )
+            });
         let yields = dialled && !protects_outbound;
         let new = (None, source, (false, Reverse(if yields { 0 } else { u64::MAX })));
         eviction_victim(candidates.chain([new])).flatten().cloned()
     }
 
     /// Lets a removed connection finish its requests.
-    fn drain(&self, inner: &mut Inner, link: &Arc<PooledConnection>) {
-        let _ = link.is_draining.set(());
-        inner.draining.push_back(link.clone());
+    fn drain(&self, inner: &mut Inner, pooled: &Arc<PooledConnection>) {
+        let _ = pooled.is_draining.set(());
+        inner.draining.push_back(pooled.clone());
         if inner.draining.len() > (self.capacity / 2).max(1)
             && let Some(oldest) = inner.draining.pop_front()
         {
@@ -299,45 +305,45 @@ impl Pool {
         if inner.closed {
             return None;
         }
-        if let Some(old) = inner.links.get(&new.peer).cloned() {
+        if let Some(old) = inner.connections.get(&new.peer).cloned() {
             if old.connection.close_reason().is_none() && self.keeps_old(&old, new) {
                 self.drain(&mut inner, new);
                 return Some(self.touch(&old));
             }
             // Not closed at once even if idle, as its last answer may still be queued.
             self.drain(&mut inner, &old);
-        } else if inner.links.len() >= self.capacity {
+        } else if inner.connections.len() >= self.capacity {
             let evicted = self.eviction_candidate(&inner, new.source, new.dialled)?;
-            inner.links.remove(&evicted.peer);
+            inner.connections.remove(&evicted.peer);
             if !evicted.close_if_idle() {
                 self.drain(&mut inner, &evicted);
             }
         }
-        inner.links.insert(new.peer, new.clone());
+        inner.connections.insert(new.peer, new.clone());
         Some(self.touch(new))
     }
 
     /// Removes a closed connection.
-    pub(crate) fn remove(&self, link: &Arc<PooledConnection>) {
+    pub(crate) fn remove(&self, pooled: &Arc<PooledConnection>) {
         let mut inner = self.inner.lock();
-        if let Entry::Occupied(entry) = inner.links.entry(link.peer)
-            && Arc::ptr_eq(entry.get(), link)
+        if let Entry::Occupied(entry) = inner.connections.entry(pooled.peer)
+            && Arc::ptr_eq(entry.get(), pooled)
         {
             entry.remove();
         }
-        inner.draining.retain(|other| !Arc::ptr_eq(other, link));
+        inner.draining.retain(|other| !Arc::ptr_eq(other, pooled));
     }
 
     /// The connections that are open.
     pub(crate) fn connections(&self) -> Vec<Arc<PooledConnection>> {
-        self.inner.lock().links.values().cloned().collect()
+        self.inner.lock().connections.values().cloned().collect()
     }
 
     /// Removes a connection that new requests must not use, and lets it finish its requests.
-    pub(crate) fn discard(&self, link: &Arc<PooledConnection>) {
-        if !link.is_draining.initialized() {
-            self.remove(link);
-            self.drain(&mut self.inner.lock(), link);
+    pub(crate) fn discard(&self, pooled: &Arc<PooledConnection>) {
+        if !pooled.is_draining.initialized() {
+            self.remove(pooled);
+            self.drain(&mut self.inner.lock(), pooled);
         }
     }
 
@@ -345,19 +351,20 @@ impl Pool {
     pub(crate) fn close(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
-        inner.links.clear();
+        inner.connections.clear();
         inner.draining.clear();
     }
 
     /// Marks a connection as used now, by this node or by a complete request of the peer.
-    pub(crate) fn mark_used(&self, link: &PooledConnection) {
-        link.last_used
+    pub(crate) fn mark_used(&self, pooled: &PooledConnection) {
+        pooled
+            .last_used
             .store(self.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    fn touch(&self, link: &Arc<PooledConnection>) -> ConnectionGuard {
-        self.mark_used(link);
-        link.guard()
+    fn touch(&self, pooled: &Arc<PooledConnection>) -> ConnectionGuard {
+        self.mark_used(pooled);
+        pooled.guard()
     }
 
     fn keeps_old(&self, old: &PooledConnection, new: &PooledConnection) -> bool {

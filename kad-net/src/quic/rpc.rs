@@ -56,22 +56,22 @@ impl From<QuicError> for RequestError {
 /// uplink and for the peer's stream limit.
 pub(crate) async fn request(
     state: &TransportState,
-    link: &ConnectionGuard,
+    pooled: &ConnectionGuard,
     kind: u8,
     frame: Bytes,
 ) -> Result<(Bytes, Duration), RequestError> {
-    request_with_progress(state, link, kind, frame, &|_| ()).await
+    request_with_progress(state, pooled, kind, frame, &|_| ()).await
 }
 
 /// [`ask`] with the progress reports of [`Transport::request_with_progress`](crate::Transport::request_with_progress).
 pub(super) async fn request_with_progress(
     state: &TransportState,
-    link: &ConnectionGuard,
+    pooled: &ConnectionGuard,
     kind: u8,
     frame: Bytes,
     progress: &(dyn Fn(bool) + Sync),
 ) -> Result<(Bytes, Duration), RequestError> {
-    let (uplink, connection, size) = (&state.setup.uplink, &link.connection, frame.len());
+    let (uplink, connection, size) = (&state.setup.uplink, &pooled.connection, frame.len());
     // The stream is opened only when the frame may be sent, as the peer waits a limited time for a request once a later
     // stream is open (RFC 9000, section 3.2).
     let (permit, opened) = if uplink.is_paced(connection, size) {
@@ -86,7 +86,7 @@ pub(super) async fn request_with_progress(
     let mut started = Instant::now();
     let mut request = CancelOnDrop {
         state,
-        link,
+        pooled,
         sender: FrameSender::new(send),
         is_finished: false,
     };
@@ -137,7 +137,7 @@ pub(super) async fn request_with_progress(
 /// Resets the stream of a cancelled request, and discards its connection if that is unresponsive.
 struct CancelOnDrop<'a> {
     state: &'a TransportState,
-    link: &'a ConnectionGuard,
+    pooled: &'a ConnectionGuard,
     sender: FrameSender,
     is_finished: bool,
 }
@@ -146,8 +146,8 @@ impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if !self.is_finished {
             self.sender.abandon();
-            if !self.state.sockets.is_blackholed() && self.link.is_unresponsive_after_cancel() {
-                self.state.pool.discard(self.link);
+            if !self.state.sockets.is_blackholed() && self.pooled.is_unresponsive_after_cancel() {
+                self.state.pool.discard(self.pooled);
             }
         }
     }
@@ -156,24 +156,24 @@ impl Drop for CancelOnDrop<'_> {
 /// Reads a request of a peer within the stream deadline and queues it, or refuses it with an error code.
 pub(super) async fn receive(
     state: Arc<TransportState>,
-    link: ConnectionGuard,
+    pooled: ConnectionGuard,
     send: SendStream,
     mut recv: RecvStream,
 ) {
     let mut sender = FrameSender::new(send);
-    let (counters, incomplete) = (&state.counters, link.incomplete_requests.increment());
+    let (counters, incomplete) = (&state.counters, pooled.incomplete_requests.increment());
     let mut bytes = Vec::new();
     // One byte more than a frame, for the type of the stream.
     let read = read_frame(&mut recv, &mut bytes, 1 + MAX_FRAME, &|_| ());
     let code = match timeout(state.limits.stream_deadline, read).await {
         Ok(Ok(())) if matches!(bytes.first(), Some(&(STREAM_RPC | STREAM_NAT))) => {
             let is_nat = bytes[0] == STREAM_NAT;
-            if let Some(permit) = state.request_permit(&link, is_nat) {
+            if let Some(permit) = state.request_permit(&pooled, is_nat) {
                 drop(incomplete);
                 sender.reset_code = code::BUSY;
                 let reply = QuicReply {
                     sender,
-                    link,
+                    pooled,
                     _permit: permit,
                     state,
                 };
@@ -202,21 +202,21 @@ pub(super) async fn receive(
 /// Queues a complete request. If the queue is full or closed, the request is dropped and so refused as busy. That of
 /// the DHT is never full, as it has capacity for all admitted requests.
 fn deliver(is_nat: bool, frame: Bytes, reply: QuicReply) {
-    let (state, link) = (&reply.state, &reply.link);
-    let (counters, mut address) = (&state.counters, QuicAddress::from(link.at));
-    state.pool.mark_used(link);
+    let (state, pooled) = (&reply.state, &reply.pooled);
+    let (counters, mut address) = (&state.counters, QuicAddress::from(pooled.address));
+    state.pool.mark_used(pooled);
     counters.bytes_received.fetch_add(frame.len() as u64, Relaxed);
     if is_nat {
-        counters.reach_requests.fetch_add(1, Relaxed);
+        counters.nat_requests.fetch_add(1, Relaxed);
     } else {
         // Other nodes learn this address, so a peer that has migrated should connect again.
-        if link.has_migrated() {
-            state.pool.discard(link);
+        if pooled.has_migrated() {
+            state.pool.discard(pooled);
         }
-        state.extension.contacting(link.at.ip());
-        address = state.with_other_family(&link.peer, address);
+        state.extension.contacting(pooled.address.ip());
+        address = state.with_other_family(&pooled.peer, address);
     }
-    let from = Contact::new(link.peer, address);
+    let from = Contact::new(pooled.peer, address);
     if let Some(queue) = state.queue(is_nat) {
         let _ = queue.try_send(Inbound { from, frame, reply });
     }
@@ -234,7 +234,7 @@ impl Reply for QuicReply {
             tracing::error!(size, "an answer larger than a frame was not sent");
             return;
         }
-        let (state, connection, sender) = (&self.state, &self.link.connection, &mut self.sender);
+        let (state, connection, sender) = (&self.state, &self.pooled.connection, &mut self.sender);
         let sent = if state.setup.uplink.is_paced(connection, size) {
             let permit = state.setup.uplink.acquire(Queue::Answers).await;
             sender.send_paced(permit, connection, Bytes::new(), frame).await

@@ -89,7 +89,7 @@ pub(crate) struct Counters {
     pub(crate) unknown_streams: AtomicU64,
     pub(crate) slow_streams: AtomicU64,
     pub(crate) retries: AtomicU64,
-    pub(crate) reach_requests: AtomicU64,
+    pub(crate) nat_requests: AtomicU64,
 }
 
 impl TransportState {
@@ -108,16 +108,16 @@ impl TransportState {
     /// Admits an inbound request; `None` if too many are pending. Half of the limit is divided evenly between the
     /// connections, so that peers that never read their answers cannot starve others. Of the other half, a connection
     /// may take a fraction of what is free (dynamic thresholds, Choudhury and Hahne 1998).
-    pub(super) fn request_permit(&self, link: &PooledConnection, is_nat: bool) -> Option<RequestPermit> {
+    pub(super) fn request_permit(&self, pooled: &PooledConnection, is_nat: bool) -> Option<RequestPermit> {
         let limit = self.limits.inbound_requests;
         let share = (limit / 2 / self.max_connections().max(1)).max(1);
         let free = limit.div_ceil(2).saturating_sub(self.pending_requests.get());
         Some(RequestPermit {
             _nat: match is_nat {
-                true => Some(link.nat_requests.try_increment(MAX_NAT_REQUESTS)?),
+                true => Some(pooled.nat_requests.try_increment(MAX_NAT_REQUESTS)?),
                 false => None,
             },
-            _connection: link
+            _connection: pooled
                 .pending_requests
                 .try_increment(share + free.div_ceil(DYNAMIC_THRESHOLD_DIVISOR))?,
             _total: self.pending_requests.try_increment(limit)?,
@@ -170,7 +170,7 @@ impl TransportState {
 /// Answers one request of a peer. Dropped without an answer, it refuses the request as busy.
 pub struct QuicReply {
     pub(super) sender: FrameSender,
-    pub(crate) link: ConnectionGuard,
+    pub(crate) pooled: ConnectionGuard,
     pub(super) _permit: RequestPermit,
     pub(super) state: Arc<TransportState>,
 }
@@ -178,7 +178,7 @@ pub struct QuicReply {
 impl fmt::Debug for QuicReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("QuicReply")
-            .field("to", &self.link.peer)
+            .field("to", &self.pooled.peer)
             .finish_non_exhaustive()
     }
 }

@@ -515,10 +515,10 @@ mod tests {
                     acks.push_back((free + round_trip, now, wait));
                 }
             }
-            let Some((at, _, wait)) = acks.pop_front() else {
+            let Some((address, _, wait)) = acks.pop_front() else {
                 break;
             };
-            now = now.max(at);
+            now = now.max(address);
             window.on_ack(origin + now, PACKET, wait, round_trip + takes);
             if now > WARM {
                 delivered += PACKET;

@@ -31,13 +31,13 @@ mod kind {
     pub(super) const CHECK: u8 = 0x22;
     pub(super) const DIAL_BACK: u8 = 0x23;
     pub(super) const RESERVE: u8 = 0x24;
-    pub(super) const KEEP: u8 = 0x25;
+    pub(super) const REFRESH: u8 = 0x25;
     pub(super) const RELEASE: u8 = 0x26;
     pub(super) const OPEN: u8 = 0x27;
     pub(super) const INCOMING: u8 = 0x28;
     pub(super) const CLOSE: u8 = 0x29;
-    pub(super) const MEET: u8 = 0x2a;
-    pub(super) const GO: u8 = 0x2b;
+    pub(super) const SYNC_REQUEST: u8 = 0x2a;
+    pub(super) const SYNC: u8 = 0x2b;
     pub(super) const CANDIDATES: u8 = 0x2c;
     pub(super) const ANSWER: u8 = 0x80;
     pub(super) const REFUSED: u8 = 0xff;
@@ -68,45 +68,45 @@ pub enum NatRequest {
     Refresh,
     /// Gives up a reservation.
     Release,
-    /// Opens a relayed session with a peer that has a reservation here.
+    /// Opens a relayed circuit with a peer that has a reservation here.
     Open {
         /// The peer.
         to: NodeId,
     },
-    /// Announces a relayed session to the node with the reservation.
+    /// Announces a relayed circuit to the node with the reservation.
     Incoming {
-        /// The session.
-        session: CircuitId,
+        /// The circuit.
+        circuit: CircuitId,
         /// The initiator, as the relay claims; the end-to-end handshake proves it.
         from: NodeId,
         /// The observed host of the initiator.
         from_host: IpAddr,
         /// The observed address of the recipient.
         observed: SocketAddr,
-        /// The limits of the session.
+        /// The limits of the circuit.
         limits: CircuitLimits,
     },
-    /// Ends a session; sent by either peer or by the relay.
+    /// Ends a circuit; sent by either peer or by the relay.
     Close {
-        /// The session.
-        session: CircuitId,
+        /// The circuit.
+        circuit: CircuitId,
     },
     /// Asks the relay to coordinate hole punching.
     SyncRequest {
-        /// The session of the two peers.
-        session: CircuitId,
+        /// The circuit of the two peers.
+        circuit: CircuitId,
     },
     /// From the relay: start hole punching.
     Sync {
-        /// The session of the two peers.
-        session: CircuitId,
+        /// The circuit of the two peers.
+        circuit: CircuitId,
         /// Delay before the first punch in whole milliseconds, at most [`LONGEST_WAIT`].
         wait: Duration,
     },
     /// Exchanges candidate addresses. Sent end to end, so that the relay cannot change them.
     Candidates {
         /// Mapping behaviour of the sender's NAT.
-        class: NatMapping,
+        mapping: NatMapping,
         /// Candidate addresses of the sender; at most [`MAX_CANDIDATES`](crate::nat::candidates::MAX_CANDIDATES).
         candidates: Vec<Candidate>,
     },
@@ -126,32 +126,32 @@ pub enum NatResponse {
         /// Its claimed address in the other IP family. To be dialled before it is passed on to others.
         other_address: Option<SocketAddr>,
     },
-    /// The request is done or in progress: for CHECK, DIAL_BACK, RELEASE, INCOMING, CLOSE and GO.
+    /// The request is done or in progress: for CHECK, DIAL_BACK, RELEASE, INCOMING, CLOSE and SYNC.
     Done,
     /// To RESERVE.
     Reserved {
         /// Lifetime of the reservation in whole seconds.
         lifetime: Duration,
-        /// The limits of each session.
+        /// The limits of each circuit.
         limits: CircuitLimits,
     },
-    /// To KEEP.
+    /// To REFRESH.
     Refreshed {
         /// Observed address of the sender of the request.
         observed: SocketAddr,
     },
     /// To OPEN.
     Opened {
-        /// The session.
-        session: CircuitId,
+        /// The circuit.
+        circuit: CircuitId,
         /// Observed host of the peer.
         peer_host: IpAddr,
         /// Observed address of the sender of the request.
         observed: SocketAddr,
-        /// The limits of the session.
+        /// The limits of the circuit.
         limits: CircuitLimits,
     },
-    /// To MEET.
+    /// To SYNC_REQUEST.
     Sync {
         /// Delay before the first punch of the sender of the request in whole milliseconds, at most [`LONGEST_WAIT`].
         wait: Duration,
@@ -159,7 +159,7 @@ pub enum NatResponse {
     /// To CANDIDATES.
     Candidates {
         /// Mapping behaviour of the answering node's NAT.
-        class: NatMapping,
+        mapping: NatMapping,
         /// Its candidate addresses; at most [`MAX_CANDIDATES`](crate::nat::candidates::MAX_CANDIDATES).
         candidates: Vec<Candidate>,
     },
@@ -170,11 +170,11 @@ pub enum NatResponse {
 /// The longest delay that a frame can express; longer ones are written as this.
 pub const LONGEST_WAIT: Duration = Duration::from_millis(65_535);
 
-/// Identifies a session on the wire. Random, so that others cannot guess it.
+/// Identifies a circuit on the wire. Random, so that others cannot guess it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CircuitId(pub u64);
 
-/// Limits of one relayed session.
+/// Limits of one relayed circuit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct CircuitLimits {
     /// Bytes in each direction.
@@ -223,12 +223,12 @@ fn read_host(body: &mut BodyReader<'_>) -> Result<IpAddr, DecodeError> {
     })
 }
 
-fn write_session(body: &mut BodyWriter, session: CircuitId) -> Result<(), EncodeError> {
+fn write_circuit(body: &mut BodyWriter, circuit: CircuitId) -> Result<(), EncodeError> {
     // Eight bytes in big-endian order, as in relayed packets.
-    body.value(&session.0.to_be_bytes())
+    body.value(&circuit.0.to_be_bytes())
 }
 
-fn read_session(body: &mut BodyReader<'_>) -> Result<CircuitId, DecodeError> {
+fn read_circuit(body: &mut BodyReader<'_>) -> Result<CircuitId, DecodeError> {
     body.value().map(|bytes| CircuitId(u64::from_be_bytes(bytes)))
 }
 

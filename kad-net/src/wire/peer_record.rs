@@ -27,7 +27,7 @@ const MARKER: &[u8; 8] = b"kad-card";
 const FLAG_SERVER: u8 = 1;
 
 /// NAT classes by their number on the wire. Other numbers mean an unknown class.
-const CLASSES: [NatMapping; 3] = [
+const MAPPINGS: [NatMapping; 3] = [
     NatMapping::Unknown,
     NatMapping::EndpointIndependent,
     NatMapping::EndpointDependent,
@@ -50,7 +50,7 @@ pub struct PeerRecord<A> {
     /// not occur, as `relays` lists the relays.
     pub candidates: Vec<Candidate>,
     /// Mapping behaviour of its NAT.
-    pub class: NatMapping,
+    pub mapping: NatMapping,
     /// Relays at which it has reservations, nearest first; at most [`MAX_RESERVED`].
     pub relays: Vec<Contact<A>>,
     /// Whether it is in server mode.
@@ -61,7 +61,7 @@ impl<A> Default for PeerRecord<A> {
     fn default() -> Self {
         Self {
             candidates: Vec::new(),
-            class: NatMapping::Unknown,
+            mapping: NatMapping::Unknown,
             relays: Vec::new(),
             is_server: false,
         }
@@ -86,7 +86,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
         part.value(MARKER)?;
         part.value(&VERSION)?;
         part.value(&(u8::from(self.is_server) * FLAG_SERVER))?;
-        write_candidates(&mut part, self.class, &self.candidates)?;
+        write_candidates(&mut part, self.mapping, &self.candidates)?;
         let relays = &self.relays[..self.relays.len().min(MAX_RESERVED)];
         part.count(relays.len())?;
         for relay in relays {
@@ -112,7 +112,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
             unknown => return Err(DecodeError::UnknownVersion(unknown)),
         }
         let flags: u8 = body.value()?;
-        let (class, candidates) = read_candidates(&mut body, scope)?;
+        let (mapping, candidates) = read_candidates(&mut body, scope)?;
         let mut relays = Vec::new();
         for _ in 0..body.count("relays", MAX_RESERVED, MIN_CONTACT_BYTES)? {
             relays.extend(read_contact(&mut body, scope)?);
@@ -120,7 +120,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
         body.finish()?;
         Ok(Self {
             candidates,
-            class,
+            mapping,
             relays,
             is_server: flags & FLAG_SERVER != 0,
         })
@@ -137,10 +137,10 @@ impl<A: EncodeAddress> PeerRecord<A> {
 /// Writes a NAT class and at most [`MAX_CANDIDATES`] candidates, without relayed ones.
 pub(super) fn write_candidates(
     body: &mut BodyWriter,
-    class: NatMapping,
+    mapping: NatMapping,
     candidates: &[Candidate],
 ) -> Result<(), EncodeError> {
-    body.value(&number_of(class, &CLASSES).unwrap_or(0))?;
+    body.value(&number_of(mapping, &MAPPINGS).unwrap_or(0))?;
     let direct = candidates
         .iter()
         .filter_map(|candidate| Some((number_of(candidate.kind, &KINDS)?, candidate.address)));
@@ -158,7 +158,7 @@ pub(super) fn read_candidates(
     body: &mut BodyReader<'_>,
     scope: Scope,
 ) -> Result<(NatMapping, Vec<Candidate>), DecodeError> {
-    let class = CLASSES.get(usize::from(body.value::<u8>()?));
+    let mapping = MAPPINGS.get(usize::from(body.value::<u8>()?));
     let mut candidates = Vec::new();
     for _ in 0..body.count("candidates", MAX_CANDIDATES, 1 + MIN_SOCKET_BYTES)? {
         let (number, address) = (body.value::<u8>()?, read_socket(body)?);
@@ -174,7 +174,7 @@ pub(super) fn read_candidates(
             candidates.push(Candidate { address, kind });
         }
     }
-    Ok((class.copied().unwrap_or_default(), candidates))
+    Ok((mapping.copied().unwrap_or_default(), candidates))
 }
 
 fn number_of<T: PartialEq>(value: T, table: &[T]) -> Option<u8> {

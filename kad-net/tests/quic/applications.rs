@@ -184,8 +184,8 @@ async fn connecting_to_a_peer_that_does_not_listen_fails() {
             .unwrap_err(),
         ConnectError::SelfDial
     );
-    let stranger = Contact::new(key(9).node_id(), b.local().address);
-    let error = soon(connect_at(&a, &stranger, protocol("test/1")))
+    let impostor = Contact::new(key(9).node_id(), b.local().address);
+    let error = soon(connect_at(&a, &impostor, protocol("test/1")))
         .await
         .unwrap_err();
     assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");

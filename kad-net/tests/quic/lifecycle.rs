@@ -101,7 +101,7 @@ async fn addresses_are_raced() {
 }
 
 #[tokio::test]
-async fn silenced_node_sends_no_datagram_any_more() {
+async fn a_blackholed_node_sends_no_datagram_any_more() {
     let (a, b) = (node(1), echo(2));
     // A proxy in between, which sees every datagram of the silenced node.
     let proxy = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();

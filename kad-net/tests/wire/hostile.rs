@@ -48,21 +48,21 @@ enum Damage {
 impl Damage {
     fn apply(&self, frame: &mut Vec<u8>) {
         // The first bytes decide the most, so half of the blows fall there.
-        let place = |at: u16, length: usize| match (at & 1, length) {
+        let index = |at: u16, length: usize| match (at & 1, length) {
             (_, 0) => 0,
             (0, length) => usize::from(at >> 1) % length,
             (_, length) => usize::from(at >> 1) % length.min(64),
         };
         let length = frame.len();
         match *self {
-            Self::Insert { at, byte } => frame.insert(place(at, length), byte),
+            Self::Insert { at, byte } => frame.insert(index(at, length), byte),
             _ if frame.is_empty() => {}
-            Self::Set { at, to } => frame[place(at, length)] = to,
-            Self::Flip { at, bit } => frame[place(at, length)] ^= 1 << (bit & 7),
-            Self::Cut { at } => frame.truncate(place(at, length)),
-            Self::Remove { at } => drop(frame.remove(place(at, length))),
+            Self::Set { at, to } => frame[index(at, length)] = to,
+            Self::Flip { at, bit } => frame[index(at, length)] ^= 1 << (bit & 7),
+            Self::Cut { at } => frame.truncate(index(at, length)),
+            Self::Remove { at } => drop(frame.remove(index(at, length))),
             Self::Repeat { at, length: more } => {
-                let start = place(at, length);
+                let start = index(at, length);
                 let end = (start + usize::from(more)).min(length);
                 frame.extend_from_within(start..end);
             }

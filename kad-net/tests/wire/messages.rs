@@ -270,8 +270,8 @@ fn found(kind: Kind) -> BoxedStrategy<(FindValue, Vec<Found>)> {
                     ..asked(key, Want::Record, 0)
                 };
                 // A page is sorted and has no duplicates.
-                found.sort_by_key(|found| turn(&asked, found));
-                found.dedup_by_key(|found| turn(&asked, found));
+                found.sort_by_key(|found| page_key(&asked, found));
+                found.dedup_by_key(|found| page_key(&asked, found));
                 (asked, found)
             })
             .boxed(),
@@ -288,7 +288,7 @@ fn found(kind: Kind) -> BoxedStrategy<(FindValue, Vec<Found>)> {
 }
 
 /// Where a record comes in a page.
-fn turn(asked: &FindValue, found: &Found) -> Option<(bool, NodeId)> {
+fn page_key(asked: &FindValue, found: &Found) -> Option<(bool, NodeId)> {
     match found {
         Found::Record(record) => Some(asked.page_position(record.slot().provider)),
         Found::Digest { .. } => None,
@@ -315,7 +315,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
     let values = (kind().prop_flat_map(found), option::of(id()), contacts(family)).prop_map(
         |((asked, found), next, closer)| {
             // The next page comes after this one.
-            let last = found.last().and_then(|found| turn(&asked, found));
+            let last = found.last().and_then(|found| page_key(&asked, found));
             let next =
                 next.filter(|&next| asked.after != Some(next) && Some(asked.page_position(next)) >= last);
             (
@@ -368,6 +368,6 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
         Just(Rejection::ClientMode),
         Just(Rejection::StoresNothing),
     ];
-    let rejected = (request(), rejection).prop_map(|(asked, why)| (asked, Response::Rejected(why)));
+    let rejected = (request(), rejection).prop_map(|(asked, reason)| (asked, Response::Rejected(reason)));
     prop_oneof![pong, nodes, values, stored, compared, fetched, rejected].boxed()
 }

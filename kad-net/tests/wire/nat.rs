@@ -22,7 +22,7 @@ fn host() -> impl Strategy<Value = IpAddr> {
     socket(Family::Both).prop_map(|socket| socket.ip())
 }
 
-fn session() -> impl Strategy<Value = CircuitId> {
+fn circuit() -> impl Strategy<Value = CircuitId> {
     any::<u64>().prop_map(CircuitId)
 }
 
@@ -38,7 +38,7 @@ fn wait() -> impl Strategy<Value = Duration> {
     any::<u16>().prop_map(|millis| Duration::from_millis(millis.into()))
 }
 
-fn class() -> impl Strategy<Value = NatMapping> {
+fn mapping() -> impl Strategy<Value = NatMapping> {
     prop_oneof![
         Just(NatMapping::Unknown),
         Just(NatMapping::EndpointIndependent),
@@ -70,21 +70,22 @@ fn request() -> impl Strategy<Value = NatRequest> {
         Just(NatRequest::Refresh),
         Just(NatRequest::Release),
         id().prop_map(|to| NatRequest::Open { to }),
-        (session(), id(), host(), socket(both), limits()).prop_map(
-            |(session, from, from_host, seen, limits)| {
+        (circuit(), id(), host(), socket(both), limits()).prop_map(
+            |(circuit, from, from_host, observed, limits)| {
                 NatRequest::Incoming {
-                    session,
+                    circuit,
                     from,
                     from_host,
-                    observed: seen,
+                    observed,
                     limits,
                 }
             }
         ),
-        session().prop_map(|session| NatRequest::Close { session }),
-        session().prop_map(|session| NatRequest::SyncRequest { session }),
-        (session(), wait()).prop_map(|(session, wait)| NatRequest::Sync { session, wait }),
-        (class(), candidates()).prop_map(|(class, candidates)| NatRequest::Candidates { class, candidates }),
+        circuit().prop_map(|circuit| NatRequest::Close { circuit }),
+        circuit().prop_map(|circuit| NatRequest::SyncRequest { circuit }),
+        (circuit(), wait()).prop_map(|(circuit, wait)| NatRequest::Sync { circuit, wait }),
+        (mapping(), candidates())
+            .prop_map(|(mapping, candidates)| NatRequest::Candidates { mapping, candidates }),
     ]
 }
 
@@ -99,7 +100,7 @@ const REFUSALS: [NatRefusal; 12] = [
     NatRefusal::Relayed,
     NatRefusal::NoReservation,
     NatRefusal::Same,
-    NatRefusal::NoSession,
+    NatRefusal::NoCircuit,
     NatRefusal::AddressChanged,
 ];
 
@@ -108,17 +109,17 @@ fn exchange() -> impl Strategy<Value = (NatRequest, NatResponse)> {
     let parts = (
         socket(Family::Both),
         any::<[bool; 4]>(),
-        session(),
+        circuit(),
         (host(), host()),
         limits(),
         (any::<u64>(), wait()),
-        (class(), candidates()),
+        (mapping(), candidates()),
         0..REFUSALS.len(),
     );
     (request(), parts).prop_map(
         |(
             asked,
-            (observed, flags, session, hosts, limits, (seconds, wait), (class, candidates), refusal),
+            (observed, flags, circuit, hosts, limits, (seconds, wait), (mapping, candidates), refusal),
         )| {
             let answer = match asked {
                 _ if flags[2] => NatResponse::Refused(REFUSALS[refusal]),
@@ -134,13 +135,13 @@ fn exchange() -> impl Strategy<Value = (NatRequest, NatResponse)> {
                 },
                 NatRequest::Refresh => NatResponse::Refreshed { observed },
                 NatRequest::Open { .. } => NatResponse::Opened {
-                    session,
+                    circuit,
                     peer_host: hosts.0,
                     observed,
                     limits,
                 },
                 NatRequest::SyncRequest { .. } => NatResponse::Sync { wait },
-                NatRequest::Candidates { .. } => NatResponse::Candidates { class, candidates },
+                NatRequest::Candidates { .. } => NatResponse::Candidates { mapping, candidates },
                 _ => NatResponse::Done,
             };
             (asked, answer)
@@ -270,13 +271,13 @@ fn a_refusal_says_what_is_wrong_with_a_request() {
 
 #[test]
 fn a_wait_is_never_longer_than_can_be_written() {
-    let go = NatRequest::Sync {
-        session: CircuitId(1),
+    let sync = NatRequest::Sync {
+        circuit: CircuitId(1),
         wait: Duration::from_secs(3600),
     };
-    let read = NatRequest::decode(&go.encode().unwrap(), Scope::Any).unwrap();
+    let read = NatRequest::decode(&sync.encode().unwrap(), Scope::Any).unwrap();
     let expected = NatRequest::Sync {
-        session: CircuitId(1),
+        circuit: CircuitId(1),
         wait: LONGEST_WAIT,
     };
     assert_eq!(read, expected);
@@ -291,7 +292,7 @@ fn candidates_outside_of_the_scope_are_left_out() {
     let lan = candidate("192.168.0.7:4000", CandidateKind::Lan);
     let far = candidate("8.8.8.8:4000", CandidateKind::Observed);
     let asked = NatRequest::Candidates {
-        class: NatMapping::Unknown,
+        mapping: NatMapping::Unknown,
         candidates: vec![lan, candidate("10.0.0.1:4000", CandidateKind::Observed), far],
     };
     let read = NatRequest::decode(&asked.encode().unwrap(), Scope::Global);
@@ -301,11 +302,11 @@ fn candidates_outside_of_the_scope_are_left_out() {
     assert_eq!(candidates, [lan, far]);
 }
 
-fn session_of_document() -> CircuitId {
+fn circuit_of_document() -> CircuitId {
     CircuitId(0x0102_0304_0506_0708)
 }
 
-fn seen() -> SocketAddr {
+fn observed() -> SocketAddr {
     "192.0.2.1:4000".parse().unwrap()
 }
 
@@ -326,7 +327,7 @@ fn what_the_document_prints_is_what_the_codec_writes_and_reads() {
         .iter()
         .map(|(name, value)| format!("{name} = {value}"))
         .collect();
-    let printed = printed("reach-vectors");
+    let printed = printed("nat-vectors");
     let written: BTreeMap<_, _> = written.into_iter().collect();
     assert_eq!(printed, written, "the vectors should be:\n{}", block.join("\n"));
 
@@ -343,13 +344,13 @@ fn what_the_document_prints_is_what_the_codec_writes_and_reads() {
 
 /// Each request of the document.
 fn requests() -> Vec<(&'static str, NatRequest)> {
-    let session = session_of_document();
+    let circuit = circuit_of_document();
     vec![
         ("hello", NatRequest::Hello),
         (
             "check",
             NatRequest::Check {
-                address: seen(),
+                address: observed(),
                 nonce: [9; 16],
             },
         ),
@@ -361,39 +362,39 @@ fn requests() -> Vec<(&'static str, NatRequest)> {
             },
         ),
         ("reserve", NatRequest::Reserve),
-        ("keep", NatRequest::Refresh),
+        ("refresh", NatRequest::Refresh),
         ("release", NatRequest::Release),
         ("open", NatRequest::Open { to: id_of(2) }),
         (
             "incoming",
             NatRequest::Incoming {
-                session,
+                circuit,
                 from: id_of(1),
-                from_host: seen().ip(),
+                from_host: observed().ip(),
                 observed: "[2001:db8::2]:4001".parse().unwrap(),
                 limits: CircuitLimits::of(&RelayConfig::default()),
             },
         ),
-        ("close", NatRequest::Close { session }),
-        ("meet", NatRequest::SyncRequest { session }),
+        ("close", NatRequest::Close { circuit }),
+        ("sync_request", NatRequest::SyncRequest { circuit }),
         (
-            "go",
+            "sync",
             NatRequest::Sync {
-                session,
+                circuit,
                 wait: Duration::from_millis(300),
             },
         ),
         (
             "candidates",
             NatRequest::Candidates {
-                class: NatMapping::EndpointIndependent,
+                mapping: NatMapping::EndpointIndependent,
                 candidates: vec![
                     Candidate {
                         address: "192.168.0.7:4000".parse().unwrap(),
                         kind: CandidateKind::Lan,
                     },
                     Candidate {
-                        address: seen(),
+                        address: observed(),
                         kind: CandidateKind::Observed,
                     },
                 ],
@@ -404,34 +405,34 @@ fn requests() -> Vec<(&'static str, NatRequest)> {
 
 /// Each answer of the document, and the request that it answers.
 fn answers() -> Vec<(&'static str, NatRequest, NatResponse)> {
-    let (session, limits) = (session_of_document(), CircuitLimits::of(&RelayConfig::default()));
+    let (circuit, limits) = (circuit_of_document(), CircuitLimits::of(&RelayConfig::default()));
     let hello = NatResponse::Hello {
-        observed: seen(),
+        observed: observed(),
         is_server: true,
         relays: false,
         other_address: None,
     };
     let check = NatRequest::Check {
-        address: seen(),
+        address: observed(),
         nonce: [9; 16],
     };
     let opened = NatResponse::Opened {
-        session,
+        circuit,
         peer_host: "2001:db8::2".parse().unwrap(),
-        observed: seen(),
+        observed: observed(),
         limits,
     };
     let reserved = NatResponse::Reserved {
         lifetime: Duration::from_secs(3600),
         limits,
     };
-    let meet = NatResponse::Sync { wait: Duration::ZERO };
+    let sync_request = NatResponse::Sync { wait: Duration::ZERO };
     let candidates = NatResponse::Candidates {
-        class: NatMapping::EndpointDependent,
+        mapping: NatMapping::EndpointDependent,
         candidates: Vec::new(),
     };
     let hello_of_both = NatResponse::Hello {
-        observed: seen(),
+        observed: observed(),
         is_server: true,
         relays: false,
         other_address: Some("[2001:db8::2]:4000".parse().unwrap()),
@@ -446,22 +447,26 @@ fn answers() -> Vec<(&'static str, NatRequest, NatResponse)> {
         ("check, passed on", check, NatResponse::Done),
         ("reserve, granted", NatRequest::Reserve, reserved),
         (
-            "keep, answered",
+            "refresh, answered",
             NatRequest::Refresh,
-            NatResponse::Refreshed { observed: seen() },
+            NatResponse::Refreshed { observed: observed() },
         ),
         ("open, granted", NatRequest::Open { to: id_of(2) }, opened),
-        ("meet, answered", NatRequest::SyncRequest { session }, meet),
+        (
+            "sync_request, answered",
+            NatRequest::SyncRequest { circuit },
+            sync_request,
+        ),
         (
             "candidates, answered",
             NatRequest::Candidates {
-                class: NatMapping::Unknown,
+                mapping: NatMapping::Unknown,
                 candidates: Vec::new(),
             },
             candidates,
         ),
         (
-            "refused, no place",
+            "refused, no reservation",
             NatRequest::Open { to: id_of(2) },
             NatResponse::Refused(NatRefusal::NoReservation),
         ),

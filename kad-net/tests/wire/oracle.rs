@@ -252,7 +252,7 @@ proptest! {
                     (verdicts, contacts(closer, v4), none())
                 );
             }
-            Response::Rejected(why) => oracle!(&frame, (u8, Extensions), (rejection(*why), none())),
+            Response::Rejected(reason) => oracle!(&frame, (u8, Extensions), (rejection(*reason), none())),
         }
     }
 

@@ -68,7 +68,7 @@ fn peer_record_value() -> Vec<u8> {
             candidate(CandidateKind::Observed, "192.0.2.1:4000"),
             candidate(CandidateKind::Lan, "10.0.0.7:4001"),
         ],
-        class: NatMapping::EndpointIndependent,
+        mapping: NatMapping::EndpointIndependent,
         relays: vec![contact(2, &["192.0.2.2:250", "[2001:db8::2]:251"])],
         is_server: false,
     };

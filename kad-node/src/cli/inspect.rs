@@ -56,7 +56,7 @@ fn describe_addresses(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Output 
         CandidateKind::Observed => "observed",
         CandidateKind::Relayed => "relayed",
     };
-    let nat = record.map(|record| match record.class {
+    let nat = record.map(|record| match record.mapping {
         NatMapping::Unknown => "unknown",
         NatMapping::EndpointIndependent => "endpoint-independent",
         NatMapping::EndpointDependent => "endpoint-dependent",

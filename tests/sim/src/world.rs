@@ -32,7 +32,7 @@ use self::access::{Access, InTransit};
 use self::calls::{Call, CallId, Calls};
 pub use self::churn::Growth;
 pub use self::homes::Served;
-use self::homes::{Errand, Home, Talk, Word};
+use self::homes::{ConnectState, ConnectStep, Home, Packet};
 use self::nodes::{Handler, Node};
 use crate::adversary::{Act, Adversary, View};
 use crate::links::{Pool, Position};
@@ -73,7 +73,7 @@ pub struct World {
     numbers: std::collections::BTreeMap<NodeId, u32>,
     /// Connection attempts and their state.
     meetings: Vec<Meeting>,
-    talks: Vec<Talk>,
+    connect_states: Vec<ConnectState>,
     /// Each node's side of the partition; empty if there is none.
     sides: Vec<u8>,
     /// Bootstrap nodes, which a rejoining node uses besides its saved contacts.
@@ -135,12 +135,12 @@ enum SimEvent {
         token: u64,
     },
     /// A packet between two nodes behind NATs, as seen from outside.
-    Word {
+    Packet {
         from: u32,
         source: u16,
         to: u32,
         port: u16,
-        word: Word,
+        packet: Packet,
     },
     /// The timer of a node behind a NAT.
     Home {
@@ -149,12 +149,12 @@ enum SimEvent {
     /// The NAT agent of a node learns of its connections.
     Tick {
         node: u32,
-        life: u32,
+        epoch: u32,
     },
     /// A deferred step of a connection attempt.
-    Errand {
+    ConnectStep {
         meeting: u32,
-        errand: Errand,
+        step: ConnectStep,
     },
 }
 
@@ -216,7 +216,7 @@ impl World {
             homes: Vec::new(),
             numbers: std::collections::BTreeMap::new(),
             meetings: Vec::new(),
-            talks: Vec::new(),
+            connect_states: Vec::new(),
             sides: Vec::new(),
             bootstrap_nodes: Vec::new(),
             link_rng: rng.fork(),
@@ -393,19 +393,19 @@ impl World {
                 self.trace.fold(token);
                 self.notifications.push_back(Notification::Wakeup { token });
             }
-            SimEvent::Word {
+            SimEvent::Packet {
                 from,
                 source,
                 to,
                 port,
-                word,
+                packet,
             } => {
-                self.trace.fold(u64::from(to) << 8 ^ word.number());
-                self.on_word(from, source, to, port, word);
+                self.trace.fold(u64::from(to) << 8 ^ packet.number());
+                self.on_packet(from, source, to, port, packet);
             }
             SimEvent::Home { node } => self.on_home(node),
-            SimEvent::Tick { node, life } => self.on_tick(node, life),
-            SimEvent::Errand { meeting, errand } => self.on_errand(meeting, errand),
+            SimEvent::Tick { node, epoch } => self.on_tick(node, epoch),
+            SimEvent::ConnectStep { meeting, step } => self.on_connect_step(meeting, step),
         }
     }
 

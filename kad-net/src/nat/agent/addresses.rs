@@ -75,7 +75,7 @@ impl Agent {
     /// The mapping behaviour of the NAT in this address family.
     #[must_use]
     pub fn nat_mapping(&self, family: Family) -> NatMapping {
-        self.observations.class(family)
+        self.observations.mapping(family)
     }
 
     pub(super) fn has_socket(&self, family: Family) -> bool {
@@ -114,16 +114,16 @@ impl Agent {
         self.update_addresses(now);
     }
 
-    /// Records that the peer at `observer` sees this node at `seen`.
+    /// Records that the peer at `observer` sees this node at `observed`.
     pub(super) fn vote(
         &mut self,
         now: Instant,
         observer: SocketAddr,
-        seen: SocketAddr,
+        observed: SocketAddr,
         out: &mut Vec<Action>,
     ) {
         if self.has_socket(Family::of(observer.ip()))
-            && let Some(change) = self.observations.vote(now, observer.ip(), seen)
+            && let Some(change) = self.observations.vote(now, observer.ip(), observed)
         {
             self.on_observed_change(now, change, out);
         }
@@ -150,8 +150,8 @@ impl Agent {
     /// Passes all known addresses of this node to the state machines.
     fn update_addresses(&mut self, now: Instant) {
         let observed = self.observed();
-        if let Some(seen) = observed.first() {
-            self.dial_back.set_own_host(seen.ip());
+        if let Some(first) = observed.first() {
+            self.dial_back.set_own_host(first.ip());
         }
         let addresses = [self.network.mapped.clone(), observed, self.own_addresses()];
         self.reachability.set_addresses(now, &addresses.concat());
@@ -159,7 +159,7 @@ impl Agent {
 
     /// Detects that a node of a private network has dialled into the internet.
     pub(super) fn detect_internet(&mut self, now: Instant, open: &[Connection], out: &mut Vec<Action>) {
-        let is_public = |open: &Connection| open.dialled && Scope::Global.admits_host(open.at.ip());
+        let is_public = |open: &Connection| open.dialled && Scope::Global.admits_host(open.address.ip());
         if self.scope() == Scope::Global || !open.iter().any(is_public) {
             return;
         }
@@ -179,9 +179,10 @@ impl Agent {
     pub fn relays(&self) -> impl Iterator<Item = (NodeId, SocketAddr, Option<SocketAddr>)> {
         let held = self.reservations.held();
         held.filter_map(|relay| {
-            let (at, also) = self.reservations.address(relay)?;
-            let also = also.filter(|also| !self.has_route(Family::of(also.ip())));
-            Some((relay, at, also))
+            let (address, other_address) = self.reservations.address(relay)?;
+            let other_address =
+                other_address.filter(|other_address| !self.has_route(Family::of(other_address.ip())));
+            Some((relay, address, other_address))
         })
     }
 

@@ -79,7 +79,7 @@ impl Agent {
         let [v4, v6] = [Family::V4, Family::V6]
             .map(|family| self.needs(now, family) || self.lacks_relay(now, family.other()));
         let is_useful = |connection: &Connection| {
-            let family = Family::of(connection.at.ip());
+            let family = Family::of(connection.address.ip());
             if !connection.dialled {
                 return self.mode() == Mode::Server && self.dialled_servers(family) < WANTED_PEERS;
             }
@@ -94,7 +94,8 @@ impl Agent {
         chosen.sort_by_cached_key(|it| {
             (
                 !it.dialled,
-                self.observations.has_vote_of(now, it.at.ip(), ANSWER_LIFETIME),
+                self.observations
+                    .has_vote_of(now, it.address.ip(), ANSWER_LIFETIME),
             )
         });
         for connection in chosen.into_iter().take(HELLOS_PER_TICK) {
@@ -116,7 +117,7 @@ impl Agent {
 
     fn dialled_servers(&self, family: Family) -> usize {
         let fits = |asked: &&AskedPeer| {
-            asked.is_server && asked.connection.dialled && Family::of(asked.connection.at.ip()) == family
+            asked.is_server && asked.connection.dialled && Family::of(asked.connection.address.ip()) == family
         };
         self.asked.values().filter(fits).count()
     }
@@ -177,12 +178,12 @@ impl Agent {
             return;
         };
         let connection = asked.connection;
-        tracing::debug!(%peer, at = %connection.at, ?answer, "a peer was asked where it sees this node");
+        tracing::debug!(%peer, address = %connection.address, ?answer, "a peer was asked where it sees this node");
         let Ok(NatResponse::Hello {
             observed,
             is_server,
             relays,
-            other_address: also,
+            other_address,
         }) = answer
         else {
             if answer == Err(NoAnswer::NoResponse) {
@@ -195,9 +196,9 @@ impl Agent {
             return;
         };
         asked.is_server = is_server;
-        let (ip, dialled) = (connection.at.ip(), connection.dialled);
+        let (ip, dialled) = (connection.address.ip(), connection.dialled);
         if dialled {
-            self.vote(now, connection.at, observed, out);
+            self.vote(now, connection.address, observed, out);
         }
         if is_server {
             if dialled {
@@ -209,7 +210,7 @@ impl Agent {
         }
         // A bootstrap node has few other connections than inbound ones, and has to know both addresses of its contacts.
         if dialled || is_server {
-            self.on_server_addresses(now, &connection, relays && dialled, also, out);
+            self.on_server_addresses(now, &connection, relays && dialled, other_address, out);
         }
     }
 
@@ -220,19 +221,24 @@ impl Agent {
         now: Instant,
         connection: &Connection,
         relays: bool,
-        also: Option<SocketAddr>,
+        other_address: Option<SocketAddr>,
         out: &mut Vec<Action>,
     ) {
-        let Connection { peer, at, rtt, .. } = *connection;
-        let also =
-            also.filter(|also| Family::of(also.ip()) != Family::of(at.ip()) && self.scope().admits(*also));
-        out.extend(also.map(|at| Action::Claimed { peer, at }));
+        let Connection {
+            peer, address, rtt, ..
+        } = *connection;
+        let other_address = other_address.filter(|other_address| {
+            Family::of(other_address.ip()) != Family::of(address.ip()) && self.scope().admits(*other_address)
+        });
+        out.extend(other_address.map(|address| Action::Claimed { peer, address }));
         if relays {
-            let (at, also) = match also {
-                Some(also) if self.lacks_relay(now, Family::of(also.ip())) => (also, Some(at)),
-                _ => (at, also),
+            let (address, other_address) = match other_address {
+                Some(other_address) if self.lacks_relay(now, Family::of(other_address.ip())) => {
+                    (other_address, Some(address))
+                }
+                _ => (address, other_address),
             };
-            self.reservations.add_relay(peer, at, also, rtt);
+            self.reservations.add_relay(peer, address, other_address, rtt);
             self.update_reservations(now, out);
         }
     }

@@ -1,10 +1,10 @@
-//! Answers requests to the [`Relay`] of this node, and coordinates hole punching between the ends of its sessions.
+//! Answers requests to the [`Relay`] of this node, and coordinates hole punching between the ends of its circuits.
 
 use kad_core::{Instant, NodeId};
 
 use super::{Action, Agent, Connection, Event};
 use crate::nat::reachability::Mode;
-use crate::nat::relay::{CircuitId, ClosedSession, Relay};
+use crate::nat::relay::{CircuitId, ClosedCircuit, Relay};
 use crate::wire::nat::{CircuitLimits, NatRefusal, NatRequest, NatResponse};
 
 impl Agent {
@@ -16,9 +16,9 @@ impl Agent {
         request: &NatRequest,
         out: &mut Vec<Action>,
     ) -> Result<NatResponse, NatRefusal> {
-        // A peer with a reservation or session may have moved since its last request.
+        // A peer with a reservation or circuit may have moved since its last request.
         if request.depends_on_address() && relay.has_client(from.peer) {
-            relay.update_address(now, from.peer, from.at);
+            relay.update_address(now, from.peer, from.address);
             notify_closed(relay, None, out);
         }
         let is_serving = relay.config().reservations > 0 && self.mode() == Mode::Server;
@@ -26,7 +26,7 @@ impl Agent {
         match *request {
             NatRequest::Hello => Ok(self.answer_hello(from, is_serving)),
             NatRequest::Reserve if is_serving => {
-                let lifetime = relay.reserve(now, from.peer, from.at, from.is_relayed);
+                let lifetime = relay.reserve(now, from.peer, from.address, from.is_relayed);
                 notify_closed(relay, None, out);
                 let lifetime = lifetime?;
                 self.record_client(relay, from);
@@ -34,36 +34,38 @@ impl Agent {
             }
             NatRequest::Refresh if is_serving && relay.has_reservation(from.peer) => {
                 self.record_client(relay, from);
-                Ok(NatResponse::Refreshed { observed: from.at })
+                Ok(NatResponse::Refreshed {
+                    observed: from.address,
+                })
             }
             NatRequest::Open { to } if is_serving => {
-                let session = relay.open(now, from.peer, from.at, from.is_relayed, to);
+                let circuit = relay.open(now, from.peer, from.address, from.is_relayed, to);
                 notify_closed(relay, None, out);
-                let session = session?;
+                let circuit = circuit?;
                 self.record_client(relay, from);
                 let other = relay.address_of(to).ok_or(NatRefusal::NoReservation)?;
                 let request = NatRequest::Incoming {
-                    session,
+                    circuit,
                     from: from.peer,
-                    from_host: from.at.ip(),
+                    from_host: from.address.ip(),
                     observed: other,
                     limits,
                 };
                 out.push(Action::Request { peer: to, request });
                 Ok(NatResponse::Opened {
-                    session,
+                    circuit,
                     peer_host: other.ip(),
-                    observed: from.at,
+                    observed: from.address,
                     limits,
                 })
             }
-            NatRequest::SyncRequest { session } => self.coordinate(now, relay, from, session, out),
-            NatRequest::Close { session } => {
-                relay.close(now, session, from.peer);
+            NatRequest::SyncRequest { circuit } => self.coordinate(now, relay, from, circuit, out),
+            NatRequest::Close { circuit } => {
+                relay.close(now, circuit, from.peer);
                 notify_closed(relay, Some(from.peer), out);
                 Ok(NatResponse::Done)
             }
-            // A refused KEEP ends the reservation too: this node may have left server mode.
+            // A refused REFRESH ends the reservation too: this node may have left server mode.
             NatRequest::Release | NatRequest::Refresh => {
                 relay.release(now, from.peer);
                 notify_closed(relay, None, out);
@@ -73,25 +75,25 @@ impl Agent {
         }
     }
 
-    /// Makes both ends of a session punch at the same moment.
+    /// Makes both ends of a circuit punch at the same moment.
     fn coordinate(
         &mut self,
         now: Instant,
         relay: &Relay,
         from: &Connection,
-        session: CircuitId,
+        circuit: CircuitId,
         out: &mut Vec<Action>,
     ) -> Result<NatResponse, NatRefusal> {
-        let peer = match relay.peers_of(session) {
+        let peer = match relay.peers_of(circuit) {
             Some([one, other]) if one == from.peer => other,
             Some([other, one]) if one == from.peer => other,
-            _ => return Err(NatRefusal::NoSession),
+            _ => return Err(NatRefusal::NoCircuit),
         };
-        let rtt = *self.client_rtts.get(&peer).ok_or(NatRefusal::NoSession)?;
+        let rtt = *self.client_rtts.get(&peer).ok_or(NatRefusal::NoCircuit)?;
         let [own_wait, wait] = self
             .coordinator
             .introduce(now, (from.peer, from.rtt), (peer, rtt))?;
-        let request = NatRequest::Sync { session, wait };
+        let request = NatRequest::Sync { circuit, wait };
         out.push(Action::Request { peer, request });
         Ok(NatResponse::Sync { wait: own_wait })
     }
@@ -102,7 +104,7 @@ impl Agent {
     }
 }
 
-/// Passes an event to the relay, if it ends sessions.
+/// Passes an event to the relay, if it ends circuits.
 pub(super) fn handle(now: Instant, relay: &mut Relay, event: &Event, out: &mut Vec<Action>) {
     match *event {
         Event::Timeout => {
@@ -115,22 +117,27 @@ pub(super) fn handle(now: Instant, relay: &mut Relay, event: &Event, out: &mut V
         }
         Event::Answered {
             peer,
-            request: NatRequest::Incoming { session, .. },
+            request: NatRequest::Incoming { circuit, .. },
             ref answer,
         } if *answer != Ok(NatResponse::Done) => {
-            relay.close(now, session, peer);
+            relay.close(now, circuit, peer);
             notify_closed(relay, Some(peer), out);
         }
         _ => {}
     }
 }
 
-/// Sends CLOSE to the ends of closed sessions, except to the peer that has caused it.
+/// Sends CLOSE to the ends of closed circuits, except to the peer that has caused it.
 fn notify_closed(relay: &mut Relay, except: Option<NodeId>, out: &mut Vec<Action>) {
-    for ClosedSession { session, peers, why } in relay.take_closed() {
-        tracing::debug!(?session, ?why, "a relayed session is closed");
+    for ClosedCircuit {
+        circuit,
+        peers,
+        reason,
+    } in relay.take_closed()
+    {
+        tracing::debug!(?circuit, ?reason, "a relayed circuit is closed");
         for peer in peers.into_iter().filter(|peer| Some(*peer) != except) {
-            let request = NatRequest::Close { session };
+            let request = NatRequest::Close { circuit };
             out.push(Action::Request { peer, request });
         }
     }

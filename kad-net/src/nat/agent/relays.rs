@@ -9,11 +9,11 @@ use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 /// Consecutive lost refreshes after which a reservation counts as lost.
 const MAX_MISSED: u32 = 2;
 
-/// The KEEP requests of one reservation, which keep the NAT mapping open and show the relay a new address.
+/// The REFRESH requests of one reservation, which keep the NAT mapping open and show the relay a new address.
 #[derive(Debug)]
 pub(super) struct Refresh {
     /// When the next one is due.
-    at: Instant,
+    due: Instant,
     is_pending: bool,
     missed: u32,
 }
@@ -30,8 +30,8 @@ impl Agent {
         for request in self.reservations.poll_requests(now) {
             match request {
                 Request::Reserve { relay } => {
-                    let address = self.reservations.address(relay);
-                    out.extend(address.map(|(at, _)| Action::Reserve { relay, at }));
+                    let addresses = self.reservations.address(relay);
+                    out.extend(addresses.map(|(address, _)| Action::Reserve { relay, address }));
                 }
                 Request::Release { relay } => out.push(Action::Request {
                     peer: relay,
@@ -43,7 +43,7 @@ impl Agent {
         self.refreshes.retain(|relay, _| held.contains(relay));
         for relay in held {
             self.refreshes.entry(relay).or_insert(Refresh {
-                at: now + self.config.refresh_interval,
+                due: now + self.config.refresh_interval,
                 is_pending: false,
                 missed: 0,
             });
@@ -70,12 +70,12 @@ impl Agent {
 
     pub(super) fn next_refresh(&self) -> Option<Instant> {
         let waiting = self.refreshes.values().filter(|refresh| !refresh.is_pending);
-        waiting.map(|refresh| refresh.at).min()
+        waiting.map(|refresh| refresh.due).min()
     }
 
     pub(super) fn refresh_reservations(&mut self, now: Instant, out: &mut Vec<Action>) {
         for (&relay, refresh) in &mut self.refreshes {
-            if !refresh.is_pending && refresh.at <= now {
+            if !refresh.is_pending && refresh.due <= now {
                 refresh.is_pending = true;
                 out.push(Action::Request {
                     peer: relay,
@@ -88,7 +88,7 @@ impl Agent {
     /// The address of this node may have changed, which the relays have to learn.
     pub(super) fn refresh_now(&mut self, now: Instant) {
         for refresh in self.refreshes.values_mut() {
-            refresh.at = now;
+            refresh.due = now;
         }
     }
 
@@ -105,21 +105,21 @@ impl Agent {
         refresh.is_pending = false;
         match answer {
             Ok(NatResponse::Refreshed { observed }) => {
-                (refresh.missed, refresh.at) = (0, now + self.config.refresh_interval);
-                if let Some((at, _)) = self.reservations.address(relay) {
-                    self.vote(now, at, observed, out);
+                (refresh.missed, refresh.due) = (0, now + self.config.refresh_interval);
+                if let Some((address, _)) = self.reservations.address(relay) {
+                    self.vote(now, address, observed, out);
                 }
             }
             // The relay has received the refresh.
             Err(NoAnswer::Refused(NatRefusal::Busy)) => {
-                (refresh.missed, refresh.at) = (0, now + self.config.refresh_interval);
+                (refresh.missed, refresh.due) = (0, now + self.config.refresh_interval);
             }
             // The relay does not know the reservation any more.
             Err(NoAnswer::Refused(_)) => self.drop_reservation(now, relay, out),
             Ok(_) | Err(NoAnswer::NoResponse) => {
                 refresh.missed += 1;
                 // Repeated at once, as a single packet may have been lost.
-                refresh.at = now;
+                refresh.due = now;
                 if refresh.missed >= MAX_MISSED {
                     out.push(Action::Discard { relay });
                     self.drop_reservation(now, relay, out);

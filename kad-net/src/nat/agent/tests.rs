@@ -20,7 +20,7 @@ pub(super) fn connection(n: u64) -> Connection {
     Connection {
         peer: NodeId::from_limbs([n, 0, 0, 0]),
         id: 0,
-        at: SocketAddr::from(([20, n as u8, 0, 1], 4001)),
+        address: SocketAddr::from(([20, n as u8, 0, 1], 4001)),
         dialled: true,
         rtt: Duration::from_millis(10 * n),
         is_relayed: false,
@@ -141,7 +141,7 @@ fn only_a_dial_into_the_internet_ends_the_private_scope() {
         ..agent().config
     };
     let private = Connection {
-        at: ([192, 168, 1, 8], 4001).into(),
+        address: ([192, 168, 1, 8], 4001).into(),
         ..connection(1)
     };
     let mut node = Node {
@@ -167,25 +167,25 @@ fn only_a_dial_into_the_internet_ends_the_private_scope() {
 fn after_a_dial_into_the_internet_relays_are_public_and_in_different_subnets() {
     let mut config = agent().config;
     (config.scope, config.reachability.assume_reachable) = (Scope::Any, false);
-    let at = |n: u8, [a, b, c]: [u8; 3]| Connection {
-        at: ([a, b, c, n], 4001).into(),
+    let peer_at = |n: u8, [a, b, c]: [u8; 3]| Connection {
+        address: ([a, b, c, n], 4001).into(),
         ..connection(n.into())
     };
     let mut node = Node {
         agent: Agent::new(config, IDLE_TIMEOUT, agent().sockets, &[7; 32]),
         now: Instant::ZERO,
-        open: (1..=3).map(|n| at(n, [192, 168, 1])).collect(),
+        open: (1..=3).map(|n| peer_at(n, [192, 168, 1])).collect(),
     };
     let actions = node.report_connections();
     node.serve(actions);
     assert_eq!(node.agent.relays().count(), 3);
 
-    node.open.extend((4..=6).map(|n| at(n, [20, 0, 0])));
+    node.open.extend((4..=6).map(|n| peer_at(n, [20, 0, 0])));
     let actions = node.report_connections();
     let asked = node.serve(actions);
-    let relays: Vec<_> = node.agent.relays().map(|(_, at, _)| at).collect();
+    let relays: Vec<_> = node.agent.relays().map(|(_, address, _)| address).collect();
     assert!(
-        matches!(relays[..], [at] if Scope::Global.admits(at)),
+        matches!(relays[..], [address] if Scope::Global.admits(address)),
         "{relays:?}"
     );
     assert_eq!(asked.iter().filter(|it| **it == NatRequest::Release).count(), 3);
@@ -223,8 +223,12 @@ fn a_new_observed_host_refreshes_reservations_at_once() {
     let mut node = Node::settled();
     let mut actions = Vec::new();
     for observer in &node.open {
-        node.agent
-            .vote(node.now, observer.at, ([9, 9, 9, 9], 5000).into(), &mut actions);
+        node.agent.vote(
+            node.now,
+            observer.address,
+            ([9, 9, 9, 9], 5000).into(),
+            &mut actions,
+        );
     }
     assert!(actions.contains(&Action::NetworkChanged));
     let actions = node.feed(Event::Timeout);

@@ -54,7 +54,7 @@ fn asked(helper: &mut DialBack, hour: u64) -> Vec<NodeId> {
         match check(helper, now, 1, "8.8.8.8", "8.8.8.8:4001") {
             Ok(target) if !asked.contains(&target) => asked.push(target),
             Ok(_) => {}
-            Err(why) => assert_eq!(why, NatRefusal::NoTarget),
+            Err(reason) => assert_eq!(reason, NatRefusal::NoTarget),
         }
     }
     asked.sort_unstable();

@@ -96,21 +96,21 @@ proptest! {
             let (now, there) = (at(millis), remote(host, port));
             if goes_out {
                 let known = oracle.flow(there).filter(|(_, until)| now < *until);
-                let Some(seen) = nat.send(now, there) else {
+                let Some(observed) = nat.send(now, there) else {
                     prop_assert_eq!(kind, Kind::Block);
                     continue;
                 };
-                prop_assert_eq!(seen.ip(), OWN);
+                prop_assert_eq!(observed.ip(), OWN);
                 match known {
-                    Some((port, _)) => prop_assert_eq!(seen.port(), port),
+                    Some((port, _)) => prop_assert_eq!(observed.port(), port),
                     None => {
                         let other = kind == Kind::Sym || oracle.is_poisoned(now, there);
-                        prop_assert_eq!(seen.port() != PORT, other);
-                        let taken = oracle.passed.iter().any(|(_, _, port, _)| *port == seen.port());
+                        prop_assert_eq!(observed.port() != PORT, other);
+                        let taken = oracle.passed.iter().any(|(_, _, port, _)| *port == observed.port());
                         prop_assert!(!other || !taken, "a port is given twice");
                     }
                 }
-                oracle.passed.push((now, there, seen.port(), false));
+                oracle.passed.push((now, there, observed.port(), false));
             } else {
                 let flow = oracle.flow(there);
                 // The host's own port, that of the flow, or another one.

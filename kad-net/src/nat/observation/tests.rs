@@ -17,13 +17,13 @@ fn at(secs: u64) -> Instant {
 
 /// Casts votes within one second and returns the resulting changes.
 fn cast(observations: &mut Observations, secs: u64, votes: &[(&str, &str)]) -> Vec<Change> {
-    let vote = |(observer, seen): &(&str, &str)| {
-        observations.vote(at(secs), observer.parse().unwrap(), seen.parse().unwrap())
+    let vote = |(observer, observed): &(&str, &str)| {
+        observations.vote(at(secs), observer.parse().unwrap(), observed.parse().unwrap())
     };
     votes.iter().filter_map(vote).collect()
 }
 
-fn seen(observations: &Observations) -> Vec<String> {
+fn observed(observations: &Observations) -> Vec<String> {
     observations
         .candidates()
         .iter()
@@ -40,12 +40,15 @@ fn an_address_counts_when_three_address_groups_agree() {
         0,
         &[("8.8.8.1", same), ("8.8.8.1", same), ("8.8.8.2", same)],
     );
-    assert_eq!((out, seen(&observations)), (vec![], vec![]));
+    assert_eq!((out, observed(&observations)), (vec![], vec![]));
     let out = cast(&mut observations, 0, &[("8.8.8.3", same)]);
-    assert_eq!((out, seen(&observations)), (vec![CHANGED], vec![same.to_owned()]));
-    assert_eq!(observations.class(Family::V4), NatMapping::Unknown);
+    assert_eq!(
+        (out, observed(&observations)),
+        (vec![CHANGED], vec![same.to_owned()])
+    );
+    assert_eq!(observations.mapping(Family::V4), NatMapping::Unknown);
     cast(&mut observations, 0, &[("8.8.8.4", "198.51.100.7:9999")]);
-    assert_eq!(observations.class(Family::V4), NatMapping::EndpointIndependent);
+    assert_eq!(observations.mapping(Family::V4), NatMapping::EndpointIndependent);
 }
 
 #[test]
@@ -74,11 +77,11 @@ fn another_port_for_every_peer_is_endpoint_dependent_mapping() {
     ];
     let observers = ["8.8.8.1", "8.8.8.2", "8.8.8.3", "8.8.8.4"];
     for (i, both) in observers.into_iter().zip(ports).enumerate() {
-        assert_eq!(observations.class(Family::V4), NatMapping::Unknown, "after {i}");
+        assert_eq!(observations.mapping(Family::V4), NatMapping::Unknown, "after {i}");
         cast(&mut observations, 0, &[both]);
     }
-    assert_eq!(observations.class(Family::V4), NatMapping::EndpointDependent);
-    assert_eq!(seen(&observations), [""; 0]);
+    assert_eq!(observations.mapping(Family::V4), NatMapping::EndpointDependent);
+    assert_eq!(observed(&observations), [""; 0]);
 }
 
 #[test]
@@ -92,15 +95,15 @@ fn a_majority_of_latest_votes_for_another_host_reports_a_move() {
         out.extend(cast(&mut observations, 9, &[(observer, new)]));
     }
     assert!(out.contains(&CHANGED));
-    assert_eq!(seen(&observations), [new]);
+    assert_eq!(observed(&observations), [new]);
     // Although the old address lost its quorum before the new one gained one.
     assert!(out.contains(&MOVED));
 
     let many: Vec<String> = (1..=7).map(|n| format!("9.9.{n}.1")).collect();
     let mut out = Vec::new();
     for (i, observer) in many.iter().enumerate() {
-        let seen = if i < 3 { old } else { "192.0.2.1:5" };
-        out.extend(cast(&mut observations, 10, &[(observer, seen)]));
+        let observed = if i < 3 { old } else { "192.0.2.1:5" };
+        out.extend(cast(&mut observations, 10, &[(observer, observed)]));
     }
     assert!(
         !out.contains(&MOVED),
@@ -120,7 +123,7 @@ fn votes_expire_after_half_an_hour() {
     let mut expiries = Vec::new();
     while let Some(due) = observations.poll_timeout() {
         let changes = observations.expire(due);
-        expiries.push((due, seen(&observations).len(), changes.len()));
+        expiries.push((due, observed(&observations).len(), changes.len()));
     }
     assert_eq!(
         expiries,
@@ -142,10 +145,10 @@ fn a_network_change_removes_all_votes() {
         0,
         &[("8.8.8.1", same), ("8.8.8.2", same), ("8.8.8.3", same)],
     );
-    assert_eq!(seen(&observations), [same]);
+    assert_eq!(observed(&observations), [same]);
     observations.on_network_change(None);
     assert_eq!(
-        (seen(&observations).len(), observations.poll_timeout()),
+        (observed(&observations).len(), observations.poll_timeout()),
         (0, None)
     );
 }
@@ -158,11 +161,11 @@ fn a_change_of_one_family_keeps_the_votes_of_the_other() {
         let observers = [format!("8.8.8.{n}"), format!("2001:db8:{n}::1")];
         cast(&mut observations, 0, &[(&observers[0], v4), (&observers[1], v6)]);
     }
-    assert_eq!(seen(&observations), [v4, v6]);
+    assert_eq!(observed(&observations), [v4, v6]);
     observations.on_network_change(Some(Family::V6));
-    assert_eq!(observations.class(Family::V6), NatMapping::Unknown);
-    assert_eq!(seen(&observations), [v4]);
-    assert_eq!(observations.class(Family::V4), NatMapping::EndpointIndependent);
+    assert_eq!(observations.mapping(Family::V6), NatMapping::Unknown);
+    assert_eq!(observed(&observations), [v4]);
+    assert_eq!(observations.mapping(Family::V4), NatMapping::EndpointIndependent);
 }
 
 #[test]
@@ -184,7 +187,10 @@ fn votes_of_private_observers_count_in_private_networks_only() {
     );
     let mut observations = Observations::new(Scope::Any);
     cast(&mut observations, 0, &votes);
-    assert_eq!((observations.votes().count(), seen(&observations).len()), (5, 1));
+    assert_eq!(
+        (observations.votes().count(), observed(&observations).len()),
+        (5, 1)
+    );
 }
 
 #[test]
@@ -203,7 +209,7 @@ fn votes_are_bounded() {
 proptest! {
     /// The oracle keeps every vote and counts at the end.
     #[test]
-    fn candidates_and_class_are_those_of_the_last_votes(
+    fn candidates_and_mapping_are_those_of_the_last_votes(
         reports in prop::collection::vec((0u64..300, 0u8..12, 0u8..4, any::<bool>()), 0..60),
     ) {
         let (mut observations, mut secs) = (Observations::new(Scope::Global), 0);
@@ -212,34 +218,34 @@ proptest! {
             secs += wait;
             // A port for each observer, as a symmetric NAT maps, or a few shared ones.
             let port = if own_port { 100 + u16::from(observer) } else { u16::from(port) + 1 };
-            let seen = SocketAddr::from(([198, 51, 100, 7], port));
+            let observed = SocketAddr::from(([198, 51, 100, 7], port));
             while let Some(due) = observations.poll_timeout().filter(|due| *due <= at(secs)) {
                 observations.expire(due);
             }
-            observations.vote(at(secs), [9, 9, 9, observer].into(), seen);
-            history.push((secs, observer, seen));
+            observations.vote(at(secs), [9, 9, 9, observer].into(), observed);
+            history.push((secs, observer, observed));
         }
         let mut last = BTreeMap::new();
-        for &(when, observer, seen) in &history {
-            last.insert(observer, (when, seen));
+        for &(when, observer, observed) in &history {
+            last.insert(observer, (when, observed));
         }
-        let valid: Vec<_> = last.values().filter(|(when, _)| secs - when < 1800).map(|(_, seen)| *seen).collect();
-        let votes = |seen: &SocketAddr| valid.iter().filter(|other| *other == seen).count();
-        let mut agreed: Vec<_> = valid.iter().copied().filter(|seen| votes(seen) >= 3).collect();
+        let valid: Vec<_> = last.values().filter(|(when, _)| secs - when < 1800).map(|(_, observed)| *observed).collect();
+        let votes = |observed: &SocketAddr| valid.iter().filter(|other| *other == observed).count();
+        let mut agreed: Vec<_> = valid.iter().copied().filter(|observed| votes(observed) >= 3).collect();
         agreed.sort_unstable();
         agreed.dedup();
         let candidates = observations.candidates();
         prop_assert_eq!(candidates.len(), agreed.len().min(MAX_CANDIDATES));
-        prop_assert!(candidates.iter().all(|seen| agreed.contains(seen)));
+        prop_assert!(candidates.iter().all(|observed| agreed.contains(observed)));
         prop_assert!(candidates.windows(2).all(|two| votes(&two[0]) >= votes(&two[1])));
         let most = valid.iter().map(votes).max().unwrap_or(0);
-        let class = match valid.len() {
+        let mapping = match valid.len() {
             0..4 => NatMapping::Unknown,
             all if 4 * most >= 3 * all => NatMapping::EndpointIndependent,
             _ if most == 1 => NatMapping::EndpointDependent,
             _ => NatMapping::Unknown,
         };
-        prop_assert_eq!(observations.class(Family::V4), class);
+        prop_assert_eq!(observations.mapping(Family::V4), mapping);
     }
 }
 

@@ -15,14 +15,14 @@ fn socket(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
 
-fn setup(lower: bool, asks: bool) -> PunchConfig {
+fn config(lower: bool, is_initiator: bool) -> PunchConfig {
     let id = |n| NodeId::from_limbs([n, 0, 0, 0]);
     PunchConfig {
         local: id(if lower { 1 } else { 3 }),
         peer: id(2),
-        is_initiator: asks,
-        own_class: NatMapping::EndpointIndependent,
-        peer_class: NatMapping::Unknown,
+        is_initiator,
+        own_mapping: NatMapping::EndpointIndependent,
+        peer_mapping: NatMapping::Unknown,
         targets: vec![socket(X), socket("8.8.8.8:9000")],
     }
 }
@@ -30,8 +30,8 @@ fn setup(lower: bool, asks: bool) -> PunchConfig {
 struct Attempt(HolePunch);
 
 impl Attempt {
-    fn new(lower: bool, asks: bool) -> Self {
-        Self(HolePunch::new(setup(lower, asks), at(0)).unwrap())
+    fn new(lower: bool, is_initiator: bool) -> Self {
+        Self(HolePunch::new(config(lower, is_initiator), at(0)).unwrap())
     }
 
     fn feed(&mut self, millis: u64, event: Event) -> Vec<Action> {
@@ -55,7 +55,7 @@ impl Attempt {
     }
 }
 
-const fn go(millis: u64) -> Event {
+const fn sync(millis: u64) -> Event {
     Event::Sync {
         wait: Duration::from_millis(millis),
     }
@@ -69,7 +69,7 @@ fn received(from: &str) -> Event {
 fn a_round_follows_the_schedule() {
     let mut attempt = Attempt::new(true, false);
     assert_eq!(attempt.0.poll_timeout(), None);
-    attempt.feed(0, go(20));
+    attempt.feed(0, sync(20));
     let actions = attempt.run(10_000);
     let first: Vec<_> = actions
         .iter()
@@ -85,7 +85,7 @@ fn a_round_follows_the_schedule() {
 #[test]
 fn the_source_of_the_first_punch_becomes_the_target() {
     let mut attempt = Attempt::new(true, false);
-    attempt.feed(0, go(0));
+    attempt.feed(0, sync(0));
     attempt.run(100);
     let from = "8.8.8.8:31337";
     let to = socket(from);
@@ -101,7 +101,7 @@ fn the_source_of_the_first_punch_becomes_the_target() {
 #[test]
 fn a_punch_from_another_host_is_ignored() {
     let mut attempt = Attempt::new(true, false);
-    for event in [go(0), Event::Timeout] {
+    for event in [sync(0), Event::Timeout] {
         attempt.feed(0, event);
     }
     assert_eq!(attempt.feed(1, received("6.6.6.6:4001")), []);
@@ -121,7 +121,7 @@ fn a_punch_from_another_host_is_ignored() {
 fn the_higher_id_dials_after_half_a_second_without_a_handshake() {
     for arrives in [false, true] {
         let mut attempt = Attempt::new(false, false);
-        attempt.feed(0, go(0));
+        attempt.feed(0, sync(0));
         attempt.run(50);
         assert_eq!(attempt.feed(60, received(X)).len(), REPLY_PUNCHES);
         if arrives {
@@ -156,11 +156,11 @@ fn the_connection_dialled_by_the_lower_id_survives() {
 }
 
 #[test]
-fn the_asking_side_starts_three_rounds_and_then_pauses() {
+fn the_initiator_starts_three_rounds_and_then_pauses() {
     let mut attempt = Attempt::new(true, true);
     let mut asked = vec![0];
     while asked.len() < 6 {
-        attempt.feed(asked[asked.len() - 1], go(0));
+        attempt.feed(asked[asked.len() - 1], sync(0));
         let due = loop {
             let due = attempt.0.poll_timeout().unwrap().as_micros() / 1000;
             if attempt.feed(due, Event::Timeout).contains(&Action::RequestSync) {
@@ -179,7 +179,7 @@ fn a_coordinator_cannot_cause_endless_punching() {
     let (mut punches, mut ignored) = (Vec::new(), 0);
     for millis in (0..600_000).step_by(100) {
         let before = attempt.0.state;
-        attempt.feed(millis, go(3_600_000));
+        attempt.feed(millis, sync(3_600_000));
         ignored += usize::from(attempt.0.state == before);
         let last_sent = attempt.run(millis + 99);
         punches.extend(
@@ -201,12 +201,12 @@ fn the_longest_round_respects_the_punch_limit() {
     let targets = (0..9)
         .map(|n| SocketAddr::from(([8, 8, 8, 8], 4001 + n)))
         .collect();
-    let setup = PunchConfig {
+    let config = PunchConfig {
         targets,
-        ..setup(true, false)
+        ..config(true, false)
     };
-    let mut attempt = Attempt(HolePunch::new(setup, at(0)).unwrap());
-    attempt.feed(0, go(0));
+    let mut attempt = Attempt(HolePunch::new(config, at(0)).unwrap());
+    attempt.feed(0, sync(0));
     let mut actions = attempt.run(2499);
     actions.extend(
         attempt
@@ -226,14 +226,14 @@ fn the_longest_round_respects_the_punch_limit() {
 #[test]
 fn a_requested_delay_is_limited_to_two_seconds() {
     let mut attempt = Attempt::new(true, false);
-    attempt.feed(0, go(3_600_000));
+    attempt.feed(0, sync(3_600_000));
     assert_eq!(attempt.0.poll_timeout(), Some(at(2000)));
 }
 
 #[test]
 fn a_failed_round_aborts_its_dial() {
     let mut attempt = Attempt::new(true, false);
-    attempt.feed(0, go(0));
+    attempt.feed(0, sync(0));
     attempt.feed(10, received(X));
     let actions = attempt.run(60_000);
     assert_eq!(
@@ -246,7 +246,7 @@ fn a_failed_round_aborts_its_dial() {
 #[test]
 fn an_early_punch_starts_the_round() {
     let mut attempt = Attempt::new(true, false);
-    attempt.feed(0, go(500));
+    attempt.feed(0, sync(500));
     assert_eq!(attempt.feed(10, received(X)).len(), REPLY_PUNCHES + 1);
     assert_eq!(attempt.0.poll_timeout(), Some(at(10)));
 }
@@ -254,7 +254,7 @@ fn an_early_punch_starts_the_round() {
 #[test]
 fn a_lost_connection_starts_a_new_round() {
     let mut attempt = Attempt::new(true, true);
-    attempt.feed(0, go(0));
+    attempt.feed(0, sync(0));
     attempt.feed(40, received(X));
     attempt.feed(90, Event::Connected { by: Dialler::Local });
     assert_eq!(attempt.0.poll_timeout(), None);
@@ -266,7 +266,7 @@ fn a_lost_connection_starts_a_new_round() {
 #[test]
 fn a_network_change_starts_a_new_round_at_once() {
     let mut attempt = Attempt::new(true, true);
-    attempt.feed(0, go(0));
+    attempt.feed(0, sync(0));
     attempt.run(3000);
     attempt.feed(4000, Event::NetworkChanged);
     assert_eq!(attempt.run(4000), [(4000, Action::RequestSync)]);
@@ -276,7 +276,7 @@ fn a_network_change_starts_a_new_round_at_once() {
 fn an_attempt_needs_a_target() {
     let empty = PunchConfig {
         targets: vec![],
-        ..setup(true, true)
+        ..config(true, true)
     };
     assert_eq!(
         HolePunch::new(empty, at(0)).err(),
@@ -284,10 +284,10 @@ fn an_attempt_needs_a_target() {
     );
     let many = PunchConfig {
         targets: vec![socket(X); 50],
-        ..setup(true, true)
+        ..config(true, true)
     };
     assert_eq!(
-        HolePunch::new(many, at(0)).unwrap().setup.targets.len(),
+        HolePunch::new(many, at(0)).unwrap().config.targets.len(),
         MAX_TARGETS
     );
 }
@@ -296,7 +296,7 @@ fn event() -> impl Strategy<Value = Event> {
     let by = prop_oneof![Just(Dialler::Local), Just(Dialler::Remote)];
     let from = prop_oneof![Just(X), Just("8.8.8.8:7"), Just("6.6.6.6:4001")];
     prop_oneof![
-        (0u64..5000).prop_map(go),
+        (0u64..5000).prop_map(sync),
         from.prop_map(received),
         Just(Event::HandshakeReceived),
         by.clone().prop_map(|by| Event::Connected { by }),
@@ -311,9 +311,9 @@ proptest! {
     /// rounds are bounded.
     #[test]
     fn punches_are_bounded_and_go_to_the_peer_for_any_events(
-        events in prop::collection::vec((0u64..40_000, event()), 0..60), lower: bool, asks: bool,
+        events in prop::collection::vec((0u64..40_000, event()), 0..60), lower: bool, is_initiator: bool,
     ) {
-        let mut attempt = Attempt::new(lower, asks);
+        let mut attempt = Attempt::new(lower, is_initiator);
         let (mut millis, mut open, mut punches) = (0, Vec::new(), Vec::new());
         for (wait, event) in events {
             millis += wait;
@@ -330,7 +330,7 @@ proptest! {
                         prop_assert_eq!(to.ip(), socket(X).ip());
                         punches.push(when);
                     }
-                    Action::RequestSync => prop_assert!(asks),
+                    Action::RequestSync => prop_assert!(is_initiator),
                     Action::StopDial | Action::RoundFailed => {}
                 }
             }
@@ -355,7 +355,7 @@ fn a_busy_coordinator_is_asked_again_without_a_failed_round() {
         assert_eq!(attempt.run(now), [(now, Action::RequestSync)]);
     }
     // The coordinator accepts, and its round counts as the first.
-    attempt.feed(now, go(0));
+    attempt.feed(now, sync(0));
     let actions = attempt.run(now + 3000);
     assert_eq!(actions.last(), Some(&(now + 2500, Action::RoundFailed)));
     assert_eq!(attempt.0.failed_rounds, 1);
@@ -376,7 +376,7 @@ fn a_busy_coordinator_is_asked_again_without_a_failed_round() {
 fn a_busy_answer_does_not_affect_the_other_side() {
     let mut attempt = Attempt::new(true, false);
     attempt.feed(0, Event::Busy);
-    attempt.feed(10, go(0));
+    attempt.feed(10, sync(0));
     assert!(matches!(attempt.run(10)[..], [(10, Action::Punch { .. }), ..]));
     // A refusal does not end a round either.
     attempt.feed(20, Event::Busy);

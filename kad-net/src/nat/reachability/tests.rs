@@ -51,9 +51,9 @@ impl Node {
         Self::with(ReachabilityConfig::default(), Scope::Global, false, helpers)
     }
 
-    fn with(config: ReachabilityConfig, scope: Scope, alone: bool, helpers: u64) -> Self {
+    fn with(config: ReachabilityConfig, scope: Scope, is_first_node: bool, helpers: u64) -> Self {
         let mut node = Self {
-            machine: Reachability::new(config, scope, alone, &[3; 32]),
+            machine: Reachability::new(config, scope, is_first_node, &[3; 32]),
             contacted: ContactedHosts::default(),
             now: at(0),
             checks: 0,
@@ -396,18 +396,18 @@ fn fixed_modes_and_the_first_node_need_no_proof() {
     assert_eq!(fixed(ModePolicy::Client), (Mode::Client, Mode::Client));
     assert_eq!(fixed(ModePolicy::Server), (Mode::Server, Mode::Server));
 
-    let mut alone = Node::with(ReachabilityConfig::default(), Scope::Global, true, 0);
-    alone.run(at(3600), FILTERED);
+    let mut first = Node::with(ReachabilityConfig::default(), Scope::Global, true, 0);
+    first.run(at(3600), FILTERED);
     assert_eq!(
-        alone.machine.mode(),
+        first.machine.mode(),
         Mode::Server,
         "the presumption is not disproved"
     );
     for n in 0..4 {
-        alone.add_helper(id(n), [20, n as u8, 0, 1].into());
+        first.add_helper(id(n), [20, n as u8, 0, 1].into());
     }
-    alone.run(at(7200), FILTERED);
-    assert_eq!(alone.machine.mode(), Mode::Client);
+    first.run(at(7200), FILTERED);
+    assert_eq!(first.machine.mode(), Mode::Client);
 
     let mut private = Node::with(ReachabilityConfig::default(), Scope::Any, false, 4);
     private.change_network(None);

@@ -35,33 +35,33 @@ fn open(relay: &mut Relay, millis: u64, from: u64, to: u64) -> CircuitId {
     try_open(relay, millis, from, to).unwrap()
 }
 
-/// The sessions that were closed since the last call, and why.
+/// The circuits that were closed since the last call, and why.
 fn closed(relay: &mut Relay) -> Vec<(CircuitId, CloseReason)> {
     relay
         .take_closed()
         .iter()
-        .map(|it| (it.session, it.why))
+        .map(|it| (it.circuit, it.reason))
         .collect()
 }
 
 #[test]
-fn datagrams_go_between_the_two_ends_of_a_session_and_nowhere_else() {
+fn datagrams_go_between_the_two_ends_of_a_circuit_and_nowhere_else() {
     let mut relay = relay(RelayConfig::default());
     assert!(relay.reserve(at(0), id(1), address(1), false).is_ok());
-    let session = open(&mut relay, 0, 2, 1);
-    assert_eq!(relay.forward(at(1), session, address(2), 1200), Ok(address(1)));
-    assert_eq!(relay.forward(at(1), session, address(1), 1200), Ok(address(2)));
+    let circuit = open(&mut relay, 0, 2, 1);
+    assert_eq!(relay.forward(at(1), circuit, address(2), 1200), Ok(address(1)));
+    assert_eq!(relay.forward(at(1), circuit, address(1), 1200), Ok(address(2)));
     let dropped = Err(DropReason::UnknownSender);
-    assert_eq!(relay.forward(at(1), session, address(3), 1200), dropped);
+    assert_eq!(relay.forward(at(1), circuit, address(3), 1200), dropped);
     let other_port = SocketAddr::new(address(2).ip(), 4002);
-    assert_eq!(relay.forward(at(1), session, other_port, 1200), dropped);
+    assert_eq!(relay.forward(at(1), circuit, other_port, 1200), dropped);
     assert_eq!(
         relay.forward(at(1), CircuitId(7), address(2), 1200),
-        Err(DropReason::NoSession)
+        Err(DropReason::NoCircuit)
     );
     for bytes in [0, MAX_DATAGRAM + 1, usize::MAX] {
         assert_eq!(
-            relay.forward(at(1), session, address(2), bytes),
+            relay.forward(at(1), circuit, address(2), bytes),
             Err(DropReason::Size)
         );
     }
@@ -76,18 +76,18 @@ fn datagrams_go_between_the_two_ends_of_a_session_and_nowhere_else() {
 }
 
 #[test]
-fn a_session_end_moves_only_with_the_connection_of_its_peer() {
+fn a_circuit_end_moves_only_with_the_connection_of_its_peer() {
     let mut relay = relay(RelayConfig::default());
     reserve(&mut relay, 0, 1);
-    let session = open(&mut relay, 0, 2, 1);
+    let circuit = open(&mut relay, 0, 2, 1);
     assert_eq!(
-        relay.forward(at(0), session, address(9), 1),
+        relay.forward(at(0), circuit, address(9), 1),
         Err(DropReason::UnknownSender)
     );
     relay.update_address(at(0), id(1), address(9));
-    assert_eq!(relay.forward(at(0), session, address(9), 1), Ok(address(2)));
+    assert_eq!(relay.forward(at(0), circuit, address(9), 1), Ok(address(2)));
     assert_eq!(
-        relay.forward(at(0), session, address(1), 1),
+        relay.forward(at(0), circuit, address(1), 1),
         Err(DropReason::UnknownSender)
     );
     let later = open(&mut relay, 0, 3, 1);
@@ -95,23 +95,23 @@ fn a_session_end_moves_only_with_the_connection_of_its_peer() {
     relay.update_address(at(0), id(2), address(9));
     assert_eq!(
         closed(&mut relay),
-        [(session, CloseReason::Gone)],
+        [(circuit, CloseReason::Gone)],
         "both ends at one address"
     );
 }
 
 #[test]
-fn a_session_continues_when_an_end_asks_over_the_other_address_family() {
+fn a_circuit_continues_when_an_end_asks_over_the_other_address_family() {
     let mut relay = relay(RelayConfig::default());
     reserve(&mut relay, 0, 1);
-    let session = open(&mut relay, 0, 2, 1);
+    let circuit = open(&mut relay, 0, 2, 1);
     let over_v6 = |n: u16| SocketAddr::from(([0x2a00, n, 0, 0, 0, 0, 0, 1], 4001));
     for n in [1, 2] {
         relay.update_address(at(1), id(n.into()), over_v6(n));
         assert_eq!(closed(&mut relay), []);
     }
     for (from, to) in [(2, 1), (1, 2)] {
-        let verdict = relay.forward(at(1), session, address(from), 1);
+        let verdict = relay.forward(at(1), circuit, address(from), 1);
         assert_eq!(verdict, Ok(address(to)));
     }
     assert_eq!(relay.address_of(id(1)), Some(over_v6(1)));
@@ -121,12 +121,12 @@ fn a_session_continues_when_an_end_asks_over_the_other_address_family() {
 fn a_peer_that_asks_over_a_new_connection_has_moved() {
     let mut relay = relay(RelayConfig::default());
     reserve(&mut relay, 0, 1);
-    let session = open(&mut relay, 0, 2, 1);
+    let circuit = open(&mut relay, 0, 2, 1);
     relay.reserve(at(1), id(1), address(9), false).unwrap();
-    assert_eq!(relay.forward(at(1), session, address(2), 1), Ok(address(9)));
+    assert_eq!(relay.forward(at(1), circuit, address(2), 1), Ok(address(9)));
     reserve(&mut relay, 1, 3);
     relay.open(at(1), id(2), address(8), false, id(3)).unwrap();
-    assert_eq!(relay.forward(at(1), session, address(9), 1), Ok(address(8)));
+    assert_eq!(relay.forward(at(1), circuit, address(9), 1), Ok(address(8)));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_few_hosts_that_hold_all_reservations_give_one_up_to_a_newcomer() {
 }
 
 #[test]
-fn one_peer_gets_a_part_of_the_sessions() {
+fn one_peer_gets_a_part_of_the_circuits() {
     let mut relay = relay(RelayConfig::default());
     for n in 0..30 {
         reserve(&mut relay, 0, n);
@@ -198,16 +198,16 @@ fn one_peer_gets_a_part_of_the_sessions() {
         7,
         "many openers, one target"
     );
-    assert!(opened(10, 11), "the target may still open sessions");
+    assert!(opened(10, 11), "the target may still open circuits");
 }
 
 #[test]
-fn a_few_hosts_that_hold_all_sessions_lose_the_oldest_to_a_newcomer() {
+fn a_few_hosts_that_hold_all_circuits_lose_the_oldest_to_a_newcomer() {
     let mut relay = relay(RelayConfig::default());
     for n in 0..30 {
         reserve(&mut relay, 0, n);
     }
-    // Six hosts with an id for each session.
+    // Six hosts with an id for each circuit.
     let mut greedy = |millis, n: u64| {
         let address = ([8, n as u8 % 6, 8, 8], 2000 + n as u16).into();
         relay.open(at(millis), id(300 + n), address, false, id(n))
@@ -217,7 +217,7 @@ fn a_few_hosts_that_hold_all_sessions_lose_the_oldest_to_a_newcomer() {
     assert_eq!(
         greedy(20, 16),
         Err(NatRefusal::Full),
-        "its host has the most sessions"
+        "its host has the most circuits"
     );
     assert!(try_open(&mut relay, 20, 100, 20).is_ok());
     assert_eq!(closed(&mut relay), [(oldest, CloseReason::Evicted)]);
@@ -245,55 +245,55 @@ fn a_node_that_allows_no_reservations_relays_nothing() {
 }
 
 #[test]
-fn sessions_end_with_their_time_their_bytes_or_their_peers() {
+fn circuits_end_with_their_time_their_bytes_or_their_peers() {
     let mut relay = relay(RelayConfig {
-        session_bytes: 5000,
+        circuit_bytes: 5000,
         ..RelayConfig::default()
     });
     for n in 1..=4 {
         reserve(&mut relay, 0, n);
     }
-    let sessions: Vec<_> = (1..=4).map(|n| open(&mut relay, 0, 100 + n, n)).collect();
-    relay.close(at(1), sessions[0], id(7));
+    let circuits: Vec<_> = (1..=4).map(|n| open(&mut relay, 0, 100 + n, n)).collect();
+    relay.close(at(1), circuits[0], id(7));
     assert_eq!(closed(&mut relay), [], "the peer is not an end of it");
-    relay.close(at(1), sessions[0], id(1));
-    assert_eq!(closed(&mut relay), [(sessions[0], CloseReason::Closed)]);
+    relay.close(at(1), circuits[0], id(1));
+    assert_eq!(closed(&mut relay), [(circuits[0], CloseReason::Closed)]);
     relay.remove_peer(at(1), id(102));
-    assert_eq!(closed(&mut relay), [(sessions[1], CloseReason::Gone)]);
+    assert_eq!(closed(&mut relay), [(circuits[1], CloseReason::Gone)]);
     for _ in 0..5 {
-        assert!(relay.forward(at(1), sessions[2], address(3), 1000).is_ok());
+        assert!(relay.forward(at(1), circuits[2], address(3), 1000).is_ok());
     }
     assert_eq!(
-        relay.forward(at(1), sessions[2], address(3), 1),
+        relay.forward(at(1), circuits[2], address(3), 1),
         Err(DropReason::Exhausted)
     );
     assert!(relay.poll_timeout().is_some_and(|due| due <= at(1)));
     relay.expire(at(1));
-    assert_eq!(closed(&mut relay), [(sessions[2], CloseReason::Bytes)]);
+    assert_eq!(closed(&mut relay), [(circuits[2], CloseReason::Bytes)]);
     assert_eq!(relay.poll_timeout(), Some(at(900_000)));
     assert_eq!(
-        relay.forward(at(900_000), sessions[3], address(4), 1),
+        relay.forward(at(900_000), circuits[3], address(4), 1),
         Err(DropReason::Exhausted)
     );
     relay.expire(at(900_000));
-    assert_eq!(closed(&mut relay), [(sessions[3], CloseReason::Time)]);
+    assert_eq!(closed(&mut relay), [(circuits[3], CloseReason::Time)]);
     assert_eq!(relay.poll_timeout(), Some(at(3_600_000)));
     relay.expire(at(3_600_000));
     assert_eq!((relay.stats().reservations, relay.poll_timeout()), (0, None));
 }
 
 #[test]
-fn all_sessions_together_send_no_faster_than_the_node_allows() {
+fn all_circuits_together_send_no_faster_than_the_node_allows() {
     let mut relay = relay(RelayConfig::default());
-    let mut sessions = Vec::new();
+    let mut circuits = Vec::new();
     for n in 0..16 {
         reserve(&mut relay, 0, n);
-        sessions.push(open(&mut relay, 0, 100 + n, n));
+        circuits.push(open(&mut relay, 0, 100 + n, n));
     }
     let mut bytes = 0;
     for millis in 0..4000 {
-        for (n, &session) in (0..).zip(&sessions) {
-            if relay.forward(at(millis), session, address(n), 1000).is_ok() {
+        for (n, &circuit) in (0..).zip(&circuits) {
+            if relay.forward(at(millis), circuit, address(n), 1000).is_ok() {
                 bytes += 1000;
             }
         }
@@ -305,7 +305,7 @@ fn all_sessions_together_send_no_faster_than_the_node_allows() {
 }
 
 #[test]
-fn a_session_sends_no_faster_than_it_may_and_others_do_not_suffer() {
+fn a_circuit_sends_no_faster_than_it_may_and_others_do_not_suffer() {
     let mut relay = relay(RelayConfig::default());
     for n in 0..2 {
         reserve(&mut relay, 0, n);
@@ -316,7 +316,7 @@ fn a_session_sends_no_faster_than_it_may_and_others_do_not_suffer() {
         for from in [address(0), address(100)] {
             match relay.forward(at(millis), hog, from, 1000) {
                 Ok(_) => bytes += 1000,
-                Err(reason) => assert_eq!(reason, DropReason::SessionRate),
+                Err(reason) => assert_eq!(reason, DropReason::CircuitRate),
             }
         }
         if millis % 100 == 0 {
@@ -331,20 +331,20 @@ fn a_session_sends_no_faster_than_it_may_and_others_do_not_suffer() {
 }
 
 #[test]
-fn sessions_that_are_opened_and_closed_at_once_are_soon_refused() {
+fn circuits_that_are_opened_and_closed_at_once_are_soon_refused() {
     let mut relay = relay(RelayConfig::default());
     reserve(&mut relay, 0, 1);
-    // Opens and closes sessions at full speed, to test the limits per minute on one target: per caller and in total.
+    // Opens and closes circuits at full speed, to test the limits per minute on one target: per caller and in total.
     let mut storm = |millis: u64, from: std::ops::Range<u64>| {
         let mut opened = 0;
         for peer in from {
             for _ in 0..100 {
                 match try_open(&mut relay, millis, peer, 1) {
-                    Ok(session) => {
+                    Ok(circuit) => {
                         opened += 1;
-                        relay.close(at(millis), session, id(peer));
+                        relay.close(at(millis), circuit, id(peer));
                     }
-                    Err(why) => assert_eq!(why, NatRefusal::Busy),
+                    Err(reason) => assert_eq!(reason, NatRefusal::Busy),
                 }
             }
         }
@@ -357,35 +357,35 @@ fn sessions_that_are_opened_and_closed_at_once_are_soon_refused() {
 }
 
 #[test]
-fn a_relay_knows_which_peers_have_a_reservation_or_session() {
+fn a_relay_knows_which_peers_have_a_reservation_or_circuit() {
     let mut relay = relay(RelayConfig::default());
     reserve(&mut relay, 0, 1);
     assert!(relay.has_reservation(id(1)) && relay.has_client(id(1)) && !relay.has_client(id(2)));
-    let session = open(&mut relay, 0, 2, 1);
+    let circuit = open(&mut relay, 0, 2, 1);
     assert!(!relay.has_reservation(id(2)) && relay.has_client(id(2)));
-    assert_eq!(relay.peers_of(session), Some([id(2), id(1)]));
-    relay.close(at(0), session, id(2));
+    assert_eq!(relay.peers_of(circuit), Some([id(2), id(1)]));
+    relay.close(at(0), circuit, id(2));
     assert!(relay.has_client(id(1)) && !relay.has_client(id(2)));
-    assert_eq!(relay.peers_of(session), None);
+    assert_eq!(relay.peers_of(circuit), None);
 }
 
 #[test]
-fn releasing_a_reservation_keeps_running_sessions() {
+fn releasing_a_reservation_keeps_running_circuits() {
     let mut relay = relay(RelayConfig::default());
     reserve(&mut relay, 0, 1);
-    let session = open(&mut relay, 0, 2, 1);
+    let circuit = open(&mut relay, 0, 2, 1);
     relay.release(at(1), id(1));
     assert_eq!(closed(&mut relay), []);
     assert!(!relay.has_reservation(id(1)) && relay.has_client(id(1)) && relay.has_client(id(2)));
     for (from, to) in [(2, 1), (1, 2)] {
-        let verdict = relay.forward(at(2), session, address(from), 1200);
+        let verdict = relay.forward(at(2), circuit, address(from), 1200);
         assert_eq!(verdict, Ok(address(to)));
     }
     assert_eq!(try_open(&mut relay, 2, 3, 1), Err(NatRefusal::NoReservation));
     relay.update_address(at(3), id(1), address(9));
-    assert_eq!(relay.forward(at(3), session, address(2), 1), Ok(address(9)));
+    assert_eq!(relay.forward(at(3), circuit, address(2), 1), Ok(address(9)));
     relay.remove_peer(at(4), id(1));
-    assert_eq!(closed(&mut relay), [(session, CloseReason::Gone)]);
+    assert_eq!(closed(&mut relay), [(circuit, CloseReason::Gone)]);
 }
 
 #[test]
@@ -394,10 +394,10 @@ fn one_host_with_many_ids_does_not_keep_others_from_a_peer() {
         let mut relay = relay(RelayConfig::default());
         reserve(&mut relay, 0, 1);
         for peer in (100..400).map(id) {
-            if let Ok(session) = relay.open(at(1), peer, address(66), false, id(1))
+            if let Ok(circuit) = relay.open(at(1), peer, address(66), false, id(1))
                 && closes_at_once
             {
-                relay.close(at(1), session, peer);
+                relay.close(at(1), circuit, peer);
             }
         }
         assert!(try_open(&mut relay, 2, 2, 1).is_ok());

@@ -18,7 +18,7 @@ enum Input {
     Needed(bool),
     RelayKnown {
         relay: NodeId,
-        at: SocketAddr,
+        address: SocketAddr,
         rtt: Duration,
     },
     RelayGone {
@@ -41,7 +41,7 @@ enum Input {
 fn known(n: u64, subnet: u8, millis: u64) -> Input {
     Input::RelayKnown {
         relay: id(n),
-        at: ([20, subnet, 0, n as u8], 4001).into(),
+        address: ([20, subnet, 0, n as u8], 4001).into(),
         rtt: Duration::from_millis(millis),
     }
 }
@@ -57,7 +57,7 @@ impl Node {
         let Self(ref mut machine, now) = *self;
         match event {
             Input::Needed(needed) => machine.set_needed(needed),
-            Input::RelayKnown { relay, at, rtt } => machine.add_relay(relay, at, None, rtt),
+            Input::RelayKnown { relay, address, rtt } => machine.add_relay(relay, address, None, rtt),
             Input::RelayGone { relay } => machine.remove_relay(relay),
             Input::Granted { relay, lifetime } => machine.on_granted(now, relay, lifetime),
             Input::Busy { relay } => machine.on_busy(now, relay),
@@ -113,7 +113,7 @@ const fn reserve(relay: NodeId) -> Request {
 fn a_node_reserves_in_both_ip_families() {
     let six = |n: u64| Input::RelayKnown {
         relay: id(n),
-        at: ([0x2001, 0xdb8, n as u16, 0, 0, 0, 0, 1], 4001).into(),
+        address: ([0x2001, 0xdb8, n as u16, 0, 0, 0, 0, 1], 4001).into(),
         rtt: Duration::from_millis(100 * n),
     };
     let mut node = Node::new();
@@ -151,7 +151,7 @@ fn a_node_reserves_in_both_ip_families() {
 fn a_refusing_relay_does_not_satisfy_the_need_for_its_family() {
     let six = |n: u64| Input::RelayKnown {
         relay: id(n),
-        at: ([0x2001, 0xdb8, n as u16, 0, 0, 0, 0, 1], 4001).into(),
+        address: ([0x2001, 0xdb8, n as u16, 0, 0, 0, 0, 1], 4001).into(),
         rtt: Duration::from_millis(10),
     };
     let mut node = Node::new();
@@ -425,8 +425,8 @@ proptest! {
             }
             node.1 = until;
             // A relay that moves to another subnet may break the rule until its renewal.
-            if let Input::RelayKnown { relay, at, .. } = event
-                && node.0.relays.iter().any(|known| known.id == relay && known.subnet != subnet(at.ip(), Scope::Global))
+            if let Input::RelayKnown { relay, address, .. } = event
+                && node.0.relays.iter().any(|known| known.id == relay && known.subnet != subnet(address.ip(), Scope::Global))
             {
                 continue;
             }

@@ -172,13 +172,13 @@ impl Simulation {
             return;
         };
         newcomer.contacts += 1;
-        let (at, now) = (socket(n, self.per_subnet), self.now);
-        newcomer.contacted.insert(now, at.ip());
-        let Some(seen) = newcomer.nat.send(now, at) else {
+        let (address, now) = (socket(n, self.per_subnet), self.now);
+        newcomer.contacted.insert(now, address.ip());
+        let Some(observed) = newcomer.nat.send(now, address) else {
             return;
         };
-        newcomer.observations.vote(now, at.ip(), seen);
-        newcomer.reachability.add_helper(now, server_id(n), at.ip());
+        newcomer.observations.vote(now, address.ip(), observed);
+        newcomer.reachability.add_helper(now, server_id(n), address.ip());
         newcomer
             .reachability
             .set_addresses(now, &newcomer.observations.candidates());

@@ -27,8 +27,8 @@ pub(crate) async fn request(
     circuit: &Circuit,
     relayed: &quinn::Connection,
 ) -> Option<Candidates> {
-    let (class, candidates) = local(network, circuit);
-    let request = NatRequest::Candidates { class, candidates };
+    let (mapping, candidates) = local(network, circuit);
+    let request = NatRequest::Candidates { mapping, candidates };
     let frame = request.encode().ok()?;
     let exchange = async {
         let (mut send, mut recv) = relayed.open_bi().await.ok()?;
@@ -39,7 +39,7 @@ pub(crate) async fn request(
     };
     let answer = tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await.ok()??;
     match NatResponse::decode(&Bytes::from(answer), &request, network.connector.scope()) {
-        Ok(NatResponse::Candidates { class, candidates }) => Some((class, candidates)),
+        Ok(NatResponse::Candidates { mapping, candidates }) => Some((mapping, candidates)),
         _ => None,
     }
 }
@@ -56,11 +56,11 @@ pub(crate) async fn answer(
         return None;
     };
     let (frame, remote) = match &NatRequest::decode(&Bytes::from(frame), network.connector.scope()) {
-        Ok(request @ NatRequest::Candidates { class, candidates }) => {
-            let remote = (*class, candidates.clone());
-            let (class, candidates) = local(network, circuit);
+        Ok(request @ NatRequest::Candidates { mapping, candidates }) => {
+            let remote = (*mapping, candidates.clone());
+            let (mapping, candidates) = local(network, circuit);
             (
-                NatResponse::Candidates { class, candidates }.encode(request),
+                NatResponse::Candidates { mapping, candidates }.encode(request),
                 Some(remote),
             )
         }
@@ -76,7 +76,7 @@ pub(crate) async fn answer(
 /// The candidates of this node. They include the address that the relay observed: a new node knows no other, and behind
 /// a NAT with endpoint-dependent mapping it is still the right host.
 pub(crate) fn local(network: &PeerNetwork, circuit: &Circuit) -> Candidates {
-    let (report, address) = (network.reach.network_report(), circuit.info.seen);
+    let (report, address) = (network.reachability.network_report(), circuit.info.observed);
     let report = report.borrow();
     let mut candidates = report.candidates();
     if candidates.iter().all(|candidate| candidate.address != address) {
@@ -87,5 +87,5 @@ pub(crate) fn local(network: &PeerNetwork, circuit: &Circuit) -> Candidates {
         });
     }
     // Hole punching uses the address family of the observed addresses.
-    (report.class_of(Family::of(address.ip())), candidates)
+    (report.mapping_of(Family::of(address.ip())), candidates)
 }

@@ -63,7 +63,9 @@ fn most_specific(failures: &[(Target, QuicError)]) -> DialError {
         match error {
             QuicError::Closed => return DialError::Closed,
             QuicError::WrongIdentity { .. } | QuicError::OtherNetwork => {
-                specific = Some(DialError::OtherNode { at: target.address });
+                specific = Some(DialError::OtherNode {
+                    address: target.address,
+                });
             }
             QuicError::SelfDial | QuicError::NoSocket => tried -= 1,
             _ => {}
@@ -116,15 +118,15 @@ fn targets(
     hints: &AddressHints,
 ) -> Vec<Target> {
     let mut targets = Vec::new();
-    if let Some(link) = network.transport.pool.get(&peer) {
-        let address = link.at;
+    if let Some(pooled) = network.transport.pool.get(&peer) {
+        let address = pooled.address;
         targets.push(Target {
             address,
             kind: PathKind::of_address(address),
             reason: "dialled at the address of an open connection",
         });
     }
-    let network_report = network.reach.network_report();
+    let network_report = network.reachability.network_report();
     let own = network_report.borrow().candidates();
     let scope = network.connector.scope();
     for target in select_targets(peer_record, hints, scope, &own) {
@@ -194,11 +196,11 @@ fn select_targets(
 
 /// The observed hosts of both nodes, if third parties see them in one network.
 fn hosts_of_both(hints: &AddressHints, scope: Scope, own: &[Candidate]) -> PeerPair {
-    let seen_at = own
+    let own_hosts = own
         .iter()
         .filter(|candidate| matches!(candidate.kind, CandidateKind::Observed | CandidateKind::Verified))
         .map(|candidate| candidate.address.ip());
-    let mut pairs = seen_at.flat_map(|own_host| {
+    let mut pairs = own_hosts.flat_map(|own_host| {
         let hosts = hints.hosts.iter();
         hosts.map(move |peer_host| PeerPair {
             scope,

@@ -18,8 +18,8 @@ pub(crate) enum DialError {
     NoAnswer,
     #[error("no answer from {tried} addresses")]
     NoAnswers { tried: usize },
-    #[error("another node answered at {at}")]
-    OtherNode { at: SocketAddr },
+    #[error("another node answered at {address}")]
+    OtherNode { address: SocketAddr },
     #[error("through the relay {:?} at {}: {error}", relay.id, relay.address)]
     Relay {
         relay: Contact<QuicAddress>,

@@ -30,7 +30,7 @@ use crate::wire::Scope;
 use crate::wire::nat::NatRefusal;
 
 /// Label for the key of hole-punching packets, which is exported from the relayed connection (RFC 9846, section 7.5).
-/// The session id is the context.
+/// The circuit id is the context.
 const PUNCH_LABEL: &[u8] = b"nautilus-kad 2026-11 punch";
 
 /// Hole punching beside a relayed path.
@@ -108,7 +108,7 @@ impl HolePunchTask {
     fn observed_hosts(&self) -> PeerPair {
         PeerPair {
             scope: self.network.connector.scope(),
-            own_host: self.circuit.info.seen.ip(),
+            own_host: self.circuit.info.observed.ip(),
             peer_host: self.circuit.info.peer_host,
         }
     }
@@ -120,7 +120,7 @@ impl HolePunchTask {
     }
 
     /// Prepares the attempt. `None` if it cannot succeed.
-    async fn prepare(&self, (peer_class, remote): Candidates) -> Option<PunchState> {
+    async fn prepare(&self, (peer_mapping, remote): Candidates) -> Option<PunchState> {
         let (network, info) = (&self.network, &self.circuit.info);
         let is_initiator = info.side == Side::Initiator;
         // An attempt over another circuit may have failed just before.
@@ -143,29 +143,29 @@ impl HolePunchTask {
             self.stay_relayed("one end reaches the relay over IPv4 and the other over IPv6");
             return None;
         }
-        let (own_class, _) = candidates::local(network, &self.circuit);
-        let setup = PunchConfig {
+        let (own_mapping, _) = candidates::local(network, &self.circuit);
+        let config = PunchConfig {
             local: network.transport.local,
             peer: self.session.peer,
             is_initiator,
-            own_class,
-            peer_class,
+            own_mapping,
+            peer_mapping,
             targets,
         };
-        tracing::debug!(?setup, "hole punching begins");
-        let punch = HolePunch::new(setup, network.now());
+        tracing::debug!(?config, "hole punching begins");
+        let punch = HolePunch::new(config, network.now());
         let punch = punch
             .map_err(|error| self.stay_relayed(&error.to_string()))
             .ok()?;
         let mut key = PunchKey([0; 32]);
-        let context = info.session.0.to_be_bytes();
+        let context = info.id.0.to_be_bytes();
         self.relayed
             .export_keying_material(&mut key.0, PUNCH_LABEL, &context)
             .ok()?;
         Some(PunchState {
             punch,
-            mac: key.mac(info.session, info.side),
-            punches: network.sideband.punches.expect(info.session, key, info.side)?,
+            mac: key.mac(info.id, info.side),
+            punches: network.sideband.punches.expect(info.id, key, info.side)?,
             start_signals: self.circuit.take_start_signals()?,
             best: self.session.best(),
             changes: network.connector.changes.subscribe(),
@@ -251,12 +251,12 @@ impl HolePunchTask {
     }
 
     fn perform(&self, state: &mut PunchState, action: Action) {
-        let session = self.circuit.info.session;
+        let circuit = self.circuit.info.id;
         match action {
             Action::RequestSync => state.round_request = Some(self.request_round()),
             Action::Punch { to } => {
                 let mac = state.mac;
-                self.network.sideband.send(to, Packet::Punch { session, mac });
+                self.network.sideband.send(to, Packet::Punch { circuit, mac });
                 state.has_sent = true;
             }
             Action::Dial { to } => {
@@ -284,12 +284,12 @@ impl HolePunchTask {
             PathKind::Lan if self.observed_hosts().is_same_network() => PathKind::Lan,
             _ => PathKind::Punched,
         };
-        let why = format!(
+        let reason = format!(
             "punched through after {} ms",
             state.round_started.elapsed().as_millis()
         );
         self.session
-            .add_path(connection.clone(), PathInfo::direct(kind, remote, true, &why))
+            .add_path(connection.clone(), PathInfo::direct(kind, remote, true, &reason))
     }
 }
 

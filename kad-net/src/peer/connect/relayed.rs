@@ -77,7 +77,7 @@ pub(crate) fn path_info(circuit: &Arc<Circuit>, dialled: bool) -> PathInfo {
         relay: Some(circuit.relay),
         remote: circuit.route.relay_address(),
         dialled,
-        why: "relayed while a direct path is looked for".into(),
+        reason: "relayed while a direct path is looked for".into(),
         resources: Some(Box::new(circuit.clone())),
     }
 }
@@ -85,10 +85,10 @@ pub(crate) fn path_info(circuit: &Arc<Circuit>, dialled: bool) -> PathInfo {
 /// Whether a relay is connected already or may be dialled. Its address in a peer record may be that of a third party.
 pub(crate) fn may_dial(network: &PeerNetwork, relay: &Contact<QuicAddress>) -> bool {
     let mut hosts = relay.address.sockets().iter().map(|socket| socket.ip());
-    if let Some(link) = network.transport.pool.get(&relay.id)
+    if let Some(pooled) = network.transport.pool.get(&relay.id)
         && hosts
             .clone()
-            .any(|host| Family::of(host) == Family::of(link.at.ip()))
+            .any(|host| Family::of(host) == Family::of(pooled.address.ip()))
     {
         return true;
     }

@@ -200,7 +200,7 @@ async fn try_all(
             Ok(Found::Direct) => return Ok(()),
             Ok(Found::Relayed) => {}
             Err(error) => {
-                tracing::debug!(peer = %session.peer, why = %error, "a path could not be opened");
+                tracing::debug!(peer = %session.peer, %error, "a path could not be opened");
                 errors.push(error);
             }
         }

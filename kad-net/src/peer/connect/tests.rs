@@ -30,8 +30,8 @@ fn relaying(mode: ModePolicy, relay: RelayConfig) -> NatConfig {
 /// Relay limits that no test reaches.
 fn generous_relay() -> RelayConfig {
     RelayConfig {
-        session_bytes: 64 << 20,
-        session_rate: 64 << 20,
+        circuit_bytes: 64 << 20,
+        circuit_rate: 64 << 20,
         rate: 64 << 20,
         ..RelayConfig::default()
     }
@@ -172,9 +172,9 @@ async fn two_peers_behind_nats_are_relayed_at_once_and_direct_soon_after() {
     assert!(report.reason.contains("punched"), "{report:?}");
     assert_eq!(report.remote, Some(socket_of(&topology.other)));
     echo(&connection, 100_000).await;
-    // The session is no longer needed, and its slot is free.
-    eventually("the session is over", || {
-        topology.relay.quic_stats().relay.sessions == 0
+    // The circuit is no longer needed, and its slot is free.
+    eventually("the circuit is over", || {
+        topology.relay.quic_stats().relay.circuits == 0
     })
     .await;
     assert_eq!(connection.path().borrow().kind, Some(PathKind::Punched));
@@ -185,7 +185,7 @@ async fn two_peers_behind_nats_are_relayed_at_once_and_direct_soon_after() {
 #[tokio::test]
 async fn without_a_direct_path_a_new_circuit_replaces_one_that_is_used_up() {
     let mut narrow = generous_relay();
-    narrow.session_bytes = 300_000;
+    narrow.circuit_bytes = 300_000;
     let topology = Topology::new(124, narrow).await;
     topology.block_direct_path();
     let connection = topology.connect().await;
@@ -222,7 +222,7 @@ async fn the_pause_after_a_failed_round_applies_to_the_next_circuit_too() {
         report.reason.contains("no packet came through")
     })
     .await;
-    // The session ends; the next one has a punch of its own, which has to wait.
+    // The circuit ends; the next one has a punch of its own, which has to wait.
     let guard = topology
         .one
         .peers
@@ -246,7 +246,7 @@ async fn the_pause_after_a_failed_round_applies_to_the_next_circuit_too() {
     .await;
     path(&connection, "is back", |report| report.kind.is_some()).await;
     echo(&connection, 1000).await;
-    assert_eq!(topology.relay.quic_stats().relay.sessions, 1);
+    assert_eq!(topology.relay.quic_stats().relay.circuits, 1);
 }
 
 #[tokio::test]
@@ -267,10 +267,10 @@ async fn a_peer_that_can_be_dialled_is_dialled() {
     assert_eq!(report.remote, Some(socket_of(&topology.other)));
     echo(&connection, 100_000).await;
     // The next connection uses the path that there is.
-    let dialled = topology.relay.quic_stats().relay.sessions;
+    let dialled = topology.relay.quic_stats().relay.circuits;
     let second = topology.connect().await;
     echo(&second, 1000).await;
-    assert!(topology.relay.quic_stats().relay.sessions <= dialled);
+    assert!(topology.relay.quic_stats().relay.circuits <= dialled);
 }
 
 #[tokio::test]
@@ -284,7 +284,7 @@ async fn a_relay_reaches_the_holders_of_its_reservations_directly() {
     let connection = soon(connecting).await.unwrap();
     assert_ne!(connection.path().borrow().kind, Some(PathKind::Relayed));
     echo(&connection, 10_000).await;
-    assert_eq!(topology.relay.quic_stats().relay.sessions, 0);
+    assert_eq!(topology.relay.quic_stats().relay.circuits, 0);
 }
 
 #[tokio::test]

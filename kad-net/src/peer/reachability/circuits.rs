@@ -1,4 +1,4 @@
-//! The circuits of which this node is an end. A circuit is a session at a relay, which forwards packets between its two
+//! The circuits of which this node is an end. A circuit is a circuit at a relay, which forwards packets between its two
 //! ends. The relay is trusted only for the addresses that it observes.
 
 use std::collections::BTreeMap;
@@ -64,7 +64,7 @@ impl From<NoAnswer> for RelayError {
 
 /// What a relay reports about a new circuit.
 pub(crate) struct CircuitInfo {
-    pub(crate) session: CircuitId,
+    pub(crate) id: CircuitId,
     /// The claimed peer; the handshake through the circuit proves it.
     pub(crate) peer: NodeId,
     /// The end that this node is.
@@ -72,7 +72,7 @@ pub(crate) struct CircuitInfo {
     /// The host at which the relay sees the peer.
     pub(crate) peer_host: IpAddr,
     /// The address at which the relay sees this node.
-    pub(crate) seen: SocketAddr,
+    pub(crate) observed: SocketAddr,
     pub(crate) limits: CircuitLimits,
 }
 
@@ -83,12 +83,12 @@ pub(crate) struct Circuit {
     pub(crate) relay: NodeId,
     pub(crate) route: Route,
     pub(crate) has_exchanged_candidates: AtomicBool,
-    /// The relay's signals to start hole punching (GO), each with the delay before the first packet.
+    /// The relay's signals to start hole punching (SYNC), each with the delay before the first packet.
     start_sender: mpsc::Sender<Duration>,
     start_signals: Mutex<Option<mpsc::Receiver<Duration>>>,
     is_closed_by_relay: watch::Sender<bool>,
     /// The connection to the relay over which the circuit was opened.
-    link: ConnectionGuard,
+    pooled: ConnectionGuard,
     network: Arc<PeerNetwork>,
 }
 
@@ -97,17 +97,17 @@ impl Circuit {
     /// node had opened it.
     pub(crate) fn register(
         network: &Arc<PeerNetwork>,
-        link: &ConnectionGuard,
+        pooled: &ConnectionGuard,
         info: CircuitInfo,
     ) -> Option<Arc<Self>> {
-        let (circuits, relay) = (&network.circuits, link.peer);
+        let (circuits, relay) = (&network.circuits, pooled.peer);
         // Outbound circuits have other limits.
         if info.side == Side::Responder && circuits.count_at(relay) >= MAX_PER_RELAY {
             return None;
         }
-        let Some(route) = network.sideband.routes.add(link.at, info.session) else {
+        let Some(route) = network.sideband.routes.add(pooled.address, info.id) else {
             if info.side == Side::Initiator {
-                let _ = circuits.closing.try_send((link.clone(), info.session));
+                let _ = circuits.closing.try_send((pooled.clone(), info.id));
             }
             return None;
         };
@@ -120,7 +120,7 @@ impl Circuit {
             start_sender,
             start_signals: Mutex::new(Some(start_signals)),
             is_closed_by_relay: watch::Sender::new(false),
-            link: link.clone(),
+            pooled: pooled.clone(),
             network: network.clone(),
         });
         let address = circuit.route.virtual_address();
@@ -147,28 +147,28 @@ impl Circuit {
         let opening = tokio::spawn(async move {
             let _alive = alive;
             let request = NatRequest::Open { to: peer };
-            let link = dial::get_or_dial_in_family(&network.transport, &relay).await;
-            let link = link.map_err(RelayError::Unreachable)?;
-            let (answer, new) = ask_or_reconnect(&network, &link, &request, REQUEST_TIMEOUT).await;
-            let link = new.unwrap_or(link);
+            let pooled = dial::get_or_dial_in_family(&network.transport, &relay).await;
+            let pooled = pooled.map_err(RelayError::Unreachable)?;
+            let (answer, new) = ask_or_reconnect(&network, &pooled, &request, REQUEST_TIMEOUT).await;
+            let pooled = new.unwrap_or(pooled);
             let NatResponse::Opened {
-                session,
+                circuit,
                 peer_host,
-                observed: seen,
+                observed,
                 limits,
             } = answer?
             else {
                 return Err(RelayError::RelaySilent);
             };
             let info = CircuitInfo {
-                session,
+                id: circuit,
                 peer,
                 side: Side::Initiator,
                 peer_host,
-                seen,
+                observed,
                 limits,
             };
-            Self::register(&network, &link, info).ok_or(RelayError::TooMany)
+            Self::register(&network, &pooled, info).ok_or(RelayError::TooMany)
         });
         opening.await.unwrap_or(Err(RelayError::RelaySilent))
     }
@@ -185,16 +185,16 @@ impl Circuit {
         });
     }
 
-    /// Asks the relay to start a round of hole punching at both ends (MEET). Returns the delay before the first packet.
+    /// Asks the relay to start a round of hole punching at both ends (SYNC_REQUEST). Returns the delay before the first packet.
     ///
     /// # Errors
     /// If the relay refuses.
     pub(crate) async fn request_round(&self) -> Result<Duration, RelayError> {
         let request = NatRequest::SyncRequest {
-            session: self.info.session,
+            circuit: self.info.id,
         };
         let (answer, _) =
-            ask_or_reconnect(&self.network, &self.current_link(), &request, REQUEST_TIMEOUT).await;
+            ask_or_reconnect(&self.network, &self.relay_connection(), &request, REQUEST_TIMEOUT).await;
         match answer? {
             NatResponse::Sync { wait } => Ok(wait),
             _ => Err(RelayError::RelaySilent),
@@ -218,12 +218,12 @@ impl Circuit {
     /// Waits until the relay closes the circuit, or no connection to the relay is left.
     pub(crate) async fn closed(&self) {
         let relay_lost = async {
-            let mut link = self.link.clone();
+            let mut pooled = self.pooled.clone();
             loop {
-                link.connection.closed().await;
+                pooled.connection.closed().await;
                 // After a change of this node's address there is another one.
                 match self.network.transport.pool.get(&self.relay) {
-                    Some(other) if !Arc::ptr_eq(&other, &link) => link = other,
+                    Some(other) if !Arc::ptr_eq(&other, &pooled) => pooled = other,
                     _ => return,
                 }
             }
@@ -235,16 +235,16 @@ impl Circuit {
         }
     }
 
-    fn current_link(&self) -> ConnectionGuard {
+    fn relay_connection(&self) -> ConnectionGuard {
         let current = self.network.transport.pool.get(&self.relay);
-        current.unwrap_or_else(|| self.link.clone())
+        current.unwrap_or_else(|| self.pooled.clone())
     }
 }
 
 impl fmt::Debug for Circuit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Circuit")
-            .field("session", &self.info.session)
+            .field("id", &self.info.id)
             .field("peer", &self.info.peer)
             .field("relay", &self.relay)
             .field("limits", &self.info.limits)
@@ -258,9 +258,7 @@ impl Drop for Circuit {
         // The route is dropped later, so no other circuit has the address yet.
         circuits.open.lock().remove(&self.route.virtual_address());
         if !*self.is_closed_by_relay.borrow() {
-            let _ = circuits
-                .closing
-                .try_send((self.current_link(), self.info.session));
+            let _ = circuits.closing.try_send((self.relay_connection(), self.info.id));
         }
     }
 }
@@ -304,9 +302,9 @@ impl CircuitTable {
     }
 
     /// The circuit that a relay names in a request.
-    pub(super) fn find(&self, relay: NodeId, session: CircuitId) -> Option<Arc<Circuit>> {
+    pub(super) fn find(&self, relay: NodeId, id: CircuitId) -> Option<Arc<Circuit>> {
         self.all()
-            .find(|circuit| circuit.relay == relay && circuit.info.session == session)
+            .find(|circuit| circuit.relay == relay && circuit.info.id == id)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -314,9 +312,9 @@ impl CircuitTable {
     }
 
     /// The connections to the relays of open circuits.
-    pub(super) fn relay_links(&self) -> BTreeMap<NodeId, ConnectionGuard> {
+    pub(super) fn relay_connections(&self) -> BTreeMap<NodeId, ConnectionGuard> {
         self.all()
-            .map(|circuit| (circuit.relay, circuit.link.clone()))
+            .map(|circuit| (circuit.relay, circuit.pooled.clone()))
             .collect()
     }
 

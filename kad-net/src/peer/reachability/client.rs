@@ -19,12 +19,12 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sends a request over an open connection. A refusal is an error.
 pub(crate) async fn ask(
     network: &PeerNetwork,
-    link: &ConnectionGuard,
+    pooled: &ConnectionGuard,
     request: &NatRequest,
     timeout: Duration,
 ) -> Result<NatResponse, NoAnswer> {
     let frame = request.encode().map_err(|_| NoAnswer::NoResponse)?;
-    let asked = rpc::request(&network.transport, link, STREAM_NAT, frame);
+    let asked = rpc::request(&network.transport, pooled, STREAM_NAT, frame);
     let answer = match tokio::time::timeout(timeout, asked).await {
         Ok(Ok((frame, _))) => frame,
         Ok(Err(broken)) => return Err(no_answer(&broken.error)),
@@ -32,7 +32,7 @@ pub(crate) async fn ask(
     };
     // The scope matters only for candidates, which are exchanged elsewhere.
     match NatResponse::decode(&answer, request, Scope::Any) {
-        Ok(NatResponse::Refused(why)) => Err(NoAnswer::Refused(why)),
+        Ok(NatResponse::Refused(reason)) => Err(NoAnswer::Refused(reason)),
         Ok(answer) => Ok(answer),
         Err(_) => Err(NoAnswer::NoResponse),
     }
@@ -42,15 +42,15 @@ pub(crate) async fn ask(
 /// the handshake. Returns the new connection too.
 pub(crate) async fn ask_or_reconnect(
     network: &PeerNetwork,
-    link: &ConnectionGuard,
+    pooled: &ConnectionGuard,
     request: &NatRequest,
     timeout: Duration,
 ) -> (Result<NatResponse, NoAnswer>, Option<ConnectionGuard>) {
     const MOVED: Result<NatResponse, NoAnswer> = Err(NoAnswer::Refused(NatRefusal::AddressChanged));
-    let (mut answer, mut new) = (ask(network, link, request, timeout).await, None);
-    if answer == MOVED && link.dialled {
-        network.transport.pool.discard(link);
-        let peer = Contact::new(link.peer, link.at.into());
+    let (mut answer, mut new) = (ask(network, pooled, request, timeout).await, None);
+    if answer == MOVED && pooled.dialled {
+        network.transport.pool.discard(pooled);
+        let peer = Contact::new(pooled.peer, pooled.address.into());
         new = dial::get_or_dial_in_family(&network.transport, &peer).await.ok();
         answer = match &new {
             Some(new) => ask(network, new, request, timeout).await,

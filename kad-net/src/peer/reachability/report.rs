@@ -20,9 +20,9 @@ pub struct NetworkReport {
     /// Server or client mode.
     pub mode: Mode,
     /// Mapping behaviour of its IPv4 NAT.
-    pub class: NatMapping,
+    pub mapping: NatMapping,
     /// The same for IPv6, which rarely has a NAT.
-    pub class_v6: NatMapping,
+    pub mapping_v6: NatMapping,
     /// Addresses that several peers observed, the most frequent first.
     pub observed: Vec<SocketAddr>,
     /// Addresses at which unsolicited packets arrived.
@@ -41,8 +41,8 @@ impl NetworkReport {
     pub(crate) const fn new(mode: Mode) -> Self {
         Self {
             mode,
-            class: NatMapping::Unknown,
-            class_v6: NatMapping::Unknown,
+            mapping: NatMapping::Unknown,
+            mapping_v6: NatMapping::Unknown,
             observed: Vec::new(),
             reachable: Vec::new(),
             probe_progress: ProbeProgress::NoHelpers,
@@ -53,10 +53,10 @@ impl NetworkReport {
     }
 
     /// Mapping behaviour of the NAT in this address family.
-    pub(crate) const fn class_of(&self, family: Family) -> NatMapping {
+    pub(crate) const fn mapping_of(&self, family: Family) -> NatMapping {
         match family {
-            Family::V4 => self.class,
-            Family::V6 => self.class_v6,
+            Family::V4 => self.mapping,
+            Family::V6 => self.mapping_v6,
         }
     }
 
@@ -94,8 +94,8 @@ impl NetworkReport {
         PeerRecord {
             candidates: self.candidates(),
             // IPv4 counts, as IPv6 rarely has a NAT.
-            class: match self.class {
-                NatMapping::Unknown => self.class_v6,
+            mapping: match self.mapping {
+                NatMapping::Unknown => self.mapping_v6,
                 known => known,
             },
             relays: self.relays.clone(),

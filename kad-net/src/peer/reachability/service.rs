@@ -64,7 +64,7 @@ struct Completion {
     answer: Result<NatResponse, NoAnswer>,
     /// The connection to keep if the peer is a relay of this node: that of a granted reservation, or a new one after the
     /// address of this node has changed.
-    link: Option<ConnectionGuard>,
+    pooled: Option<ConnectionGuard>,
 }
 
 /// The state of the task that drives the NAT agent.
@@ -155,10 +155,10 @@ impl Service {
                     }
                 }
                 Some(()) = OptionFuture::from(timer) => self.on_timeout(),
-                () = network.reach.wakeup.notified() => self.on_local_change(),
+                () = network.reachability.wakeup.notified() => self.on_local_change(),
                 Ok(()) = silent_paths.changed() => self.on_silent_path(),
-                Some((link, session)) = self.closed_circuits.recv() => {
-                    self.notify(link, NatRequest::Close { session });
+                Some((pooled, circuit)) = self.closed_circuits.recv() => {
+                    self.notify(pooled, NatRequest::Close { circuit });
                 }
                 Some(ReceivedProbe { from, nonce, is_unsolicited }) = self.probes.recv() => {
                     tracing::debug!(%from, unsolicited = is_unsolicited, "a probe has arrived");
@@ -218,12 +218,12 @@ impl Service {
 
     /// The addresses or connections of this node have changed.
     fn on_local_change(&mut self) {
-        let local_network = self.network.reach.local_network.lock().clone();
+        let local_network = self.network.reachability.local_network.lock().clone();
         self.handle(Event::LocalNetwork(local_network));
         if self
             .network
-            .reach
-            .presumes_reachable
+            .reachability
+            .is_first_node
             .swap(false, Ordering::Relaxed)
         {
             self.handle(Event::FirstNode);
@@ -257,14 +257,17 @@ impl Service {
         for action in actions {
             match action {
                 Action::Request { peer, request } => self.ask_peer(peer, request),
-                Action::Reserve { relay, at } => self.reserve(relay, at),
+                Action::Reserve { relay, address } => self.reserve(relay, address),
                 Action::Probe(Probe { to, nonce }) => self.network.sideband.send(to, Packet::Probe { nonce }),
-                Action::Claimed { peer, at } => {
-                    self.network.transport.address_book.claim(self.now(), peer, at);
+                Action::Claimed { peer, address } => {
+                    self.network
+                        .transport
+                        .address_book
+                        .claim(self.now(), peer, address);
                 }
                 Action::Discard { relay } => {
-                    if let Some(link) = self.relays.get(&relay) {
-                        self.network.transport.pool.discard(link);
+                    if let Some(pooled) = self.relays.get(&relay) {
+                        self.network.transport.pool.discard(pooled);
                     }
                 }
                 Action::NetworkChanged => self.network.network_changed(),
@@ -272,7 +275,7 @@ impl Service {
                     tracing::info!(
                         "this node has connected to nodes of the internet, and now checks whether others can reach it there"
                     );
-                    self.network.connector.enter_public_scope();
+                    self.network.connector.enter_global_scope();
                 }
                 Action::Mode(mode) => tracing::info!(?mode, "the reachability checks have chosen the mode"),
             }
@@ -286,12 +289,12 @@ impl Service {
             peer,
             request,
             answer,
-            link,
+            pooled,
         } = completion;
-        if let Some(link) = link
+        if let Some(pooled) = pooled
             && (request == NatRequest::Reserve || self.relays.contains_key(&peer))
         {
-            self.relays.insert(peer, link);
+            self.relays.insert(peer, pooled);
         }
         self.handle(Event::Answered {
             peer,
@@ -307,73 +310,74 @@ impl Service {
     /// The open connection to a peer.
     fn connection(&self, peer: &NodeId) -> Option<ConnectionGuard> {
         let held = self.relays.get(peer).or_else(|| self.clients.get(peer));
-        let held = held.filter(|link| is_open(link)).cloned();
-        let pooled = held.or_else(|| self.network.transport.pool.get(peer));
-        pooled.or_else(|| self.network.circuits.relay_links().remove(peer))
+        let held = held.filter(|pooled| is_open(pooled)).cloned();
+        held.or_else(|| self.network.transport.pool.get(peer))
+            .or_else(|| self.network.circuits.relay_connections().remove(peer))
     }
 
     /// Sends a request of the agent.
     fn ask_peer(&self, peer: NodeId, request: NatRequest) {
-        let link = self.connection(&peer).filter(|_| !self.is_full());
+        let pooled = self.connection(&peer).filter(|_| !self.is_full());
         let network = self.network.clone();
         let timeout = match request {
             NatRequest::Check { .. } => LONG_REQUEST_TIMEOUT,
             _ => REQUEST_TIMEOUT,
         };
         self.pending.push(Box::pin(async move {
-            let (answer, new) = match link {
-                Some(link) => ask_or_reconnect(&network, &link, &request, timeout).await,
+            let (answer, new) = match pooled {
+                Some(pooled) => ask_or_reconnect(&network, &pooled, &request, timeout).await,
                 None => (Err(NoAnswer::NoResponse), None),
             };
             Some(Completion {
                 peer,
                 request,
                 answer,
-                link: new,
+                pooled: new,
             })
         }));
     }
 
-    /// Requests a reservation over a connection in the address family of `at`.
-    fn reserve(&self, relay: NodeId, at: SocketAddr) {
+    /// Requests a reservation over a connection in the address family of `address`.
+    fn reserve(&self, relay: NodeId, address: SocketAddr) {
         let (now, network) = (self.now(), self.network.clone());
         let reached = network
             .transport
             .address_book
-            .get(now, &relay, Family::of(at.ip()));
+            .get(now, &relay, Family::of(address.ip()));
         // A claimed address may be that of a third party.
-        let may_dial = reached == Some(at) || network.connector.may_dial(now, at.ip());
+        let may_dial = reached == Some(address) || network.connector.may_dial(now, address.ip());
         let reserving = async move {
             if !may_dial {
                 return Err(NoAnswer::Refused(NatRefusal::Busy));
             }
-            let link = dial::get_or_dial_in_family(&network.transport, &Contact::new(relay, at.into())).await;
-            let link = link.map_err(|_| NoAnswer::NoResponse)?;
+            let pooled =
+                dial::get_or_dial_in_family(&network.transport, &Contact::new(relay, address.into())).await;
+            let pooled = pooled.map_err(|_| NoAnswer::NoResponse)?;
             let reserve = NatRequest::Reserve;
-            let (answer, new) = ask_or_reconnect(&network, &link, &reserve, LONG_REQUEST_TIMEOUT).await;
-            Ok((new.unwrap_or(link), answer?))
+            let (answer, new) = ask_or_reconnect(&network, &pooled, &reserve, LONG_REQUEST_TIMEOUT).await;
+            Ok((new.unwrap_or(pooled), answer?))
         };
         self.pending.push(Box::pin(async move {
             let result = tokio::time::timeout(LONG_REQUEST_TIMEOUT, reserving).await;
-            let (link, answer) = match result.unwrap_or(Err(NoAnswer::NoResponse)) {
-                Ok((link, answer)) => (Some(link), Ok(answer)),
+            let (pooled, answer) = match result.unwrap_or(Err(NoAnswer::NoResponse)) {
+                Ok((pooled, answer)) => (Some(pooled), Ok(answer)),
                 Err(error) => (None, Err(error)),
             };
             Some(Completion {
                 peer: relay,
                 request: NatRequest::Reserve,
                 answer,
-                link,
+                pooled,
             })
         }));
     }
 
     /// Sends a request whose answer does not matter, unless too many are pending.
-    fn notify(&self, link: ConnectionGuard, request: NatRequest) {
+    fn notify(&self, pooled: ConnectionGuard, request: NatRequest) {
         if !self.is_full() {
             let network = self.network.clone();
             self.pending.push(Box::pin(async move {
-                let _ = ask(&network, &link, &request, REQUEST_TIMEOUT).await;
+                let _ = ask(&network, &pooled, &request, REQUEST_TIMEOUT).await;
                 None
             }));
         }
@@ -382,16 +386,16 @@ impl Service {
     /// Passes all pooled connections to the agent.
     fn report_connections(&mut self) {
         let (transport, now) = (&self.network.transport, self.now());
-        let report = |link: Arc<PooledConnection>| {
-            let other = Family::of(link.at.ip()).other();
-            let in_both_families = transport.address_book.get(now, &link.peer, other).is_some();
+        let report = |pooled: Arc<PooledConnection>| {
+            let other = Family::of(pooled.address.ip()).other();
+            let in_both_families = transport.address_book.get(now, &pooled.peer, other).is_some();
             Connection {
                 in_both_families,
-                ..connection(&link)
+                ..connection(&pooled)
             }
         };
-        let links = transport.pool.connections().into_iter();
-        let open = links.filter(|link| is_open(link)).map(report).collect();
+        let connections = transport.pool.connections().into_iter();
+        let open = connections.filter(|pooled| is_open(pooled)).map(report).collect();
         let routes = [Family::V4, Family::V6].into_iter();
         let routes = routes
             .filter(|family| !transport.is_udp || has_default_route(*family))
@@ -401,14 +405,14 @@ impl Service {
 
     /// Detects closed connections to relays and of clients.
     fn check_held_connections(&mut self) {
-        let relays = self.relays.extract_if(.., |_, link| !is_open(link));
+        let relays = self.relays.extract_if(.., |_, pooled| !is_open(pooled));
         for (relay, _) in relays.collect::<Vec<_>>() {
             self.handle(Event::RelayGone { relay });
         }
         if let Some(relay) = self.network.sideband.relay().map(Mutex::lock) {
             self.clients.retain(|peer, _| relay.has_client(*peer));
         }
-        let clients = self.clients.extract_if(.., |_, link| !is_open(link));
+        let clients = self.clients.extract_if(.., |_, pooled| !is_open(pooled));
         for (peer, _) in clients.collect::<Vec<_>>() {
             // The peer may have opened another connection meanwhile.
             match self.network.transport.pool.get(&peer) {
@@ -425,7 +429,7 @@ impl Service {
             return;
         }
         self.refresh_circuits_at = now + self.refresh_interval;
-        for relay in self.network.circuits.relay_links().into_keys() {
+        for relay in self.network.circuits.relay_connections().into_keys() {
             if !self.relays.contains_key(&relay) {
                 self.ask_peer(relay, NatRequest::Hello);
             }
@@ -440,15 +444,15 @@ impl Service {
         let transport = &self.network.transport;
         let claims = transport.address_book.take_claims(CLAIMS_PER_TICK);
         let is_server = self.agent.mode() == Mode::Server;
-        for (peer, at) in claims.into_iter().filter(|_| is_server) {
-            let is_usable = self.agent.scope().admits(at)
-                && transport.endpoint_for(at.ip()).is_some()
-                && has_route(at.ip());
-            if is_usable && self.network.connector.may_dial(now, at.ip()) && !self.is_full() {
+        for (peer, address) in claims.into_iter().filter(|_| is_server) {
+            let is_usable = self.agent.scope().admits(address)
+                && transport.endpoint_for(address.ip()).is_some()
+                && has_route(address.ip());
+            if is_usable && self.network.connector.may_dial(now, address.ip()) && !self.is_full() {
                 let transport = transport.clone();
                 self.pending.push(Box::pin(async move {
                     // `dial` records the result.
-                    let _ = dial::dial(&transport, &at.into(), Some(peer)).await;
+                    let _ = dial::dial(&transport, &address.into(), Some(peer)).await;
                     None
                 }));
             }
@@ -456,16 +460,18 @@ impl Service {
     }
 
     fn publish(&self) {
-        let (reach, agent) = (&self.network.reach, &self.agent);
-        reach.is_eager.store(agent.needs_servers(), Ordering::Relaxed);
-        let relay = |(relay, at, also): (NodeId, SocketAddr, Option<SocketAddr>)| {
-            let both = also.and_then(|also| QuicAddress::new(&[at, also]));
-            Contact::new(relay, both.unwrap_or_else(|| at.into()))
+        let (reachability, agent) = (&self.network.reachability, &self.agent);
+        reachability
+            .needs_servers
+            .store(agent.needs_servers(), Ordering::Relaxed);
+        let relay = |(relay, address, other_address): (NodeId, SocketAddr, Option<SocketAddr>)| {
+            let both = other_address.and_then(|other_address| QuicAddress::new(&[address, other_address]));
+            Contact::new(relay, both.unwrap_or_else(|| address.into()))
         };
         let network_report = NetworkReport {
             mode: agent.mode(),
-            class: agent.nat_mapping(Family::V4),
-            class_v6: agent.nat_mapping(Family::V6),
+            mapping: agent.nat_mapping(Family::V4),
+            mapping_v6: agent.nat_mapping(Family::V6),
             observed: agent.observed(),
             reachable: agent.reachable().collect(),
             probe_progress: agent.probe_progress(self.now()),
@@ -473,8 +479,8 @@ impl Service {
             lan: agent.own_addresses(),
             relays: agent.relays().map(relay).collect(),
         };
-        if *reach.network_report.borrow() != network_report {
-            reach.network_report.send_replace(network_report);
+        if *reachability.network_report.borrow() != network_report {
+            reachability.network_report.send_replace(network_report);
         }
     }
 
@@ -493,18 +499,18 @@ impl Service {
     }
 }
 
-fn is_open(link: &PooledConnection) -> bool {
-    link.connection.close_reason().is_none()
+fn is_open(pooled: &PooledConnection) -> bool {
+    pooled.connection.close_reason().is_none()
 }
 
-fn connection(link: &PooledConnection) -> Connection {
+fn connection(pooled: &PooledConnection) -> Connection {
     Connection {
-        peer: link.peer,
-        id: link.connection.stable_id() as u64,
-        at: link.at,
-        dialled: link.dialled,
-        rtt: link.connection.rtt(),
-        is_relayed: is_virtual(link.at.ip()),
+        peer: pooled.peer,
+        id: pooled.connection.stable_id() as u64,
+        address: pooled.address,
+        dialled: pooled.dialled,
+        rtt: pooled.connection.rtt(),
+        is_relayed: is_virtual(pooled.address.ip()),
         in_both_families: false,
     }
 }

@@ -66,13 +66,13 @@ pub(crate) fn config(mode: ModePolicy) -> NatConfig {
 }
 
 /// The node on host `n`.
-pub(crate) fn node(n: u8, reach: NatConfig) -> Arc<QuicTransport> {
+pub(crate) fn node(n: u8, nat: NatConfig) -> Arc<QuicTransport> {
     let limits = QuicLimits {
         path_timeout: Duration::from_secs(30),
         ..QuicLimits::default()
     };
     let config = QuicConfig {
-        nat: reach,
+        nat,
         limits,
         ..QuicConfig::new(key(n), network(), vec![host(n)])
     };
@@ -135,9 +135,9 @@ pub(crate) fn enable_filtering(node: &QuicTransport) {
     node.peers.sideband.test_nat.is_filtering.store(true, Relaxed);
 }
 
-async fn link(from: &QuicTransport, to: &Contact<QuicAddress>) -> ConnectionGuard {
-    let linked = soon(dial::get_or_dial(&from.state, to)).await;
-    linked.map(|(link, _)| link).unwrap()
+async fn connect(from: &QuicTransport, to: &Contact<QuicAddress>) -> ConnectionGuard {
+    let dialled = soon(dial::get_or_dial(&from.state, to)).await;
+    dialled.map(|(pooled, _)| pooled).unwrap()
 }
 
 async fn request_once(
@@ -145,8 +145,8 @@ async fn request_once(
     to: &Contact<QuicAddress>,
     request: &NatRequest,
 ) -> Result<NatResponse, NoAnswer> {
-    let link = link(from, to).await;
-    ask(&from.peers, &link, request, TIMEOUT).await
+    let pooled = connect(from, to).await;
+    ask(&from.peers, &pooled, request, TIMEOUT).await
 }
 
 pub(crate) fn socket_of(node: &QuicTransport) -> SocketAddr {
@@ -167,11 +167,11 @@ type Script = Arc<dyn Fn(&NatRequest, SocketAddr, &Arc<Sideband>) -> Option<NatR
 impl Scripted {
     fn new(n: u8, script: Script) -> Self {
         let (counters, tasks) = (Arc::new(SocketCounters::default()), TaskTracker::new());
-        let hooks = Arc::new(PeerExtension::new(counters.clone(), Clock::new()));
-        let sideband = hooks.sideband.clone();
+        let extension = Arc::new(PeerExtension::new(counters.clone(), Clock::new()));
+        let sideband = extension.sideband.clone();
         let setup = Setup::new(&key(n), network(), None, &QuicLimits::default()).unwrap();
         let socket = socket::Socket::open(host(n)).unwrap();
-        let socket = DemuxSocket::wrap(socket, counters, hooks, tasks.token().unwrap());
+        let socket = DemuxSocket::wrap(socket, counters, extension, tasks.token().unwrap());
         let endpoint = setup.endpoint(socket).unwrap();
         let address = QuicAddress::from(endpoint.local_addr().unwrap());
         let (accepting, speaking) = (endpoint.clone(), sideband.clone());

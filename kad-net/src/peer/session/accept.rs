@@ -120,7 +120,7 @@ async fn serve_stream(
                 send,
                 recv,
             };
-            return (session.all.reach_handler)(stream);
+            return (session.all.nat_handler)(stream);
         }
         Err(code) => {
             session.all.refused_streams.fetch_add(1, Relaxed);

@@ -69,20 +69,20 @@ pub(crate) struct PathInfo {
     /// Whether this node dialled it.
     pub(crate) dialled: bool,
     /// How it was found, as a sentence.
-    pub(crate) why: Arc<str>,
+    pub(crate) reason: Arc<str>,
     /// Dropped with the path, for example a circuit at a relay.
     pub(crate) resources: Option<Box<dyn Any + Send + Sync>>,
 }
 
 impl PathInfo {
     /// A path without a relay.
-    pub(crate) fn direct(kind: PathKind, remote: SocketAddr, dialled: bool, why: &str) -> Self {
+    pub(crate) fn direct(kind: PathKind, remote: SocketAddr, dialled: bool, reason: &str) -> Self {
         Self {
             kind,
             relay: None,
             remote,
             dialled,
-            why: why.into(),
+            reason: reason.into(),
             resources: None,
         }
     }
@@ -107,13 +107,13 @@ pub struct PathReport {
 }
 
 impl PathReport {
-    pub(crate) fn without_path(why: &str, changes: u64) -> Self {
+    pub(crate) fn without_path(reason: &str, changes: u64) -> Self {
         Self {
             kind: None,
             remote: None,
             relay: None,
             rtt: None,
-            reason: why.into(),
+            reason: reason.into(),
             changes,
         }
     }

@@ -22,7 +22,7 @@ pub(crate) struct Path {
     pub(crate) number: u64,
     info: PathInfo,
     /// The reason in reports; it can be refined later.
-    why: Mutex<Arc<str>>,
+    reason: Mutex<Arc<str>>,
     /// The kind reported by the dialling end.
     kind: AtomicU8,
     opened: Instant,
@@ -94,7 +94,7 @@ impl Path {
             connection,
             number,
             kind: AtomicU8::new(info.kind as u8),
-            why: Mutex::new(info.why.clone()),
+            reason: Mutex::new(info.reason.clone()),
             info,
             opened: Instant::now(),
             users: AtomicUsize::new(0),
@@ -122,7 +122,7 @@ impl Path {
         if !self.info.dialled && relayed == (kind == PathKind::Relayed) {
             self.kind.store(kind as u8, Ordering::Relaxed);
             if !relayed && kind != PathKind::Punched {
-                *self.why.lock() = "the peer dialled".into();
+                *self.reason.lock() = "the peer dialled".into();
             }
         }
     }
@@ -249,7 +249,7 @@ impl Path {
             remote: Some(self.info.remote),
             relay: self.info.relay,
             rtt: Some(self.connection.rtt()),
-            reason: self.why.lock().clone(),
+            reason: self.reason.lock().clone(),
             changes,
         }
     }
@@ -300,14 +300,14 @@ impl Inner {
 
 impl PeerSession {
     /// Refines the reason in reports, for example why there is no better path.
-    pub(crate) fn set_reason(&self, connection: &quinn::Connection, why: &str) {
-        let why: Arc<str> = why.into();
+    pub(crate) fn set_reason(&self, connection: &quinn::Connection, reason: &str) {
+        let reason: Arc<str> = reason.into();
         let inner = self.inner.lock();
         let same = |path: &&Arc<Path>| path.connection.stable_id() == connection.stable_id();
         let Some(path) = inner.paths.iter().find(same) else {
             return;
         };
-        *path.why.lock() = why.clone();
+        *path.reason.lock() = reason.clone();
         // The best path cannot change while the lock is held.
         if self
             .best
@@ -316,7 +316,7 @@ impl PeerSession {
             .is_some_and(|best| best.number == path.number)
         {
             self.report
-                .send_if_modified(|report| std::mem::replace(&mut report.reason, why.clone()) != why);
+                .send_if_modified(|report| std::mem::replace(&mut report.reason, reason.clone()) != reason);
         }
     }
 

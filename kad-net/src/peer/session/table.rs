@@ -38,7 +38,7 @@ pub(crate) struct SessionTable {
     pub(crate) local: NodeId,
     pub(crate) limits: QuicLimits,
     inner: Mutex<Inner>,
-    pub(crate) reach_handler: NatHandler,
+    pub(crate) nat_handler: NatHandler,
     /// Refused streams of peers.
     pub(crate) refused_streams: AtomicU64,
     pub(crate) windows: Windows,
@@ -72,13 +72,13 @@ impl SessionTable {
     pub(crate) fn new(
         transport: &TransportState,
         endpoints: EndpointFactory,
-        reach_handler: NatHandler,
+        nat_handler: NatHandler,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: transport.local,
             limits: transport.limits.clone(),
             inner: Mutex::default(),
-            reach_handler,
+            nat_handler,
             refused_streams: AtomicU64::new(0),
             windows: Windows::default(),
             endpoints,

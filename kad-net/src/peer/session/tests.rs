@@ -125,7 +125,7 @@ async fn add_path(
             relay: None,
             remote,
             dialled: true,
-            why: format!("a test wants it {kind}").into(),
+            reason: format!("a test wants it {kind}").into(),
             resources: None,
         },
     ));
@@ -395,7 +395,7 @@ async fn the_dialling_end_reports_the_kind_of_a_path_but_not_whether_it_is_relay
             relay: None,
             remote: connection.remote_address(),
             dialled: false,
-            why: "for a test".into(),
+            reason: "for a test".into(),
             resources: None,
         };
         let path = Path::new(connection.clone(), path, 1);

@@ -9,7 +9,7 @@ const PROBE: u8 = 0x03;
 /// The fixed bit, set in every QUIC packet and clear in these.
 pub(crate) const FIXED_BIT: u8 = 0x40;
 
-/// Size of the type and the session id before a relayed datagram.
+/// Size of the type and the circuit id before a relayed datagram.
 const RELAY_HEADER: usize = 9;
 
 /// Size of the largest packet: a relayed datagram with its header.
@@ -18,10 +18,10 @@ pub(crate) const MAX_PACKET: usize = RELAY_HEADER + MAX_DATAGRAM;
 /// A packet that is not QUIC. Numbers are in network byte order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Packet<'a> {
-    /// `01 session(8) mac(8)`: opens the NAT of the sender and reveals its address to the receiver.
-    Punch { session: CircuitId, mac: [u8; 8] },
-    /// `02 session(8) datagram`: the same to and from a relay, which forwards it unchanged.
-    Relay { session: CircuitId, datagram: &'a [u8] },
+    /// `01 circuit(8) mac(8)`: opens the NAT of the sender and reveals its address to the receiver.
+    Punch { circuit: CircuitId, mac: [u8; 8] },
+    /// `02 circuit(8) datagram`: the same to and from a relay, which forwards it unchanged.
+    Relay { circuit: CircuitId, datagram: &'a [u8] },
     /// `03 nonce(16)`: proves that the destination address is reachable.
     Probe { nonce: [u8; 16] },
 }
@@ -32,16 +32,16 @@ impl<'a> Packet<'a> {
         let (&kind, body) = bytes.split_first()?;
         match kind {
             PUNCH => {
-                let (session, mac) = body.split_first_chunk()?;
+                let (circuit, mac) = body.split_first_chunk()?;
                 Some(Self::Punch {
-                    session: CircuitId(u64::from_be_bytes(*session)),
+                    circuit: CircuitId(u64::from_be_bytes(*circuit)),
                     mac: mac.try_into().ok()?,
                 })
             }
             RELAY => {
-                let (session, datagram) = body.split_first_chunk()?;
+                let (circuit, datagram) = body.split_first_chunk()?;
                 Some(Self::Relay {
-                    session: CircuitId(u64::from_be_bytes(*session)),
+                    circuit: CircuitId(u64::from_be_bytes(*circuit)),
                     datagram,
                 })
             }
@@ -55,8 +55,8 @@ impl<'a> Packet<'a> {
     /// Returns the size; `None` if the datagram is too large to be relayed.
     pub(crate) fn write(&self, to: &mut [u8; MAX_PACKET]) -> Option<usize> {
         let (kind, first, rest): (u8, &[u8], &[u8]) = match self {
-            Self::Punch { session, mac } => (PUNCH, &session.0.to_be_bytes(), mac),
-            Self::Relay { session, datagram } => (RELAY, &session.0.to_be_bytes(), datagram),
+            Self::Punch { circuit, mac } => (PUNCH, &circuit.0.to_be_bytes(), mac),
+            Self::Relay { circuit, datagram } => (RELAY, &circuit.0.to_be_bytes(), datagram),
             Self::Probe { nonce } => (PROBE, nonce, &[]),
         };
         let (first_end, end) = (1 + first.len(), 1 + first.len() + rest.len());
@@ -91,9 +91,9 @@ impl Side {
 pub(crate) struct PunchKey(pub(crate) [u8; 32]);
 
 impl PunchKey {
-    pub(crate) fn mac(&self, session: CircuitId, from: Side) -> [u8; 8] {
+    pub(crate) fn mac(&self, circuit: CircuitId, from: Side) -> [u8; 8] {
         let mut message = [0; 9];
-        message[..8].copy_from_slice(&session.0.to_be_bytes());
+        message[..8].copy_from_slice(&circuit.0.to_be_bytes());
         message[8] = match from {
             Side::Initiator => 0,
             Side::Responder => 1,
@@ -105,9 +105,9 @@ impl PunchKey {
     }
 
     /// Compares the MAC in constant time.
-    pub(crate) fn verify(&self, session: CircuitId, from: Side, mac: [u8; 8]) -> bool {
+    pub(crate) fn verify(&self, circuit: CircuitId, from: Side, mac: [u8; 8]) -> bool {
         let differ = self
-            .mac(session, from)
+            .mac(circuit, from)
             .iter()
             .zip(mac)
             .fold(0, |acc, (one, other)| acc | (one ^ other));
@@ -136,11 +136,11 @@ mod tests {
 
     #[test]
     fn packets_have_the_documented_bytes() {
-        let session = CircuitId(0x0102_0304_0506_0708);
-        let punch = Packet::Punch { session, mac: [9; 8] };
+        let circuit = CircuitId(0x0102_0304_0506_0708);
+        let punch = Packet::Punch { circuit, mac: [9; 8] };
         assert_eq!(bytes(&punch), [1, 1, 2, 3, 4, 5, 6, 7, 8, 9, 9, 9, 9, 9, 9, 9, 9]);
         let relay = Packet::Relay {
-            session,
+            circuit,
             datagram: b"\xc0quic",
         };
         assert_eq!(bytes(&relay), *b"\x02\x01\x02\x03\x04\x05\x06\x07\x08\xc0quic");
@@ -151,12 +151,12 @@ mod tests {
 
     #[test]
     fn a_datagram_that_is_too_large_is_not_written() {
-        let session = CircuitId(1);
+        let circuit = CircuitId(1);
         let (largest, larger) = ([0; MAX_DATAGRAM], [0; MAX_DATAGRAM + 1]);
         let mut to = [0; MAX_PACKET];
         assert_eq!(
             Packet::Relay {
-                session,
+                circuit,
                 datagram: &largest
             }
             .write(&mut to),
@@ -164,7 +164,7 @@ mod tests {
         );
         assert_eq!(
             Packet::Relay {
-                session,
+                circuit,
                 datagram: &larger
             }
             .write(&mut to),
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mac_is_of_one_session_one_side_and_one_key() {
+    fn a_mac_is_of_one_circuit_one_side_and_one_key() {
         let key = PunchKey([1; 32]);
         let mac = key.mac(CircuitId(5), Side::Initiator);
         assert!(key.verify(CircuitId(5), Side::Initiator, mac));

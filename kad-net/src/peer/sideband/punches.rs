@@ -45,7 +45,7 @@ pub(crate) enum PunchEvent {
 
 /// The hole-punching packets of one peer, until this is dropped.
 pub(crate) struct PunchReceiver {
-    session: CircuitId,
+    circuit: CircuitId,
     events: mpsc::Receiver<PunchEvent>,
     table: Arc<PunchTable>,
 }
@@ -62,7 +62,7 @@ impl PunchReceiver {
 
 impl Drop for PunchReceiver {
     fn drop(&mut self) {
-        self.table.entries.lock().remove(&self.session);
+        self.table.entries.lock().remove(&self.circuit);
     }
 }
 
@@ -71,13 +71,13 @@ impl PunchTable {
     /// `None` if too many are expected, or those of this circuit already.
     pub(crate) fn expect(
         self: &Arc<Self>,
-        session: CircuitId,
+        circuit: CircuitId,
         key: PunchKey,
         side: Side,
     ) -> Option<PunchReceiver> {
         let (sender, events) = mpsc::channel(MAX_QUEUED_PUNCHES);
         let mut entries = self.entries.lock();
-        if entries.len() >= MAX_PUNCH_RECEIVERS || entries.contains_key(&session) {
+        if entries.len() >= MAX_PUNCH_RECEIVERS || entries.contains_key(&circuit) {
             return None;
         }
         let entry = Entry {
@@ -86,20 +86,20 @@ impl PunchTable {
             events: sender,
             last_source: None,
         };
-        entries.insert(session, entry);
+        entries.insert(circuit, entry);
         drop(entries);
         Some(PunchReceiver {
-            session,
+            circuit,
             events,
             table: self.clone(),
         })
     }
 
     /// Handles one packet. Returns the counter to increment.
-    pub(crate) fn take(&self, session: CircuitId, mac: [u8; 8], from: SocketAddr) -> Count {
+    pub(crate) fn take(&self, circuit: CircuitId, mac: [u8; 8], from: SocketAddr) -> Count {
         let mut entries = self.entries.lock();
-        match entries.get_mut(&session) {
-            Some(entry) if entry.key.verify(session, entry.peer, mac) => {
+        match entries.get_mut(&circuit) {
+            Some(entry) if entry.key.verify(circuit, entry.peer, mac) => {
                 entry.last_source = Some(from);
                 match entry.events.try_send(PunchEvent::Packet(from)) {
                     Ok(()) => Count::Punch,

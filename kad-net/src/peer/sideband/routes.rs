@@ -44,9 +44,9 @@ pub(crate) struct RouteTable {
 #[derive(Default)]
 struct Inner {
     counter: u64,
-    /// Virtual addresses by relay and session, for received packets.
+    /// Virtual addresses by relay and circuit, for received packets.
     virtual_addresses: HashMap<(SocketAddr, CircuitId), SocketAddr>,
-    /// Relays and sessions by virtual address, for sent packets.
+    /// Relays and circuits by virtual address, for sent packets.
     circuits: HashMap<SocketAddr, (SocketAddr, CircuitId)>,
 }
 
@@ -79,8 +79,8 @@ impl Drop for Route {
 
 impl RouteTable {
     /// Adds the route through a circuit at a relay. `None` if there are too many, or one for this circuit exists.
-    pub(crate) fn add(self: &Arc<Self>, relay: SocketAddr, session: CircuitId) -> Option<Route> {
-        let key = (canonical(relay), session);
+    pub(crate) fn add(self: &Arc<Self>, relay: SocketAddr, circuit: CircuitId) -> Option<Route> {
+        let key = (canonical(relay), circuit);
         let mut inner = self.inner.lock();
         if inner.circuits.len() >= MAX_ROUTES || inner.virtual_addresses.contains_key(&key) {
             return None;
@@ -105,17 +105,17 @@ impl RouteTable {
         })
     }
 
-    /// The relay and the session of a virtual address.
+    /// The relay and the circuit of a virtual address.
     pub(crate) fn resolve(&self, virtual_address: SocketAddr) -> Option<(SocketAddr, CircuitId)> {
         self.inner.lock().circuits.get(&virtual_address).copied()
     }
 
     /// The virtual address of the other end, if a RELAY packet belongs to a route of this node.
-    pub(crate) fn source(&self, relay: SocketAddr, session: CircuitId) -> Option<SocketAddr> {
+    pub(crate) fn source(&self, relay: SocketAddr, circuit: CircuitId) -> Option<SocketAddr> {
         self.inner
             .lock()
             .virtual_addresses
-            .get(&(relay, session))
+            .get(&(relay, circuit))
             .copied()
     }
 }

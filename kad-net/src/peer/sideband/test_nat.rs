@@ -23,9 +23,9 @@ impl TestNat {
         !blocked.contains(&from.ip()) && (was_contacted || !self.is_filtering.load(Relaxed))
     }
 
-    pub(crate) fn has_sent_to(&self, at: SocketAddr) -> bool {
+    pub(crate) fn has_sent_to(&self, address: SocketAddr) -> bool {
         let captured = self.captured.lock();
-        captured.iter().any(|(to, _)| *to == at)
+        captured.iter().any(|(to, _)| *to == address)
     }
 
     pub(crate) fn capture(&self, to: SocketAddr, packet: &[u8]) {

@@ -25,8 +25,8 @@ fn node(n: u8, host: [u8; 4]) -> QuicTransport {
     let network = NetworkId::new("test", &Parameters::default());
     let mut config = QuicConfig::new(Keypair::from_secret(&[n; 32]), network, vec![(host, 0).into()]);
     let relay = RelayConfig {
-        session_bytes: 64 << 20,
-        session_rate: 64 << 20,
+        circuit_bytes: 64 << 20,
+        circuit_rate: 64 << 20,
         rate: 64 << 20,
         ..RelayConfig::default()
     };
@@ -69,11 +69,11 @@ async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
     }
 }
 
-/// A relay with a session between two others.
+/// A relay with a circuit between two others.
 struct RelayedPair {
     relay: QuicTransport,
     ends: [QuicTransport; 2],
-    session: CircuitId,
+    circuit: CircuitId,
 }
 
 impl RelayedPair {
@@ -85,11 +85,11 @@ impl RelayedPair {
         let mut machine = sideband.relay().unwrap().lock();
         let now = sideband.now();
         machine.reserve(now, other.id, address(other), false).unwrap();
-        let session = machine
+        let circuit = machine
             .open(now, opener.id, address(opener), false, other.id)
             .unwrap();
         drop(machine);
-        Self { relay, ends, session }
+        Self { relay, ends, circuit }
     }
 
     fn routes(&self) -> [Route; 2] {
@@ -99,7 +99,7 @@ impl RelayedPair {
                 .peers
                 .sideband
                 .routes
-                .add(relay, self.session)
+                .add(relay, self.circuit)
                 .unwrap()
         })
     }
@@ -123,7 +123,7 @@ async fn a_connection_through_a_relay_is_end_to_end_and_carries_a_mebibyte_each_
         relay: Some(pair.relay.id),
         remote: address(&pair.relay),
         dialled: true,
-        why: "for a test".into(),
+        reason: "for a test".into(),
         resources: None,
     };
     let guard = one.peers.sessions.get_or_open(other.id).unwrap();
@@ -170,18 +170,18 @@ async fn a_relay_forwards_only_between_the_two_ends_of_a_circuit() {
     let relay = address(&pair.relay);
     let mut relayed = [0; 40];
     relayed[0] = 2;
-    relayed[1..9].copy_from_slice(&pair.session.0.to_be_bytes());
-    // A third party knows the session, and sends from another host, and from the host of an end.
+    relayed[1..9].copy_from_slice(&pair.circuit.0.to_be_bytes());
+    // A third party knows the circuit, and sends from another host, and from the host of an end.
     for host in [[127, 0, 0, 9], [127, 0, 0, 2]] {
         plain_socket(host).send_to(&relayed, relay).unwrap();
     }
-    // An end names a session that is not there.
+    // An end names a circuit that is not there.
     let one = &pair.ends[0];
-    let session = CircuitId(pair.session.0 ^ 1);
+    let circuit = CircuitId(pair.circuit.0 ^ 1);
     one.peers.sideband.send(
         relay,
         Packet::Relay {
-            session,
+            circuit,
             datagram: &[0xc0; 30],
         },
     );
@@ -193,11 +193,11 @@ async fn a_relay_forwards_only_between_the_two_ends_of_a_circuit() {
         .unwrap();
     eventually("a stray", || stats(one).strays == 1).await;
     // The same from an end comes through, to an end that has no route: a stray there as well.
-    let session = pair.session;
+    let circuit = pair.circuit;
     one.peers.sideband.send(
         relay,
         Packet::Relay {
-            session,
+            circuit,
             datagram: &[0xc0; 30],
         },
     );
@@ -212,55 +212,55 @@ async fn a_node_accepts_relayed_packets_only_from_the_relay_of_an_open_route() {
     let [route, other] = pair.routes();
     let mut packet = [0; 40];
     packet[0] = 2;
-    packet[1..9].copy_from_slice(&pair.session.0.to_be_bytes());
+    packet[1..9].copy_from_slice(&pair.circuit.0.to_be_bytes());
     plain_socket([127, 0, 0, 1])
         .send_to(&packet, address(one))
         .unwrap();
     eventually("a stray", || stats(one).strays == 1).await;
     assert_eq!(stats(one).relayed, 0);
-    let send = |session| {
+    let send = |circuit| {
         let datagram = &[0xc0; 30];
         let to = address(&pair.relay);
         pair.ends[1]
             .peers
             .sideband
-            .send(to, Packet::Relay { session, datagram });
+            .send(to, Packet::Relay { circuit, datagram });
     };
-    send(pair.session);
+    send(pair.circuit);
     eventually("it arrives", || stats(one).relayed == 1).await;
     drop((route, other));
-    send(pair.session);
+    send(pair.circuit);
     eventually("another stray", || stats(one).strays == 2).await;
 }
 
 #[tokio::test]
 async fn a_hole_punching_packet_counts_only_with_the_mac_of_the_peer_and_while_it_is_expected() {
     let [one, other] = [node(2, [127, 0, 0, 2]), node(3, [127, 0, 0, 3])];
-    let (session, key) = (CircuitId(0xabcd), PunchKey([5; 32]));
+    let (circuit, key) = (CircuitId(0xabcd), PunchKey([5; 32]));
     let mut punches = one
         .peers
         .sideband
         .punches
-        .expect(session, key.clone(), Side::Initiator)
+        .expect(circuit, key.clone(), Side::Initiator)
         .unwrap();
     assert!(
         one.peers
             .sideband
             .punches
-            .expect(session, key.clone(), Side::Initiator)
+            .expect(circuit, key.clone(), Side::Initiator)
             .is_none()
     );
     let good = Packet::Punch {
-        session,
-        mac: key.mac(session, Side::Responder),
+        circuit,
+        mac: key.mac(circuit, Side::Responder),
     };
     let reflected = Packet::Punch {
-        session,
-        mac: key.mac(session, Side::Initiator),
+        circuit,
+        mac: key.mac(circuit, Side::Initiator),
     };
-    let forged = Packet::Punch { session, mac: [1; 8] };
+    let forged = Packet::Punch { circuit, mac: [1; 8] };
     let elsewhere = Packet::Punch {
-        session: CircuitId(1),
+        circuit: CircuitId(1),
         mac: key.mac(CircuitId(1), Side::Responder),
     };
     for packet in [reflected, forged, elsewhere] {
@@ -379,8 +379,8 @@ async fn virtual_addresses_are_neither_accepted_nor_used_on_udp_sockets() {
     let socket = Socket::open(([127, 0, 0, 1], 0).into()).unwrap();
     let alive = node.state.tasks.token().unwrap();
     let counters = node.state.sockets.clone();
-    let hooks = Arc::new(PeerExtension::new(counters.clone(), Clock::new()));
-    let own = DemuxSocket::wrap(socket, counters, hooks, alive);
+    let extension = Arc::new(PeerExtension::new(counters.clone(), Clock::new()));
+    let own = DemuxSocket::wrap(socket, counters, extension, alive);
     for (from, left) in [(route.virtual_address(), 0), (([127, 0, 0, 1], 9).into(), 20)] {
         let mut meta = quinn::udp::RecvMeta {
             addr: from,
@@ -418,7 +418,7 @@ async fn routes_are_limited_and_unpredictable() {
     routes.pop();
     assert!(
         sideband.routes.add(relay, CircuitId(3)).is_none(),
-        "one route for each session"
+        "one route for each circuit"
     );
     assert!(
         sideband.routes.add(relay, CircuitId(1000)).is_some(),

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kad_core::Duration;
 
 use super::{
-    NatRefusal, NatRequest, NatResponse, begin, kind, read_host, read_session, read_wait, requests,
-    write_host, write_session, write_wait,
+    NatRefusal, NatRequest, NatResponse, begin, kind, read_circuit, read_host, read_wait, requests,
+    write_circuit, write_host, write_wait,
 };
 use crate::wire::body::{BodyReader, BodyWriter};
 use crate::wire::peer_record::{read_candidates, write_candidates};
@@ -17,7 +17,7 @@ use crate::wire::{DecodeError, EncodeError, Scope, read_socket, write_socket};
 const SIZE_HINT: usize = 64;
 
 /// Number of the extension with the other address in the answer to HELLO.
-const EXTENSION_ALSO: u16 = 1;
+const EXTENSION_OTHER_ADDRESS: u16 = 1;
 
 impl NatResponse {
     /// Encodes the answer to `asked`.
@@ -32,8 +32,8 @@ impl NatResponse {
     ///
     /// # Errors
     /// None; see [`EncodeError`].
-    pub fn refusal(why: NatRefusal) -> Result<Bytes, EncodeError> {
-        encode(&Self::Refused(why), 0)
+    pub fn refusal(reason: NatRefusal) -> Result<Bytes, EncodeError> {
+        encode(&Self::Refused(reason), 0)
     }
 
     /// Decodes the answer to `asked`.
@@ -52,8 +52,8 @@ impl NatResponse {
                     is_server: read_flag(&mut body)?,
                     relays: read_flag(&mut body)?,
                     other_address: body
-                        .finish_with(Some(EXTENSION_ALSO))?
-                        .map(read_also)
+                        .finish_with(Some(EXTENSION_OTHER_ADDRESS))?
+                        .map(read_other_address)
                         .transpose()?,
                 });
             }
@@ -61,21 +61,21 @@ impl NatResponse {
                 lifetime: Duration::from_secs(body.value()?),
                 limits: body.value()?,
             },
-            kind::KEEP => Self::Refreshed {
+            kind::REFRESH => Self::Refreshed {
                 observed: read_socket(&mut body)?,
             },
             kind::OPEN => Self::Opened {
-                session: read_session(&mut body)?,
+                circuit: read_circuit(&mut body)?,
                 peer_host: read_host(&mut body)?,
                 observed: read_socket(&mut body)?,
                 limits: body.value()?,
             },
-            kind::MEET => Self::Sync {
+            kind::SYNC_REQUEST => Self::Sync {
                 wait: read_wait(&mut body)?,
             },
             kind::CANDIDATES => {
-                let (class, candidates) = read_candidates(&mut body, scope)?;
-                Self::Candidates { class, candidates }
+                let (mapping, candidates) = read_candidates(&mut body, scope)?;
+                Self::Candidates { mapping, candidates }
             }
             // The other answers have no body.
             _ => Self::Done,
@@ -96,14 +96,14 @@ fn encode(answer: &NatResponse, asked: u8) -> Result<Bytes, EncodeError> {
             observed,
             is_server,
             relays,
-            other_address: also,
+            other_address,
         } => {
             write_socket(&mut body, *observed)?;
             body.value(&[u8::from(*is_server), u8::from(*relays)])?;
-            if let Some(also) = also {
+            if let Some(other_address) = other_address {
                 let mut extension = BodyWriter::part();
-                write_socket(&mut extension, *also)?;
-                return body.finish_with(Some((EXTENSION_ALSO, &extension.into_part())));
+                write_socket(&mut extension, *other_address)?;
+                return body.finish_with(Some((EXTENSION_OTHER_ADDRESS, &extension.into_part())));
             }
         }
         NatResponse::Done => {}
@@ -113,28 +113,28 @@ fn encode(answer: &NatResponse, asked: u8) -> Result<Bytes, EncodeError> {
         }
         NatResponse::Refreshed { observed } => write_socket(&mut body, *observed)?,
         NatResponse::Opened {
-            session,
+            circuit,
             peer_host,
-            observed: seen,
+            observed,
             limits,
         } => {
-            write_session(&mut body, *session)?;
+            write_circuit(&mut body, *circuit)?;
             write_host(&mut body, *peer_host)?;
-            write_socket(&mut body, *seen)?;
+            write_socket(&mut body, *observed)?;
             body.value(limits)?;
         }
         NatResponse::Sync { wait } => write_wait(&mut body, *wait)?,
-        NatResponse::Candidates { class, candidates } => write_candidates(&mut body, *class, candidates)?,
-        NatResponse::Refused(why) => body.value(&(*why as u8))?,
+        NatResponse::Candidates { mapping, candidates } => write_candidates(&mut body, *mapping, candidates)?,
+        NatResponse::Refused(reason) => body.value(&(*reason as u8))?,
     }
     body.finish()
 }
 
-fn read_also(part: &[u8]) -> Result<SocketAddr, DecodeError> {
+fn read_other_address(part: &[u8]) -> Result<SocketAddr, DecodeError> {
     let mut reader = BodyReader::new(part);
-    let also = read_socket(&mut reader)?;
+    let other_address = read_socket(&mut reader)?;
     match reader.rest() {
-        [] => Ok(also),
+        [] => Ok(other_address),
         _ => Err(DecodeError::TrailingBytes),
     }
 }

@@ -24,7 +24,7 @@ pub enum NatRefusal {
     /// No node is available to send the probe.
     #[error("the peer knows no node that could send the probe")]
     NoTarget = 5,
-    /// All reservations or sessions are in use.
+    /// All reservations or circuits are in use.
     #[error("the relay is full")]
     Full = 6,
     /// The sender is connected through a relay itself.
@@ -33,12 +33,12 @@ pub enum NatRefusal {
     /// The requested peer or the sender has no reservation here.
     #[error("the peer has no reservation at this relay")]
     NoReservation = 8,
-    /// A node cannot open a session with itself.
+    /// A node cannot open a circuit with itself.
     #[error("a node cannot connect to itself")]
     Same = 9,
-    /// The sender has no such session.
-    #[error("the session does not exist")]
-    NoSession = 10,
+    /// The sender has no such circuit.
+    #[error("the circuit does not exist")]
+    NoCircuit = 10,
     /// The connection has another address than during its handshake. The sender has to connect again.
     #[error("the address of the connection has changed")]
     AddressChanged = 11,
@@ -57,7 +57,7 @@ impl NatRefusal {
             7 => Self::Relayed,
             8 => Self::NoReservation,
             9 => Self::Same,
-            10 => Self::NoSession,
+            10 => Self::NoCircuit,
             11 => Self::AddressChanged,
             _ => Self::Unsupported,
         }

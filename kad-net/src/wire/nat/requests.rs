@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kad_core::NodeId;
 
 use super::{
-    NatRequest, begin, kind, read_host, read_session, read_wait, write_host, write_session, write_wait,
+    NatRequest, begin, kind, read_circuit, read_host, read_wait, write_circuit, write_host, write_wait,
 };
 use crate::nat::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES};
 use crate::wire::body::{BodyReader, BodyWriter};
@@ -22,13 +22,13 @@ pub(super) const fn kind(request: &NatRequest) -> u8 {
         NatRequest::Check { .. } => kind::CHECK,
         NatRequest::DialBack { .. } => kind::DIAL_BACK,
         NatRequest::Reserve => kind::RESERVE,
-        NatRequest::Refresh => kind::KEEP,
+        NatRequest::Refresh => kind::REFRESH,
         NatRequest::Release => kind::RELEASE,
         NatRequest::Open { .. } => kind::OPEN,
         NatRequest::Incoming { .. } => kind::INCOMING,
         NatRequest::Close { .. } => kind::CLOSE,
-        NatRequest::SyncRequest { .. } => kind::MEET,
-        NatRequest::Sync { .. } => kind::GO,
+        NatRequest::SyncRequest { .. } => kind::SYNC_REQUEST,
+        NatRequest::Sync { .. } => kind::SYNC,
         NatRequest::Candidates { .. } => kind::CANDIDATES,
     }
 }
@@ -78,24 +78,24 @@ fn write(body: &mut BodyWriter, request: &NatRequest) -> Result<(), EncodeError>
         NatRequest::DialBack { address, nonce } => write_padded(body, *address, nonce, DIAL_BACK_BYTES),
         NatRequest::Open { to } => body.value(&to.to_bytes()),
         NatRequest::Incoming {
-            session,
+            circuit,
             from,
             from_host,
-            observed: seen,
+            observed,
             limits,
         } => {
-            write_session(body, *session)?;
+            write_circuit(body, *circuit)?;
             body.value(&from.to_bytes())?;
             write_host(body, *from_host)?;
-            write_socket(body, *seen)?;
+            write_socket(body, *observed)?;
             body.value(limits)
         }
-        NatRequest::Close { session } | NatRequest::SyncRequest { session } => write_session(body, *session),
-        NatRequest::Sync { session, wait } => {
-            write_session(body, *session)?;
+        NatRequest::Close { circuit } | NatRequest::SyncRequest { circuit } => write_circuit(body, *circuit),
+        NatRequest::Sync { circuit, wait } => {
+            write_circuit(body, *circuit)?;
             write_wait(body, *wait)
         }
-        NatRequest::Candidates { class, candidates } => write_candidates(body, *class, candidates),
+        NatRequest::Candidates { mapping, candidates } => write_candidates(body, *mapping, candidates),
     }
 }
 
@@ -111,31 +111,31 @@ fn read(kind: u8, body: &mut BodyReader<'_>, scope: Scope) -> Result<NatRequest,
             }
         }
         kind::RESERVE => NatRequest::Reserve,
-        kind::KEEP => NatRequest::Refresh,
+        kind::REFRESH => NatRequest::Refresh,
         kind::RELEASE => NatRequest::Release,
         kind::OPEN => NatRequest::Open {
             to: NodeId::from_bytes(body.value()?),
         },
         kind::INCOMING => NatRequest::Incoming {
-            session: read_session(body)?,
+            circuit: read_circuit(body)?,
             from: NodeId::from_bytes(body.value()?),
             from_host: read_host(body)?,
             observed: read_socket(body)?,
             limits: body.value()?,
         },
         kind::CLOSE => NatRequest::Close {
-            session: read_session(body)?,
+            circuit: read_circuit(body)?,
         },
-        kind::MEET => NatRequest::SyncRequest {
-            session: read_session(body)?,
+        kind::SYNC_REQUEST => NatRequest::SyncRequest {
+            circuit: read_circuit(body)?,
         },
-        kind::GO => NatRequest::Sync {
-            session: read_session(body)?,
+        kind::SYNC => NatRequest::Sync {
+            circuit: read_circuit(body)?,
             wait: read_wait(body)?,
         },
         kind::CANDIDATES => {
-            let (class, candidates) = read_candidates(body, scope)?;
-            NatRequest::Candidates { class, candidates }
+            let (mapping, candidates) = read_candidates(body, scope)?;
+            NatRequest::Candidates { mapping, candidates }
         }
         unknown => return Err(DecodeError::UnknownKind(unknown)),
     })

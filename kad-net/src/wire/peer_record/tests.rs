@@ -24,7 +24,7 @@ fn full() -> PeerRecord<SocketAddr> {
             candidate(Observed, "203.0.113.7:5000"),
             candidate(Lan, "192.168.0.7:4001"),
         ],
-        class: NatMapping::EndpointIndependent,
+        mapping: NatMapping::EndpointIndependent,
         relays: vec![relay(7, "198.51.100.1:4001"), relay(8, "198.51.100.2:4001")],
         is_server: false,
     }
@@ -110,7 +110,7 @@ fn unknown_fields_of_later_versions_are_skipped() {
     let peer_record = PeerRecord::<SocketAddr>::decode(value, Scope::Global).unwrap();
     assert_eq!(peer_record.candidates, [candidate(Observed, "203.0.113.7:4001")]);
     assert_eq!(
-        (peer_record.class, peer_record.is_server),
+        (peer_record.mapping, peer_record.is_server),
         (NatMapping::Unknown, true)
     );
 }
@@ -125,7 +125,7 @@ fn the_largest_peer_record_is_well_below_the_limit() {
     };
     let value = PeerRecord {
         candidates: vec![one; MAX_CANDIDATES],
-        class: NatMapping::EndpointDependent,
+        mapping: NatMapping::EndpointDependent,
         relays: (0..MAX_RESERVED).map(|_| relay(1, "1.1.1.1:4001")).collect(),
         is_server: true,
     };
@@ -139,7 +139,7 @@ proptest! {
     fn peer_records_round_trip(
         candidates in prop::collection::vec((0usize..4, any::<SocketAddr>()), 0..=MAX_CANDIDATES),
         relays in prop::collection::vec((any::<[u8; ID_BYTES]>(), any::<SocketAddr>()), 0..=MAX_RESERVED),
-        class in 0usize..3,
+        mapping in 0usize..3,
         is_server: bool,
     ) {
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
@@ -149,7 +149,7 @@ proptest! {
             .filter(|candidate| Scope::Any.admits(candidate.address))
             .collect();
         let relays = relays.into_iter().map(|(id, address)| Contact::new(NodeId::from_bytes(id), canonical(address)));
-        let peer_record = PeerRecord { candidates, class: CLASSES[class], relays: relays.collect(), is_server };
+        let peer_record = PeerRecord { candidates, mapping: MAPPINGS[mapping], relays: relays.collect(), is_server };
         prop_assert_eq!(PeerRecord::decode(&peer_record.encode().unwrap(), Scope::Any), Ok(peer_record));
     }
 

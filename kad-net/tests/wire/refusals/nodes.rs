@@ -7,7 +7,7 @@ use super::super::messages::{LONGEST, NOW, Sockets, codec, keypair, rules};
 use super::answer;
 
 #[test]
-fn a_pong_that_sees_us_nowhere_is_refused() {
+fn a_pong_without_an_observed_address_is_refused() {
     assert_eq!(
         answer(&[1, 0x81, 0, 0, 0, 0], &Request::Ping),
         Err(DecodeError::BadAddress)
@@ -38,13 +38,13 @@ fn a_peer_record_that_is_not_that_of_the_node_is_refused() {
         Record::mutable(&keypair(seed), &version, &rules(), NOW).unwrap()
     };
     let mine = peer_record(1, b"", b"here");
-    let told = |peer_record| {
+    let nodes_with = |peer_record| {
         let closer = Vec::new();
         Ok(Response::Nodes { closer, peer_record })
     };
-    assert_eq!(read(&mine, mine.key(), true), told(Some(mine.clone())));
+    assert_eq!(read(&mine, mine.key(), true), nodes_with(Some(mine.clone())));
     // Unrequested records need not be verified.
-    assert_eq!(read(&mine, mine.key(), false), told(None));
+    assert_eq!(read(&mine, mine.key(), false), nodes_with(None));
     assert_eq!(
         read(&mine, keypair(2).node_id().to_key(), true),
         Err(DecodeError::Record(RecordError::WrongKey))
@@ -68,12 +68,12 @@ fn a_peer_record_that_is_not_that_of_the_node_is_refused() {
         }
         answer(&frame, &asked)
     };
-    assert_eq!(frame(&[(1, mine.as_bytes())]), told(Some(mine.clone())));
+    assert_eq!(frame(&[(1, mine.as_bytes())]), nodes_with(Some(mine.clone())));
     assert_eq!(
         frame(&[(2, b"what"), (1, mine.as_bytes())]),
-        told(Some(mine.clone()))
+        nodes_with(Some(mine.clone()))
     );
-    assert_eq!(frame(&[(2, mine.as_bytes())]), told(None));
+    assert_eq!(frame(&[(2, mine.as_bytes())]), nodes_with(None));
     assert_eq!(
         frame(&[(1, mine.as_bytes()), (1, mine.as_bytes())]),
         Err(DecodeError::TooManyElements("extensions of one number"))
@@ -95,7 +95,7 @@ fn a_peer_record_that_is_not_that_of_the_node_is_refused() {
 }
 
 #[test]
-fn a_peer_record_whose_life_has_ended_is_left_out_of_an_answer() {
+fn an_expired_peer_record_is_left_out_of_an_answer() {
     let version = MutableVersion {
         salt: b"",
         seq: 1,

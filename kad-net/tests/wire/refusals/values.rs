@@ -74,11 +74,11 @@ fn a_page_of_providers_that_is_out_of_order_or_does_not_advance_is_refused() {
     let ids = records.each_ref().map(|record| record.slot().provider);
     let page = |order: &[usize], after: Option<usize>, next: Option<usize>| {
         let asked = FindValue {
-            after: after.map(|place| ids[place]),
+            after: after.map(|index| ids[index]),
             ..find(&records[0])
         };
-        let found = order.iter().map(|&place| Found::Record(records[place].clone()));
-        let answered = values(found.collect(), next.map(|place| ids[place]));
+        let found = order.iter().map(|&index| Found::Record(records[index].clone()));
+        let answered = values(found.collect(), next.map(|index| ids[index]));
         let frame = codec().encode_response(NOW, &answered).unwrap();
         answer(&frame, &Request::FindValue(asked)).map(drop)
     };

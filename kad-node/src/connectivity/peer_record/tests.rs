@@ -66,7 +66,7 @@ fn relayed(relay: u8) -> Reachability<SocketAddr> {
         probe_progress: ProbeProgress::NoHelpers,
         peer_record: PeerRecord {
             candidates: vec![observed],
-            class: NatMapping::EndpointDependent,
+            mapping: NatMapping::EndpointDependent,
             relays: vec![kad_core::Contact::new(keypair(relay).node_id(), address(relay))],
             is_server: false,
         },
@@ -336,7 +336,7 @@ async fn a_configured_mode_does_not_follow_reachability() {
     .await;
     assert!(!node.is_client());
     sender.send_modify(|reachability| reachability.mode = Mode::Client);
-    sender.send_modify(|reachability| reachability.peer_record.class = NatMapping::Unknown);
+    sender.send_modify(|reachability| reachability.peer_record.mapping = NatMapping::Unknown);
     tokio::task::yield_now().await;
     assert!(!node.is_client());
 }

@@ -24,9 +24,9 @@ use kad_net::nat::relay::{CircuitId, Relay, RelayConfig, RelayStats};
 use kad_net::wire::Scope;
 
 use self::agent::Pending;
-pub(super) use self::meet::{Errand, Talk};
-use self::punches::Attempt;
-pub(super) use self::words::Word;
+pub(super) use self::meet::{ConnectState, ConnectStep};
+use self::punches::PunchAttempt;
+pub(super) use self::words::Packet;
 use super::{Handler, SimEvent, World};
 use crate::nat::{Front, MAX_HOSTS, Meeting, Mode, ModePolicy, host};
 use crate::{Links, SimRng};
@@ -38,7 +38,7 @@ const SCOPE: Scope = Scope::Global;
 pub(super) struct Home {
     nat: Nat,
     front: Front,
-    choice: ModePolicy,
+    policy: ModePolicy,
     agent: Agent,
     relay: Relay,
     contacted: ContactedHosts,
@@ -48,9 +48,9 @@ pub(super) struct Home {
     /// Requests without an answer, by their ids.
     pending: BTreeMap<u64, Pending>,
     next_request: u64,
-    /// Sessions that it relays, and their connection attempts.
-    sessions: BTreeMap<CircuitId, u32>,
-    attempts: BTreeMap<u32, Attempt>,
+    /// Circuits that it relays, and their connection attempts.
+    circuits: BTreeMap<CircuitId, u32>,
+    attempts: BTreeMap<u32, PunchAttempt>,
     timer: Instant,
     served: Served,
 }
@@ -66,12 +66,12 @@ pub struct Served {
     pub client: Option<Instant>,
     /// How often its mode changed.
     pub changes: u32,
-    /// Sessions that were opened through it.
-    pub sessions: u32,
-    /// The peak number of concurrent sessions.
-    pub most_sessions: usize,
+    /// Circuits that were opened through it.
+    pub circuits: u32,
+    /// The peak number of concurrent circuits.
+    pub most_circuits: usize,
     /// The peak number of reservations.
-    pub most_places: usize,
+    pub most_reservations: usize,
 }
 
 impl World {
@@ -80,23 +80,23 @@ impl World {
     /// # Panics
     /// If nodes are not settled in the order of their numbers, if there are too many, or if the world's links have no
     /// connections: bugs of the experiment.
-    pub fn settle(&mut self, number: usize, front: Front, choice: ModePolicy) {
+    pub fn settle(&mut self, number: usize, front: Front, policy: ModePolicy) {
         assert_eq!(number, self.homes.len(), "nodes are settled one after the other");
         assert!((number as u32) < MAX_HOSTS, "there are {MAX_HOSTS} hosts");
         assert!(!self.pools.is_empty(), "nodes behind NATs have connections");
-        let home = self.make_home(number as u32, front, choice);
+        let home = self.make_home(number as u32, front, policy);
         self.numbers.insert(self.nodes[number].id, number as u32);
         self.homes.push(home);
-        self.adopt(number as u32);
+        self.start_agent(number as u32);
     }
 
-    /// Changes a node's NAT or firewall. With `told`, the node is notified of a network change; otherwise it has to
+    /// Changes a node's NAT or firewall. With `notify`, the node is notified of a network change; otherwise it has to
     /// detect it.
-    pub fn move_behind(&mut self, number: usize, front: Front, told: bool) {
+    pub fn move_behind(&mut self, number: usize, front: Front, notify: bool) {
         let home = &mut self.homes[number];
         home.front = front;
         home.nat = nat(front, number as u32);
-        if told {
+        if notify {
             let changes = home.network.changes + 1;
             home.network = LocalNetwork {
                 changes,
@@ -151,7 +151,7 @@ impl World {
 
     /// The NAT class that a node has detected.
     #[must_use]
-    pub fn class_of(&self, number: usize) -> NatMapping {
+    pub fn nat_mapping(&self, number: usize) -> NatMapping {
         self.homes
             .get(number)
             .map_or(NatMapping::Unknown, |home| home.agent.nat_mapping(Family::V4))
@@ -168,33 +168,33 @@ impl World {
         let Some(old) = self.homes.get(number as usize) else {
             return;
         };
-        let (front, choice, served) = (old.front, old.choice, old.served);
-        let mut home = self.make_home(number, front, choice);
+        let (front, policy, served) = (old.front, old.policy, old.served);
+        let mut home = self.make_home(number, front, policy);
         home.served = Served {
             changes: served.changes,
-            sessions: served.sessions,
+            circuits: served.circuits,
             ..home.served
         };
         self.homes[number as usize] = home;
         self.numbers.insert(self.nodes[number as usize].id, number);
-        self.adopt(number);
+        self.start_agent(number);
     }
 
-    fn make_home(&mut self, number: u32, front: Front, choice: ModePolicy) -> Home {
-        Home::new(number, front, choice, &self.links, self.now, &mut self.rng)
+    fn make_home(&mut self, number: u32, front: Front, policy: ModePolicy) -> Home {
+        Home::new(number, front, policy, &self.links, self.now, &mut self.rng)
     }
 
     /// The mode with which the agent begins becomes that of the node.
-    fn adopt(&mut self, number: u32) {
+    fn start_agent(&mut self, number: u32) {
         let home = &self.homes[number as usize];
         let (mode, network) = (home.agent.mode(), home.network.clone());
-        self.take_mode(number, mode);
+        self.set_node_mode(number, mode);
         self.feed_agent(number, Event::LocalNetwork(network));
-        self.tick_later(number, agent::TICK);
+        self.schedule_tick(number, agent::TICK);
     }
 
     /// Switches a node to server or client mode.
-    fn take_mode(&mut self, number: u32, mode: Mode) {
+    fn set_node_mode(&mut self, number: u32, mode: Mode) {
         let contact = self.nodes[number as usize].contact();
         let client_mode = mode == Mode::Client;
         let node = &mut self.nodes[number as usize];
@@ -212,7 +212,7 @@ impl World {
     /// Arms the one timer of a node for its agent, its relay, its requests and its hole punching.
     fn arm_home(&mut self, number: u32) {
         let home = &mut self.homes[number as usize];
-        let attempts = home.attempts.values().filter_map(Attempt::poll_timeout);
+        let attempts = home.attempts.values().filter_map(PunchAttempt::poll_timeout);
         let requests = home.pending.values().map(|request| request.until);
         let machines = [home.agent.poll_timeout(), home.relay.poll_timeout()];
         let machines = machines.into_iter().flatten();
@@ -239,7 +239,7 @@ impl World {
         }
         self.feed_agent(number, Event::Timeout);
         self.expire_requests(number);
-        self.on_attempts(number);
+        self.on_punch_timeouts(number);
         self.arm_home(number);
     }
 }
@@ -248,7 +248,7 @@ impl Home {
     fn new(
         number: u32,
         front: Front,
-        choice: ModePolicy,
+        policy: ModePolicy,
         links: &Links,
         now: Instant,
         rng: &mut SimRng,
@@ -258,7 +258,7 @@ impl Home {
             part.copy_from_slice(&rng.next_u64().to_be_bytes());
         }
         let mut reachability = ReachabilityConfig::default();
-        reachability.mode = choice;
+        reachability.mode = policy;
         let config = NatConfig {
             scope: SCOPE,
             reachability,
@@ -271,7 +271,7 @@ impl Home {
         Self {
             nat: nat(front, number),
             front,
-            choice,
+            policy,
             agent: Agent::new(config, links.idle, vec![SocketAddr::from(([0; 4], PORT))], &seed),
             relay: Relay::new(relay, &seed),
             contacted: ContactedHosts::default(),
@@ -280,7 +280,7 @@ impl Home {
             pending: BTreeMap::new(),
             // Avoids the request ids of earlier epochs.
             next_request: now.as_micros(),
-            sessions: BTreeMap::new(),
+            circuits: BTreeMap::new(),
             attempts: BTreeMap::new(),
             timer: Instant::MAX,
             served: Served {

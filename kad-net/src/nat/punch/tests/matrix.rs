@@ -23,13 +23,13 @@ fn each_pair_of_nats_behaves_like_linux_routers() {
     for one in KINDS {
         for other in KINDS {
             for swap in [false, true] {
-                let took = Pair::new([one, other], swap, 1)
+                let elapsed = Pair::new([one, other], swap, 1)
                     .ok()
                     .and_then(|mut pair| pair.run(200 * SECOND));
-                assert_eq!(took.is_some(), works(one, other), "{one:?} {other:?} {swap}");
+                assert_eq!(elapsed.is_some(), works(one, other), "{one:?} {other:?} {swap}");
                 assert!(
-                    took.is_none_or(|took| took < SECOND),
-                    "{one:?} {other:?}: {took:?}"
+                    elapsed.is_none_or(|elapsed| elapsed < SECOND),
+                    "{one:?} {other:?}: {elapsed:?}"
                 );
             }
         }
@@ -48,9 +48,9 @@ fn two_symmetric_nats_make_no_attempt() {
 fn ports_occupied_by_a_late_start_are_free_after_a_silence() {
     let mut pair = Pair::new([Leaky, Leaky], false, 1).unwrap();
     pair.late = SECOND / 2;
-    let took = pair.run(200 * SECOND).expect("the second round is in step");
+    let elapsed = pair.run(200 * SECOND).expect("the second round is in step");
     assert_eq!(pair.failed_rounds, 1);
-    assert!(took > 35 * SECOND && took < 45 * SECOND, "{took:?}");
+    assert!(elapsed > 35 * SECOND && elapsed < 45 * SECOND, "{elapsed:?}");
 }
 
 #[test]
@@ -121,17 +121,17 @@ proptest! {
             return Ok(());
         };
         (pair.loss, pair.late) = (loss, Duration::from_millis(late));
-        let took = pair.run(120 * SECOND);
-        prop_assert_eq!(took.is_some(), works(one, other), "{:?} {:?}", one, other);
+        let elapsed = pair.run(120 * SECOND);
+        prop_assert_eq!(elapsed.is_some(), works(one, other), "{:?} {:?}", one, other);
         // If a leaky pair loses its first punches, the next round succeeds.
-        if let Some(took) = took && ![one, other].contains(&Leaky) {
-            prop_assert!(took < 3 * SECOND, "{:?} {:?}: {:?}", one, other, took);
+        if let Some(elapsed) = elapsed && ![one, other].contains(&Leaky) {
+            prop_assert!(elapsed < 3 * SECOND, "{:?} {:?}: {:?}", one, other, elapsed);
         }
         for end in 0..2 {
             let of_end = pair.punches.iter().filter(|(_, by)| *by == end).count();
             prop_assert!(of_end <= MAX_PUNCHES * (pair.failed_rounds + 1));
         }
-        if took.is_some() {
+        if elapsed.is_some() {
             let used = pair.settle();
             let agreed = matches!(
                 used[..],

@@ -22,7 +22,7 @@ enum Step {
         port: u16,
         packet: Packet,
     },
-    Go {
+    Sync {
         end: usize,
     },
     Resend {
@@ -72,28 +72,28 @@ impl Pair {
             Nat::new(kinds[1], Ipv4Addr::new(9, 9, 9, 1)),
         ];
         // A node whose NAT blocks UDP advertises its own address.
-        let seen: Vec<_> = nats
+        let observed: Vec<_> = nats
             .iter_mut()
             .map(|nat| {
                 nat.send(Instant::ZERO, observer)
                     .unwrap_or_else(|| (nat.ip(), PORT).into())
             })
             .collect();
-        let classes = kinds.map(Kind::class);
+        let mappings = kinds.map(Kind::nat_mapping);
         let id = |end: usize| NodeId::from_limbs([u64::from((end == 0) == swap), 0, 0, 0]);
         let mut ends = Vec::new();
         for (end, nat) in nats.into_iter().enumerate() {
-            let setup = PunchConfig {
+            let config = PunchConfig {
                 local: id(end),
                 peer: id(1 - end),
                 is_initiator: end == 0,
-                own_class: classes[end],
-                peer_class: classes[1 - end],
-                targets: vec![seen[1 - end]],
+                own_mapping: mappings[end],
+                peer_mapping: mappings[1 - end],
+                targets: vec![observed[1 - end]],
             };
             ends.push(End {
                 nat,
-                machine: HolePunch::new(setup, Instant::ZERO)?,
+                machine: HolePunch::new(config, Instant::ZERO)?,
                 dialling: false,
             });
         }
@@ -119,7 +119,7 @@ impl Pair {
             } else {
                 Duration::ZERO
             };
-            self.later(Duration::from_millis(100) + late, Step::Go { end });
+            self.later(Duration::from_millis(100) + late, Step::Sync { end });
         }
     }
 
@@ -180,7 +180,7 @@ impl Pair {
 
     fn perform(&mut self, step: Step) {
         match step {
-            Step::Go { end } => self.feed(end, Event::Sync { wait: Duration::ZERO }),
+            Step::Sync { end } => self.feed(end, Event::Sync { wait: Duration::ZERO }),
             Step::Resend { end, to, after } if self.ends[end].dialling => {
                 self.send(end, to, Packet::Initial);
                 let after_next = after * 2;

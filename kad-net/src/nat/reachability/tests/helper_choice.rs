@@ -64,7 +64,7 @@ fn the_first_helper_starts_a_waiting_check() {
 }
 
 #[test]
-fn without_presumption_a_node_in_a_private_network_needs_a_proof() {
+fn without_assumed_reachability_a_node_in_a_private_network_needs_a_proof() {
     let config = ReachabilityConfig {
         assume_reachable: false,
         ..ReachabilityConfig::default()
@@ -164,17 +164,17 @@ fn a_helper_that_cannot_complete_the_proof_is_not_asked_again() {
     assert_eq!(node.machine.reachable().count(), 1);
 }
 
-fn assumed_reachable(called_by: &[&str]) -> Node {
+fn assumed_reachable(callers: &[&str]) -> Node {
     let mut node = Node::with(ReachabilityConfig::default(), Scope::Any, true, 0);
     node.set_addresses(vec![socket("192.168.1.7:4001"), socket(US)]);
-    for caller in called_by {
+    for caller in callers {
         node.call(socket(caller));
     }
     node
 }
 
 #[test]
-fn a_connection_to_the_internet_ends_presumed_reachability() {
+fn a_connection_to_the_internet_ends_assumed_reachability() {
     let mut node = assumed_reachable(&["192.168.1.8:4001"]);
     assert_eq!((node.machine.mode(), &node.modes[..]), (Mode::Server, &[][..]));
     node.enter_global_scope();

@@ -19,14 +19,14 @@ const PROBE: u8 = 3;
 /// The packets that a node has sent to an address, as captured by an on-path attacker.
 fn captured_packets(node: &QuicTransport, to: SocketAddr, kind: u8) -> Vec<Vec<u8>> {
     let all = node.peers.sideband.test_nat.captured.lock();
-    let fits = |(at, packet): &&(SocketAddr, Vec<u8>)| *at == to && packet[0] == kind;
+    let fits = |(address, packet): &&(SocketAddr, Vec<u8>)| *address == to && packet[0] == kind;
     all.iter()
         .filter(fits)
         .map(|(_, packet)| packet.clone())
         .collect()
 }
 
-/// Ends a connection, and with it the session at the relay.
+/// Ends a connection, and with it the circuit at the relay.
 async fn end(topology: &Topology, connection: Connection) {
     drop(connection);
     let guard = topology
@@ -39,8 +39,8 @@ async fn end(topology: &Topology, connection: Connection) {
         best.connection.close(0u32.into(), b"");
     }
     drop(guard);
-    eventually("the session is over", || {
-        topology.relay.quic_stats().relay.sessions == 0
+    eventually("the circuit is over", || {
+        topology.relay.quic_stats().relay.circuits == 0
     })
     .await;
 }
@@ -71,7 +71,7 @@ impl Attacker {
 fn from(node: &QuicTransport, packet: &[u8], to: &QuicTransport) {
     let again = match packet[0] {
         RELAY => Packet::Relay {
-            session: session_of(packet),
+            circuit: circuit_of(packet),
             datagram: &packet[9..],
         },
         _ => Packet::Probe {
@@ -83,7 +83,7 @@ fn from(node: &QuicTransport, packet: &[u8], to: &QuicTransport) {
     }
 }
 
-fn session_of(packet: &[u8]) -> CircuitId {
+fn circuit_of(packet: &[u8]) -> CircuitId {
     CircuitId(u64::from_be_bytes(packet[1..9].try_into().unwrap()))
 }
 
@@ -123,14 +123,14 @@ async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
 
     end(&topology, connection).await;
     eventually("its packets are no longer expected", || {
-        let session = session_of(&punch);
+        let circuit = circuit_of(&punch);
         let key = PunchKey([0; 32]);
         topology
             .one
             .peers
             .sideband
             .punches
-            .expect(session, key, Side::Initiator)
+            .expect(circuit, key, Side::Initiator)
             .is_some()
     })
     .await;
@@ -160,7 +160,7 @@ async fn replayed_relay_packets_are_forwarded_only_from_an_end_of_an_open_circui
     .await;
     attacker.assert_received_nothing();
 
-    // From the address of a session end each is forwarded once, out of the bytes of the session; QUIC drops what it has
+    // From the address of a circuit end each is forwarded once, out of the bytes of the circuit; QUIC drops what it has
     // had already.
     let before = relay();
     from(&topology.other, &packet, &topology.relay);

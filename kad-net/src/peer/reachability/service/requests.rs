@@ -19,7 +19,7 @@ impl Service {
     /// on the address.
     pub(super) fn on_inbound(&mut self, inbound: Request) {
         match NatRequest::decode(&inbound.frame, self.agent.scope()) {
-            Ok(request) if request.depends_on_address() && inbound.reply.link.has_migrated() => {
+            Ok(request) if request.depends_on_address() && inbound.reply.pooled.has_migrated() => {
                 self.refuse(inbound, &request, NatRefusal::AddressChanged);
             }
             Ok(request) => self.on_request(inbound, &request),
@@ -29,30 +29,30 @@ impl Service {
 
     /// Handles requests about circuits that end at this node, and passes all others to the agent.
     fn on_request(&mut self, inbound: Request, request: &NatRequest) {
-        let link = inbound.reply.link.clone();
-        let find_circuit = |session| self.network.circuits.find(link.peer, session);
+        let pooled = inbound.reply.pooled.clone();
+        let find_circuit = |id| self.network.circuits.find(pooled.peer, id);
         let result = match *request {
             NatRequest::Incoming {
-                session,
+                circuit,
                 from,
                 from_host,
-                observed: seen,
+                observed,
                 limits,
             } => {
                 let info = CircuitInfo {
-                    session,
+                    id: circuit,
                     peer: from,
                     side: Side::Responder,
                     peer_host: from_host,
-                    seen,
+                    observed,
                     limits,
                 };
-                self.accept_circuit(&link, info)
+                self.accept_circuit(&pooled, info)
             }
-            NatRequest::Sync { session, wait } => find_circuit(session)
+            NatRequest::Sync { circuit, wait } => find_circuit(circuit)
                 .map(|circuit| circuit.on_start_signal(wait))
-                .ok_or(NatRefusal::NoSession),
-            NatRequest::Close { session } if let Some(circuit) = find_circuit(session) => {
+                .ok_or(NatRefusal::NoCircuit),
+            NatRequest::Close { circuit: id } if let Some(circuit) = find_circuit(id) => {
                 circuit.on_closed_by_relay();
                 Ok(())
             }
@@ -65,19 +65,19 @@ impl Service {
     }
 
     /// Accepts a circuit that a peer has opened, if this node has a reservation at its relay.
-    fn accept_circuit(&self, link: &ConnectionGuard, info: CircuitInfo) -> Result<(), NatRefusal> {
-        if !self.relays.contains_key(&link.peer) {
+    fn accept_circuit(&self, pooled: &ConnectionGuard, info: CircuitInfo) -> Result<(), NatRefusal> {
+        if !self.relays.contains_key(&pooled.peer) {
             return Err(NatRefusal::NoReservation);
         }
-        let circuit = Circuit::register(&self.network, link, info).ok_or(NatRefusal::Full)?;
+        let circuit = Circuit::register(&self.network, pooled, info).ok_or(NatRefusal::Full)?;
         circuit.hold_for_handshake();
         Ok(())
     }
 
     fn ask_agent(&mut self, inbound: Request, request: &NatRequest) {
         let (mut out, network) = (Vec::new(), self.network.clone());
-        let link = inbound.reply.link.clone();
-        let from = connection(&link);
+        let pooled = inbound.reply.pooled.clone();
+        let from = connection(&pooled);
         let mut relay = network.sideband.relay().map(Mutex::lock);
         let response = self.agent.answer(
             network.now(),
@@ -89,7 +89,7 @@ impl Service {
         );
         // INCOMING has to take the connection at whose address the relay expects the peer.
         if relay.is_some_and(|relay| relay.has_client(from.peer) && request.depends_on_address()) {
-            self.clients.insert(from.peer, link);
+            self.clients.insert(from.peer, pooled);
         }
         match response {
             Response::Ready(answer) => self.answer(inbound, request, &answer),
@@ -106,10 +106,10 @@ impl Service {
         if self.is_full() {
             return self.refuse(inbound, &request, NatRefusal::Busy);
         }
-        let (network, link) = (self.network.clone(), self.network.transport.pool.get(&target));
+        let (network, pooled) = (self.network.clone(), self.network.transport.pool.get(&target));
         self.pending.push(Box::pin(async move {
-            let answer = match link {
-                Some(link) => ask(&network, &link, &dial_back, REQUEST_TIMEOUT).await,
+            let answer = match pooled {
+                Some(pooled) => ask(&network, &pooled, &dial_back, REQUEST_TIMEOUT).await,
                 None => Err(NoAnswer::NoResponse),
             };
             if let Ok(frame) = delegated(&answer).encode(&request) {
@@ -119,7 +119,7 @@ impl Service {
                 peer: target,
                 request: dial_back,
                 answer,
-                link: None,
+                pooled: None,
             })
         }));
     }

@@ -10,8 +10,8 @@ use crate::quic::rpc;
 use crate::quic::rpc::STREAM_NAT;
 use crate::wire::nat::{CircuitLimits, NatRefusal};
 
-const fn refused(why: NatRefusal) -> Result<NatResponse, NoAnswer> {
-    Err(NoAnswer::Refused(why))
+const fn refused(reason: NatRefusal) -> Result<NatResponse, NoAnswer> {
+    Err(NoAnswer::Refused(reason))
 }
 
 fn check(address: SocketAddr) -> NatRequest {
@@ -44,14 +44,14 @@ async fn a_node_that_moves_from_a_private_network_to_the_internet_limits_its_dia
             .count()
     };
     assert_eq!(dialled(), 100, "private networks have no limit");
-    connector.enter_public_scope();
+    connector.enter_global_scope();
     assert!((1..100).contains(&dialled()));
 }
 
 #[tokio::test]
 async fn a_check_that_is_smaller_than_what_it_causes_is_refused() {
     let (helper, client) = (server(113), node(114, config(ModePolicy::Client)));
-    let link = link(&client, &helper.local()).await;
+    let pooled = connect(&client, &helper.local()).await;
     let request = check(socket_of(&client));
     let whole = request.encode().unwrap();
     // The same without its padding: the list of bytes is empty, and nothing follows but the extensions.
@@ -60,7 +60,7 @@ async fn a_check_that_is_smaller_than_what_it_causes_is_refused() {
     small.extend([0, 0]);
     let small = Bytes::from(small);
     assert!(NatRequest::decode(&small, Scope::Any).is_ok(), "{small:?}");
-    let answer = soon(rpc::request(&client.state, &link, STREAM_NAT, small)).await;
+    let answer = soon(rpc::request(&client.state, &pooled, STREAM_NAT, small)).await;
     let Ok((frame, _)) = answer else {
         panic!("no answer");
     };
@@ -97,7 +97,7 @@ async fn a_peer_has_eight_requests_under_way_and_others_have_theirs() {
         Arc::new(|request, from, _| matches!(request, NatRequest::Hello).then(|| honest(from))),
     );
     let helper = server(119);
-    link(&helper, &mute.contact).await;
+    connect(&helper, &mute.contact).await;
     let (hog, other) = (
         node(120, config(ModePolicy::Client)),
         node(121, config(ModePolicy::Client)),
@@ -106,16 +106,16 @@ async fn a_peer_has_eight_requests_under_way_and_others_have_theirs() {
     // Until the helper knows the target, it has none.
     let request = check(socket_of(&other));
     loop {
-        let link = link(&other, &to).await;
-        let answer = ask(&other.peers, &link, &request, Duration::from_millis(100)).await;
+        let pooled = connect(&other, &to).await;
+        let answer = ask(&other.peers, &pooled, &request, Duration::from_millis(100)).await;
         if answer == Err(NoAnswer::NoResponse) {
             break;
         }
         assert_eq!(answer, refused(NatRefusal::NoTarget));
     }
     let request = check(socket_of(&hog));
-    let link = link(&hog, &to).await;
-    let asked = futures::future::join_all((0..12).map(|_| ask(&hog.peers, &link, &request, TIMEOUT)));
+    let pooled = connect(&hog, &to).await;
+    let asked = futures::future::join_all((0..12).map(|_| ask(&hog.peers, &pooled, &request, TIMEOUT)));
     let answers = soon(asked).await;
     let busy = answers
         .iter()
@@ -155,7 +155,7 @@ async fn nonces_that_are_seen_again_prove_nothing() {
     };
     let helper = Scripted::new(125, script(accomplices, seen.clone()));
     let subject = node(126, config(ModePolicy::Auto));
-    link(&subject, &helper.contact).await;
+    connect(&subject, &helper.contact).await;
     eventually("four checks", || seen.lock().unwrap().len() >= 4).await;
     // Probes came from three hosts, many with old nonces, but a single helper is no proof.
     let network_report = subject.reachability().network_report().borrow().clone();
@@ -170,18 +170,18 @@ async fn nonces_that_are_seen_again_prove_nothing() {
             .enumerate()
             .all(|(n, nonce)| !nonces[..n].contains(nonce))
     );
-    assert_eq!(network_report.class, NatMapping::Unknown);
+    assert_eq!(network_report.mapping, NatMapping::Unknown);
 }
 
 #[tokio::test]
-async fn only_the_relays_of_a_node_can_announce_sessions_to_it() {
+async fn only_the_relays_of_a_node_can_announce_circuits_to_it() {
     let (subject, outsider) = (
         node(127, config(ModePolicy::Client)),
         node(128, config(ModePolicy::Client)),
     );
     let host = host(129).ip();
     let incoming = NatRequest::Incoming {
-        session: crate::nat::relay::CircuitId(5),
+        circuit: crate::nat::relay::CircuitId(5),
         from: key(130).node_id(),
         from_host: host,
         observed: std::net::SocketAddr::new(host, 4001),
@@ -189,21 +189,21 @@ async fn only_the_relays_of_a_node_can_announce_sessions_to_it() {
     };
     let answer = request_once(&outsider, &subject.local(), &incoming).await;
     assert_eq!(answer, refused(NatRefusal::NoReservation));
-    let go = NatRequest::Sync {
-        session: crate::nat::relay::CircuitId(5),
+    let sync = NatRequest::Sync {
+        circuit: crate::nat::relay::CircuitId(5),
         wait: Duration::ZERO,
     };
-    let answer = request_once(&outsider, &subject.local(), &go).await;
-    assert_eq!(answer, refused(NatRefusal::NoSession));
-    let meet = NatRequest::SyncRequest {
-        session: crate::nat::relay::CircuitId(5),
+    let answer = request_once(&outsider, &subject.local(), &sync).await;
+    assert_eq!(answer, refused(NatRefusal::NoCircuit));
+    let sync_request = NatRequest::SyncRequest {
+        circuit: crate::nat::relay::CircuitId(5),
     };
-    let answer = request_once(&outsider, &subject.local(), &meet).await;
-    assert_eq!(answer, refused(NatRefusal::NoSession));
+    let answer = request_once(&outsider, &subject.local(), &sync_request).await;
+    assert_eq!(answer, refused(NatRefusal::NoCircuit));
 }
 
 #[tokio::test]
-async fn a_relay_has_no_more_sessions_arrive_than_it_may() {
+async fn inbound_circuits_from_one_relay_are_limited() {
     let script: Script = Arc::new(|request, from, _| match request {
         NatRequest::Hello => Some(NatResponse::Hello {
             observed: from,
@@ -221,25 +221,25 @@ async fn a_relay_has_no_more_sessions_arrive_than_it_may() {
     let relay = Scripted::new(131, script);
     let subject = node(132, config(ModePolicy::Client));
     // Over a connection that this end can speak on as well.
-    let link = link(&subject, &relay.contact).await;
+    let pooled = connect(&subject, &relay.contact).await;
     wait_for_report(&subject, "has a reservation", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
-    drop(link);
-    let offer = |session| CircuitInfo {
-        session: crate::nat::relay::CircuitId(session),
+    drop(pooled);
+    let offer = |circuit| CircuitInfo {
+        id: crate::nat::relay::CircuitId(circuit),
         peer: key(133).node_id(),
         side: crate::peer::sideband::Side::Responder,
         peer_host: host(133).ip(),
-        seen: host(132),
+        observed: host(132),
         limits: CircuitLimits::of(&RelayConfig::default()),
     };
-    let link = subject.state.pool.get(&relay.contact.id).unwrap();
+    let pooled = subject.state.pool.get(&relay.contact.id).unwrap();
     let mut opened: Vec<_> = (0..20)
-        .filter_map(|session| Circuit::register(&subject.peers, &link, offer(session)))
+        .filter_map(|circuit| Circuit::register(&subject.peers, &pooled, offer(circuit)))
         .collect();
     assert_eq!(opened.len(), 8);
     opened.pop();
-    assert!(Circuit::register(&subject.peers, &link, offer(30)).is_some());
+    assert!(Circuit::register(&subject.peers, &pooled, offer(30)).is_some());
 }

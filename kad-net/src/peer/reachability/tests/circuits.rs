@@ -34,7 +34,7 @@ async fn two_clients_share_a_circuit_at_a_relay() {
         .await
         .unwrap();
     let arrived = arrival(&mut arrivals).await;
-    assert_eq!(opened.info.session, arrived.info.session);
+    assert_eq!(opened.info.id, arrived.info.id);
     assert_eq!(
         (opened.info.peer, arrived.info.peer),
         (other.local().id, one.local().id)
@@ -48,13 +48,16 @@ async fn two_clients_share_a_circuit_at_a_relay() {
         (relay.local().id, relay.local().id)
     );
     let (one_at, other_at) = (socket_of(&one), socket_of(&other));
-    assert_eq!((opened.info.seen, opened.info.peer_host), (one_at, other_at.ip()));
     assert_eq!(
-        (arrived.info.seen, arrived.info.peer_host),
+        (opened.info.observed, opened.info.peer_host),
+        (one_at, other_at.ip())
+    );
+    assert_eq!(
+        (arrived.info.observed, arrived.info.peer_host),
         (other_at, one_at.ip())
     );
     assert_eq!(opened.info.limits, arrived.info.limits);
-    assert_eq!(opened.info.limits.bytes, RelayConfig::default().session_bytes);
+    assert_eq!(opened.info.limits.bytes, RelayConfig::default().circuit_bytes);
 
     // What one sends to the virtual address comes to the other.
     one.peers
@@ -68,30 +71,30 @@ async fn two_clients_share_a_circuit_at_a_relay() {
     eventually("so did the answer", || one.quic_stats().socket.relayed == 1).await;
     assert_eq!(relay.quic_stats().relay.forwarded, 2);
 
-    // A third client cannot control the session, even with a reservation there.
+    // A third client cannot control the circuit, even with a reservation there.
     let outsider = node(159, config(ModePolicy::Client));
     dial(&outsider, &relay).await;
     wait_for_report(&outsider, "has a reservation", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
-    let session = opened.info.session;
-    for request in [NatRequest::SyncRequest { session }, NatRequest::Close { session }] {
+    let circuit = opened.info.id;
+    for request in [NatRequest::SyncRequest { circuit }, NatRequest::Close { circuit }] {
         let answer = request_once(&outsider, &relay.local(), &request).await;
         match request {
             NatRequest::Close { .. } => assert_eq!(answer, Ok(NatResponse::Done)),
-            _ => assert_eq!(answer, Err(NoAnswer::Refused(NatRefusal::NoSession))),
+            _ => assert_eq!(answer, Err(NoAnswer::Refused(NatRefusal::NoCircuit))),
         }
     }
-    assert_eq!(relay.quic_stats().relay.sessions, 1);
+    assert_eq!(relay.quic_stats().relay.circuits, 1);
 
     // Both are notified once of when to start hole punching.
     let wait = soon(opened.request_round()).await.unwrap();
-    let signalled = other.peers.circuits.find(relay.local().id, opened.info.session);
+    let signalled = other.peers.circuits.find(relay.local().id, opened.info.id);
     assert!(signalled.is_some_and(|circuit| Arc::ptr_eq(&circuit, &arrived)));
     let others = soon(arrived.take_start_signals().unwrap().recv())
         .await
-        .expect("a GO");
+        .expect("a SYNC");
     assert!(wait < Duration::from_millis(500) && others < Duration::from_millis(500));
     assert_eq!(
         soon(opened.request_round()).await,
@@ -101,13 +104,13 @@ async fn two_clients_share_a_circuit_at_a_relay() {
     // Closing it at one end closes it for both.
     drop(opened);
     soon(arrived.closed()).await;
-    eventually("it is gone", || relay.quic_stats().relay.sessions == 0).await;
+    eventually("it is gone", || relay.quic_stats().relay.circuits == 0).await;
 }
 
 #[tokio::test]
 async fn an_expired_circuit_is_closed_at_both_ends() {
     let limits = RelayConfig {
-        session: Duration::from_millis(100),
+        circuit_duration: Duration::from_millis(100),
         ..RelayConfig::default()
     };
     let [relay, one, other] = relay_and_clients(94, limits).await;
@@ -118,13 +121,13 @@ async fn an_expired_circuit_is_closed_at_both_ends() {
     let arrived = arrival(&mut arrivals).await;
     soon(opened.closed()).await;
     soon(arrived.closed()).await;
-    assert_eq!(relay.quic_stats().relay.sessions, 0);
+    assert_eq!(relay.quic_stats().relay.circuits, 0);
 }
 
 #[tokio::test]
 async fn a_circuit_beyond_its_byte_limit_is_closed_at_both_ends() {
     let limits = RelayConfig {
-        session_bytes: 100,
+        circuit_bytes: 100,
         ..RelayConfig::default()
     };
     let [relay, one, other] = relay_and_clients(97, limits).await;
@@ -166,7 +169,7 @@ async fn a_circuit_closes_when_an_end_or_the_relay_shuts_down() {
 }
 
 #[tokio::test]
-async fn no_session_opens_to_a_peer_that_has_no_reservation_or_accepts_no_sessions() {
+async fn no_circuit_opens_to_a_peer_that_has_no_reservation_or_accepts_no_circuits() {
     let [relay, one, other] = relay_and_clients(104, RelayConfig::default()).await;
     let absent = key(200).node_id();
     assert_eq!(
@@ -199,7 +202,7 @@ async fn no_session_opens_to_a_peer_that_has_no_reservation_or_accepts_no_sessio
         RelayError::Refused(NatRefusal::Full)
     );
     drop(opened);
-    eventually("they are gone", || relay.quic_stats().relay.sessions == 0).await;
+    eventually("they are gone", || relay.quic_stats().relay.circuits == 0).await;
     drop(
         soon(Circuit::open(&outsider.peers, &relay.local(), other.local().id))
             .await
@@ -208,7 +211,7 @@ async fn no_session_opens_to_a_peer_that_has_no_reservation_or_accepts_no_sessio
 }
 
 #[tokio::test]
-async fn an_abandoned_session_is_closed_as_soon_as_it_opens() {
+async fn an_abandoned_circuit_is_closed_as_soon_as_it_opens() {
     let [relay, one, other] = relay_and_clients(108, RelayConfig::default()).await;
     let mut arrivals = other.peers.circuits.intercept();
     let (relayed, to) = (relay.local(), other.local().id);
@@ -220,15 +223,15 @@ async fn an_abandoned_session_is_closed_as_soon_as_it_opens() {
 }
 
 #[tokio::test]
-async fn declining_a_session_ends_it_for_the_initiator() {
+async fn declining_a_circuit_ends_it_for_the_initiator() {
     let many = RelayConfig {
-        sessions_per_pair: 16,
-        sessions_per_opener: 16,
-        sessions_per_target: 16,
+        circuits_per_pair: 16,
+        circuits_per_opener: 16,
+        circuits_per_target: 16,
         ..RelayConfig::default()
     };
     let [relay, one, other] = relay_and_clients(160, many).await;
-    // The most sessions that one relay may announce; none is accepted.
+    // The most circuits that one relay may announce; none is accepted.
     let _waiting = other.peers.circuits.intercept();
     let mut opened = Vec::new();
     for _ in 0..8 {
@@ -243,13 +246,13 @@ async fn declining_a_session_ends_it_for_the_initiator() {
         .unwrap();
     soon(ninth.closed()).await;
     eventually("only accepted circuits are left", || {
-        relay.quic_stats().relay.sessions == 8
+        relay.quic_stats().relay.circuits == 8
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_client_that_releases_its_reservation_keeps_its_sessions() {
+async fn a_client_that_releases_its_reservation_keeps_its_circuits() {
     let [relay, one, other] = relay_and_clients(181, RelayConfig::default()).await;
     let mut arrivals = other.peers.circuits.intercept();
     let opened = soon(Circuit::open(&one.peers, &relay.local(), other.local().id))
@@ -262,7 +265,7 @@ async fn a_client_that_releases_its_reservation_keeps_its_sessions() {
         .sideband
         .send_relayed(opened.route.virtual_address(), b"\x40 still");
     eventually("it came through", || other.quic_stats().socket.relayed == 1).await;
-    assert_eq!(relay.quic_stats().relay.sessions, 1);
+    assert_eq!(relay.quic_stats().relay.circuits, 1);
     drop(opened);
     soon(arrived.closed()).await;
 }

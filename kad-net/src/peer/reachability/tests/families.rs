@@ -28,7 +28,7 @@ fn contact_in(node: &QuicTransport, family: Family) -> Contact<QuicAddress> {
 async fn a_server_dials_the_claimed_address_of_a_peer_in_the_other_family() {
     let (subject, other) = (of_both(201), of_both(202));
     let known = contact_in(&other, Family::V4);
-    link(&subject, &known).await;
+    connect(&subject, &known).await;
     // It learns the other address and dials it before passing it on.
     let v6 = socket(&other, Family::V6);
     let reached = || {
@@ -44,7 +44,7 @@ async fn a_server_dials_the_claimed_address_of_a_peer_in_the_other_family() {
 async fn a_false_claim_about_a_peer_is_not_passed_on() {
     let (subject, other, third) = (of_both(203), server(204), of_both(205));
     let known = contact_in(&other, Family::V4);
-    link(&subject, &known).await;
+    connect(&subject, &known).await;
     let now = subject.peers.now();
     // Another node has that address.
     subject
@@ -65,8 +65,8 @@ async fn a_connection_in_the_wanted_family_replaces_another() {
             &contact_in(&relay, family),
         ))
         .await;
-        let at = met.unwrap().connection.remote_address();
-        assert_eq!(at, socket(&relay, family));
+        let address = met.unwrap().connection.remote_address();
+        assert_eq!(address, socket(&relay, family));
     }
     // One that fits is used again.
     let before = subject.stats().dialled;
@@ -89,9 +89,9 @@ async fn dual_stack_peers_are_dialled_in_both_families() {
     let mut met = Vec::new();
     for n in 209..217 {
         let peer = of_both(n);
-        let at = link(&subject, &peer.local()).await.connection.remote_address();
+        let address = connect(&subject, &peer.local()).await.connection.remote_address();
         let first = dual_stack::preferred_family(subject.local().id, peer.local().id);
-        assert_eq!(Family::of(at.ip()), first);
+        assert_eq!(Family::of(address.ip()), first);
         met.push(first);
     }
     assert!(met.contains(&Family::V4) && met.contains(&Family::V6), "{met:?}");

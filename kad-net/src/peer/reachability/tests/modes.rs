@@ -45,16 +45,16 @@ async fn only_peers_that_a_node_has_dialled_are_asked() {
 }
 
 #[tokio::test]
-async fn a_quiet_node_asks_no_peer_even_if_it_cannot_be_reached() {
-    let quiet = node(
+async fn a_passive_node_asks_no_peer_even_if_it_cannot_be_reached() {
+    let passive = node(
         9,
         NatConfig {
             is_passive: true,
             ..config(ModePolicy::Client)
         },
     );
-    let left_alone = server(155);
-    dial(&quiet, &left_alone).await;
+    let unasked = server(155);
+    dial(&passive, &unasked).await;
     // One that came later and asks has had its answers.
     let (asked, asking) = (server(156), node(157, config(ModePolicy::Client)));
     dial(&asking, &asked).await;
@@ -62,8 +62,8 @@ async fn a_quiet_node_asks_no_peer_even_if_it_cannot_be_reached() {
         network_report.relays.len() == 1
     })
     .await;
-    assert_eq!(left_alone.quic_stats().nat_requests, 0);
-    assert!(quiet.reachability().network_report().borrow().relays.is_empty());
+    assert_eq!(unasked.quic_stats().nat_requests, 0);
+    assert!(passive.reachability().network_report().borrow().relays.is_empty());
 }
 
 #[tokio::test]
@@ -194,10 +194,10 @@ async fn liars_among_the_observers_are_outvoted() {
         .collect();
     let subject = node(49, config(ModePolicy::Client));
     for peer in liars.iter().chain(&fair) {
-        link(&subject, &peer.contact).await;
+        connect(&subject, &peer.contact).await;
     }
     let network_report = wait_for_report(&subject, "has an observed address", |network_report| {
-        network_report.class == crate::nat::observation::NatMapping::EndpointIndependent
+        network_report.mapping == crate::nat::observation::NatMapping::EndpointIndependent
     })
     .await;
     assert_eq!(network_report.observed, [socket_of(&subject)]);
@@ -270,7 +270,7 @@ async fn a_server_behind_a_nat_keeps_its_mapping_alive() {
     let subject = node(171, config(ModePolicy::Auto));
     inside.set(socket_of(&subject)).unwrap();
     for helper in &helpers {
-        link(&subject, &helper.contact).await;
+        connect(&subject, &helper.contact).await;
     }
     let network_report = wait_for_report(&subject, "enters server mode", |network_report| {
         network_report.mode == Mode::Server

@@ -136,7 +136,7 @@ struct Topology {
     client: Arc<QuicTransport>,
     other: Arc<QuicTransport>,
     router: Arc<Router>,
-    link: ConnectionGuard,
+    pooled: ConnectionGuard,
 }
 
 impl Topology {
@@ -149,7 +149,7 @@ impl Topology {
         let relay = node(first, config(ModePolicy::Server));
         let [client, other] = [first + 1, first + 2].map(|n| node(n, clients.clone()));
         let router = Router::new(first + 3, socket_of(&relay)).await;
-        let link = link(&client, &router.contact(&relay)).await;
+        let pooled = connect(&client, &router.contact(&relay)).await;
         dial(&other, &relay).await;
         for one in [&client, &other] {
             wait_for_report(one, "has a reservation", |network_report| {
@@ -162,7 +162,7 @@ impl Topology {
             client,
             other,
             router,
-            link,
+            pooled,
         }
     }
 
@@ -174,12 +174,12 @@ impl Topology {
     }
 
     /// The client's connection, as the relay has it.
-    fn link_at_relay(&self) -> ConnectionGuard {
+    fn pooled_at_relay(&self) -> ConnectionGuard {
         self.relay.state.pool.get(&self.client.id).unwrap()
     }
 
     async fn ask(&self, request: &NatRequest) -> Result<NatResponse, NoAnswer> {
-        soon(ask(&self.client.peers, &self.link, request, TIMEOUT)).await
+        soon(ask(&self.client.peers, &self.pooled, request, TIMEOUT)).await
     }
 }
 
@@ -197,24 +197,24 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
     let opened = topology.open().await;
     let arrived = arrival(&mut arrivals).await;
     let (genuine, victim) = (router.address(), router.victim.local_addr().unwrap());
-    let link_at_relay = topology.link_at_relay();
-    assert_eq!(link_at_relay.at, genuine);
+    let pooled_at_relay = topology.pooled_at_relay();
+    assert_eq!(pooled_at_relay.address, genuine);
     // The client is reported to be in both IP families, and the relay is about to pass that on.
-    relay.peers.connector.enter_public_scope();
+    relay.peers.connector.enter_global_scope();
     let claimed = QuicAddress::new(&[genuine, "[2001:db8::9]:4001".parse().unwrap()]).unwrap();
     let claimed = Contact::new(client.id, claimed);
 
     router.spoof(spoofing);
     let mut received = Vec::new();
     let mut redirects = 0;
-    // A client that wants a session, one that only sends requests, and another one that wants both to meet, all the
+    // A client that wants a circuit, one that only sends requests, and another one that wants both to meet, all the
     // time.
     let asking = {
-        let (client, link, other) = (client.clone(), topology.link.clone(), other.local().id);
+        let (client, pooled, other) = (client.clone(), topology.pooled.clone(), other.local().id);
         let to_contact = router.contact(relay);
         tokio::spawn(async move {
             let request = NatRequest::Open { to: other };
-            let asked = ask(&client.peers, &link, &request, TIMEOUT);
+            let asked = ask(&client.peers, &pooled, &request, TIMEOUT);
             let rpc = client.request(&to_contact, Bytes::from_static(b"who is there"));
             tokio::join!(asked, rpc)
         })
@@ -233,7 +233,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
                 .confirmed_address(&claimed)
                 .is_none_or(|address| address == genuine.into())
         );
-        if link_at_relay.connection.remote_address() == victim {
+        if pooled_at_relay.connection.remote_address() == victim {
             redirects += 1;
         }
         received.extend(router.at_victim());
@@ -252,7 +252,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
         client.quic_stats().socket.relayed == before + 5
     })
     .await;
-    // A peer that opens a session meanwhile is given no other host.
+    // A peer that opens a circuit meanwhile is given no other host.
     let second = topology.open().await;
     assert_eq!(second.info.peer_host, genuine.ip());
 
@@ -262,12 +262,12 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
     let (asked, answered) = soon(asking).await.unwrap();
     assert_eq!(answered.unwrap().frame, "it is us");
     match asked {
-        Ok(NatResponse::Opened { observed: seen, .. }) => assert_eq!(seen, genuine),
+        Ok(NatResponse::Opened { observed, .. }) => assert_eq!(observed, genuine),
         other => assert_eq!(other, Err(NoAnswer::Refused(NatRefusal::AddressChanged))),
     }
     let hello = topology.ask(&NatRequest::Hello).await;
     assert!(matches!(hello, Ok(NatResponse::Hello { .. })), "{hello:?}");
-    assert!(!link_at_relay.has_migrated() && link_at_relay.connection.close_reason().is_none());
+    assert!(!pooled_at_relay.has_migrated() && pooled_at_relay.connection.close_reason().is_none());
 
     // All that the victim was sent are packets of the connection itself, and not more than QUIC allows for each move.
     received.extend(router.at_victim());
@@ -299,7 +299,7 @@ async fn racing_the_packets_of_a_peer_from_another_address_proves_no_address() {
 }
 
 #[tokio::test]
-async fn a_peer_that_moves_connects_again_and_keeps_its_sessions() {
+async fn a_peer_that_moves_connects_again_and_keeps_its_circuits() {
     let topology = Topology::new(220).await;
     let Topology {
         relay,
@@ -315,9 +315,9 @@ async fn a_peer_that_moves_connects_again_and_keeps_its_sessions() {
         router.rebind(n).await;
         let second = soon(Circuit::open(&client.peers, &router.contact(relay), other.id)).await;
         let second = second.expect("it connects again and repeats its request");
-        assert_eq!(second.info.seen, router.address());
-        assert_eq!(topology.link_at_relay().at, router.address());
-        // The session that was there before goes on.
+        assert_eq!(second.info.observed, router.address());
+        assert_eq!(topology.pooled_at_relay().address, router.address());
+        // The circuit that was there before goes on.
         let relayed_before = client.quic_stats().socket.relayed;
         eventually("it comes through", || {
             let to = opened.route.virtual_address();
@@ -327,11 +327,11 @@ async fn a_peer_that_moves_connects_again_and_keeps_its_sessions() {
         .await;
     }
     let over = tokio::time::timeout(Duration::from_secs(2), arrived.closed());
-    assert!(over.await.is_err(), "the session ended with the old connection");
+    assert!(over.await.is_err(), "the circuit ended with the old connection");
 }
 
 #[tokio::test]
-async fn a_session_end_follows_its_peer_without_a_request() {
+async fn a_circuit_end_follows_its_peer_without_a_request() {
     let topology = Topology::new(230).await;
     let mut arrivals = topology.client.peers.circuits.intercept();
     let opened = topology.open().await;
@@ -349,7 +349,7 @@ async fn a_session_end_follows_its_peer_without_a_request() {
         topology.client.quic_stats().socket.relayed > relayed_before
     })
     .await;
-    assert_eq!(topology.link_at_relay().at, topology.router.address());
+    assert_eq!(topology.pooled_at_relay().address, topology.router.address());
 }
 
 #[tokio::test]
@@ -367,8 +367,9 @@ async fn a_silent_path_triggers_an_immediate_keep_alive_to_the_relays() {
         sessions.report_silence();
         eventually("the relay gets a request", || asked() > before).await;
         eventually("the relay has the new address", || {
-            let link_at_relay = topology.relay.state.pool.get(&topology.client.id);
-            link_at_relay.is_some_and(|link_at_relay| link_at_relay.at == topology.router.address())
+            let pooled_at_relay = topology.relay.state.pool.get(&topology.client.id);
+            pooled_at_relay
+                .is_some_and(|pooled_at_relay| pooled_at_relay.address == topology.router.address())
         })
         .await;
     }

@@ -77,7 +77,7 @@ fn scripted_relay(n: u8, to_keep: impl Fn() -> NatResponse + Send + Sync + 'stat
 async fn a_relay_that_has_lost_a_reservation_is_left() {
     let relay = scripted_relay(73, || NatResponse::Refused(NatRefusal::NoReservation));
     let client = node(74, config(ModePolicy::Client));
-    link(&client, &relay.contact).await;
+    connect(&client, &relay.contact).await;
     wait_for_report(&client, "has a reservation", |network_report| {
         network_report.relays.len() == 1
     })
@@ -97,7 +97,7 @@ async fn a_relay_that_is_busy_for_a_while_is_kept() {
         NatResponse::Refused(NatRefusal::Busy)
     });
     let client = node(81, config(ModePolicy::Client));
-    link(&client, &relay.contact).await;
+    connect(&client, &relay.contact).await;
     let network_report = wait_for_report(&client, "has a reservation", |network_report| {
         network_report.relays.len() == 1
     })
@@ -134,9 +134,9 @@ async fn clients_and_nodes_that_do_not_relay_refuse_to_help() {
             ..config(ModePolicy::Server)
         },
     );
-    let asks = node(78, config(ModePolicy::Client));
+    let non_server = node(78, config(ModePolicy::Client));
     let client = node(79, config(ModePolicy::Client));
-    for relay in [&none, &asks] {
+    for relay in [&none, &non_server] {
         let refused = request_once(&client, &relay.local(), &NatRequest::Reserve).await;
         assert_eq!(refused, Err(NoAnswer::Refused(NatRefusal::Unsupported)));
         let hello = request_once(&client, &relay.local(), &NatRequest::Hello).await;
@@ -150,7 +150,7 @@ async fn clients_and_nodes_that_do_not_relay_refuse_to_help() {
         address: socket_of(&client),
         nonce: [1; 16],
     };
-    let refused = request_once(&client, &asks.local(), &check).await;
+    let refused = request_once(&client, &non_server.local(), &check).await;
     assert_eq!(refused, Err(NoAnswer::Refused(NatRefusal::Unsupported)));
     let kept = request_once(&client, &none.local(), &NatRequest::Refresh).await;
     assert_eq!(kept, Err(NoAnswer::Refused(NatRefusal::NoReservation)));

@@ -40,8 +40,8 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
             lie += 1;
         }
         if front.kind != Kind::Block {
-            let expected = front.kind.class();
-            let class = world.class_of(node);
+            let expected = front.kind.nat_mapping();
+            let class = world.nat_mapping(node);
             classed.push(if class == expected { 100.0 } else { 0.0 });
             assert!(
                 class == expected || class == NatMapping::Unknown,

@@ -22,14 +22,14 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
     let all = 100.0 * placed.share_from(3.0);
     report.push(row("clients with a place at three", "%", all).target(Target::AtLeast(99.0)));
     let of = |what: &dyn Fn(usize) -> f64| servers.iter().map(|&node| what(node)).collect::<Vec<_>>();
-    let reservations = of(&|node| world.served(node).most_places as f64);
-    let at_a_time = of(&|node| world.served(node).most_sessions as f64);
-    let sessions = of(&|node| f64::from(world.served(node).sessions));
+    let reservations = of(&|node| world.served(node).most_reservations as f64);
+    let at_a_time = of(&|node| world.served(node).most_circuits as f64);
+    let circuits = of(&|node| f64::from(world.served(node).circuits));
     let bytes = of(&|node| world.relayed(node).bytes as f64 / 1024.0);
     let largest = |of: &[f64]| of.iter().copied().fold(0.0, f64::max);
     for (what, unit, loads) in [
         ("places", "", &reservations),
-        ("sessions", "", &sessions),
+        ("circuits", "", &circuits),
         ("bytes", "KiB", &bytes),
     ] {
         let mut samples = Samples::default();
@@ -53,7 +53,7 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
         }
     }
     let most = row(
-        "sessions at a time, of the busiest server",
+        "circuits at a time, of the busiest server",
         "",
         largest(&at_a_time),
     );

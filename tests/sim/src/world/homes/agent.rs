@@ -12,7 +12,7 @@ use kad_net::nat::relay::{CircuitId, RelayStats};
 use kad_net::wire::nat::{NatRequest, NatResponse};
 
 use super::World;
-use super::words::Word;
+use super::words::Packet;
 use crate::nat::{Mode, host};
 use crate::world::SimEvent;
 
@@ -20,25 +20,25 @@ use crate::world::SimEvent;
 pub(super) const TICK: Duration = Duration::from_secs(1);
 
 /// The same for other agents. The transport has one interval for all.
-const SELDOM: Duration = Duration::from_secs(60);
+const IDLE_TICK: Duration = Duration::from_secs(60);
 
 /// Timeout of requests, as in the transport.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout of CHECK and RESERVE, as in the transport.
-const LONG_ANSWER_WITHIN: Duration = Duration::from_secs(9);
+const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// A request that waits for its answer.
 pub(super) struct Pending {
     peer: NodeId,
     request: NatRequest,
     pub(super) until: Instant,
-    for_whom: For,
+    requester: Requester,
 }
 
 /// The consumer of a response.
 #[derive(Clone, Copy)]
-pub(super) enum For {
+pub(super) enum Requester {
     Agent,
     /// A client that asked for a check: its number, its port and the id of its request.
     Client(u32, u16, u64),
@@ -47,8 +47,8 @@ pub(super) enum For {
 
 impl World {
     /// Passes the open connections to an agent.
-    pub(in crate::world) fn on_tick(&mut self, number: u32, life: u32) {
-        if self.nodes[number as usize].epoch != life {
+    pub(in crate::world) fn on_tick(&mut self, number: u32, epoch: u32) {
+        if self.nodes[number as usize].epoch != epoch {
             return;
         }
         let (pool, now, idle) = (&self.pools[number as usize], self.now, self.links.idle);
@@ -61,22 +61,22 @@ impl World {
         let routes = vec![Family::V4];
         self.feed_agent(number, Event::Connections { open, routes });
         let needs_peers = self.homes[number as usize].agent.needs_peers(now);
-        self.tick_later(number, if needs_peers { TICK } else { SELDOM });
+        self.schedule_tick(number, if needs_peers { TICK } else { IDLE_TICK });
     }
 
-    pub(super) fn tick_later(&mut self, number: u32, after: Duration) {
-        let life = self.nodes[number as usize].epoch;
+    pub(super) fn schedule_tick(&mut self, number: u32, after: Duration) {
+        let epoch = self.nodes[number as usize].epoch;
         self.queue
-            .push(self.now + after, SimEvent::Tick { node: number, life });
+            .push(self.now + after, SimEvent::Tick { node: number, epoch });
     }
 
     /// The connection of a node to a peer that it sees at this address.
-    fn connection(&mut self, number: u32, peer: u32, at: SocketAddr) -> Connection {
+    fn connection(&mut self, number: u32, peer: u32, address: SocketAddr) -> Connection {
         let [own, other] = [number, peer].map(|number| self.nodes[number as usize].address);
         Connection {
             peer: self.nodes[peer as usize].id,
             id: u64::from(self.nodes[peer as usize].epoch),
-            at,
+            address,
             dialled: self.homes[number as usize].dialled.contains(&peer),
             rtt: 2 * self.one_way(own, other),
             is_relayed: false,
@@ -85,7 +85,7 @@ impl World {
     }
 
     /// A node has a connection that it has opened itself.
-    pub(super) fn note_dialled(&mut self, by: u32, to: u32) {
+    pub(super) fn record_dialled(&mut self, by: u32, to: u32) {
         self.homes[by as usize].dialled.insert(to);
     }
 
@@ -94,25 +94,27 @@ impl World {
         if self.leaves(by, to, PORT).is_some() {
             self.traffic.dials += 1;
             self.record_connection(by, to);
-            self.note_dialled(by, to);
+            self.record_dialled(by, to);
         }
     }
 
     /// A peer has connected to a node.
-    pub(super) fn on_call(&mut self, to: u32, by: u32) {
+    pub(super) fn on_inbound_connection(&mut self, to: u32, by: u32) {
         let from = SocketAddr::from((host(by), PORT));
         let is_unsolicited = self.is_unsolicited(to, from);
         self.feed_agent(to, Event::InboundConnection { from, is_unsolicited });
     }
 
-    pub(super) fn note_sent(&mut self, from: u32, to: u32) {
+    pub(super) fn record_contacted(&mut self, from: u32, to: u32) {
         let contacted = &mut self.homes[from as usize].contacted;
         contacted.insert(self.now, host(to).into());
     }
 
     /// Whether a node has sent nothing to a host lately.
-    pub(super) fn is_unsolicited(&self, number: u32, at: SocketAddr) -> bool {
-        !self.homes[number as usize].contacted.contains(self.now, at.ip())
+    pub(super) fn is_unsolicited(&self, number: u32, address: SocketAddr) -> bool {
+        !self.homes[number as usize]
+            .contacted
+            .contains(self.now, address.ip())
     }
 
     /// Passes an event to the agent of a node, and carries out its actions.
@@ -121,17 +123,19 @@ impl World {
         let home = &mut self.homes[number as usize];
         home.agent
             .handle(self.now, Some(&mut home.relay), event, &mut out);
-        self.act(number, out);
+        self.perform(number, out);
     }
 
-    fn act(&mut self, number: u32, actions: Vec<Action>) {
+    fn perform(&mut self, number: u32, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Request { peer, request } => self.request(number, peer, request, For::Agent),
+                Action::Request { peer, request } => self.request(number, peer, request, Requester::Agent),
                 Action::Reserve { relay, .. } => {
-                    self.request(number, relay, NatRequest::Reserve, For::Agent);
+                    self.request(number, relay, NatRequest::Reserve, Requester::Agent);
                 }
-                Action::Probe(Probe { to, nonce }) => self.post_to(number, to, Word::Probe { nonce }),
+                Action::Probe(Probe { to, nonce }) => {
+                    self.send_packet_to(number, to, Packet::Probe { nonce });
+                }
                 Action::Mode(mode) => self.change_mode(number, mode),
                 Action::Claimed { .. }
                 | Action::Discard { .. }
@@ -142,18 +146,18 @@ impl World {
         let home = &mut self.homes[number as usize];
         let RelayStats {
             reservations,
-            sessions,
+            circuits,
             ..
         } = home.relay.stats();
-        home.served.most_places = home.served.most_places.max(reservations);
-        home.served.most_sessions = home.served.most_sessions.max(sessions);
+        home.served.most_reservations = home.served.most_reservations.max(reservations);
+        home.served.most_circuits = home.served.most_circuits.max(circuits);
         self.arm_home(number);
     }
 
     fn change_mode(&mut self, number: u32, mode: Mode) {
         self.trace
             .fold(u64::from(number) << 1 | u64::from(mode == Mode::Server));
-        self.take_mode(number, mode);
+        self.set_node_mode(number, mode);
         let now = self.now;
         let served = &mut self.homes[number as usize].served;
         served.changes += 1;
@@ -164,12 +168,12 @@ impl World {
     }
 
     /// Sends a request to a peer, at the port from which it was last heard.
-    pub(super) fn request(&mut self, by: u32, peer: NodeId, request: NatRequest, for_whom: For) {
-        let within = match request {
-            NatRequest::Check { .. } | NatRequest::Reserve => LONG_ANSWER_WITHIN,
-            _ => ANSWER_WITHIN,
+    pub(super) fn request(&mut self, by: u32, peer: NodeId, request: NatRequest, requester: Requester) {
+        let timeout = match request {
+            NatRequest::Check { .. } | NatRequest::Reserve => LONG_REQUEST_TIMEOUT,
+            _ => REQUEST_TIMEOUT,
         };
-        let until = self.now + within;
+        let until = self.now + timeout;
         let home = &mut self.homes[by as usize];
         home.next_request += 1;
         let id = home.next_request;
@@ -177,14 +181,14 @@ impl World {
             peer,
             request: request.clone(),
             until,
-            for_whom,
+            requester,
         };
         home.pending.insert(id, pending);
         if let Some(&to) = self.numbers.get(&peer) {
             let is_open = self.pools[by as usize].has(to, self.now, self.links.idle);
             let port = self.port_of(to, by, is_open);
             let request = Box::new(request);
-            self.post(by, to, port, Word::Request { id, request });
+            self.send_packet(by, to, port, Packet::Request { id, request });
         }
         self.arm_home(by);
     }
@@ -202,14 +206,14 @@ impl World {
         let Some(ended) = self.homes[number as usize].pending.remove(&id) else {
             return;
         };
-        match ended.for_whom {
-            For::Agent => {}
-            For::Client(client, port, id) => {
+        match ended.requester {
+            Requester::Agent => {}
+            Requester::Client(client, port, id) => {
                 let answer = Box::new(delegated(&answer));
-                self.post(number, client, port, Word::Response { id, answer });
+                self.send_packet(number, client, port, Packet::Response { id, answer });
             }
-            For::Meeting(meeting) => {
-                return self.on_meeting_answer(number, meeting, ended.peer, &ended.request, answer);
+            Requester::Meeting(meeting) => {
+                return self.on_relay_answer(number, meeting, ended.peer, &ended.request, answer);
             }
         }
         self.feed_agent(
@@ -226,58 +230,63 @@ impl World {
     pub(super) fn on_request_for_agent(
         &mut self,
         from: u32,
-        seen: SocketAddr,
+        observed: SocketAddr,
         to: u32,
         id: u64,
         request: &NatRequest,
     ) {
         let answer = match *request {
             NatRequest::Incoming {
-                session,
+                circuit,
                 from_host,
-                observed: seen,
+                observed,
                 ..
             } => {
-                self.on_session(from, session, (from_host, seen));
+                self.on_circuit(from, circuit, (from_host, observed));
                 NatResponse::Done
             }
-            NatRequest::Sync { session, wait } => {
-                if let Some(meeting) = self.meeting_at(from, session) {
-                    self.tell_attempt(to, meeting, punch::Event::Sync { wait });
+            NatRequest::Sync { circuit, wait } => {
+                if let Some(meeting) = self.meeting_at(from, circuit) {
+                    self.feed_punch(to, meeting, punch::Event::Sync { wait });
                 }
                 NatResponse::Done
             }
             _ => {
-                let (mut out, from_peer) = (Vec::new(), self.connection(to, from, seen));
+                let (mut out, from_peer) = (Vec::new(), self.connection(to, from, observed));
                 let home = &mut self.homes[to as usize];
                 let relay = Some(&mut home.relay);
                 let response = home
                     .agent
                     .answer(self.now, relay, &from_peer, request, CHECK_BYTES, &mut out);
-                if let Response::Ready(NatResponse::Opened { session, .. }) = response {
-                    self.note_session(from, id, to, session);
+                if let Response::Ready(NatResponse::Opened { circuit, .. }) = response {
+                    self.record_circuit(from, id, to, circuit);
                 }
-                self.act(to, out);
+                self.perform(to, out);
                 match response {
                     Response::Ready(answer) => answer,
                     Response::AskTarget { target, request } => {
-                        return self.request(to, target, request, For::Client(from, seen.port(), id));
+                        return self.request(
+                            to,
+                            target,
+                            request,
+                            Requester::Client(from, observed.port(), id),
+                        );
                     }
                 }
             }
         };
         let answer = Box::new(answer);
-        self.post(to, from, seen.port(), Word::Response { id, answer });
+        self.send_packet(to, from, observed.port(), Packet::Response { id, answer });
     }
 
-    /// A relay has opened a session for a request.
-    fn note_session(&mut self, from: u32, request: u64, relay: u32, session: CircuitId) {
+    /// A relay has opened a circuit for a request.
+    fn record_circuit(&mut self, from: u32, request: u64, relay: u32, circuit: CircuitId) {
         let pending = self.homes[from as usize].pending.get(&request);
-        let for_whom = pending.map(|request| request.for_whom);
+        let requester = pending.map(|request| request.requester);
         let home = &mut self.homes[relay as usize];
-        home.served.sessions += 1;
-        if let Some(For::Meeting(meeting)) = for_whom {
-            home.sessions.insert(session, meeting);
+        home.served.circuits += 1;
+        if let Some(Requester::Meeting(meeting)) = requester {
+            home.circuits.insert(circuit, meeting);
         }
     }
 }

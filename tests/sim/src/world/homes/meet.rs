@@ -1,9 +1,9 @@
 //! Connection attempts: direct if the target is reachable, otherwise through a relay with hole punching in parallel.
 //!
 //! ```text
-//! dialler ─OPEN──► relay ──► both have a session ──► a handshake and the first request through it ──► CANDIDATES known
+//! dialler ─OPEN──► relay ──► both have a circuit ──► a handshake and the first request through it ──► CANDIDATES known
 //!                                                                                                     │
-//!                  both ◄──GO── relay ◄──MEET── dialler ◄────── a state machine at each end ◄─────────┘
+//!                  both ◄──SYNC── relay ◄──SYNC_REQUEST── dialler ◄────── a state machine at each end ◄─────────┘
 //! ```
 
 use std::net::{IpAddr, SocketAddr};
@@ -16,56 +16,56 @@ use kad_net::nat::relay::CircuitId;
 use kad_net::wire::nat::{NatRequest, NatResponse};
 
 use super::World;
-use super::agent::For;
-use super::words::{Flight, Word};
+use super::agent::Requester;
+use super::words::{Flight, Packet};
 use crate::nat::{Meeting, Mode, host};
 use crate::world::SimEvent;
 
 /// The head start of a direct dial before relays are tried as well.
-const ALONE: Duration = Duration::from_millis(500);
+const DIRECT_HEAD_START: Duration = Duration::from_millis(500);
 
 /// The first time that a datagram of a handshake waits for an answer; then twice as long, and so on.
-const RESEND: Duration = Duration::from_millis(300);
+const RESEND_DELAY: Duration = Duration::from_millis(300);
 
 /// The longest of these.
-const RESEND_AT_MOST: Duration = Duration::from_secs(5);
+const RESEND_DELAY_LIMIT: Duration = Duration::from_secs(5);
 
 /// Application traffic on a relayed path: 32 datagrams, 100 ms apart.
 const DATAGRAMS: u32 = 32;
-const BETWEEN: Duration = Duration::from_millis(100);
+const DATAGRAM_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Bytes of a full QUIC packet, and with the relay's header.
-const FULL: u16 = 1_209;
+const PACKET_BYTES: u16 = 1_209;
 
 /// Applications without a direct path disconnect after three rounds of hole punching.
-const HANG_UP: Duration = Duration::from_secs(150);
+const CLOSE_DELAY: Duration = Duration::from_secs(150);
 
 /// The stage of a relayed connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Asking,
-    Shaking,
+    Opening,
+    Handshaking,
     Requesting,
-    Talking,
+    Established,
 }
 
 /// The state of a connection attempt.
-pub(in crate::world) struct Talk {
+pub(in crate::world) struct ConnectState {
     /// Relays that the peer record names, and how many of them were asked.
     relays: Vec<u32>,
     asked: usize,
     stage: Stage,
-    pub(super) session: Option<(u32, CircuitId)>,
+    pub(super) circuit: Option<(u32, CircuitId)>,
     /// The observed addresses that the relay reported to each end: the peer's and its own.
-    pub(super) told: [Option<(IpAddr, SocketAddr)>; 2],
+    pub(super) observed: [Option<(IpAddr, SocketAddr)>; 2],
 }
 
 /// A deferred step of a connection attempt.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::world) enum Errand {
-    Impatient,
+pub(in crate::world) enum ConnectStep {
+    TryNextRelay,
     Resend {
-        asking: bool,
+        is_request: bool,
         after: Duration,
     },
     Redial {
@@ -76,7 +76,7 @@ pub(in crate::world) enum Errand {
     Data {
         left: u32,
     },
-    HangUp,
+    Close,
 }
 
 impl World {
@@ -89,16 +89,16 @@ impl World {
         let peer_record = &self.homes[to];
         let relays = peer_record.agent.relays();
         let relays = relays.filter_map(|(id, ..)| self.numbers.get(&id).copied());
-        let talk = Talk {
+        let state = ConnectState {
             relays: relays.collect(),
             asked: 0,
-            stage: Stage::Asking,
-            session: None,
-            told: [None; 2],
+            stage: Stage::Opening,
+            circuit: None,
+            observed: [None; 2],
         };
         let verified = peer_record.agent.reachable().next();
         let chosen = (self.mode(to) == Mode::Server).then(|| SocketAddr::from((host(to as u32), PORT)));
-        let leg = self.homes[from].relay.address_of(self.nodes[to].id);
+        let reserved = self.homes[from].relay.address_of(self.nodes[to].id);
         let number = self.meetings.len();
         self.meetings.push(Meeting {
             from,
@@ -111,21 +111,21 @@ impl World {
             missed: 0,
             round_trip: Duration::ZERO,
         });
-        self.talks.push(talk);
+        self.connect_states.push(state);
         let meeting = number as u32;
         // A target with a reservation at the initiator is dialled over the path of that connection.
-        if let Some(address) = verified.or(chosen).or(leg) {
-            self.post_to(from as u32, address, Word::Initial { meeting });
-            self.later(meeting, ALONE, Errand::Impatient);
+        if let Some(address) = verified.or(chosen).or(reserved) {
+            self.send_packet_to(from as u32, address, Packet::Initial { meeting });
+            self.schedule(meeting, DIRECT_HEAD_START, ConnectStep::TryNextRelay);
         } else {
             self.ask_relay(meeting);
         }
         number
     }
 
-    pub(super) fn later(&mut self, meeting: u32, after: Duration, errand: Errand) {
+    pub(super) fn schedule(&mut self, meeting: u32, after: Duration, step: ConnectStep) {
         self.queue
-            .push(self.now + after, SimEvent::Errand { meeting, errand });
+            .push(self.now + after, SimEvent::ConnectStep { meeting, step });
     }
 
     pub(super) fn ends(&self, meeting: u32) -> [u32; 2] {
@@ -135,125 +135,125 @@ impl World {
 
     fn ask_relay(&mut self, meeting: u32) {
         let [from, to] = self.ends(meeting);
-        let talk = &mut self.talks[meeting as usize];
-        while let Some(&relay) = talk.relays.get(talk.asked) {
-            talk.asked += 1;
+        let state = &mut self.connect_states[meeting as usize];
+        while let Some(&relay) = state.relays.get(state.asked) {
+            state.asked += 1;
             if relay != from {
                 let to = self.nodes[to as usize].id;
-                self.request_of(from, relay, NatRequest::Open { to }, For::Meeting(meeting));
-                self.later(meeting, 2 * ALONE, Errand::Impatient);
+                self.request_node(from, relay, NatRequest::Open { to }, Requester::Meeting(meeting));
+                self.schedule(meeting, 2 * DIRECT_HEAD_START, ConnectStep::TryNextRelay);
                 return;
             }
         }
     }
 
-    pub(in crate::world) fn on_errand(&mut self, meeting: u32, errand: Errand) {
+    pub(in crate::world) fn on_connect_step(&mut self, meeting: u32, step: ConnectStep) {
         let [from, to] = self.ends(meeting);
-        let stage = self.talks[meeting as usize].stage;
-        match errand {
-            Errand::Impatient => {
+        let stage = self.connect_states[meeting as usize].stage;
+        match step {
+            ConnectStep::TryNextRelay => {
                 let it = &mut self.meetings[meeting as usize];
-                if it.direct.is_none() && stage == Stage::Asking {
+                if it.direct.is_none() && stage == Stage::Opening {
                     // On the first call no relay has been tried, so none has failed.
-                    it.refused += u32::from(self.talks[meeting as usize].asked > 0);
+                    it.refused += u32::from(self.connect_states[meeting as usize].asked > 0);
                     self.ask_relay(meeting);
                 }
             }
-            Errand::Resend { asking, after } => {
-                let flight = match (asking, stage) {
-                    (false, Stage::Shaking) => Flight::Initial,
+            ConnectStep::Resend { is_request, after } => {
+                let flight = match (is_request, stage) {
+                    (false, Stage::Handshaking) => Flight::Initial,
                     (true, Stage::Requesting) => Flight::Request,
                     _ => return,
                 };
                 self.send_flight(from, meeting, flight);
-                if after < RESEND_AT_MOST {
+                if after < RESEND_DELAY_LIMIT {
                     let after = after * 2;
-                    self.later(meeting, after, Errand::Resend { asking, after });
+                    self.schedule(meeting, after, ConnectStep::Resend { is_request, after });
                 }
             }
-            Errand::Redial { node, to, after } => {
+            ConnectStep::Redial { node, to, after } => {
                 let attempts = &self.homes[node as usize].attempts;
                 if attempts.get(&meeting).is_some_and(|attempt| attempt.dialling) {
-                    self.post_to(node, to, Word::Initial { meeting });
+                    self.send_packet_to(node, to, Packet::Initial { meeting });
                     let after = after * 2;
-                    self.later(meeting, after, Errand::Redial { node, to, after });
+                    self.schedule(meeting, after, ConnectStep::Redial { node, to, after });
                 }
             }
-            Errand::Data { left } => {
+            ConnectStep::Data { left } => {
                 if self.meetings[meeting as usize].direct.is_none() && left > 0 {
                     self.send_flight(from, meeting, Flight::Data);
-                    self.later(meeting, BETWEEN, Errand::Data { left: left - 1 });
+                    self.schedule(meeting, DATAGRAM_INTERVAL, ConnectStep::Data { left: left - 1 });
                 }
             }
-            Errand::HangUp => {
+            ConnectStep::Close => {
                 for end in [from, to] {
                     self.homes[end as usize].attempts.remove(&meeting);
                 }
-                if let Some((relay, session)) = self.talks[meeting as usize].session.take() {
-                    self.request_of(from, relay, NatRequest::Close { session }, For::Agent);
+                if let Some((relay, circuit)) = self.connect_states[meeting as usize].circuit.take() {
+                    self.request_node(from, relay, NatRequest::Close { circuit }, Requester::Agent);
                 }
             }
         }
     }
 
-    pub(super) fn request_of(&mut self, by: u32, to: u32, request: NatRequest, for_whom: For) {
+    pub(super) fn request_node(&mut self, by: u32, to: u32, request: NatRequest, requester: Requester) {
         let peer = self.nodes[to as usize].id;
-        self.request(by, peer, request, for_whom);
+        self.request(by, peer, request, requester);
     }
 
-    /// The connection attempt of a session at a relay.
-    pub(super) fn meeting_at(&self, relay: u32, session: CircuitId) -> Option<u32> {
-        self.homes[relay as usize].sessions.get(&session).copied()
+    /// The connection attempt of a circuit at a relay.
+    pub(super) fn meeting_at(&self, relay: u32, circuit: CircuitId) -> Option<u32> {
+        self.homes[relay as usize].circuits.get(&circuit).copied()
     }
 
-    /// Handles a relay's notification of a session, with the observed addresses of the peer and of the node.
-    pub(super) fn on_session(&mut self, relay: u32, session: CircuitId, told: (IpAddr, SocketAddr)) {
-        if let Some(meeting) = self.meeting_at(relay, session) {
-            self.talks[meeting as usize].told[1] = Some(told);
+    /// Handles a relay's notification of a circuit, with the observed addresses of the peer and of the node.
+    pub(super) fn on_circuit(&mut self, relay: u32, circuit: CircuitId, observed: (IpAddr, SocketAddr)) {
+        if let Some(meeting) = self.meeting_at(relay, circuit) {
+            self.connect_states[meeting as usize].observed[1] = Some(observed);
         }
     }
 
-    /// A relay has answered OPEN or MEET.
-    pub(super) fn on_meeting_answer(
+    /// A relay has answered OPEN or SYNC_REQUEST.
+    pub(super) fn on_relay_answer(
         &mut self,
-        at: u32,
+        node: u32,
         meeting: u32,
         relay: NodeId,
         request: &NatRequest,
         answer: Result<NatResponse, NoAnswer>,
     ) {
-        let (Some(&relay), is_asking) = (
+        let (Some(&relay), is_opening) = (
             self.numbers.get(&relay),
-            self.talks[meeting as usize].stage == Stage::Asking,
+            self.connect_states[meeting as usize].stage == Stage::Opening,
         ) else {
             return;
         };
         match answer {
             Ok(NatResponse::Opened {
-                session,
+                circuit,
                 peer_host,
-                observed: seen,
+                observed: source,
                 ..
-            }) if is_asking => {
-                let talk = &mut self.talks[meeting as usize];
-                talk.told[0] = Some((peer_host, seen));
-                (talk.stage, talk.session) = (Stage::Shaking, Some((relay, session)));
-                self.measure(meeting, relay);
-                self.send_flight(at, meeting, Flight::Initial);
-                let (asking, after) = (false, RESEND);
-                self.later(meeting, after, Errand::Resend { asking, after });
-                self.later(meeting, HANG_UP, Errand::HangUp);
+            }) if is_opening => {
+                let state = &mut self.connect_states[meeting as usize];
+                state.observed[0] = Some((peer_host, source));
+                (state.stage, state.circuit) = (Stage::Handshaking, Some((relay, circuit)));
+                self.record_round_trip(meeting, relay);
+                self.send_flight(node, meeting, Flight::Initial);
+                let (is_request, after) = (false, RESEND_DELAY);
+                self.schedule(meeting, after, ConnectStep::Resend { is_request, after });
+                self.schedule(meeting, CLOSE_DELAY, ConnectStep::Close);
             }
             // Another relay was faster.
-            Ok(NatResponse::Opened { session, .. }) => {
-                self.request_of(at, relay, NatRequest::Close { session }, For::Agent);
+            Ok(NatResponse::Opened { circuit, .. }) => {
+                self.request_node(node, relay, NatRequest::Close { circuit }, Requester::Agent);
             }
-            Ok(NatResponse::Sync { wait }) => self.tell_attempt(at, meeting, Event::Sync { wait }),
+            Ok(NatResponse::Sync { wait }) => self.feed_punch(node, meeting, Event::Sync { wait }),
             Err(NoAnswer::Refused(_)) if matches!(request, NatRequest::SyncRequest { .. }) => {
-                self.tell_attempt(at, meeting, Event::Busy);
+                self.feed_punch(node, meeting, Event::Busy);
             }
             // After silence the next relay was asked already.
-            Err(NoAnswer::Refused(_)) if is_asking => {
+            Err(NoAnswer::Refused(_)) if is_opening => {
                 self.meetings[meeting as usize].refused += 1;
                 self.ask_relay(meeting);
             }
@@ -263,23 +263,23 @@ impl World {
 
     /// One end sends something to the other through the relay.
     fn send_flight(&mut self, from: u32, meeting: u32, flight: Flight) {
-        let Some((relay, session)) = self.talks[meeting as usize].session else {
+        let Some((relay, circuit)) = self.connect_states[meeting as usize].circuit else {
             return;
         };
-        let word = Word::Relay {
+        let packet = Packet::Relay {
             meeting,
-            session,
-            bytes: FULL,
+            circuit,
+            bytes: PACKET_BYTES,
             flight,
         };
-        self.post(from, relay, PORT, word);
+        self.send_packet(from, relay, PORT, packet);
     }
 
-    pub(super) fn on_meeting(&mut self, seen: SocketAddr, to: u32, word: Word) {
-        match word {
-            Word::Relay {
+    pub(super) fn on_connect_packet(&mut self, source: SocketAddr, to: u32, packet: Packet) {
+        match packet {
+            Packet::Relay {
                 meeting,
-                session,
+                circuit,
                 bytes,
                 flight,
             } => {
@@ -287,25 +287,25 @@ impl World {
                     return self.on_flight(to, meeting, flight);
                 }
                 let relay = &mut self.homes[to as usize].relay;
-                if let Ok(other) = relay.forward(self.now, session, seen, bytes.into()) {
-                    self.post_to(to, other, word);
+                if let Ok(other) = relay.forward(self.now, circuit, source, bytes.into()) {
+                    self.send_packet_to(to, other, packet);
                 }
             }
-            Word::Punch { meeting } => self.tell_attempt(to, meeting, Event::PunchReceived { from: seen }),
-            Word::Initial { meeting } => {
-                self.tell_attempt(to, meeting, Event::HandshakeReceived);
-                self.post_to(to, seen, Word::Answer { meeting });
+            Packet::Punch { meeting } => self.feed_punch(to, meeting, Event::PunchReceived { from: source }),
+            Packet::Initial { meeting } => {
+                self.feed_punch(to, meeting, Event::HandshakeReceived);
+                self.send_packet_to(to, source, Packet::Answer { meeting });
             }
-            Word::Answer { meeting } => self.on_answer(seen, to, meeting),
-            Word::Finished { meeting } => {
-                self.tell_attempt(to, meeting, Event::Connected { by: Dialler::Remote });
+            Packet::Answer { meeting } => self.on_answer(source, to, meeting),
+            Packet::Finished { meeting } => {
+                self.feed_punch(to, meeting, Event::Connected { by: Dialler::Remote });
             }
             _ => {}
         }
     }
 
     /// How long it takes through a relay from one end to the other and back.
-    fn measure(&mut self, meeting: u32, relay: u32) {
+    fn record_round_trip(&mut self, meeting: u32, relay: u32) {
         let [from, to] = self.ends(meeting);
         let address = |number: u32| self.nodes[number as usize].address;
         let (from, relay, to) = (address(from), address(relay), address(to));
@@ -314,29 +314,29 @@ impl World {
     }
 
     /// Something came through the relay.
-    fn on_flight(&mut self, at: u32, meeting: u32, flight: Flight) {
-        let stage = self.talks[meeting as usize].stage;
+    fn on_flight(&mut self, node: u32, meeting: u32, flight: Flight) {
+        let stage = self.connect_states[meeting as usize].stage;
         match flight {
-            Flight::Initial => self.send_flight(at, meeting, Flight::Answer),
-            Flight::Answer if stage == Stage::Shaking => {
-                self.talks[meeting as usize].stage = Stage::Requesting;
-                self.send_flight(at, meeting, Flight::Request);
-                let (asking, after) = (true, RESEND);
-                self.later(meeting, after, Errand::Resend { asking, after });
+            Flight::Initial => self.send_flight(node, meeting, Flight::Answer),
+            Flight::Answer if stage == Stage::Handshaking => {
+                self.connect_states[meeting as usize].stage = Stage::Requesting;
+                self.send_flight(node, meeting, Flight::Request);
+                let (is_request, after) = (true, RESEND_DELAY);
+                self.schedule(meeting, after, ConnectStep::Resend { is_request, after });
             }
             Flight::Request => {
-                self.send_flight(at, meeting, Flight::Reply);
-                self.attempt(at, meeting, false);
+                self.send_flight(node, meeting, Flight::Reply);
+                self.start_punch(node, meeting, false);
             }
             Flight::Reply if stage == Stage::Requesting => {
-                self.talks[meeting as usize].stage = Stage::Talking;
+                self.connect_states[meeting as usize].stage = Stage::Established;
                 let it = &mut self.meetings[meeting as usize];
                 if it.first_byte.is_none() {
                     (it.first_byte, it.relayed) = (Some(self.now), true);
                 }
-                self.later(meeting, BETWEEN, Errand::Data { left: DATAGRAMS });
-                if self.attempt(at, meeting, true) {
-                    self.ask_to_meet(at, meeting);
+                self.schedule(meeting, DATAGRAM_INTERVAL, ConnectStep::Data { left: DATAGRAMS });
+                if self.start_punch(node, meeting, true) {
+                    self.request_sync(node, meeting);
                 }
             }
             Flight::Answer | Flight::Reply | Flight::Data => {}

@@ -6,7 +6,7 @@ use kad_net::nat::agent::{Event, NoAnswer};
 use kad_net::nat::model::PORT;
 use kad_net::wire::nat::NatResponse;
 
-use super::words::Word;
+use super::words::Packet;
 use crate::nat::{host, number};
 use crate::world::calls::{Call, CallId};
 use crate::world::{Handler, NO_NODE, SimEvent, World};
@@ -18,14 +18,14 @@ impl World {
         if self.homes.is_empty() || from == NO_NODE {
             return Some(PORT);
         }
-        self.note_sent(from, to);
+        self.record_contacted(from, to);
         let remote = SocketAddr::from((host(to), port));
-        let seen = self.homes[from as usize].nat.send(self.now, remote)?;
-        Some(seen.port())
+        let observed = self.homes[from as usize].nat.send(self.now, remote)?;
+        Some(observed.port())
     }
 
     /// Passes an inbound packet to the receiver's NAT and returns whether it is admitted.
-    pub(in crate::world) fn gets_in(&mut self, from: u32, source: u16, to: u32, port: u16) -> bool {
+    pub(in crate::world) fn is_admitted(&mut self, from: u32, source: u16, to: u32, port: u16) -> bool {
         if self.homes.is_empty() || from == NO_NODE {
             return true;
         }
@@ -54,11 +54,11 @@ impl World {
         let Some(call) = self.calls.get(call) else {
             return true; // An adversary's, which waits for no answer.
         };
-        let gets_in = self.gets_in(call.by, call.seen, call.to, call.port);
-        if gets_in && call.dials {
-            self.on_call(call.to, call.by);
+        let is_admitted = self.is_admitted(call.by, call.seen, call.to, call.port);
+        if is_admitted && call.dials {
+            self.on_inbound_connection(call.to, call.by);
         }
-        gets_in
+        is_admitted
     }
 
     /// An answer has arrived: whether it gets in, and if it was the first of a connection, that this one was dialled.
@@ -66,22 +66,22 @@ impl World {
         if self.homes.is_empty() {
             return true;
         }
-        let gets_in = self.gets_in(call.to, call.answered, call.by, call.seen);
-        if gets_in && call.dials {
-            self.note_dialled(call.by, call.to);
+        let is_admitted = self.is_admitted(call.to, call.answered, call.by, call.seen);
+        if is_admitted && call.dials {
+            self.record_dialled(call.by, call.to);
         }
-        gets_in
+        is_admitted
     }
 
     /// Sends a packet to a port of another node.
-    pub(super) fn post(&mut self, from: u32, to: u32, port: u16, word: Word) {
+    pub(super) fn send_packet(&mut self, from: u32, to: u32, port: u16, packet: Packet) {
         let Some(source) = self.leaves(from, to, port) else {
             return;
         };
         let (one, other) = (self.nodes[from as usize].address, self.nodes[to as usize].address);
         let one_way = self.one_way(one, other);
         let mut leaves = self.now;
-        if matches!(word, Word::Request { .. })
+        if matches!(packet, Packet::Request { .. })
             && !self.pools[from as usize].has(to, self.now, self.links.idle)
         {
             self.traffic.dials += 1;
@@ -90,45 +90,47 @@ impl World {
         let arrives = leaves + self.links.transit(one_way, &mut self.link_rng);
         self.queue.push(
             arrives,
-            SimEvent::Word {
+            SimEvent::Packet {
                 from,
                 source,
                 to,
                 port,
-                word,
+                packet,
             },
         );
     }
 
     /// Sends a packet to an address.
-    pub(super) fn post_to(&mut self, from: u32, address: SocketAddr, word: Word) {
+    pub(super) fn send_packet_to(&mut self, from: u32, address: SocketAddr, packet: Packet) {
         let SocketAddr::V4(v4) = address else { return };
         if let Some(to) = number(*v4.ip()).filter(|to| (*to as usize) < self.homes.len()) {
-            self.post(from, to, address.port(), word);
+            self.send_packet(from, to, address.port(), packet);
         }
     }
 
-    pub(in crate::world) fn on_word(&mut self, from: u32, source: u16, to: u32, port: u16, word: Word) {
-        if matches!(self.nodes[to as usize].handler, Handler::Down) || !self.gets_in(from, source, to, port) {
+    pub(in crate::world) fn on_packet(&mut self, from: u32, source: u16, to: u32, port: u16, packet: Packet) {
+        if matches!(self.nodes[to as usize].handler, Handler::Down)
+            || !self.is_admitted(from, source, to, port)
+        {
             return;
         }
-        if matches!(word, Word::Request { .. }) {
+        if matches!(packet, Packet::Request { .. }) {
             self.record_connection(from, to);
         }
-        let seen = SocketAddr::from((host(from), source));
-        match word {
-            Word::Request { id, request } => self.on_request_for_agent(from, seen, to, id, &request),
-            Word::Response { id, answer } => {
-                self.note_dialled(to, from);
+        let observed = SocketAddr::from((host(from), source));
+        match packet {
+            Packet::Request { id, request } => self.on_request_for_agent(from, observed, to, id, &request),
+            Packet::Response { id, answer } => {
+                self.record_dialled(to, from);
                 let answer = match *answer {
-                    NatResponse::Refused(why) => Err(NoAnswer::Refused(why)),
+                    NatResponse::Refused(reason) => Err(NoAnswer::Refused(reason)),
                     answer => Ok(answer),
                 };
                 self.end_request(to, id, answer);
             }
-            Word::Probe { nonce } => {
-                let is_unsolicited = self.is_unsolicited(to, seen);
-                let from = seen;
+            Packet::Probe { nonce } => {
+                let is_unsolicited = self.is_unsolicited(to, observed);
+                let from = observed;
                 self.feed_agent(
                     to,
                     Event::ProbeReceived {
@@ -138,7 +140,7 @@ impl World {
                     },
                 );
             }
-            _ => self.on_meeting(seen, to, word),
+            _ => self.on_connect_packet(observed, to, packet),
         }
     }
 }

@@ -3,27 +3,27 @@
 use std::net::SocketAddr;
 
 use kad_core::{Duration, Instant};
-use kad_net::nat::candidates::{Candidate, CandidateKind, PeerPair as Encounter};
+use kad_net::nat::candidates::{Candidate, CandidateKind, PeerPair};
 use kad_net::nat::observation::Family;
 use kad_net::nat::punch::{Action, DIAL_RTT, Dialler, Event, HolePunch, PunchConfig};
 use kad_net::wire::nat::NatRequest;
 
-use super::agent::For;
-use super::meet::Errand;
-use super::words::Word;
+use super::agent::Requester;
+use super::meet::ConnectStep;
+use super::words::Packet;
 use super::{SCOPE, World};
 
-/// A session that is not needed any more is closed when its streams have ended.
-const DRAINING: Duration = Duration::from_secs(1);
+/// A circuit that is not needed any more is closed when its streams have ended.
+const DRAIN_DELAY: Duration = Duration::from_secs(1);
 
 /// One end's attempt to get a direct path.
-pub(super) struct Attempt {
+pub(super) struct PunchAttempt {
     machine: HolePunch,
     /// Where it sends first packets of a handshake to.
     pub(super) dialling: bool,
 }
 
-impl Attempt {
+impl PunchAttempt {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.machine.poll_timeout()
     }
@@ -46,99 +46,102 @@ impl World {
     }
 
     /// Starts hole punching at one end, which has the peer's candidates. Returns whether it can succeed.
-    pub(super) fn attempt(&mut self, at: u32, meeting: u32, asks: bool) -> bool {
+    pub(super) fn start_punch(&mut self, node: u32, meeting: u32, is_initiator: bool) -> bool {
         let [from, to] = self.ends(meeting);
-        let (peer, this, that) = if asks { (to, 0, 1) } else { (from, 1, 0) };
-        let told = &self.talks[meeting as usize].told;
-        let (Some((peer_host, own)), Some((_, peer_own))) = (told[this], told[that]) else {
+        let (peer, this, that) = if is_initiator { (to, 0, 1) } else { (from, 1, 0) };
+        let observed = &self.connect_states[meeting as usize].observed;
+        let (Some((peer_host, own)), Some((_, peer_own))) = (observed[this], observed[that]) else {
             return false;
         };
-        let encounter = Encounter {
+        let pair = PeerPair {
             scope: SCOPE,
             own_host: own.ip(),
             peer_host,
         };
-        let ranked = encounter.rank(&self.candidates(peer, peer_own));
+        let ranked = pair.rank(&self.candidates(peer, peer_own));
         let setup = PunchConfig {
-            local: self.nodes[at as usize].id,
+            local: self.nodes[node as usize].id,
             peer: self.nodes[peer as usize].id,
-            is_initiator: asks,
-            own_class: self.homes[at as usize].agent.nat_mapping(Family::V4),
-            peer_class: self.homes[peer as usize].agent.nat_mapping(Family::V4),
-            targets: encounter.targets(&ranked),
+            is_initiator,
+            own_mapping: self.homes[node as usize].agent.nat_mapping(Family::V4),
+            peer_mapping: self.homes[peer as usize].agent.nat_mapping(Family::V4),
+            targets: pair.targets(&ranked),
         };
         let Ok(machine) = HolePunch::new(setup, self.now) else {
             return false;
         };
-        let attempt = Attempt {
+        let attempt = PunchAttempt {
             machine,
             dialling: false,
         };
         // A request that came twice changes nothing.
-        self.homes[at as usize].attempts.entry(meeting).or_insert(attempt);
-        self.arm_home(at);
+        self.homes[node as usize]
+            .attempts
+            .entry(meeting)
+            .or_insert(attempt);
+        self.arm_home(node);
         true
     }
 
     /// Asks the relay to coordinate a round.
-    pub(super) fn ask_to_meet(&mut self, at: u32, meeting: u32) {
-        if let Some((relay, session)) = self.talks[meeting as usize].session {
-            let request = NatRequest::SyncRequest { session };
-            self.request_of(at, relay, request, For::Meeting(meeting));
+    pub(super) fn request_sync(&mut self, node: u32, meeting: u32) {
+        if let Some((relay, circuit)) = self.connect_states[meeting as usize].circuit {
+            let request = NatRequest::SyncRequest { circuit };
+            self.request_node(node, relay, request, Requester::Meeting(meeting));
         }
     }
 
     /// The answer to the first packet of a handshake: a direct path is established.
-    pub(super) fn on_answer(&mut self, seen: SocketAddr, at: u32, meeting: u32) {
-        match self.homes[at as usize].attempts.get_mut(&meeting) {
+    pub(super) fn on_answer(&mut self, source: SocketAddr, node: u32, meeting: u32) {
+        match self.homes[node as usize].attempts.get_mut(&meeting) {
             Some(attempt) if attempt.dialling => {
                 attempt.dialling = false;
-                self.post_to(at, seen, Word::Finished { meeting });
-                self.tell_attempt(at, meeting, Event::Connected { by: Dialler::Local });
+                self.send_packet_to(node, source, Packet::Finished { meeting });
+                self.feed_punch(node, meeting, Event::Connected { by: Dialler::Local });
             }
             Some(_) => {}
             None => {
                 let it = &mut self.meetings[meeting as usize];
-                let took = self.now.since(it.began);
+                let elapsed = self.now.since(it.began);
                 it.direct.get_or_insert(self.now);
                 // A request takes as long as the handshake did.
-                it.first_byte.get_or_insert(self.now + took);
+                it.first_byte.get_or_insert(self.now + elapsed);
             }
         }
     }
 
-    pub(super) fn on_attempts(&mut self, number: u32) {
+    pub(super) fn on_punch_timeouts(&mut self, number: u32) {
         let attempts = self.homes[number as usize].attempts.iter();
         let due = attempts.filter(|(_, attempt)| attempt.poll_timeout().is_some_and(|at| at <= self.now));
         for meeting in due.map(|(&meeting, _)| meeting).collect::<Vec<_>>() {
-            self.tell_attempt(number, meeting, Event::Timeout);
+            self.feed_punch(number, meeting, Event::Timeout);
         }
     }
 
-    pub(super) fn tell_attempt(&mut self, number: u32, meeting: u32, event: Event) {
+    pub(super) fn feed_punch(&mut self, number: u32, meeting: u32, event: Event) {
         let mut out = Vec::new();
         let Some(attempt) = self.homes[number as usize].attempts.get_mut(&meeting) else {
             return;
         };
         attempt.machine.handle(self.now, event, &mut out);
         let is_new_path = matches!(event, Event::Connected { by } if attempt.machine.direct() == Some(by));
-        let asks = self.ends(meeting)[0] == number;
-        if asks && is_new_path {
+        let is_initiator = self.ends(meeting)[0] == number;
+        if is_initiator && is_new_path {
             self.meetings[meeting as usize].direct.get_or_insert(self.now);
-            self.later(meeting, DRAINING, Errand::HangUp);
+            self.schedule(meeting, DRAIN_DELAY, ConnectStep::Close);
         }
         for action in out {
             match action {
-                Action::RequestSync => self.ask_to_meet(number, meeting),
-                Action::Punch { to } => self.post_to(number, to, Word::Punch { meeting }),
+                Action::RequestSync => self.request_sync(number, meeting),
+                Action::Punch { to } => self.send_packet_to(number, to, Packet::Punch { meeting }),
                 Action::Dial { to } => {
                     self.set_dialling(number, meeting, true);
-                    self.post_to(number, to, Word::Initial { meeting });
+                    self.send_packet_to(number, to, Packet::Initial { meeting });
                     let (node, after) = (number, DIAL_RTT * 3);
-                    self.later(meeting, after, Errand::Redial { node, to, after });
+                    self.schedule(meeting, after, ConnectStep::Redial { node, to, after });
                 }
                 Action::StopDial => self.set_dialling(number, meeting, false),
-                Action::RoundFailed if asks => self.meetings[meeting as usize].missed += 1,
+                Action::RoundFailed if is_initiator => self.meetings[meeting as usize].missed += 1,
                 Action::RoundFailed => {}
             }
         }

@@ -5,17 +5,17 @@ use kad_net::wire::nat::{NatRequest, NatResponse};
 
 /// One message over a connection, or one raw packet.
 #[derive(Debug)]
-pub(in crate::world) enum Word {
+pub(in crate::world) enum Packet {
     /// A request about NAT traversal.
     Request { id: u64, request: Box<NatRequest> },
     /// The answer to the request with this id.
     Response { id: u64, answer: Box<NatResponse> },
     /// A reachability probe.
     Probe { nonce: [u8; 16] },
-    /// A datagram for the other end of a session.
+    /// A datagram for the other end of a circuit.
     Relay {
         meeting: u32,
-        session: CircuitId,
+        circuit: CircuitId,
         bytes: u16,
         flight: Flight,
     },
@@ -44,7 +44,7 @@ pub(in crate::world) enum Flight {
     Data,
 }
 
-impl Word {
+impl Packet {
     /// A number for each kind.
     pub(in crate::world) const fn number(&self) -> u64 {
         match self {
