@@ -1,14 +1,14 @@
 //! Nodes behind NATs: the NAT model and NAT agent of each.
 //!
 //! To enable NATs, call [`World::settle`] for every node. From then on each message goes through the NATs of both ends
-//! (`packets.rs`). The world drives the agent of `kad_net::nat` (`agent.rs`), as the transport does, and nodes can
-//! connect to each other (`meet.rs`, `punches.rs`).
+//! (`delivery.rs`). The world drives the agent of `kad_net::nat` (`agent.rs`), as the transport does, and nodes can
+//! connect to each other (`connect.rs`, `hole_punch.rs`).
 
 mod agent;
-mod meet;
-mod packets;
-mod punches;
-mod words;
+mod connect;
+mod delivery;
+mod hole_punch;
+mod packet;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -24,9 +24,9 @@ use kad_net::nat::relay::{CircuitId, Relay, RelayConfig, RelayStats};
 use kad_net::wire::Scope;
 
 use self::agent::Pending;
-pub(super) use self::meet::{ConnectState, ConnectStep};
-use self::punches::PunchAttempt;
-pub(super) use self::words::Packet;
+pub(super) use self::connect::{ConnectState, ConnectStep};
+use self::hole_punch::PunchAttempt;
+pub(super) use self::packet::Packet;
 use super::{Handler, SimEvent, World};
 use crate::nat::{Front, MAX_HOSTS, Meeting, Mode, ModePolicy, host};
 use crate::{Links, SimRng};

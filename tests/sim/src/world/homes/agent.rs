@@ -12,7 +12,7 @@ use kad_net::nat::relay::{CircuitId, RelayStats};
 use kad_net::wire::nat::{NatRequest, NatResponse};
 
 use super::World;
-use super::words::Packet;
+use super::packet::Packet;
 use crate::nat::{Mode, host};
 use crate::world::SimEvent;
 

@@ -9,8 +9,8 @@ use kad_net::nat::punch::{Action, DIAL_RTT, Dialler, Event, HolePunch, PunchConf
 use kad_net::wire::nat::NatRequest;
 
 use super::agent::Requester;
-use super::meet::ConnectStep;
-use super::words::Packet;
+use super::connect::ConnectStep;
+use super::packet::Packet;
 use super::{SCOPE, World};
 
 /// A circuit that is not needed any more is closed when its streams have ended.

@@ -6,7 +6,7 @@ use kad_net::nat::agent::{Event, NoAnswer};
 use kad_net::nat::model::PORT;
 use kad_net::wire::nat::NatResponse;
 
-use super::words::Packet;
+use super::packet::Packet;
 use crate::nat::{host, number};
 use crate::world::calls::{Call, CallId};
 use crate::world::{Handler, NO_NODE, SimEvent, World};

@@ -17,7 +17,7 @@ use kad_net::wire::nat::{NatRequest, NatResponse};
 
 use super::World;
 use super::agent::Requester;
-use super::words::{Flight, Packet};
+use super::packet::{Flight, Packet};
 use crate::nat::{Meeting, Mode, host};
 use crate::world::SimEvent;
 
