@@ -5,7 +5,7 @@ use core::array;
 
 use crate::Source;
 
-/// The shares of address groups in a limited resource, such as connections, relayed sessions or records.
+/// The shares of address groups in a limited resource, such as connections, circuits or records.
 ///
 /// Groups are compared from wide to narrow: IPv4 /16, /24 and /32, IPv6 /32, /48, /56 and /64. So an attacker with a
 /// whole prefix has the share of one group, and within a group the largest part is evicted first.

@@ -13,7 +13,8 @@
 //!    [`dial_back`]. If the probes arrive, B enters server mode and is dialled directly. Otherwise it stays in client
 //!    mode ([`reachability`], as in AutoNAT).
 //! 3. In client mode, B holds [`reservations`] at up to three relays (RESERVE), and keeps its NAT open for them
-//!    (REFRESH). `kad-node` publishes the relays and addresses in the DHT, as the [peer record](crate::peer_record) of B.
+//!    (REFRESH). `kad-node` publishes the relays and addresses in the DHT, as the [peer record](crate::peer_record) of
+//!    B.
 //!
 //! **A connects**, after it has read the peer record. `peer/connect/` takes these steps:
 //!
@@ -27,9 +28,9 @@
 //!
 //! # Design
 //!
-//! Drivers pass events and the time to [`Agent`](agent::Agent) and [`Punch`](punch::Punch), carry out their actions,
-//! and pass `Timeout` when `poll_timeout` says so. The drivers are `peer/` over QUIC, and the simulator in `tests/sim`
-//! over the NATs of `model` (feature `nat-model`). The same seed and events give the same actions.
+//! Drivers pass events and the time to [`Agent`](agent::Agent) and [`HolePunch`](punch::HolePunch), carry out their
+//! actions, and pass `Timeout` when `poll_timeout` says so. The drivers are `peer/` over QUIC, and the simulator in
+//! `tests/sim` over the NATs of `model` (feature `nat-model`). The same seed and events give the same actions.
 //!
 //! No state machine trusts a single peer, sends more than it has received, or exceeds the limits in `docs/bounds.md`.
 

@@ -3,7 +3,7 @@
 //!
 //! # Terms
 //!
-//! - *Circuit*: a session at a relay, which forwards UDP datagrams between its two ends. To quinn, the other end has a
+//! - *Circuit*: two ends between which a relay forwards UDP datagrams. To quinn, the other end has a
 //!   *virtual address*.
 //! - *Path*: a QUIC connection to a peer, direct or through a circuit. It carries only control messages, and shows that
 //!   packets to its address arrive.
@@ -13,10 +13,10 @@
 //!
 //! # How A reaches B behind a NAT
 //!
-//! 1. B gets no probe from a host that it has not contacted, so it stays in client mode and makes reservations at relays
-//!    (`reachability/service.rs`). Its peer record lists the relays and its candidate addresses.
-//! 2. A starts a search with that record (`connect/search.rs`). It dials the addresses (`connect/direct.rs`), and at the
-//!    same time asks a relay for a circuit, which the relay announces to B (`reachability/circuits.rs`).
+//! 1. B gets no probe from a host that it has not contacted, so it stays in client mode and makes reservations at
+//!    relays (`reachability/service.rs`). Its peer record lists the relays and its candidate addresses.
+//! 2. A starts a search with that record (`connect/search.rs`). It dials the addresses (`connect/direct.rs`), and at
+//!    the same time asks a relay for a circuit, which the relay announces to B (`reachability/circuits.rs`).
 //! 3. A makes a QUIC handshake with B through the circuit. The result is the first path (`connect/relayed.rs`).
 //! 4. A requests the application connection on that path (`session.rs`), and B passes it to its listener.
 //! 5. Both exchange candidate addresses on the path (`connect/candidates.rs`). The relay then signals both to send
@@ -32,8 +32,8 @@
 //!      └─► reachability ┘
 //! ```
 //!
-//! All packets share the UDP port of the DHT transport, where `sideband` separates them. The transport knows this module
-//! only as an [`Extension`].
+//! All packets share the UDP port of the DHT transport, where `sideband` separates them. The transport knows this
+//! module only as an [`Extension`].
 
 mod congestion;
 pub(crate) mod connect;
@@ -125,7 +125,7 @@ impl PeerNetwork {
             connector: Connector::new(&config),
             endpoints: Mutex::new(vec![server.clone(), relayed]),
         });
-        // Each transport has hooks of its own.
+        // Each transport has an extension of its own.
         let _ = extension.network.set(Arc::downgrade(&network));
         tokio::spawn(accept::listen(transport.clone(), server, alive.clone()));
         let service = Service::new(network.clone(), config, keypair, bound, requests, closed_circuits);

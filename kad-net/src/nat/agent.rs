@@ -58,8 +58,8 @@ pub struct Connection {
 pub enum Event {
     /// The addresses from the operating system and the router.
     LocalNetwork(LocalNetwork),
-    /// All open connections, one for each peer. Due once per second while [`Agent::queries_peers`], and after a new dial while
-    /// [`Agent::needs_servers`].
+    /// All open connections, one for each peer. Due once per second while [`Agent::queries_peers`], and after a new
+    /// dial while [`Agent::needs_servers`].
     Connections {
         /// The connections, in the order in which equal peers are asked.
         open: Vec<Connection>,
@@ -128,8 +128,8 @@ pub enum Action {
         /// The request.
         request: NatRequest,
     },
-    /// Send RESERVE over a connection in the address family of `address`, and dial `address` if there is none. The connection
-    /// stays open while [`Agent::has_reservation_at`]. [`Event::Answered`] is due.
+    /// Send RESERVE over a connection in the address family of `address`, and dial `address` if there is none. The
+    /// connection stays open while [`Agent::has_reservation_at`]. [`Event::Answered`] is due.
     Reserve {
         /// The relay.
         relay: NodeId,

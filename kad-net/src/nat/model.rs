@@ -89,7 +89,7 @@ impl Kind {
         }
     }
 
-    /// The class that observations yield.
+    /// The mapping behaviour that observations yield.
     #[must_use]
     pub const fn nat_mapping(self) -> NatMapping {
         match self.mapping() {

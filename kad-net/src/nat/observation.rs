@@ -40,7 +40,7 @@ pub enum NatMapping {
     EndpointDependent,
 }
 
-/// The candidates or the NAT class of an address family have changed.
+/// The candidates or the NAT mapping of an address family have changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Change {
     pub(super) family: Family,
@@ -180,7 +180,7 @@ impl Tally {
         let ports: BTreeSet<u16> = self.votes.iter().map(|vote| vote.observed.port()).collect();
         let mapping = match self.votes.len() {
             ..VOTES_TO_CLASSIFY => NatMapping::Unknown,
-            // One lying observer in four does not change the class.
+            // One lying observer in four does not change the result.
             all if 4 * most >= 3 * all => NatMapping::EndpointIndependent,
             all if ports.len() == all => NatMapping::EndpointDependent,
             _ => NatMapping::Unknown,

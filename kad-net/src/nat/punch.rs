@@ -1,9 +1,9 @@
 //! Hole punching between two peers that are connected through a relay (DCUtR).
 //!
 //! ```text
-//!   Waiting ─ SYNC ─► Armed ─ wait is over ─► Punching ─ Connected ─► Direct ─ closed ─┐
+//!   Waiting ─ SYNC ─► Armed ─ wait ends ──► Punching ─ Connected ─► Direct ─ closed ─┐
 //!      ▲                                       │                                     │
-//!      └── the asking side, after 35 s ────── Silent ◄── nothing in 2.5 s ───────────┘
+//!      └── the initiator, after 35 s ──────── Silent ◄── nothing in 2.5 s ───────────┘
 //! ```
 //!
 //! Both peers send small packets at the same time, so that each opens its own NAT before the other's packet arrives.
@@ -45,13 +45,13 @@ pub const MAX_ROUNDS: u32 = 3;
 /// Time between the last packet of a round and the next round. Linux forgets an unanswered UDP flow after 30 s.
 const ROUND_GAP: Duration = Duration::from_secs(35);
 
-/// How much earlier the side that does not ask may start again, as both sides stop at slightly different times.
+/// How much earlier the responder may start again, as both sides stop at slightly different times.
 const GAP_TOLERANCE: Duration = Duration::from_secs(2);
 
 /// Pause after [`MAX_ROUNDS`] failed rounds.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(600);
 
-/// How long the asking side waits for the coordinator.
+/// How long the initiator waits for the coordinator.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Retry interval while the coordinator is busy. Nothing was sent, so [`ROUND_GAP`] does not apply.
@@ -77,11 +77,11 @@ pub struct PunchConfig {
     pub peer: NodeId,
     /// Whether this node asks the coordinator for rounds. The initiator of the connection does.
     pub is_initiator: bool,
-    /// The class of this node's NAT.
+    /// The mapping behaviour of this node's NAT.
     pub own_mapping: NatMapping,
-    /// The class of the peer's NAT, as the peer reports it.
+    /// The mapping behaviour of the peer's NAT, as the peer reports it.
     pub peer_mapping: NatMapping,
-    /// Addresses to punch ([`Meeting::targets`](super::candidates::Meeting::targets)), of which the first
+    /// Addresses to punch ([`PeerPair::targets`](super::candidates::PeerPair::targets)), of which the first
     /// [`MAX_TARGETS`] are used.
     pub targets: Vec<SocketAddr>,
 }
@@ -100,7 +100,7 @@ pub enum PunchImpossible {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Waits for SYNC. Only the asking side has a timeout.
+    /// Waits for SYNC. Only the initiator has a timeout.
     Waiting {
         until: Option<Instant>,
     },
@@ -131,7 +131,7 @@ pub struct HolePunch {
 }
 
 impl HolePunch {
-    /// The asking side must have requested the first round already.
+    /// The initiator must have requested the first round already.
     ///
     /// # Errors
     /// If hole punching cannot succeed, so that only the relay remains.
@@ -214,7 +214,7 @@ impl HolePunch {
     fn on_sync(&mut self, now: Instant, wait: Duration) {
         let ready = match self.state {
             State::Waiting { .. } => true,
-            // The asking side leaves this state before it asks.
+            // The initiator leaves this state before it asks.
             State::Silent { until } => !self.config.is_initiator && now + GAP_TOLERANCE >= until,
             State::Armed { .. } | State::Punching(_) | State::Direct(_) => false,
         };

@@ -5,8 +5,8 @@
 //! port (RFC 4787, section 5), and an address that only they can reach is useless to others.
 //!
 //! - **Reachable**: three probes from different subnets, through helpers in at least two. The node becomes a server
-//!   after [`ReachabilityConfig::server_delay`]. An unsolicited connection counts like a probe. If all servers are in one or
-//!   two subnets, hosts are counted instead (`grouping.rs`).
+//!   after [`ReachabilityConfig::server_delay`]. An unsolicited connection counts like a probe. If all servers are in
+//!   one or two subnets, hosts are counted instead (`grouping.rs`).
 //! - **Unreachable**: three consecutive checks without a probe, through helpers in at least two subnets. So no single
 //!   helper can decide the result, either way.
 //! - **Inconclusive**: a probe from a contacted host, or a refusal. Another helper is asked soon.

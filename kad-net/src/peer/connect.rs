@@ -14,8 +14,8 @@
 //!
 //! Peer records and relays can name addresses of third parties, so dials and hole-punching attempts to each host are
 //! limited. Only the host at which the relay sees the peer is punched. Private addresses are dialled only if a third
-//! party confirms that the peer is in the local network ([`AddressHints`]), and punched only if a relay sees both ends at
-//! one host.
+//! party confirms that the peer is in the local network ([`AddressHints`]), and punched only if a relay sees both ends
+//! at one host.
 
 mod candidates;
 

@@ -6,8 +6,8 @@
 //!                                      └──► NetworkReport ──► the peer record
 //! ```
 //!
-//! One task, the `service`, drives the [`Agent`](crate::nat::agent::Agent), which makes all decisions. [`Reach`] is the
-//! handle of that task.
+//! One task, the `service`, drives the [`Agent`](crate::nat::agent::Agent), which makes all decisions.
+//! [`ReachabilityHandle`] is the handle of that task.
 
 pub(crate) mod circuits;
 mod client;
@@ -75,8 +75,8 @@ impl ReachabilityHandle {
         });
     }
 
-    /// Makes this node the first of its network, as [`NatConfig::is_first_node`] does at the start: it is a server until
-    /// checks show that it is unreachable, or its network changes. Has no effect with a fixed mode.
+    /// Makes this node the first of its network, as [`NatConfig::is_first_node`] does at the start: it is a server
+    /// until checks show that it is unreachable, or its network changes. Has no effect with a fixed mode.
     pub fn assume_reachable(&self) {
         self.is_first_node.store(true, Ordering::Relaxed);
         self.wakeup.notify_one();
@@ -103,7 +103,7 @@ impl ReachabilityHandle {
 
 impl std::fmt::Debug for ReachabilityHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Reach")
+        f.debug_struct("ReachabilityHandle")
             .field("network_report", &*self.network_report.borrow())
             .finish_non_exhaustive()
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// Counters of all sockets of a transport, and the switch that silences them.
+/// Counters of all sockets of a transport, and the switch that drops all their datagrams.
 #[derive(Debug, Default)]
 pub(crate) struct SocketCounters {
     is_blackholed: AtomicBool,
@@ -16,7 +16,7 @@ pub(crate) struct SocketCounters {
 /// What happened to a datagram.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Count {
-    /// Dropped by a silenced transport.
+    /// Dropped by a blackholed transport.
     Blackholed,
     /// The operating system reported an error.
     Error,
@@ -99,7 +99,7 @@ pub struct SocketStats {
     pub received: u64,
     /// Bytes received, without UDP and IP headers.
     pub received_bytes: u64,
-    /// Datagrams that a silenced transport dropped, in both directions.
+    /// Datagrams that a blackholed transport dropped, in both directions.
     pub blackholed: u64,
     /// Errors of the operating system that were ignored.
     pub errors: u64,

@@ -23,7 +23,7 @@ pub(crate) struct InboundConnection {
     pub(crate) is_unsolicited: bool,
 }
 
-/// Hooks of the DHT transport. It calls them on its own tasks, so they must return at once.
+/// Callbacks of the DHT transport. It calls them on its own tasks, so they must return at once.
 pub(crate) trait Extension: Send + Sync + 'static {
     /// The transport has opened a socket. Both arguments send from it, and only the transport keeps it open.
     fn socket_opened(&self, _send_now: &Arc<SendNow>, _quic: &Arc<dyn AsyncUdpSocket>) {}

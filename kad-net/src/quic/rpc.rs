@@ -63,7 +63,8 @@ pub(crate) async fn request(
     request_with_progress(state, pooled, kind, frame, &|_| ()).await
 }
 
-/// [`ask`] with the progress reports of [`Transport::request_with_progress`](crate::Transport::request_with_progress).
+/// [`request`] with the progress reports of
+/// [`Transport::request_with_progress`](crate::Transport::request_with_progress).
 pub(super) async fn request_with_progress(
     state: &TransportState,
     pooled: &ConnectionGuard,

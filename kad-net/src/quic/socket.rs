@@ -230,5 +230,5 @@ const RECEIVE_BUFFER: usize = 1024 * 1024;
 /// Requested send buffer in bytes: eight of the largest frames.
 const SEND_BUFFER: usize = 640 * 1024;
 
-/// Batches that a silenced socket drops before it yields; each is at most 32 reads.
+/// Batches that a blackholed socket drops before it yields; each is at most 32 reads.
 const DISCARDS_PER_POLL: usize = 8;

@@ -68,12 +68,12 @@ pub enum NatRequest {
     Refresh,
     /// Gives up a reservation.
     Release,
-    /// Opens a relayed circuit with a peer that has a reservation here.
+    /// Opens a circuit with a peer that has a reservation here.
     Open {
         /// The peer.
         to: NodeId,
     },
-    /// Announces a relayed circuit to the node with the reservation.
+    /// Announces a circuit to the node with the reservation.
     Incoming {
         /// The circuit.
         circuit: CircuitId,
@@ -174,7 +174,7 @@ pub const LONGEST_WAIT: Duration = Duration::from_millis(65_535);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CircuitId(pub u64);
 
-/// Limits of one relayed circuit.
+/// Limits of one circuit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct CircuitLimits {
     /// Bytes in each direction.

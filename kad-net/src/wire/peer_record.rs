@@ -1,7 +1,7 @@
-//! The peer record: the candidate addresses of a node, its NAT class and its relays.
+//! The peer record: the candidate addresses of a node, the mapping behaviour of its NAT and its relays.
 //!
 //! ```text
-//!   "kad-card"  version:1  flags:1  class:1  candidates…  relays…  extensions…
+//!   "kad-card"  version:1  flags:1  mapping:1  candidates…  relays…  extensions…
 //! ```
 //!
 //! These bytes are the value of a mutable record under the node's own id, whose signature prevents other nodes from
@@ -26,7 +26,7 @@ const MARKER: &[u8; 8] = b"kad-card";
 /// The node is in server mode and may enter routing tables.
 const FLAG_SERVER: u8 = 1;
 
-/// NAT classes by their number on the wire. Other numbers mean an unknown class.
+/// Mapping behaviours by their number on the wire. Other numbers mean an unknown one.
 const MAPPINGS: [NatMapping; 3] = [
     NatMapping::Unknown,
     NatMapping::EndpointIndependent,
@@ -134,7 +134,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
     }
 }
 
-/// Writes a NAT class and at most [`MAX_CANDIDATES`] candidates, without relayed ones.
+/// Writes a mapping behaviour and at most [`MAX_CANDIDATES`] candidates, without relayed ones.
 pub(super) fn write_candidates(
     body: &mut BodyWriter,
     mapping: NatMapping,

@@ -103,7 +103,7 @@ async fn addresses_are_raced() {
 #[tokio::test]
 async fn a_blackholed_node_sends_no_datagram_any_more() {
     let (a, b) = (node(1), echo(2));
-    // A proxy in between, which sees every datagram of the silenced node.
+    // A proxy in between, which sees every datagram of the blackholed node.
     let proxy = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let to = kad_core::Contact::new(b.local().id, proxy.local_addr().unwrap().into());
     let (a_socket, b_socket) = (a.local().address.sockets()[0], b.local().address.sockets()[0]);

@@ -135,7 +135,7 @@ fn notify_closed(relay: &mut Relay, except: Option<NodeId>, out: &mut Vec<Action
         reason,
     } in relay.take_closed()
     {
-        tracing::debug!(?circuit, ?reason, "a relayed circuit is closed");
+        tracing::debug!(?circuit, ?reason, "a circuit is closed");
         for peer in peers.into_iter().filter(|peer| Some(*peer) != except) {
             let request = NatRequest::Close { circuit };
             out.push(Action::Request { peer, request });

@@ -1,11 +1,11 @@
-//! Inputs and outputs of [`Punch`].
+//! Inputs and outputs of [`HolePunch`].
 
 use std::net::SocketAddr;
 
 use kad_core::Duration;
 
 #[cfg(doc)]
-use super::{DIAL_RTT, Punch};
+use super::{DIAL_RTT, HolePunch};
 
 /// The side that dialled a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub enum Dialler {
     Remote,
 }
 
-/// Inputs of [`Punch`].
+/// Inputs of [`HolePunch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
     /// The coordinator signals both peers to begin.
@@ -45,11 +45,11 @@ pub enum Event {
     },
     /// The addresses of this node changed. The coordinator informs the peer.
     NetworkChanged,
-    /// The time returned by [`Punch::poll_timeout`] has come.
+    /// The time returned by [`HolePunch::poll_timeout`] has come.
     Timeout,
 }
 
-/// Outputs of [`Punch`].
+/// Outputs of [`HolePunch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// Ask the coordinator for a round.

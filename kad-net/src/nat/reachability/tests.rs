@@ -401,7 +401,7 @@ fn fixed_modes_and_the_first_node_need_no_proof() {
     assert_eq!(
         first.machine.mode(),
         Mode::Server,
-        "the presumption is not disproved"
+        "the assumption is not disproved"
     );
     for n in 0..4 {
         first.add_helper(id(n), [20, n as u8, 0, 1].into());

@@ -1,4 +1,4 @@
-//! Hole punching beside a relayed path: carries out the actions of [`Punch`].
+//! Hole punching beside a relayed path: carries out the actions of [`HolePunch`].
 
 use std::collections::HashMap;
 

@@ -1,5 +1,5 @@
-//! The circuits of which this node is an end. A circuit is a circuit at a relay, which forwards packets between its two
-//! ends. The relay is trusted only for the addresses that it observes.
+//! The circuits of which this node is an end. The relay forwards packets between the two ends, and is trusted only for
+//! the addresses that it observes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -185,7 +185,8 @@ impl Circuit {
         });
     }
 
-    /// Asks the relay to start a round of hole punching at both ends (SYNC_REQUEST). Returns the delay before the first packet.
+    /// Asks the relay to start a round of hole punching at both ends (SYNC_REQUEST). Returns the delay before the first
+    /// packet.
     ///
     /// # Errors
     /// If the relay refuses.

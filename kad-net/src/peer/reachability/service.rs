@@ -62,8 +62,8 @@ struct Completion {
     peer: NodeId,
     request: NatRequest,
     answer: Result<NatResponse, NoAnswer>,
-    /// The connection to keep if the peer is a relay of this node: that of a granted reservation, or a new one after the
-    /// address of this node has changed.
+    /// The connection to keep if the peer is a relay of this node: that of a granted reservation, or a new one after
+    /// the address of this node has changed.
     pooled: Option<ConnectionGuard>,
 }
 

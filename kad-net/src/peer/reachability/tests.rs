@@ -1,4 +1,5 @@
-//! Whole transports on hosts of the loopback network, each in an address group of its own, and peers that follow a script.
+//! Whole transports on hosts of the loopback network, each in an address group of its own, and peers that follow a
+//! script.
 
 mod abuse;
 mod circuits;

@@ -1,7 +1,7 @@
 //! Application connections: streams and datagrams for one protocol, over any path.
 //!
-//! Each end keeps it in the session with the peer ([`PeerSession`](super::PeerSession)), as long as the application holds
-//! it or one of its streams.
+//! Each end keeps it in the session with the peer ([`PeerSession`](super::PeerSession)), as long as the application
+//! holds it or one of its streams.
 
 pub(crate) mod error;
 pub(crate) mod protocol;

@@ -151,7 +151,8 @@ impl PeerSession {
 }
 
 impl Inner {
-    /// Ends the session if it was unused for `linger`, or brings `next` forward to that time. Returns whether it has ended.
+    /// Ends the session if it was unused for `linger`, or brings `next` forward to that time. Returns whether it has
+    /// ended.
     fn expire(&mut self, now: Instant, linger: Duration, next: &mut Instant) -> bool {
         if self.ended {
             return true;

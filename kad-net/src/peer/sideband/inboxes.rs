@@ -1,7 +1,7 @@
 //! The receive queues of virtual sockets, one for each endpoint.
 //!
-//! A connection id of such an endpoint begins with its 16-bit number, whose first bit is set. The ids of the DHT transport
-//! have that bit clear.
+//! A connection id of such an endpoint begins with its 16-bit number, whose first bit is set. The ids of the DHT
+//! transport have that bit clear.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;

@@ -104,7 +104,7 @@ fn invalid_peer_records_are_refused_with_a_reason() {
 
 #[test]
 fn unknown_fields_of_later_versions_are_skipped() {
-    // With an unknown class, kind of candidate, flag and extension.
+    // With an unknown mapping, kind of candidate, flag and extension.
     let value = b"kad-card\x01\x83\x09\x02\x09\x00\xcb\x00\x71\x07\xfb\xa1\x0f\x03\x00\xcb\x00\x71\x07\xfb\xa1\x0f\x00\
         \x01\x05\x02hi";
     let peer_record = PeerRecord::<SocketAddr>::decode(value, Scope::Global).unwrap();

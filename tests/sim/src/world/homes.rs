@@ -149,7 +149,7 @@ impl World {
             .collect()
     }
 
-    /// The NAT class that a node has detected.
+    /// The NAT mapping behaviour that a node has detected.
     #[must_use]
     pub fn nat_mapping(&self, number: usize) -> NatMapping {
         self.homes

@@ -251,8 +251,8 @@ impl ConnectionState {
         }
     }
 
-    /// Completes the handshake, passes an inbound connection to its listener, and receives the peer's reports of streams
-    /// that it has read. Returns when the connection fails.
+    /// Completes the handshake, passes an inbound connection to its listener, and receives the peer's reports of
+    /// streams that it has read. Returns when the connection fails.
     async fn serve(
         self: &Arc<Self>,
         connecting: Option<quinn::Connecting>,

@@ -89,7 +89,7 @@ impl World {
         self.homes[by as usize].dialled.insert(to);
     }
 
-    /// A node connects to another one, and asks it where it is seen before it sends anything else.
+    /// Opens a connection without a request, so that the agent can ask the peer for the observed address.
     pub(in crate::world) fn dial(&mut self, by: u32, to: u32) {
         if self.leaves(by, to, PORT).is_some() {
             self.traffic.dials += 1;
@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    /// Sends a request to a peer, at the port from which it was last heard.
+    /// Sends a request to a peer, at the source port of its latest packet.
     pub(super) fn request(&mut self, by: u32, peer: NodeId, request: NatRequest, requester: Requester) {
         let timeout = match request {
             NatRequest::Check { .. } | NatRequest::Reserve => LONG_REQUEST_TIMEOUT,

@@ -1,9 +1,9 @@
 //! Connection attempts: direct if the target is reachable, otherwise through a relay with hole punching in parallel.
 //!
 //! ```text
-//! dialler ─OPEN──► relay ──► both have a circuit ──► a handshake and the first request through it ──► CANDIDATES known
-//!                                                                                                     │
-//!                  both ◄──SYNC── relay ◄──SYNC_REQUEST── dialler ◄────── a state machine at each end ◄─────────┘
+//! dialler ─OPEN─► relay ─► both have a circuit ─► a handshake and the first request through it ─► CANDIDATES known
+//!                                                                                                    │
+//!           both ◄─SYNC─ relay ◄─SYNC_REQUEST─ dialler ◄────── a state machine at each end ◄─────────┘
 //! ```
 
 use std::net::{IpAddr, SocketAddr};
@@ -24,10 +24,10 @@ use crate::world::SimEvent;
 /// The head start of a direct dial before relays are tried as well.
 const DIRECT_HEAD_START: Duration = Duration::from_millis(500);
 
-/// The first time that a datagram of a handshake waits for an answer; then twice as long, and so on.
+/// Delay before a datagram of a handshake is sent again; it doubles each time.
 const RESEND_DELAY: Duration = Duration::from_millis(300);
 
-/// The longest of these.
+/// The delay at which retransmissions end.
 const RESEND_DELAY_LIMIT: Duration = Duration::from_secs(5);
 
 /// Application traffic on a relayed path: 32 datagrams, 100 ms apart.
@@ -261,7 +261,7 @@ impl World {
         }
     }
 
-    /// One end sends something to the other through the relay.
+    /// Sends a datagram to the other end through the relay.
     fn send_flight(&mut self, from: u32, meeting: u32, flight: Flight) {
         let Some((relay, circuit)) = self.connect_states[meeting as usize].circuit else {
             return;
@@ -304,7 +304,7 @@ impl World {
         }
     }
 
-    /// How long it takes through a relay from one end to the other and back.
+    /// Records the round-trip time between the two ends through a relay.
     fn record_round_trip(&mut self, meeting: u32, relay: u32) {
         let [from, to] = self.ends(meeting);
         let address = |number: u32| self.nodes[number as usize].address;
@@ -313,7 +313,7 @@ impl World {
         self.meetings[meeting as usize].round_trip = 2 * one_way;
     }
 
-    /// Something came through the relay.
+    /// Handles a datagram that came through the relay.
     fn on_flight(&mut self, node: u32, meeting: u32, flight: Flight) {
         let stage = self.connect_states[meeting as usize].stage;
         match flight {

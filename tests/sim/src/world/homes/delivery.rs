@@ -33,8 +33,8 @@ impl World {
         self.homes[to as usize].nat.receive(self.now, source, port)
     }
 
-    /// The port at which a node is to be found by another: over a connection that from which it was last heard, else
-    /// the one that its address has.
+    /// The port at which `by` reaches `to`: on an open connection the source port of its latest packet, otherwise the
+    /// port of its address.
     pub(in crate::world) fn port_of(&self, to: u32, by: u32, connected: bool) -> u16 {
         if !connected || self.homes.is_empty() {
             return PORT;
@@ -46,7 +46,7 @@ impl World {
             .unwrap_or(PORT)
     }
 
-    /// A request has arrived at a NAT: whether it gets in, and if it was the first of a connection, what that proves.
+    /// Whether a request passes the receiver's NAT. The first one of a connection is reported to the agent.
     pub(in crate::world) fn admits(&mut self, call: CallId) -> bool {
         if self.homes.is_empty() {
             return true;
@@ -61,7 +61,7 @@ impl World {
         is_admitted
     }
 
-    /// An answer has arrived: whether it gets in, and if it was the first of a connection, that this one was dialled.
+    /// Whether an answer passes the receiver's NAT. The first one of a connection marks the peer as dialled.
     pub(in crate::world) fn admits_answer(&mut self, call: &Call) -> bool {
         if self.homes.is_empty() {
             return true;

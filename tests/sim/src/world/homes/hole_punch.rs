@@ -19,7 +19,7 @@ const DRAIN_DELAY: Duration = Duration::from_secs(1);
 /// One end's attempt to get a direct path.
 pub(super) struct PunchAttempt {
     machine: HolePunch,
-    /// Where it sends first packets of a handshake to.
+    /// Whether its handshake is in progress.
     pub(super) dialling: bool,
 }
 
@@ -37,7 +37,7 @@ impl World {
         let verified = home.agent.reachable().map(of(CandidateKind::Verified));
         let mapped = home.agent.mapped().iter().copied();
         let mapped = mapped.map(of(CandidateKind::Mapped));
-        // Also where only the relay has seen it: that is its host at least, whatever the port.
+        // The address that the relay observed has the right host, whatever the port.
         let observed = home.agent.observed().into_iter().chain([own]);
         verified
             .chain(mapped)

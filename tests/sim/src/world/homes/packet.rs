@@ -45,7 +45,7 @@ pub(in crate::world) enum Flight {
 }
 
 impl Packet {
-    /// A number for each kind.
+    /// The number of its kind, for the trace hash.
     pub(in crate::world) const fn number(&self) -> u64 {
         match self {
             Self::Request { .. } => 100,
