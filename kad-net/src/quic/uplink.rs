@@ -515,10 +515,10 @@ mod tests {
                     acks.push_back((free + round_trip, now, wait));
                 }
             }
-            let Some((address, _, wait)) = acks.pop_front() else {
+            let Some((due, _, wait)) = acks.pop_front() else {
                 break;
             };
-            now = now.max(address);
+            now = now.max(due);
             window.on_ack(origin + now, PACKET, wait, round_trip + takes);
             if now > WARM {
                 delivered += PACKET;

@@ -180,8 +180,7 @@ impl Agent {
         let held = self.reservations.held();
         held.filter_map(|relay| {
             let (address, other_address) = self.reservations.address(relay)?;
-            let other_address =
-                other_address.filter(|other_address| !self.has_route(Family::of(other_address.ip())));
+            let other_address = other_address.filter(|other| !self.has_route(Family::of(other.ip())));
             Some((relay, address, other_address))
         })
     }

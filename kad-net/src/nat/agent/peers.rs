@@ -227,15 +227,13 @@ impl Agent {
         let Connection {
             peer, address, rtt, ..
         } = *connection;
-        let other_address = other_address.filter(|other_address| {
-            Family::of(other_address.ip()) != Family::of(address.ip()) && self.scope().admits(*other_address)
+        let other_address = other_address.filter(|other| {
+            Family::of(other.ip()) != Family::of(address.ip()) && self.scope().admits(*other)
         });
         out.extend(other_address.map(|address| Action::Claimed { peer, address }));
         if relays {
             let (address, other_address) = match other_address {
-                Some(other_address) if self.lacks_relay(now, Family::of(other_address.ip())) => {
-                    (other_address, Some(address))
-                }
+                Some(other) if self.lacks_relay(now, Family::of(other.ip())) => (other, Some(address)),
                 _ => (address, other_address),
             };
             self.reservations.add_relay(peer, address, other_address, rtt);
