@@ -31,8 +31,8 @@ impl Family {
     }
 }
 
-/// The same address, with an IPv4-mapped IPv6 address as IPv4.
-pub(super) const fn canonical(address: SocketAddr) -> SocketAddr {
+/// The form in which socket addresses are compared, dialled and sent to others: IPv4-mapped IPv6 addresses as IPv4.
+pub(crate) const fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use kad_core::{Address, AddressGroups, MAX_HOSTS};
 
 use crate::nat::prefix::Family;
+pub(crate) use crate::nat::prefix::canonical;
 use crate::transport::WireAddress;
 use crate::wire::body::{BodyReader, BodyWriter};
 use crate::wire::{DecodeError, EncodeAddress, EncodeError, Scope, read_sockets, write_sockets};
@@ -136,11 +137,6 @@ impl FromStr for QuicAddress {
         }
         Self::new(&sockets).ok_or(ParseQuicAddressError)
     }
-}
-
-/// The form in which socket addresses are compared, dialled and sent to others.
-pub(crate) fn canonical(socket: SocketAddr) -> SocketAddr {
-    SocketAddr::new(socket.ip().to_canonical(), socket.port())
 }
 
 /// The /64 of virtual addresses: unique local (RFC 4193) and randomly generated, so that it is in no network.
