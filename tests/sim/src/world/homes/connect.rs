@@ -232,11 +232,11 @@ impl World {
             Ok(NatResponse::Opened {
                 circuit,
                 peer_host,
-                observed: source,
+                observed,
                 ..
             }) if is_opening => {
                 let state = &mut self.connect_states[meeting as usize];
-                state.observed[0] = Some((peer_host, source));
+                state.observed[0] = Some((peer_host, observed));
                 (state.stage, state.circuit) = (Stage::Handshaking, Some((relay, circuit)));
                 self.record_round_trip(meeting, relay);
                 self.send_flight(node, meeting, Flight::Initial);
