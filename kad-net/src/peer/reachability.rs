@@ -75,8 +75,9 @@ impl ReachabilityHandle {
         });
     }
 
-    /// Makes this node the first of its network, as [`NatConfig::is_first_node`] does at the start: it is a server
-    /// until checks show that it is unreachable, or its network changes. Has no effect with a fixed mode.
+    /// Makes this node the first of its network, as [`is_first_node`](crate::nat::NatConfig::is_first_node) does at the
+    /// start: it is a server until checks show that it is unreachable, or its network changes. Has no effect with a
+    /// fixed mode.
     pub fn assume_reachable(&self) {
         self.is_first_node.store(true, Ordering::Relaxed);
         self.wakeup.notify_one();

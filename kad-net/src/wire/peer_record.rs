@@ -96,7 +96,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
     }
 
     /// Decodes the value of a record. Addresses outside of the scope and candidates of unknown kinds are dropped.
-    /// Private addresses of the kind [`Lan`](CandidateKind::Lan) stay; [`Meeting`](crate::nat::candidates::Meeting)
+    /// Private addresses of the kind [`Lan`](CandidateKind::Lan) stay; [`PeerPair`](crate::nat::candidates::PeerPair)
     /// decides about them.
     ///
     /// # Errors
