@@ -3,7 +3,7 @@
 //!
 //! # Terms
 //!
-//! - *Circuit*: a session at a relay, which forwards UDP datagrams between its two ends. To quinn, the other end has a
+//! - *Circuit*: two ends between which a relay forwards UDP datagrams. To quinn, the other end has a
 //!   *virtual address*.
 //! - *Path*: a QUIC connection to a peer, direct or through a circuit. It carries only control messages, and shows that
 //!   packets to its address arrive.
@@ -13,10 +13,10 @@
 //!
 //! # How A reaches B behind a NAT
 //!
-//! 1. B gets no probe from a host that it has not contacted, so it stays in client mode and makes reservations at relays
-//!    (`reachability/service.rs`). Its peer record lists the relays and its candidate addresses.
-//! 2. A starts a search with that record (`connect/search.rs`). It dials the addresses (`connect/direct.rs`), and at the
-//!    same time asks a relay for a circuit, which the relay announces to B (`reachability/circuits.rs`).
+//! 1. B gets no probe from a host that it has not contacted, so it stays in client mode and makes reservations at
+//!    relays (`reachability/service.rs`). Its peer record lists the relays and its candidate addresses.
+//! 2. A starts a search with that record (`connect/search.rs`). It dials the addresses (`connect/direct.rs`), and at
+//!    the same time asks a relay for a circuit, which the relay announces to B (`reachability/circuits.rs`).
 //! 3. A makes a QUIC handshake with B through the circuit. The result is the first path (`connect/relayed.rs`).
 //! 4. A requests the application connection on that path (`session.rs`), and B passes it to its listener.
 //! 5. Both exchange candidate addresses on the path (`connect/candidates.rs`). The relay then signals both to send
@@ -32,8 +32,8 @@
 //!      └─► reachability ┘
 //! ```
 //!
-//! All packets share the UDP port of the DHT transport, where `sideband` separates them. The transport knows this module
-//! only as an [`Extension`].
+//! All packets share the UDP port of the DHT transport, where `sideband` separates them. The transport knows this
+//! module only as an [`Extension`].
 
 mod congestion;
 pub(crate) mod connect;
@@ -57,14 +57,15 @@ use tokio::time::Sleep;
 
 use self::connect::Connector;
 
+use self::reachability::ReachabilityHandle;
 use self::reachability::circuits::CircuitTable;
 use self::reachability::service::Service;
-use self::reachability::{NatConfig, ReachabilityHandle};
 use self::session::SessionTable;
 use self::session::header::ConnectionId;
 use self::sideband::Sideband;
 use self::virtual_socket::EndpointFactory;
 use crate::mutex::Mutex;
+use crate::nat::NatConfig;
 use crate::nat::relay::RelayStats;
 use crate::quic::address::is_virtual;
 use crate::quic::clock::Clock;
@@ -84,7 +85,7 @@ pub(crate) struct PeerNetwork {
     pub(crate) transport: Arc<TransportState>,
     path_config: ClientConfig,
     pub(crate) sideband: Arc<Sideband>,
-    pub(crate) reach: ReachabilityHandle,
+    pub(crate) reachability: ReachabilityHandle,
     circuits: CircuitTable,
     pub(crate) sessions: Arc<SessionTable>,
     pub(crate) connector: Connector,
@@ -98,7 +99,7 @@ impl PeerNetwork {
     /// Starts the tasks for connections by id. `bound` are the local addresses of the sockets.
     pub(crate) fn start(
         transport: &Arc<TransportState>,
-        hooks: &PeerExtension,
+        extension: &PeerExtension,
         config: NatConfig,
         keypair: &Keypair,
         bound: Vec<SocketAddr>,
@@ -106,34 +107,29 @@ impl PeerNetwork {
         alive: &TaskToken,
     ) -> io::Result<Arc<Self>> {
         let path_config = endpoint::path_client_config(&transport.setup);
-        let factory = EndpointFactory::new(&transport.setup, path_config.clone(), hooks.sideband.clone());
+        let factory = EndpointFactory::new(&transport.setup, path_config.clone(), extension.sideband.clone());
         let server = factory.server(endpoint::server_config(&transport.setup))?;
         let relayed = factory.relayed()?;
         let (circuits, closed_circuits) = CircuitTable::new();
+        let mode = config
+            .reachability
+            .initial_mode(config.scope, config.is_first_node);
         let network = Arc::new_cyclic(|network| Self {
             sessions: SessionTable::new(transport, factory, connect::candidates_handler(network.clone())),
             inbound_paths: FairSemaphore::new(transport.limits.connections),
             transport: transport.clone(),
             path_config,
-            sideband: hooks.sideband.clone(),
-            reach: ReachabilityHandle::new(config.first_mode()),
+            sideband: extension.sideband.clone(),
+            reachability: ReachabilityHandle::new(mode),
             circuits,
             connector: Connector::new(&config),
             endpoints: Mutex::new(vec![server.clone(), relayed]),
         });
-        // Each transport has hooks of its own.
-        let _ = hooks.network.set(Arc::downgrade(&network));
+        // Each transport has an extension of its own.
+        let _ = extension.network.set(Arc::downgrade(&network));
         tokio::spawn(accept::listen(transport.clone(), server, alive.clone()));
-        let service = Service::new(
-            network.clone(),
-            config,
-            keypair,
-            bound,
-            requests,
-            closed_circuits,
-            alive.clone(),
-        );
-        tokio::spawn(service.run());
+        let service = Service::new(network.clone(), config, keypair, bound, requests, closed_circuits);
+        transport.tasks.spawn(service.run());
         Ok(network)
     }
 
@@ -227,12 +223,10 @@ impl Extension for PeerExtension {
         } = inbound;
         let id = tls::server_name(&connection).and_then(|name| ConnectionId::from_name(&name));
         if let Some(id) = id {
-            if let Some(alive) = network.transport.tasks.token() {
-                tokio::spawn(async move {
-                    session::accept::accept_connection(&network, connection, peer, id).await;
-                    drop(alive);
-                });
-            }
+            let transport = network.transport.clone();
+            transport
+                .tasks
+                .spawn(session::accept::accept_connection(network, connection, peer, id));
             return None;
         }
         if !is_virtual(from.ip()) {
@@ -255,13 +249,13 @@ impl Extension for PeerExtension {
 
     fn dialled(&self, host: IpAddr) {
         if let Some(network) = self.network() {
-            network.reach.on_dialled(host, network.connector.scope());
+            network.reachability.on_dialled(host, network.connector.scope());
         }
     }
 
     fn disconnected(&self) {
         if let Some(network) = self.network() {
-            network.reach.on_disconnected();
+            network.reachability.on_disconnected();
         }
     }
 }

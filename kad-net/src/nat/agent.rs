@@ -2,7 +2,7 @@
 //! at relays if they cannot.
 //!
 //! ```text
-//!   peers ─► HELLO ─► observation ─► reachability ─► mode ─► reservations ─► RESERVE, KEEP
+//!   peers ─► HELLO ─► observation ─► reachability ─► mode ─► reservations ─► RESERVE, REFRESH
 //!                                         │
 //!                                         └─► CHECK          dial_back ◄── CHECK, DIAL_BACK of other nodes
 //! ```
@@ -24,31 +24,15 @@ use kad_core::{Duration, Instant, NodeId};
 pub use self::addresses::LocalNetwork;
 use self::peers::AskedPeer;
 use self::relays::Refresh;
+use super::NatConfig;
 use super::coordinator::Coordinator;
 use super::dial_back::{DialBack, Probe};
 use super::observation::{Family, Observations};
-use super::reachability::{CheckRequest, Mode, ModePolicy, ProbeProgress, Reachability, ReachabilityConfig};
+use super::reachability::{CheckRequest, Mode, ModePolicy, ProbeProgress, Reachability};
 use super::relay::Relay;
 use super::reservations::Reservations;
 use crate::wire::Scope;
-use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
-
-/// The configuration of an [`Agent`].
-#[derive(Debug, Clone)]
-pub struct AgentConfig {
-    /// Whether only global addresses are used, or private ones too.
-    pub scope: Scope,
-    /// The checks, and the choice between server and client mode.
-    pub reachability: ReachabilityConfig,
-    /// Whether this is the first node of a network, which starts in server mode.
-    pub is_first_node: bool,
-    /// Whether the node makes no checks and no reservations, as a short-lived client.
-    pub is_passive: bool,
-    /// Interval of keep-alives for NAT mappings and reservations.
-    pub refresh_interval: Duration,
-    /// Time without traffic after which connections close.
-    pub idle_timeout: Duration,
-}
+use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 
 /// An open connection to an authenticated peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,7 +42,7 @@ pub struct Connection {
     /// Differs from those of earlier connections to the peer.
     pub id: u64,
     /// Its validated address.
-    pub at: SocketAddr,
+    pub address: SocketAddr,
     /// Whether this node dialled it.
     pub dialled: bool,
     /// The round-trip time.
@@ -74,8 +58,8 @@ pub struct Connection {
 pub enum Event {
     /// The addresses from the operating system and the router.
     LocalNetwork(LocalNetwork),
-    /// All open connections, one for each peer. Due once per second while [`Agent::queries_peers`], and after a new dial while
-    /// [`Agent::needs_servers`].
+    /// All open connections, one for each peer. Due once per second while [`Agent::queries_peers`], and after a new
+    /// dial while [`Agent::needs_servers`].
     Connections {
         /// The connections, in the order in which equal peers are asked.
         open: Vec<Connection>,
@@ -96,7 +80,7 @@ pub enum Event {
         /// The relay.
         relay: NodeId,
     },
-    /// The connection of a peer with a reservation or session here is closed, and there is no other one.
+    /// The connection of a peer with a reservation or circuit here is closed, and there is no other one.
     ClientGone {
         /// The peer.
         peer: NodeId,
@@ -144,13 +128,13 @@ pub enum Action {
         /// The request.
         request: NatRequest,
     },
-    /// Send RESERVE over a connection in the address family of `at`, and dial `at` if there is none. The connection
-    /// stays open while [`Agent::has_reservation_at`]. [`Event::Answered`] is due.
+    /// Send RESERVE over a connection in the address family of `address`, and dial `address` if there is none. The
+    /// connection stays open while [`Agent::has_reservation_at`]. [`Event::Answered`] is due.
     Reserve {
         /// The relay.
         relay: NodeId,
         /// Its address, which may be a claimed one.
-        at: SocketAddr,
+        address: SocketAddr,
     },
     /// Send one probe.
     Probe(Probe),
@@ -159,7 +143,7 @@ pub enum Action {
         /// The server.
         peer: NodeId,
         /// The claimed address.
-        at: SocketAddr,
+        address: SocketAddr,
     },
     /// The connection to this relay is unresponsive: use it for nothing else.
     Discard {
@@ -201,7 +185,9 @@ pub const fn delegated(target: &Result<NatResponse, NoAnswer>) -> NatResponse {
 /// The NAT agent of a node.
 #[derive(Debug)]
 pub struct Agent {
-    config: AgentConfig,
+    config: NatConfig,
+    /// Time without traffic after which connections close.
+    idle_timeout: Duration,
     /// Local addresses of the sockets, one for each address family.
     sockets: Vec<SocketAddr>,
     network: LocalNetwork,
@@ -216,16 +202,16 @@ pub struct Agent {
     mapping_until: Instant,
     /// One for each reservation.
     refreshes: BTreeMap<NodeId, Refresh>,
-    /// Round-trip times of peers with a reservation or session here.
+    /// Round-trip times of peers with a reservation or circuit here.
     client_rtts: BTreeMap<NodeId, Duration>,
     coordinator: Coordinator,
 }
 
 impl Agent {
-    /// Begins without peers. `sockets` are the local addresses of the sockets, one for each address family. The seed
-    /// must be secret.
+    /// Begins without peers. `sockets` are the local addresses of the sockets, one for each address family, and
+    /// connections close after `idle_timeout` without traffic. The seed must be secret.
     #[must_use]
-    pub fn new(config: AgentConfig, sockets: Vec<SocketAddr>, seed: &[u8; 32]) -> Self {
+    pub fn new(config: NatConfig, idle_timeout: Duration, sockets: Vec<SocketAddr>, seed: &[u8; 32]) -> Self {
         let scope = config.scope;
         let mut agent = Self {
             observations: Observations::new(scope),
@@ -233,6 +219,7 @@ impl Agent {
             dial_back: DialBack::new(scope, seed),
             reservations: Reservations::new(scope, seed),
             config,
+            idle_timeout,
             sockets,
             network: LocalNetwork::default(),
             routes: Vec::new(),
@@ -338,8 +325,8 @@ impl Agent {
         self.reachability.probe_progress(now)
     }
 
-    /// Answers a request of another node. `bytes` is its size. The driver itself answers INCOMING, GO, CANDIDATES,
-    /// and CLOSE for sessions of which this node is an end.
+    /// Answers a request of another node. `bytes` is its size. The driver itself answers INCOMING, SYNC, CANDIDATES,
+    /// and CLOSE for circuits of which this node is an end.
     pub fn answer(
         &mut self,
         now: Instant,
@@ -352,12 +339,15 @@ impl Agent {
         let is_server = self.mode() == Mode::Server;
         let answer = match *request {
             NatRequest::Check { address, nonce } if is_server => {
-                match self.dial_back.check(now, from.peer, from.at.ip(), address, bytes) {
+                match self
+                    .dial_back
+                    .check(now, from.peer, from.address.ip(), address, bytes)
+                {
                     Ok(target) => {
                         let request = NatRequest::DialBack { address, nonce };
                         return Response::AskTarget { target, request };
                     }
-                    Err(why) => Err(why),
+                    Err(reason) => Err(reason),
                 }
             }
             NatRequest::DialBack { address: to, nonce } if is_server => {
@@ -383,7 +373,7 @@ impl Agent {
             NatRequest::Hello => Ok(self.answer_hello(from, false)),
             NatRequest::Release | NatRequest::Close { .. } => Ok(NatResponse::Done),
             NatRequest::Refresh | NatRequest::Open { .. } => Err(NatRefusal::NoReservation),
-            NatRequest::SyncRequest { .. } => Err(NatRefusal::NoSession),
+            NatRequest::SyncRequest { .. } => Err(NatRefusal::NoCircuit),
             _ => Err(NatRefusal::Unsupported),
         }
     }
@@ -391,10 +381,10 @@ impl Agent {
     fn answer_hello(&self, from: &Connection, relays: bool) -> NatResponse {
         let is_server = self.mode() == Mode::Server;
         NatResponse::Hello {
-            observed: from.at,
+            observed: from.address,
             is_server,
             relays,
-            other_address: self.address_in_other_family(from.at).filter(|_| is_server),
+            other_address: self.address_in_other_family(from.address).filter(|_| is_server),
         }
     }
 

@@ -14,8 +14,8 @@
 //!
 //! Peer records and relays can name addresses of third parties, so dials and hole-punching attempts to each host are
 //! limited. Only the host at which the relay sees the peer is punched. Private addresses are dialled only if a third
-//! party confirms that the peer is in the local network ([`AddressHints`]), and punched only if a relay sees both ends at
-//! one host.
+//! party confirms that the peer is in the local network ([`AddressHints`]), and punched only if a relay sees both ends
+//! at one host.
 
 mod candidates;
 
@@ -40,13 +40,13 @@ pub(crate) use self::search::update;
 use self::limits::{PunchBackoff, attempt_limiter, dial_limiter};
 use self::search::Search;
 use super::PeerNetwork;
-use super::reachability::NatConfig;
 use super::session::accept::NatHandler;
 use super::session::connection::Connection;
 use super::session::connection::error::ConnectError;
 use super::session::connection::protocol::Protocol;
 use super::session::path::{PathInfo, PathKind};
 use crate::mutex::Mutex;
+use crate::nat::NatConfig;
 use crate::nat::rate_limit::TargetLimiter;
 use crate::quic::address::{QuicAddress, canonical};
 use crate::wire::Scope;
@@ -104,7 +104,7 @@ impl Connector {
     }
 
     /// The node moved from a private network to the internet, where third parties need protection.
-    pub(crate) fn enter_public_scope(&self) {
+    pub(crate) fn enter_global_scope(&self) {
         self.public.store(true, Ordering::Relaxed);
     }
 

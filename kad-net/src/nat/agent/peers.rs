@@ -2,7 +2,7 @@
 //!
 //! They are asked only while observations, servers or relays are missing, and only over connections that this node has
 //! dialled, as inbound ones may come from an attacker. So an idle node asks eight servers in ten minutes. A server
-//! behind a NAT sends one request per [`AgentConfig::refresh_interval`](super::AgentConfig::refresh_interval) to keep its mapping.
+//! behind a NAT sends one request per refresh interval to keep its mapping.
 //!
 //! A server needs others that can probe for joining nodes, even in an idle network. So it repeats HELLO before
 //! connections time out. The first node of a network has dialled few nodes, so it also asks inbound peers; it lets them
@@ -17,7 +17,7 @@ use super::{Action, Agent, Connection, NoAnswer};
 use crate::nat::observation::Family;
 use crate::nat::reachability::Mode;
 use crate::wire::Scope;
-use crate::wire::reach::{NatRefusal, NatRequest, NatResponse};
+use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 
 /// Peers that were asked. Full: an inbound one is replaced by a dialled one; otherwise no other is asked.
 const MAX_ASKED: usize = 64;
@@ -79,7 +79,7 @@ impl Agent {
         let [v4, v6] = [Family::V4, Family::V6]
             .map(|family| self.needs(now, family) || self.lacks_relay(now, family.other()));
         let is_useful = |connection: &Connection| {
-            let family = Family::of(connection.at.ip());
+            let family = Family::of(connection.address.ip());
             if !connection.dialled {
                 return self.mode() == Mode::Server && self.dialled_servers(family) < WANTED_PEERS;
             }
@@ -94,7 +94,8 @@ impl Agent {
         chosen.sort_by_cached_key(|it| {
             (
                 !it.dialled,
-                self.observations.has_vote_of(now, it.at.ip(), ANSWER_LIFETIME),
+                self.observations
+                    .has_vote_of(now, it.address.ip(), ANSWER_LIFETIME),
             )
         });
         for connection in chosen.into_iter().take(HELLOS_PER_TICK) {
@@ -116,7 +117,7 @@ impl Agent {
 
     fn dialled_servers(&self, family: Family) -> usize {
         let fits = |asked: &&AskedPeer| {
-            asked.is_server && asked.connection.dialled && Family::of(asked.connection.at.ip()) == family
+            asked.is_server && asked.connection.dialled && Family::of(asked.connection.address.ip()) == family
         };
         self.asked.values().filter(fits).count()
     }
@@ -158,7 +159,7 @@ impl Agent {
         let asked = AskedPeer {
             connection,
             ask_at: now + ANSWER_LIFETIME,
-            keep_alive_at: now + self.config.idle_timeout / 4 * 3,
+            keep_alive_at: now + self.idle_timeout / 4 * 3,
             is_server: known.is_some_and(|known| known.is_server),
         };
         self.asked.insert(peer, asked);
@@ -177,12 +178,12 @@ impl Agent {
             return;
         };
         let connection = asked.connection;
-        tracing::debug!(%peer, at = %connection.at, ?answer, "a peer was asked where it sees this node");
+        tracing::debug!(%peer, address = %connection.address, ?answer, "a peer was asked where it sees this node");
         let Ok(NatResponse::Hello {
             observed,
             is_server,
             relays,
-            other_address: also,
+            other_address,
         }) = answer
         else {
             if answer == Err(NoAnswer::NoResponse) {
@@ -195,9 +196,9 @@ impl Agent {
             return;
         };
         asked.is_server = is_server;
-        let (ip, dialled) = (connection.at.ip(), connection.dialled);
+        let (ip, dialled) = (connection.address.ip(), connection.dialled);
         if dialled {
-            self.vote(now, connection.at, observed, out);
+            self.vote(now, connection.address, observed, out);
         }
         if is_server {
             if dialled {
@@ -209,7 +210,7 @@ impl Agent {
         }
         // A bootstrap node has few other connections than inbound ones, and has to know both addresses of its contacts.
         if dialled || is_server {
-            self.on_server_addresses(now, &connection, relays && dialled, also, out);
+            self.on_server_addresses(now, &connection, relays && dialled, other_address, out);
         }
     }
 
@@ -220,19 +221,22 @@ impl Agent {
         now: Instant,
         connection: &Connection,
         relays: bool,
-        also: Option<SocketAddr>,
+        other_address: Option<SocketAddr>,
         out: &mut Vec<Action>,
     ) {
-        let Connection { peer, at, rtt, .. } = *connection;
-        let also =
-            also.filter(|also| Family::of(also.ip()) != Family::of(at.ip()) && self.scope().admits(*also));
-        out.extend(also.map(|at| Action::Claimed { peer, at }));
+        let Connection {
+            peer, address, rtt, ..
+        } = *connection;
+        let other_address = other_address.filter(|other| {
+            Family::of(other.ip()) != Family::of(address.ip()) && self.scope().admits(*other)
+        });
+        out.extend(other_address.map(|address| Action::Claimed { peer, address }));
         if relays {
-            let (at, also) = match also {
-                Some(also) if self.lacks_relay(now, Family::of(also.ip())) => (also, Some(at)),
-                _ => (at, also),
+            let (address, other_address) = match other_address {
+                Some(other) if self.lacks_relay(now, Family::of(other.ip())) => (other, Some(address)),
+                _ => (address, other_address),
             };
-            self.reservations.add_relay(peer, at, also, rtt);
+            self.reservations.add_relay(peer, address, other_address, rtt);
             self.update_reservations(now, out);
         }
     }

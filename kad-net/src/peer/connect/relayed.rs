@@ -54,22 +54,19 @@ pub(crate) async fn open(
         relayed.close(code::UNUSED, b"");
         return Ok(());
     }
-    let alive = network.transport.tasks.token().ok_or(DialError::Closed)?;
+    if network.transport.tasks.is_closed() {
+        return Err(DialError::Closed);
+    }
     if !session.add_path(relayed.clone(), path_info(&circuit, true)) {
         return Err(DialError::TooMany);
     }
-    let (network, session) = (network.clone(), session.clone());
-    tokio::spawn(async move {
-        let _alive = alive;
-        HolePunchTask {
-            network,
-            session,
-            circuit,
-            relayed,
-        }
-        .initiate()
-        .await;
-    });
+    let task = HolePunchTask {
+        network: network.clone(),
+        session: session.clone(),
+        circuit,
+        relayed,
+    };
+    network.transport.tasks.spawn(task.initiate());
     Ok(())
 }
 
@@ -80,7 +77,7 @@ pub(crate) fn path_info(circuit: &Arc<Circuit>, dialled: bool) -> PathInfo {
         relay: Some(circuit.relay),
         remote: circuit.route.relay_address(),
         dialled,
-        why: "relayed while a direct path is looked for".into(),
+        reason: "relayed while a direct path is looked for".into(),
         resources: Some(Box::new(circuit.clone())),
     }
 }
@@ -88,10 +85,10 @@ pub(crate) fn path_info(circuit: &Arc<Circuit>, dialled: bool) -> PathInfo {
 /// Whether a relay is connected already or may be dialled. Its address in a peer record may be that of a third party.
 pub(crate) fn may_dial(network: &PeerNetwork, relay: &Contact<QuicAddress>) -> bool {
     let mut hosts = relay.address.sockets().iter().map(|socket| socket.ip());
-    if let Some(link) = network.transport.pool.get(&relay.id)
+    if let Some(pooled) = network.transport.pool.get(&relay.id)
         && hosts
             .clone()
-            .any(|host| Family::of(host) == Family::of(link.link().at.ip()))
+            .any(|host| Family::of(host) == Family::of(pooled.address.ip()))
     {
         return true;
     }

@@ -1,21 +1,21 @@
 //! Packets between nodes behind NATs.
 
 use kad_net::nat::relay::CircuitId;
-use kad_net::wire::reach::{NatRequest, NatResponse};
+use kad_net::wire::nat::{NatRequest, NatResponse};
 
 /// One message over a connection, or one raw packet.
 #[derive(Debug)]
-pub(in crate::world) enum Word {
+pub(in crate::world) enum Packet {
     /// A request about NAT traversal.
     Request { id: u64, request: Box<NatRequest> },
     /// The answer to the request with this id.
     Response { id: u64, answer: Box<NatResponse> },
     /// A reachability probe.
     Probe { nonce: [u8; 16] },
-    /// A datagram for the other end of a session.
+    /// A datagram for the other end of a circuit.
     Relay {
         meeting: u32,
-        session: CircuitId,
+        circuit: CircuitId,
         bytes: u16,
         flight: Flight,
     },
@@ -44,8 +44,8 @@ pub(in crate::world) enum Flight {
     Data,
 }
 
-impl Word {
-    /// A number for each kind.
+impl Packet {
+    /// The number of its kind, for the trace hash.
     pub(in crate::world) const fn number(&self) -> u64 {
         match self {
             Self::Request { .. } => 100,
