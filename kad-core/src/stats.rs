@@ -131,7 +131,7 @@ impl Refused {
             ("full", self.full),
             ("failed", self.failed),
             ("not_near", self.not_near),
-            ("too_often", self.rate_limited),
+            ("rate_limited", self.rate_limited),
             ("stores_nothing", self.stores_nothing),
         ]
     }

@@ -240,7 +240,7 @@ async fn too_frequent_versions_are_refused_with_a_reason_and_counted() {
         [Verdict::Stored]
     );
     let last = daemon.stop(Signal::SIGTERM).1;
-    assert_eq!(last["refused"]["too_often"], 24, "{last}");
+    assert_eq!(last["refused"]["rate_limited"], 24, "{last}");
 }
 
 #[tokio::test]
