@@ -78,7 +78,7 @@ fn run(setup: &Setup<'_>) -> Report {
     pairs::connect(&mut world, &mut report);
     relays::add_rows(&mut report, &world);
     watch.scan(&world);
-    let bad = Row::new("tables: contacts that nobody reaches", "%", watch.share());
+    let bad = Row::new("tables: unreachable contacts", "%", watch.share());
     report.push(bad.target(Target::AtMost(0.0)));
 
     if setup.nodes > WATCHED_NODES {

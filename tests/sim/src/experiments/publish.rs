@@ -96,9 +96,7 @@ fn run(setup: &Setup<'_>) -> Report {
         Row::new("requests, to the classic way", "share", enough.requests / classic)
             .target(Target::AtMost(0.5)),
     );
-    report.push(
-        Row::new("puts that were told to be done", "%", enough.done.mean()).target(Target::AtLeast(99.9)),
-    );
+    report.push(Row::new("puts that succeeded", "%", enough.done.mean()).target(Target::AtLeast(99.9)));
     report.push(Row::new("retrieve, p50", "ms", reads.took.quantile(0.5)));
     report.push(Row::new("retrieve, p95", "ms", reads.took.quantile(0.95)));
     report.push(Row::new("retrieved", "%", reads.done.mean()).target(Target::AtLeast(99.9)));

@@ -138,7 +138,7 @@ mod tests {
         );
         // They joined normally, so they are in routing tables.
         let known = |node: usize| {
-            let table = world.kademlia(node).expect("nobody goes").table();
+            let table = world.kademlia(node).expect("no node leaves").table();
             table
                 .contacts()
                 .filter(|entry| world.colluders().contains(entry.contact.id))

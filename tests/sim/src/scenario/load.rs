@@ -293,7 +293,7 @@ impl Driver {
         self.puts.report("puts", report);
         if self.puts.ended > 0 {
             report.push(Row::new(
-                "puts, acknowledgements when told to be done",
+                "puts, acknowledgements on success",
                 "",
                 self.holders.mean(),
             ));

@@ -231,7 +231,7 @@ fn churn(path: &Path, table: &Spanned<SessionsTable>) -> Result<Churn, FieldErro
         }
         _ => Err((
             start,
-            "sessions are told in one of three ways: like = \"ipfs\", or up and down (and returns), or trace"
+            "sessions are given in one of three ways: like = \"ipfs\", or up and down (and returns), or trace"
                 .to_owned(),
         )),
     }

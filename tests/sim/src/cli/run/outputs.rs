@@ -131,7 +131,7 @@ fn record(path: &Path, met: &mut Met, figures: &Figures) -> io::Result<String> {
 
 fn unwritable(path: &Path, error: &io::Error, flag: &str) -> Failure {
     Failure::usage(format!(
-        "{} cannot be written: {error}; give another place with {flag}",
+        "{} cannot be written: {error}; give another path with {flag}",
         path.display()
     ))
 }

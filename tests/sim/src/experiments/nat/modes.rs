@@ -49,7 +49,7 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
             );
         }
     }
-    let row = |what: &str, unit, result| Row::new(format!("roles: {what}"), unit, result);
+    let row = |what: &str, unit, result| Row::new(format!("modes: {what}"), unit, result);
     let serve = row("reachable nodes that serve", "%", serving(world).mean());
     report.push(at_scale(world, serve, Target::AtLeast(99.0)));
     report.push(row("other nodes that serve", "nodes", f64::from(lie)).target(Target::AtMost(0.0)));
@@ -62,7 +62,11 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
             row
         });
     }
-    report.push(row("nodes that know the class of their NAT", "%", classed.mean()));
+    report.push(row(
+        "nodes that know the mapping of their NAT",
+        "%",
+        classed.mean(),
+    ));
 }
 
 /// For each publicly reachable node, whether it is a server: 100 or 0.
@@ -134,7 +138,7 @@ pub(super) fn add_lost_rows(report: &mut Report, world: &World, lost: &Lost) {
         report.push(row("p99 of the time until then", "min", times.quantile(0.99)));
     }
     report.push(Row::new(
-        "roles: reachable nodes that serve in the end",
+        "modes: reachable nodes that serve in the end",
         "%",
         serving(world).mean(),
     ));

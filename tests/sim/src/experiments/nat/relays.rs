@@ -20,7 +20,7 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
     }
     let row = |what: &str, unit, result| Row::new(format!("relays: {what}"), unit, result);
     let all = 100.0 * placed.share_from(3.0);
-    report.push(row("clients with a place at three", "%", all).target(Target::AtLeast(99.0)));
+    report.push(row("clients with three reservations", "%", all).target(Target::AtLeast(99.0)));
     let of = |what: &dyn Fn(usize) -> f64| servers.iter().map(|&node| what(node)).collect::<Vec<_>>();
     let reservations = of(&|node| world.served(node).most_reservations as f64);
     let at_a_time = of(&|node| world.served(node).most_circuits as f64);
@@ -28,7 +28,7 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
     let bytes = of(&|node| world.relayed(node).bytes as f64 / 1024.0);
     let largest = |of: &[f64]| of.iter().copied().fold(0.0, f64::max);
     for (what, unit, loads) in [
-        ("places", "", &reservations),
+        ("reservations", "", &reservations),
         ("circuits", "", &circuits),
         ("bytes", "KiB", &bytes),
     ] {
@@ -38,11 +38,11 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
         report.push(row(&format!("{what}, p99"), unit, samples.quantile(0.99)));
         let busiest = row(&format!("{what} of the busiest server"), unit, largest(loads));
         let uneven = row(&format!("{what}, Gini coefficient"), "", gini(loads));
-        if what == "places" {
+        if what == "reservations" {
             report.push(busiest.target(Target::AtMost(MAX_RESERVATIONS)));
             report.push(uneven);
             let top = row(
-                "places at the busiest hundredth of servers",
+                "reservations at the busiest hundredth of servers",
                 "%",
                 top_percent_share(loads),
             );

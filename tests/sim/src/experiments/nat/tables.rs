@@ -80,7 +80,7 @@ impl TableScans {
         let silent = self.silent.as_secs_f64() / 60.0;
         let longest = row("the longest after it was last heard of", "min", silent);
         report.push(at_scale(world, longest, Target::AtMost(most)));
-        let end = row("contacts that nobody reaches, in the end", "%", self.share());
+        let end = row("unreachable contacts, in the end", "%", self.share());
         report.push(at_scale(world, end, Target::AtMost(0.0)));
     }
 }
