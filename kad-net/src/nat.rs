@@ -3,7 +3,7 @@
 //! # How a node behind a NAT is reached
 //!
 //! Node B is behind a NAT, and node A knows only its id. R is any node in server mode. Words in capitals are
-//! [messages](crate::wire::reach).
+//! [messages](crate::wire::nat).
 //!
 //! **B prepares**, from its start on. Its [`agent`] takes these steps:
 //!
@@ -13,28 +13,30 @@
 //!    [`dial_back`]. If the probes arrive, B enters server mode and is dialled directly. Otherwise it stays in client
 //!    mode ([`reachability`], as in AutoNAT).
 //! 3. In client mode, B holds [`reservations`] at up to three relays (RESERVE), and keeps its NAT open for them
-//!    (KEEP). `kad-node` publishes the relays and addresses in the DHT, as the [peer record](crate::peer_record) of B.
+//!    (REFRESH). `kad-node` publishes the relays and addresses in the DHT, as the [peer record](crate::peer_record) of
+//!    B.
 //!
 //! **A connects**, after it has read the peer record. `peer/connect/` takes these steps:
 //!
-//! 4. A dials the addresses of B, and at the same time opens a session at R (OPEN), which notifies B (INCOMING). R
+//! 4. A dials the addresses of B, and at the same time opens a circuit at R (OPEN), which notifies B (INCOMING). R
 //!    forwards the packets of a QUIC connection between them, within limits ([`relay`], as in Circuit Relay v2).
 //! 5. A and B exchange their addresses over that connection (CANDIDATES), and each selects those that it may send to
 //!    ([`candidates`], as in ICE).
-//! 6. A asks R for a common start (MEET), and R sends it to B (GO; [`coordinator`], as in DCUtR).
+//! 6. A asks R for a common start (SYNC_REQUEST), and R sends it to B (SYNC; [`coordinator`], as in DCUtR).
 //! 7. Both send packets to each other at that moment, so that each NAT takes the other's for replies ([`punch`]). If
 //!    one arrives, they open a direct connection. Otherwise the relayed one stays in use.
 //!
 //! # Design
 //!
-//! Drivers pass events and the time to [`Agent`](agent::Agent) and [`Punch`](punch::Punch), carry out their actions,
-//! and pass `Timeout` when `poll_timeout` says so. The drivers are `peer/` over QUIC, and the simulator in `tests/sim`
-//! over the NATs of `model` (feature `nat-model`). The same seed and events give the same actions.
+//! Drivers pass events and the time to [`Agent`](agent::Agent) and [`HolePunch`](punch::HolePunch), carry out their
+//! actions, and pass `Timeout` when `poll_timeout` says so. The drivers are `peer/` over QUIC, and the simulator in
+//! `tests/sim` over the NATs of `model` (feature `nat-model`). The same seed and events give the same actions.
 //!
 //! No state machine trusts a single peer, sends more than it has received, or exceeds the limits in `docs/bounds.md`.
 
 pub mod agent;
 pub mod candidates;
+mod config;
 pub mod contacted;
 pub mod coordinator;
 pub mod dial_back;
@@ -48,6 +50,8 @@ pub(crate) mod rate_limit;
 pub mod reachability;
 pub mod relay;
 pub mod reservations;
+
+pub use self::config::NatConfig;
 
 #[cfg(test)]
 mod tests;

@@ -69,7 +69,7 @@ impl World {
             builder = builder.bootstrap(address(0));
         }
         if let Some(put_rule) = put_rule {
-            builder = builder.judge(put_rule);
+            builder = builder.put_rule(put_rule);
         }
         let node = builder.spawn_with(keypair, transport).await.unwrap();
         if number > 0 {

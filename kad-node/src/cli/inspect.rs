@@ -56,7 +56,7 @@ fn describe_addresses(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Output 
         CandidateKind::Observed => "observed",
         CandidateKind::Relayed => "relayed",
     };
-    let nat = record.map(|record| match record.class {
+    let nat = record.map(|record| match record.mapping {
         NatMapping::Unknown => "unknown",
         NatMapping::EndpointIndependent => "endpoint-independent",
         NatMapping::EndpointDependent => "endpoint-dependent",
@@ -110,7 +110,7 @@ pub(crate) async fn closest(args: ClosestArgs) -> CommandResult {
             "key": target.to_string(),
             "closest": all,
             "requests": closest.stats.requests,
-            "took_ms": closest.stats.elapsed.as_millis() as u64,
+            "elapsed_ms": closest.stats.elapsed.as_millis() as u64,
         });
         Ok(Output::new(fields, text))
     })

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::TryFutureExt as _;
 use kad_core::{Key, NetworkId};
-use kad_node::files::pinned::{PinList, PinListError};
+use kad_node::files::pin_list::{PinList, PinListError};
 use kad_node::{Builder, DenyList, JoinError, Mdns, Node};
 use serde_json::{Map, json};
 use tokio::signal::unix::{Signal, SignalKind};
@@ -20,7 +20,7 @@ use tokio::time::MissedTickBehavior;
 
 use self::control::Control;
 use super::arguments::JoinArgs;
-use super::config::{Mode, Settings, Table, given_or};
+use super::config::{ModeSetting, Settings, Table, given_or};
 use super::control::given_directory;
 use super::forward::serve::ForwardPolicy;
 use super::key::read_key;
@@ -55,7 +55,7 @@ pub(crate) struct Args {
     /// Server or client mode; `auto` becomes a server once other nodes can reach this one [default: that of the config
     /// file, or auto]
     #[arg(long, alias = "role", value_enum, value_name = "MODE")]
-    mode: Option<Mode>,
+    mode: Option<ModeSetting>,
     /// Routing table size: `kademlia`, or `full` to know every node and look up in one hop [default: that of the config
     /// file, or kademlia]
     #[arg(long, value_enum, value_name = "MODE")]
@@ -69,8 +69,8 @@ pub(crate) struct Args {
     /// Print the status at this interval, for example 60s
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     report: Option<Duration>,
-    /// Serve metrics for Prometheus at http://ADDR/metrics; anyone who reaches the address can read them [default: that of
-    /// the config file]
+    /// Serve metrics for Prometheus at http://ADDR/metrics; anyone who reaches the address can read them [default: that
+    /// of the config file]
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     metrics: Option<SocketAddr>,
     /// Format of the log on standard error
@@ -135,7 +135,7 @@ impl Args {
             builder = builder.keypair(read_key(path)?);
         }
         if let Some(path) = &settings.deny {
-            builder = builder.deny(DenyList::read(path)?);
+            builder = builder.deny_list(DenyList::read(path)?);
         }
         match &settings.data {
             Some(directory) => builder = builder.data(directory),

@@ -7,8 +7,8 @@
 //!   timer ───────────►└────────┘◄──────────────────────────── completions ─────────────────────────┘
 //! ```
 //!
-//! Each turn handles a bounded batch of inputs, by priority: completions, the timer, commands, new requests of peers. So
-//! a request whose response has already arrived never times out. The driver awaits only its channels.
+//! Each turn handles a bounded batch of inputs, by priority: completions, the timer, commands, new requests of peers.
+//! So a request whose response has already arrived never times out. The driver awaits only its channels.
 
 mod effects;
 
@@ -208,7 +208,7 @@ impl<T: Transport> Driver<T> {
         self.requests.remove(&id);
         match result {
             Ok(verified) => {
-                if let Some(address) = verified.proven {
+                if let Some(address) = verified.confirmed_address {
                     self.feed(Input::AddressVerified { id, address });
                 }
                 let VerifiedResponse { response, rtt, .. } = verified;

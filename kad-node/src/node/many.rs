@@ -12,7 +12,7 @@ mod batches;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Command, Key, Keypair, Kind, Read, Record, RecordError, outcome};
+use kad_core::{Command, Key, Keypair, Kind, Read, Record, RecordError, UnixTime, outcome};
 use kad_net::WireAddress;
 
 use self::batches::batches;
@@ -20,7 +20,6 @@ use super::announcer::Announcer;
 use super::write::WriteOutcome;
 use super::{Node, PutOptions, Stored, Value};
 use crate::NodeError;
-use crate::clock::unix_now;
 
 /// Records that a call holds in memory at once. Small ones take about 8 MiB with their keys and signatures.
 const MAX_BUFFERED: usize = 16_384;
@@ -108,12 +107,12 @@ impl<A: WireAddress> Node<A> {
     /// stop the others.
     ///
     /// A node that has just started first waits until it has [`joined`](Self::joined).
-    /// At most 16,384 values or 32 MiB are taken from the iterator at once. [`PutOptions::wait_for_all`] has no effect: all
-    /// holders are always awaited. The effort of each value is that of the whole query that stored it.
+    /// At most 16,384 values or 32 MiB are taken from the iterator at once. [`PutOptions::wait_for_all`] has no effect:
+    /// all holders are always awaited. The effort of each value is that of the whole query that stored it.
     ///
     /// # Errors
-    /// [`NodeError::LifetimeTooShort`] if the values are to be pinned and expire too soon for that; nothing is stored then.
-    /// [`NodeError::Stopped`]; values without an outcome may have been stored or not.
+    /// [`NodeError::LifetimeTooShort`] if the values are to be pinned and expire too soon for that; nothing is stored
+    /// then. [`NodeError::Stopped`]; values without an outcome may have been stored or not.
     ///
     /// # Cancel safety
     /// Dropping the future cancels the requests in flight. Values without an outcome may be stored by some nodes, and
@@ -126,7 +125,7 @@ impl<A: WireAddress> Node<A> {
     ) -> Result<BatchReport, NodeError> {
         let rules = *self.rules();
         let records = values.into_iter().map(move |value| {
-            let (value, now) = (value.as_ref(), unix_now());
+            let (value, now) = (value.as_ref(), UnixTime::system());
             let key = immutable_key(Content::PLAIN, value);
             (key, Record::immutable(value, now + options.ttl, &rules, now))
         });
@@ -239,7 +238,10 @@ impl<A: WireAddress> Node<A> {
         options: PutOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
     ) -> Result<Vec<Numbered>, NodeError> {
-        let bits = self.inspect(|machine| machine.region_of(Key::default()).len());
+        let bits = self
+            .inner
+            .engine
+            .inspect(|machine| machine.region_of(Key::default()).len());
         let mut queries = stream::iter(batches(records, bits.await?))
             .map(|batch| async move {
                 let records = batch.iter().map(|(_, record)| record.clone()).collect();

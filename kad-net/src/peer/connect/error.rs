@@ -7,7 +7,7 @@ use kad_core::Contact;
 use crate::peer::reachability::circuits::RelayError;
 use crate::quic::address::QuicAddress;
 use crate::quic::error::QuicError;
-use crate::wire::reach::NatRefusal;
+use crate::wire::nat::NatRefusal;
 
 /// Why one attempt failed. The texts are parts of a sentence about the peer.
 #[derive(Debug, thiserror::Error)]
@@ -18,8 +18,8 @@ pub(crate) enum DialError {
     NoAnswer,
     #[error("no answer from {tried} addresses")]
     NoAnswers { tried: usize },
-    #[error("another node answered at {at}")]
-    OtherNode { at: SocketAddr },
+    #[error("another node answered at {address}")]
+    OtherNode { address: SocketAddr },
     #[error("through the relay {:?} at {}: {error}", relay.id, relay.address)]
     Relay {
         relay: Contact<QuicAddress>,

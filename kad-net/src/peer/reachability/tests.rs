@@ -1,4 +1,5 @@
-//! Whole transports on hosts of the loopback network, each in an address group of its own, and peers that follow a script.
+//! Whole transports on hosts of the loopback network, each in an address group of its own, and peers that follow a
+//! script.
 
 mod abuse;
 mod circuits;
@@ -15,9 +16,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, NetworkId, NodeId, Parameters};
 
+use super::NetworkReport;
 use super::circuits::{Circuit, CircuitInfo};
 use super::client::ask;
-use super::{NatConfig, NetworkReport};
+use crate::nat::NatConfig;
 use crate::nat::agent::NoAnswer;
 use crate::nat::reachability::{ModePolicy, ReachabilityConfig};
 use crate::nat::relay::RelayConfig;
@@ -33,7 +35,7 @@ use crate::quic::socket::{self, DemuxSocket};
 use crate::quic::tasks::TaskTracker;
 use crate::quic::{QuicConfig, QuicTransport, dial};
 use crate::wire::Scope;
-use crate::wire::reach::{NatRequest, NatResponse};
+use crate::wire::nat::{NatRequest, NatResponse};
 use crate::{Transport, WireAddress};
 
 /// Long enough for a busy machine, and for checks that are seconds apart.
@@ -65,13 +67,13 @@ pub(crate) fn config(mode: ModePolicy) -> NatConfig {
 }
 
 /// The node on host `n`.
-pub(crate) fn node(n: u8, reach: NatConfig) -> Arc<QuicTransport> {
+pub(crate) fn node(n: u8, nat: NatConfig) -> Arc<QuicTransport> {
     let limits = QuicLimits {
         path_timeout: Duration::from_secs(30),
         ..QuicLimits::default()
     };
     let config = QuicConfig {
-        nat: reach,
+        nat,
         limits,
         ..QuicConfig::new(key(n), network(), vec![host(n)])
     };
@@ -134,9 +136,9 @@ pub(crate) fn enable_filtering(node: &QuicTransport) {
     node.peers.sideband.test_nat.is_filtering.store(true, Relaxed);
 }
 
-async fn link(from: &QuicTransport, to: &Contact<QuicAddress>) -> ConnectionGuard {
-    let linked = soon(dial::get_or_dial(&from.state, to)).await;
-    linked.map(|(link, _)| link).unwrap()
+async fn connect(from: &QuicTransport, to: &Contact<QuicAddress>) -> ConnectionGuard {
+    let dialled = soon(dial::get_or_dial(&from.state, to)).await;
+    dialled.map(|(pooled, _)| pooled).unwrap()
 }
 
 async fn request_once(
@@ -144,8 +146,8 @@ async fn request_once(
     to: &Contact<QuicAddress>,
     request: &NatRequest,
 ) -> Result<NatResponse, NoAnswer> {
-    let link = link(from, to).await;
-    ask(&from.peers, &link, request, TIMEOUT).await
+    let pooled = connect(from, to).await;
+    ask(&from.peers, &pooled, request, TIMEOUT).await
 }
 
 pub(crate) fn socket_of(node: &QuicTransport) -> SocketAddr {
@@ -166,11 +168,11 @@ type Script = Arc<dyn Fn(&NatRequest, SocketAddr, &Arc<Sideband>) -> Option<NatR
 impl Scripted {
     fn new(n: u8, script: Script) -> Self {
         let (counters, tasks) = (Arc::new(SocketCounters::default()), TaskTracker::new());
-        let hooks = Arc::new(PeerExtension::new(counters.clone(), Clock::new()));
-        let sideband = hooks.sideband.clone();
+        let extension = Arc::new(PeerExtension::new(counters.clone(), Clock::new()));
+        let sideband = extension.sideband.clone();
         let setup = Setup::new(&key(n), network(), None, &QuicLimits::default()).unwrap();
         let socket = socket::Socket::open(host(n)).unwrap();
-        let socket = DemuxSocket::wrap(socket, counters, hooks, tasks.token().unwrap());
+        let socket = DemuxSocket::wrap(socket, counters, extension, tasks.token().unwrap());
         let endpoint = setup.endpoint(socket).unwrap();
         let address = QuicAddress::from(endpoint.local_addr().unwrap());
         let (accepting, speaking) = (endpoint.clone(), sideband.clone());

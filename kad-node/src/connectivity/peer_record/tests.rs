@@ -66,7 +66,7 @@ fn relayed(relay: u8) -> Reachability<SocketAddr> {
         probe_progress: ProbeProgress::NoHelpers,
         peer_record: PeerRecord {
             candidates: vec![observed],
-            class: NatMapping::EndpointDependent,
+            mapping: NatMapping::EndpointDependent,
             relays: vec![kad_core::Contact::new(keypair(relay).node_id(), address(relay))],
             is_server: false,
         },
@@ -127,7 +127,7 @@ async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
         wait_until_found(node, client.id(), peer_record_is(&peer_record)).await;
         let found = node.find_node(client.id()).await.unwrap().unwrap();
         assert_eq!(found.contact, None, "a client is in no routing table");
-        let left = found.expires.unwrap().secs_since(unix_now());
+        let left = found.expires.unwrap().secs_since(UnixTime::system());
         assert!(left <= LIFETIME.as_secs() && left > LIFETIME.as_secs() - 120);
     }
     // A shutdown withdraws the record.
@@ -336,7 +336,7 @@ async fn a_configured_mode_does_not_follow_reachability() {
     .await;
     assert!(!node.is_client());
     sender.send_modify(|reachability| reachability.mode = Mode::Client);
-    sender.send_modify(|reachability| reachability.peer_record.class = NatMapping::Unknown);
+    sender.send_modify(|reachability| reachability.peer_record.mapping = NatMapping::Unknown);
     tokio::task::yield_now().await;
     assert!(!node.is_client());
 }
