@@ -434,7 +434,8 @@ mod tests {
             } else {
                 shown[table].as_table().unwrap()
             };
-            for key in known.split('`').skip(1).step_by(2) {
+            // `role` is the former name of `mode`.
+            for key in known.split('`').skip(1).step_by(2).filter(|key| *key != "role") {
                 assert!(shown.contains_key(key), "the example lacks {key}");
             }
         }

@@ -288,7 +288,11 @@ fn a_store_accepts_records_again_once_its_disk_has_space() {
     is_full.store(true, Ordering::SeqCst);
     assert!(!takes(2) && !takes(3));
     assert!(storage.stats().is_failing);
-    assert!(storage.error().is_some_and(|error| error.contains("refused")));
+    assert!(
+        storage
+            .error()
+            .is_some_and(|error| error.contains("cannot access the disk"))
+    );
     is_full.store(false, Ordering::SeqCst);
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     while !takes(4) {
