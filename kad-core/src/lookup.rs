@@ -166,7 +166,7 @@ impl<A: Address> Lookup<A> {
 
     /// Whether a node with this id is likely one of the results, by the estimated size of the network.
     #[must_use]
-    pub fn is_in_region(&self, id: NodeId) -> bool {
+    pub fn is_within_result_radius(&self, id: NodeId) -> bool {
         id.distance(self.target()) <= self.config.result_radius
     }
 

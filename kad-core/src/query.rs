@@ -37,7 +37,7 @@ pub(crate) struct Query<A> {
     pub(crate) is_reported: bool,
     pub(crate) started: Instant,
     /// When records were last transferred; at first when the query started.
-    pub(crate) progress: Instant,
+    pub(crate) timeout_from: Instant,
     transfer_times: TransferTimes,
     last_rtt: Duration,
     pub(crate) last_error: QueryError,
@@ -95,7 +95,7 @@ impl<A: Address> Query<A> {
             id,
             is_reported: false,
             started: now,
-            progress: now,
+            timeout_from: now,
             transfer_times: TransferTimes::default(),
             last_rtt: Duration::ZERO,
             last_error: QueryError::Unanswered,
@@ -114,7 +114,7 @@ impl<A: Address> Query<A> {
     /// When its timer fires next. It times out for lack of progress, whatever the amount of data and the speed of the
     /// link.
     pub(crate) fn next_deadline(&self, now: Instant) -> Instant {
-        let timeout = self.progress + QUERY_TIMEOUT;
+        let timeout = self.timeout_from + QUERY_TIMEOUT;
         match self.task {
             // The peer that sent the OFFER waits no longer.
             Task::IncomingOffer(_) => self.started + OFFER_TIMEOUT,
@@ -145,7 +145,7 @@ impl<A: Address> Query<A> {
     pub(crate) fn record_timing(&mut self, request: &PendingRequest<A>, rtt: Duration, now: Instant) {
         self.last_rtt = rtt;
         if request.kind.waits_for_disk() {
-            self.progress = now;
+            self.timeout_from = now;
         }
         if request.kind.is_transfer() && self.is_bulk() {
             self.transfer_times

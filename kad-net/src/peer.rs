@@ -233,7 +233,7 @@ impl Extension for PeerExtension {
             self.sideband.report_connection(from, is_unsolicited);
             self.sideband.mark_contacted(from.ip());
         }
-        if tls::is_application(&connection) {
+        if tls::is_peer_protocol(&connection) {
             let path = connect::inbound_path(&network, from);
             session::accept::accept_path(&network, connection, peer, path);
             return None;

@@ -200,7 +200,7 @@ impl<A: Address> Kademlia<A> {
         if matches!(query.task, Task::IncomingOffer(_)) && query.started + OFFER_TIMEOUT <= now {
             return self.finish(handle);
         }
-        if query.progress + QUERY_TIMEOUT <= now {
+        if query.timeout_from + QUERY_TIMEOUT <= now {
             let mut requests = query
                 .requests
                 .iter()
@@ -210,7 +210,7 @@ impl<A: Address> Kademlia<A> {
                 return self.finish(handle);
             }
             // Requests that are queued for the uplink have their own deadline.
-            query.progress = now;
+            query.timeout_from = now;
         }
         self.timers.set(Timer::Query(handle), query.next_deadline(now));
         if let Some(lookup) = &mut query.lookup {

@@ -55,7 +55,7 @@ impl<A: Address> Kademlia<A> {
         self.uplink_busy_until = now + UPLINK_BUSY_TIME;
         self.timers.set(Timer::Request(handle), request.next_deadline());
         if let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) {
-            query.progress = now;
+            query.timeout_from = now;
             if !sent && before == RequestState::Abandoned {
                 // The uplink was slow and not the peer, so the query waits for the response again.
                 query.requests.push(handle);

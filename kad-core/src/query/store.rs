@@ -116,7 +116,7 @@ impl<A: Address> StoreTask<A> {
     /// Whether a contact that has not answered yet gets the record at once. Near a Sybil cluster it gets a FIND_NODE
     /// first, because most contacts that the cluster names do not exist or belong to it.
     fn may_store(&self, lookup: &Lookup<A>, id: NodeId) -> bool {
-        (lookup.has_converged() || lookup.is_in_region(id)) && !self.suspects_cluster(lookup)
+        (lookup.has_converged() || lookup.is_within_result_radius(id)) && !self.suspects_cluster(lookup)
     }
 
     /// The k nearest are known: those that do not have the record get it, the local store included.

@@ -134,7 +134,7 @@ fn handshake_data(connection: &quinn::Connection) -> Option<Box<HandshakeData>> 
 }
 
 /// Whether a connection is for applications; otherwise it is for DHT requests.
-pub(crate) fn is_application(connection: &quinn::Connection) -> bool {
+pub(crate) fn is_peer_protocol(connection: &quinn::Connection) -> bool {
     let protocol = handshake_data(connection).and_then(|data| data.protocol);
     protocol.is_some_and(|protocol| protocol.starts_with(APPLICATION_PREFIX))
 }
