@@ -13,6 +13,10 @@
 //!
 //! A [`Record`] exists only verified. A contact enters the table only after it has answered this node. No input can
 //! fail: an invalid message of a peer increments a counter in [`Stats`].
+//!
+//! To read the source, begin with `kademlia.rs`. `lookup.rs` explains how a lookup ends, `kademlia/admission.rs` where a
+//! STORE is refused, and `replication.rs` how records stay alive.
+//!
 //! # Terms
 //!
 //! | term | meaning |

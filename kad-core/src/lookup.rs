@@ -3,9 +3,17 @@
 //! It has no clock and sends nothing: the caller reports responses and failures, and [`Lookup::next`] returns the next
 //! peer. So a lookup can be tested against a simulated network.
 //!
-//! A lookup ends when the k nearest candidates that have neither failed nor been abandoned have answered, unless
-//! `lookup/paths.rs` opens another path. Without any result, it still waits for overdue responses. Its query can end it
-//! sooner: with enough records (`query/find_value.rs`), or on a timeout (`kademlia/queries.rs`).
+//! A request without a response first becomes *late*: the lookup asks another peer as well. Then it is *abandoned*: the
+//! lookup no longer waits for it, but still uses its *overdue* response. Finally it *fails*. `kademlia/timeouts.rs` has
+//! these deadlines.
+//!
+//! A lookup is done when the k nearest candidates that have neither failed nor been abandoned have answered, unless
+//! `lookup/paths.rs` opens another path. Without any result, it still waits for overdue responses.
+//!
+//! Its query may end sooner: with enough records (`query/find_value.rs`), once a peer is located
+//! (`query/find_node.rs`), or on a timeout (`kademlia/queries.rs`). It may also end later: a read without a result and
+//! a search for the exact k nearest wait for overdue responses, and a Sybil cluster causes further lookups
+//! (`density/region.rs`).
 //!
 //! ```text
 //!             ┌────────────── on_response(id, closer) ◄───────────┐
@@ -97,7 +105,7 @@ pub enum Step<A> {
     Ask(Contact<A>),
     /// Nothing until the next response or failure.
     Wait,
-    /// The k nearest that have not failed have answered.
+    /// The k nearest that have neither failed nor been abandoned have answered.
     Done,
 }
 

@@ -3,7 +3,8 @@
 //! # How a node behind a NAT is reached
 //!
 //! Node B is behind a NAT, and node A knows only its id. R is any node in server mode. Words in capitals are
-//! [messages](crate::wire::nat).
+//! [messages](crate::wire::nat). These steps serve connections of applications; DHT requests are never relayed.
+//! `peer.rs` describes the same steps by the files that do their I/O.
 //!
 //! **B prepares**, from its start on. Its [`agent`] takes these steps:
 //!
@@ -32,7 +33,8 @@
 //! actions, and pass `Timeout` when `poll_timeout` says so. The drivers are `peer/` over QUIC, and the simulator in
 //! `tests/sim` over the NATs of `model` (feature `nat-model`). The same seed and events give the same actions.
 //!
-//! No state machine trusts a single peer, sends more than it has received, or exceeds the limits in `docs/bounds.md`.
+//! No state machine trusts a single peer. Probes are no larger than the requests that cause them, and punches are
+//! rate-limited for each host; `docs/bounds.md` has all limits.
 
 pub mod agent;
 pub mod candidates;

@@ -10,8 +10,11 @@
 //! - *Application connection*: a QUIC connection for one protocol, which sends to the address of the best path and
 //!   migrates when that changes.
 //! - *Session*: all paths and application connections with one peer.
+//! - *Sideband*: the datagrams on the QUIC port that are not QUIC: probes, punches, and the packets of circuits.
 //!
 //! # How A reaches B behind a NAT
+//!
+//! [`crate::nat`] describes the messages and decisions of these steps; this list names the files that carry them out.
 //!
 //! 1. B gets no probe from a host that it has not contacted, so it stays in client mode and makes reservations at
 //!    relays (`reachability/service.rs`). Its peer record lists the relays and its candidate addresses.

@@ -1,12 +1,22 @@
 //! Which requests and records a node refuses, and the path of a STORE or OFFER to the store.
 //!
-//! [`Kademlia::rejection`] refuses a request as a whole. After that, each record gets a [`Verdict`] from the first of
-//! these that refuses it:
+//! A whole request is refused with a [`Rejection`]:
 //!
-//! 1. verification and the policy of the driver (`kad-node/src/storage/policy.rs`), before the core sees the record;
+//! 1. by the transport, if too many requests are in progress (`kad-net/src/quic/rpc.rs`);
+//! 2. by the driver, if the frame cannot be decoded (`kad-node/src/engine/rpc.rs`);
+//! 3. by [`Kademlia::rejection`].
+//!
+//! Otherwise each record gets a [`Verdict`] from the first of these that refuses it:
+//!
+//! 1. verification, the deny list and the application's validator, before the core sees the record
+//!    (`kad-node/src/storage/policy.rs`);
 //! 2. [`Kademlia::admit`]: this node stores nothing for others, is not near the key, or has stored too many versions of
 //!    the record lately (`write_limits.rs`);
-//! 3. the rules for versions and quotas in `kad-store`.
+//! 3. the driver's writer thread: the disk has failed, the deny list has changed meanwhile, or the validator does not
+//!    let the record replace the stored version (`kad-node/src/storage/writer.rs`);
+//! 4. the store: the order of versions (`record/precedence.rs`), then the quotas (`kad-store/src/store.rs`).
+//!
+//! If the store fails or does not reply in time, the verdict is [`Verdict::Failed`].
 
 use alloc::vec;
 use alloc::vec::Vec;

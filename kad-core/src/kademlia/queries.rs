@@ -1,7 +1,8 @@
 //! Queries, from a command to its event.
 //!
 //! A query ends in [`Kademlia::finish`] when its task returns [`QueryAction::Finish`], usually because its lookup is
-//! done (`lookup.rs`), or after [`QUERY_TIMEOUT`] without progress. The application can also cancel it.
+//! done (`lookup.rs`), or after [`QUERY_TIMEOUT`]. Only the transfer of records restarts that timeout; responses to a
+//! lookup do not. The application can also cancel a query.
 
 use alloc::vec::Vec;
 

@@ -72,7 +72,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Whether the node has this record now, or one that wins over it.
+    /// Whether the node has this version now, or the same immutable value with a later expiry.
     #[must_use]
     pub const fn is_acknowledgement(&self) -> bool {
         matches!(self, Self::Stored | Self::Unchanged)

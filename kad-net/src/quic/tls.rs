@@ -133,7 +133,7 @@ fn handshake_data(connection: &quinn::Connection) -> Option<Box<HandshakeData>> 
     connection.handshake_data()?.downcast().ok()
 }
 
-/// Whether a connection is for applications; otherwise it is for DHT requests.
+/// Whether a connection is a path or an application connection; otherwise it is for DHT requests.
 pub(crate) fn is_peer_protocol(connection: &quinn::Connection) -> bool {
     let protocol = handshake_data(connection).and_then(|data| data.protocol);
     protocol.is_some_and(|protocol| protocol.starts_with(APPLICATION_PREFIX))
