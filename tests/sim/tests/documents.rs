@@ -91,7 +91,7 @@ fn every_knob_of_the_core_can_be_turned_in_a_scenario() {
             |line: &str| line.starts_with(&format!("{knob} = ")) || line == format!("[config.{knob}]");
         assert!(
             scenario.lines().any(is_told),
-            "scenarios lack the knob {knob}: add it to scenario/file.rs, scenario/reading.rs and docs/simulation.md"
+            "scenarios lack the knob {knob}: add it to scenario/file.rs, scenario/parser.rs and docs/simulation.md"
         );
     }
 }

@@ -112,9 +112,9 @@ fn config(table: &ConfigTable) -> Config {
     set(&mut config.tuning.paths, table.paths.map(Between::get));
     set(&mut config.tuning.max_paths, table.max_paths.map(Between::get));
     set(&mut config.tuning.sybil_defence, table.sybil_defence);
-    set(&mut config.refresh_interval, span(table.refresh));
-    set(&mut config.repair_interval, span(table.repair));
-    set(&mut config.republish_interval, span(table.republish));
+    set(&mut config.refresh_interval, span(table.refresh_interval));
+    set(&mut config.repair_interval, span(table.repair_interval));
+    set(&mut config.republish_interval, span(table.republish_interval));
     set(&mut config.max_queries, count(table.max_queries));
     set(
         &mut config.tuning.max_pending_requests,
@@ -138,7 +138,7 @@ fn config(table: &ConfigTable) -> Config {
         &mut config.table.proximity_share,
         table.table.proximity_share.map(|share| share.get() as u8),
     );
-    set(&mut config.table.fill_gaps, table.table.spread);
+    set(&mut config.table.fill_gaps, table.table.fill_gaps);
     set(
         &mut config.table.replacements,
         table.table.replacements.map(Between::get),

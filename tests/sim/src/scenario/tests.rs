@@ -140,8 +140,18 @@ fn errors_name_the_file_line_and_field() {
             "config.table.wide",
             "from 1 to 1024",
         ),
-        ("[config]\nrefresh = \"soon\"", 2, "config.refresh", "10m"),
-        ("[config]\nrefresh = 5", 2, "config.refresh", "string"),
+        (
+            "[config]\nrefresh_interval = \"soon\"",
+            2,
+            "config.refresh_interval",
+            "10m",
+        ),
+        (
+            "[config]\nrefresh_interval = 5",
+            2,
+            "config.refresh_interval",
+            "string",
+        ),
         (
             "[sessions]\nlike = \"ipfs\"\ntrace = \"x\"",
             1,
