@@ -213,7 +213,7 @@ impl<A: Address> Lookup<A> {
     pub fn next(&mut self) -> Step<A> {
         loop {
             match self.step() {
-                Step::Done if self.open_path() => {}
+                Step::Done if self.try_open_path() => {}
                 Step::Done if self.results().next().is_none() && self.is_response_overdue() => {
                     return Step::Wait;
                 }

@@ -47,7 +47,7 @@ impl<A: Address> Lookup<A> {
 
     /// Opens another path if all have ended with an implausible result and a contact is left to start from. Returns
     /// whether it did.
-    pub(super) fn open_path(&mut self) -> bool {
+    pub(super) fn try_open_path(&mut self) -> bool {
         let max_paths = self.config.max_paths.min(MAX_PATHS);
         if self.paths.len() >= max_paths {
             return false;
