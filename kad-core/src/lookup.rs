@@ -3,12 +3,13 @@
 //! It has no clock and sends nothing: the caller reports responses and failures, and [`Lookup::next`] returns the next
 //! peer. So a lookup can be tested against a simulated network.
 //!
-//! A request without a response first becomes *late*: the lookup asks another peer as well. Then it is *abandoned*: the
-//! lookup no longer waits for it, but still uses its *overdue* response. Finally it *fails*. `kademlia/timeouts.rs` has
-//! these deadlines.
+//! A request without a response first becomes *late*: the lookup *hedges*, that is, asks another peer as well. Then it
+//! is *abandoned*: the lookup no longer waits for it, but still uses its *overdue* response. Finally it *fails*.
+//! `kademlia/timeouts.rs` has these deadlines.
 //!
-//! A lookup is done when the k nearest candidates that have neither failed nor been abandoned have answered, unless
-//! `lookup/paths.rs` opens another path. Without any result, it still waits for overdue responses.
+//! A lookup is done when the k nearest candidates that have neither failed nor been abandoned have answered, and with
+//! several disjoint paths also the nearest of each path, unless `lookup/paths.rs` opens another one. Without any result,
+//! it still waits for overdue responses.
 //!
 //! Its query may end sooner: with enough records (`query/find_value.rs`), once a peer is located
 //! (`query/find_node.rs`), or on a timeout (`kademlia/queries.rs`). It may also end later: a read without a result and
@@ -16,11 +17,11 @@
 //! (`density/region.rs`).
 //!
 //! ```text
-//!             ┌────────────── on_response(id, closer) ◄───────────┐
+//!             ┌────────────── on_response(id, closer) ◄────────────┐
 //!             ▼                                                    │
 //!   shortlist, nearest first ── next() ──► Step::Ask(contact) ── a peer
-//!             ▲                                                    │
-//!             └───── on_failure(id) / on_late(id) ◄────────────────┘
+//!             ▲                   └──► Step::Wait, Step::Done      │
+//!             └───── on_late(id), on_abandoned(id), on_failure(id) ┘
 //! ```
 
 mod paths;
@@ -213,6 +214,7 @@ impl<A: Address> Lookup<A> {
     pub fn next(&mut self) -> Step<A> {
         loop {
             match self.step() {
+                // The new path has candidates to ask.
                 Step::Done if self.try_open_path() => {}
                 Step::Done if self.results().next().is_none() && self.is_response_overdue() => {
                     return Step::Wait;

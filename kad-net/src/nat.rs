@@ -4,7 +4,7 @@
 //!
 //! Node B is behind a NAT, and node A knows only its id. R is any node in server mode. Words in capitals are
 //! [messages](crate::wire::nat). These steps serve connections of applications; DHT requests are never relayed.
-//! `peer.rs` describes the same steps by the files that do their I/O.
+//! `peer.rs` describes the QUIC connections that result.
 //!
 //! **B prepares**, from its start on. Its [`agent`] takes these steps:
 //!
@@ -17,7 +17,7 @@
 //!    (REFRESH). `kad-node` publishes the relays and addresses in the DHT, as the [peer record](crate::peer_record) of
 //!    B.
 //!
-//! **A connects**, after it has read the peer record. `peer/connect/` takes these steps:
+//! **A connects**, after `kad-node/src/node/connect.rs` has read the peer record. `peer/connect/` takes these steps:
 //!
 //! 4. A dials the addresses of B, and at the same time opens a circuit at R (OPEN), which notifies B (INCOMING). R
 //!    forwards the packets of a QUIC connection between them, within limits ([`relay`], as in Circuit Relay v2).

@@ -14,12 +14,13 @@
 //!
 //! # How A reaches B behind a NAT
 //!
-//! [`crate::nat`] describes the messages and decisions of these steps; this list names the files that carry them out.
+//! [`crate::nat`] describes the messages and the decisions. This list follows the connections, and names their files.
 //!
 //! 1. B gets no probe from a host that it has not contacted, so it stays in client mode and makes reservations at
 //!    relays (`reachability/service.rs`). Its peer record lists the relays and its candidate addresses.
 //! 2. A starts a search with that record (`connect/search.rs`). It dials the addresses (`connect/direct.rs`), and at
-//!    the same time asks a relay for a circuit, which the relay announces to B (`reachability/circuits.rs`).
+//!    the same time asks a relay for a circuit, which the relay announces to B (`reachability/circuits.rs`). After
+//!    500 ms, it asks a second relay.
 //! 3. A makes a QUIC handshake with B through the circuit. The result is the first path (`connect/relayed.rs`).
 //! 4. A requests the application connection on that path (`session.rs`), and B passes it to its listener.
 //! 5. Both exchange candidate addresses on the path (`connect/candidates.rs`). The relay then signals both to send

@@ -1,10 +1,10 @@
 //! Which requests and records a node refuses, and the path of a STORE or OFFER to the store.
 //!
-//! A whole request is refused with a [`Rejection`]:
+//! A whole request is refused:
 //!
-//! 1. by the transport, if too many requests are in progress (`kad-net/src/quic/rpc.rs`);
+//! 1. by the transport, which resets the stream if too many requests are in progress (`kad-net/src/quic/rpc.rs`);
 //! 2. by the driver, if the frame cannot be decoded (`kad-node/src/engine/rpc.rs`);
-//! 3. by [`Kademlia::rejection`].
+//! 3. by [`Kademlia::rejection`]. Like the driver, it answers with a [`Rejection`].
 //!
 //! Otherwise each record gets a [`Verdict`] from the first of these that refuses it:
 //!
@@ -16,7 +16,8 @@
 //!    let the record replace the stored version (`kad-node/src/storage/writer.rs`);
 //! 4. the store: the order of versions (`record/precedence.rs`), then the quotas (`kad-store/src/store.rs`).
 //!
-//! If the store fails or does not reply in time, the verdict is [`Verdict::Failed`].
+//! If the queue of the writer thread is full, or the store fails or does not reply in time,
+//! the verdict is [`Verdict::Failed`].
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -59,6 +60,7 @@ impl<A: Address> Kademlia<A> {
             Request::Ping | Request::FindNode { .. } => None,
             _ if self.is_store_busy() => Some(Rejection::Busy),
             Request::FindValue(_) => None,
+            // An empty STORE has no record that could get a verdict.
             Request::Store { entries } if entries.is_empty() && !self.config.stores => {
                 Some(Rejection::StoresNothing)
             }

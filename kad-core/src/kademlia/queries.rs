@@ -1,8 +1,8 @@
 //! Queries, from a command to its event.
 //!
 //! A query ends in [`Kademlia::finish`] when its task returns [`QueryAction::Finish`], usually because its lookup is
-//! done (`lookup.rs`), or after [`QUERY_TIMEOUT`]. Only the transfer of records restarts that timeout; responses to a
-//! lookup do not. The application can also cancel a query.
+//! done (`lookup.rs`), or after [`QUERY_TIMEOUT`]. Requests that write, offer, compare or fetch records restart that
+//! timeout when they are answered; FIND_NODE and FIND_VALUE do not. The application can also cancel a query.
 
 use alloc::vec::Vec;
 

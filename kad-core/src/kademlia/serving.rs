@@ -49,7 +49,7 @@ impl<A: Address> Kademlia<A> {
             Request::FindValue(query) => (Deferred::FindValue(query), StoreOp::Get { query }),
             // An empty STORE asks whether this node can store records. The store answers.
             Request::Store { entries } if entries.is_empty() => {
-                let purpose = Purpose::Serve(from, reply_to, Deferred::Fetch);
+                let purpose = Purpose::Serve(from, reply_to, Deferred::StoreProbe);
                 return self.put_others(purpose, entries, self.now.unix, None);
             }
             Request::Store { entries } => return self.on_store_request(&from, reply_to, entries),
@@ -127,8 +127,8 @@ impl<A: Address> Kademlia<A> {
                 Response::Compared { differences }
             }
             (Deferred::Fetch, StoreReply::Fetched { records, .. }) => Response::Fetched { records },
-            (Deferred::Fetch, StoreReply::Put(_)) => self.store_response(from, Vec::new(), None),
-            (Deferred::FindValue(_) | Deferred::Compare(_) | Deferred::Fetch, _) => {
+            (Deferred::StoreProbe, StoreReply::Put(_)) => self.store_response(from, Vec::new(), None),
+            (Deferred::FindValue(_) | Deferred::Compare(_) | Deferred::Fetch | Deferred::StoreProbe, _) => {
                 self.reject(Rejection::Busy)
             }
         }

@@ -42,8 +42,9 @@ pub(super) enum Deferred {
     Store(PendingStore),
     /// A COMPARE, and for each part whether the peer may see it.
     Compare(Vec<bool>),
-    /// A FETCH, or an empty STORE.
     Fetch,
+    /// An empty STORE, which asks whether this node can store records.
+    StoreProbe,
 }
 
 /// A STORE that has passed admission.

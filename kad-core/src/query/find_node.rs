@@ -11,7 +11,7 @@ use crate::{Address, Contact, Event, Key, Kind, Request, Response, StoreOp, Stor
 #[derive(Debug, Default)]
 pub(crate) struct FindNode {
     search: Option<PeerRecordSearch>,
-    /// Whether to wait for late responses of the nearest peers until they count as down.
+    /// Whether to wait for overdue responses of the nearest peers until they count as down.
     is_exact: bool,
 }
 

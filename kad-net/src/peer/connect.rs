@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Direct and relayed paths are tried at the same time. The first one is used, and better ones replace it later. When
-//! the last path is lost, the end that dialled searches again.
+//! no healthy path is left or the network has changed, the end that dialled searches again.
 //!
 //! Peer records and relays can name addresses of third parties, so dials and hole-punching attempts to each host are
 //! limited. Only the host at which the relay sees the peer is punched. Private addresses are dialled only if a third

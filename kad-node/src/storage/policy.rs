@@ -1,8 +1,8 @@
 //! The records that this node refuses: those on its deny list, and those that the application's validator rejects.
 //!
 //! Both are applied to incoming records in the task that has verified them: to the records of STORE requests, of
-//! responses to FIND_VALUE and FETCH, and to puts of the application. Refused records never reach the core. Peers only
-//! get [`RecordError::Denied`].
+//! responses to FIND_VALUE and FETCH, and to puts of the application. In a STORE, the core sees only
+//! [`RecordError::Denied`] in place of a refused record, and answers the peer with it.
 //!
 //! ```text
 //!   STORE ──► verified ─┐                  ┌─ no ──► the peer gets: denied
@@ -173,7 +173,7 @@ impl Policy {
         answer
     }
 
-    /// Removes refused records from a request before it reaches the core.
+    /// Replaces the refused records of a request with an error before it reaches the core.
     pub(crate) fn filter_request(&self, mut request: Request) -> Request {
         match &mut request {
             Request::Store { entries } => {
