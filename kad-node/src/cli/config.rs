@@ -442,6 +442,12 @@ mod tests {
     }
 
     #[test]
+    fn role_is_the_former_name_of_mode() {
+        let settings: Settings = toml::from_str("role = 'client'").unwrap();
+        assert_eq!(settings.mode, ModeSetting::Client);
+    }
+
+    #[test]
     fn errors_name_the_line() {
         let error = |text: &str| located(text, &toml::from_str::<Settings>(text).unwrap_err());
         let unknown = error("relay = true\nports = [1]\n");

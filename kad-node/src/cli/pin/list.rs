@@ -272,7 +272,7 @@ impl EntryKind {
 impl fmt::Display for PinReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let replicas = "replicas (min / median / max)";
-        let mut table = table(&["key", "what", "bytes", "records", "expires", replicas]);
+        let mut table = table(&["key", "kind", "bytes", "records", "expires", replicas]);
         for row in &self.pinned {
             let records = match row.missing {
                 0 => row.records.to_string(),
