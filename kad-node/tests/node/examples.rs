@@ -7,7 +7,7 @@ mod chat;
 #[path = "../../examples/discovery.rs"]
 mod discovery;
 #[allow(dead_code)] // Its command line is not tested here.
-#[path = "../../examples/public_network.rs"]
+#[path = "../../../tests/netns/fixtures/public_network.rs"]
 mod public_network;
 #[path = "../../examples/sqlite.rs"]
 mod sqlite;
