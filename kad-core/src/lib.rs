@@ -112,7 +112,7 @@
 //!
 //! # Bounds
 //!
-//! Everything that grows has a limit. `docs/bounds.md` lists the fixed ones; these follow from the [`Config`]:
+//! Everything that grows has a limit. Fixed limits are documented at their constants. The [`Config`] sets the rest:
 //!
 //! | what | limit | when reached |
 //! |---|---|---|

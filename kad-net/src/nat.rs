@@ -34,7 +34,7 @@
 //! `tests/sim` over the NATs of `model` (feature `nat-model`). The same seed and events give the same actions.
 //!
 //! No state machine trusts a single peer. Probes are no larger than the requests that cause them, and punches are
-//! rate-limited for each host; `docs/bounds.md` has all limits.
+//! rate-limited for each host.
 
 pub mod agent;
 pub mod candidates;

@@ -58,7 +58,7 @@
 //! | [`atomic_file`] | replaces files atomically and durably |
 //! | `storage` | the thread that writes records, the [`Validator`], the [`DenyList`], the data directory |
 //!
-//! `docs/architecture.md` describes the design, and `docs/bounds.md` lists every limit.
+//! `docs/architecture.md` describes the design, and `docs/bounds.md` lists the limits that users can run into.
 //!
 //! # Guarantees
 //! - The protocol is decided by `kad-core`: which peers to ask, how long to wait, what to store.
