@@ -3,7 +3,6 @@
 //! The test starts itself as a child that writes, flushes and reports, kills it after a number of reports that differs
 //! from round to round, and looks at what it left. The child is never waited for at a certain place, so the kill meets
 //! it wherever it happens to be: in a put, in a commit, between two.
-#![cfg(all(unix, feature = "redb"))]
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -14,7 +13,7 @@ use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime};
 use kad_store::{Limits, Put, RedbBackend, RedbConfig, Scan, Store};
 
 const FOLDER: &str = "KAD_STORE_KILL_FOLDER";
-const NAME: &str = "what_was_acknowledged_survives_kill_nine";
+const NAME: &str = "kill::what_was_acknowledged_survives_kill_nine";
 const ROUNDS: u64 = 12;
 const BATCH: u64 = 5;
 /// The child exits after this number of batches if it is not killed.

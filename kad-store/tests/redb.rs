@@ -1,5 +1,4 @@
 //! Failures specific to a file-backed store: access, files that are not stores, and damage.
-#![cfg(feature = "redb")]
 
 use std::path::Path;
 

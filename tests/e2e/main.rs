@@ -1,32 +1,5 @@
-//! End-to-end tests of the `kad-node` command: real processes and sockets on loopback.
-//!
-//! No test sleeps to synchronise. Tests wait for output of a process, up to a deadline.
+//! The integration tests of `kad-node`. They share one program, as each program compiles the node again.
 
-#[path = "../history/check.rs"]
-mod check;
-mod churn;
-#[allow(dead_code, reason = "the tests of histories use the rest")]
-#[path = "../history/client.rs"]
-mod client;
-mod clients;
-mod clocks;
-mod commands;
-mod crawl;
-mod durability;
-mod faults;
-mod files;
-mod forwarding;
-mod hostile;
-mod isolation;
-mod lists;
-mod outcome;
-mod pinning;
-mod pipes;
-mod policy;
-mod process;
-mod refusals;
-mod repair;
-mod restart;
-mod silence;
-mod status;
-mod testnet;
+mod command;
+mod history;
+mod library;

@@ -5,8 +5,8 @@ use kad_core::{
     Source, StoreOp, StoreReply, Want, outcome,
 };
 
-use crate::records::{DAY, holds, immutable, put, rules};
-use crate::simulation::Simulation;
+use crate::network::records::{DAY, holds, immutable, put, rules};
+use crate::network::simulation::Simulation;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -144,7 +144,7 @@ fn worker(seed: u64, lifetime: Duration) -> (Simulation, Record) {
 /// How many nodes would name the worker.
 fn naming(world: &Simulation, record: &Record) -> usize {
     let now = world.unix();
-    let names = |node: &&crate::simulation::Node| {
+    let names = |node: &&crate::network::simulation::Node| {
         let held = node.store.get(&record.slot());
         held.is_some_and(|held| held.record.expiry() > now)
     };

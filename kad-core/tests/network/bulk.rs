@@ -8,8 +8,8 @@ use kad_core::{
     Source, StoreOp, Verdict, outcome,
 };
 
-use crate::records::{DAY, holds, immutable, put, version};
-use crate::simulation::Simulation;
+use crate::network::records::{DAY, holds, immutable, put, version};
+use crate::network::simulation::Simulation;
 
 fn values(world: &Simulation, count: usize) -> Vec<Record> {
     let value = |n: usize| immutable(format!("one of many: {n}").as_bytes(), world.unix(), DAY);

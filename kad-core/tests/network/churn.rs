@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kad_core::{Command, Config, Duration, Event, outcome};
 
-use crate::simulation::Simulation;
+use crate::network::simulation::Simulation;
 
 /// Which of the true k nearest were found. The ten nearest must all be there. Responses also list dead nodes, which
 /// displace nodes at the edge of the region, so a few of the other ten may be missing.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use kad_core::{Command, Config, Duration, Event, Kind, Read, Record, RecordError, Source, StoreOp, outcome};
 
-use crate::records::{DAY, holds, immutable, put, rules, version};
-use crate::simulation::Simulation;
+use crate::network::records::{DAY, holds, immutable, put, rules, version};
+use crate::network::simulation::Simulation;
 
 const QUARTER: i64 = 15 * 60;
 

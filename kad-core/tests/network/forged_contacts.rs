@@ -9,9 +9,9 @@ use kad_core::{
     Kind, MAX_HOSTS, NodeId, Now, Outbox, Output, Read, Record, Request, Response, StoreReply, UnixTime,
 };
 
-use crate::records::{DAY, immutable};
-use crate::refusals::{K, few_holders};
-use crate::simulation::{BEGINNING, Rng};
+use crate::network::records::{DAY, immutable};
+use crate::network::refusals::{K, few_holders};
+use crate::network::simulation::{BEGINNING, Rng};
 
 const NODES: usize = 50;
 

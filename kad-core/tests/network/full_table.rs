@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kad_core::table::DEFAULT_FULL_CONTACTS;
 use kad_core::{Command, Config, Duration, QueryStats, outcome};
 
-use crate::simulation::Simulation;
+use crate::network::simulation::Simulation;
 
 const MEMBERS: u32 = 300;
 

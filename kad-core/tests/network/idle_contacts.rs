@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kad_core::{Command, Config, Duration, Input};
 
-use crate::simulation::Simulation;
+use crate::network::simulation::Simulation;
 
 const MINUTE: Duration = Duration::from_secs(60);
 

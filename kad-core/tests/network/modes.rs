@@ -7,9 +7,9 @@ use kad_core::{
     Output, Prefix, QueryError, Record, Rejection, ReplyId, Request, RequestId, Response, UnixTime, outcome,
 };
 
-use crate::records::{DAY, holds, immutable, put};
-use crate::repair::insert_directly;
-use crate::simulation::Simulation;
+use crate::network::records::{DAY, holds, immutable, put};
+use crate::network::repair::insert_directly;
+use crate::network::simulation::Simulation;
 
 const K: usize = 20;
 

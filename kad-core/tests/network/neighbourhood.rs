@@ -2,7 +2,7 @@
 
 use kad_core::{Command, Config, Duration, Parameters, outcome};
 
-use crate::simulation::Simulation;
+use crate::network::simulation::Simulation;
 
 fn config_of(k: u16) -> Config {
     Config::for_network(&Parameters {

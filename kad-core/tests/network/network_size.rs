@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kad_core::{Command, Config, Duration, NetworkSize, Parameters, outcome};
 
-use crate::simulation::Simulation;
+use crate::network::simulation::Simulation;
 
 fn config_of(k: u16) -> Config {
     Config::for_network(&Parameters {

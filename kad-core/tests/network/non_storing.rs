@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use kad_core::{Command, Duration, Key, Record, Request, Response, Verdict, outcome};
 
-use crate::records::holds;
-use crate::refusals::{K, any_record, few_holders};
-use crate::simulation::Simulation;
+use crate::network::records::holds;
+use crate::network::refusals::{K, any_record, few_holders};
+use crate::network::simulation::Simulation;
 
 /// A network in which every third node but the first stores nothing for others.
 fn with_non_storing(seed: u64, nodes: usize) -> (Simulation, impl Fn(u32) -> bool) {
@@ -98,7 +98,7 @@ fn republishing_replaces_nodes_that_store_nothing_by_the_next_nearest() {
     }
     // All nodes except the publisher lose their records.
     for node in 1..90 {
-        world.nodes[node].store = crate::store::TestStore::default();
+        world.nodes[node].store = crate::network::store::TestStore::default();
     }
     world.run_for(Duration::from_secs(13 * 3600));
     assert!(world.nodes[0].machine.machine().stats().regions_republished > 0);

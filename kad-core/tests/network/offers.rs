@@ -5,8 +5,8 @@ use kad_core::{
     Verdict, outcome,
 };
 
-use crate::records::{DAY, holds, immutable, put};
-use crate::simulation::Simulation;
+use crate::network::records::{DAY, holds, immutable, put};
+use crate::network::simulation::Simulation;
 
 /// Values of 60 KiB, as large files are made of.
 fn chunks(world: &Simulation, count: u8) -> Vec<Record> {

@@ -7,8 +7,8 @@ use kad_core::{
     Response, Source, StoreEntry, StoreOp, outcome,
 };
 
-use crate::records::{DAY, holds, put, rules};
-use crate::simulation::Simulation;
+use crate::network::records::{DAY, holds, put, rules};
+use crate::network::simulation::Simulation;
 
 fn peer_record(owner: &Keypair, world: &Simulation, seq: u64, value: &[u8]) -> Record {
     let now = world.unix();
@@ -144,7 +144,7 @@ fn an_oversized_record_is_not_returned_as_a_peer_record() {
         Some(larger),
         "its own store says what it has"
     );
-    world.nodes[11].store = crate::store::TestStore::default();
+    world.nodes[11].store = crate::network::store::TestStore::default();
     assert_eq!(located(&mut world, 11, &owner).1, None);
 }
 

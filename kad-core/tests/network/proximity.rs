@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kad_core::{Command, Config, Duration, Parameters, outcome};
 
-use crate::simulation::Simulation;
+use crate::network::simulation::Simulation;
 
 /// A network of 200 in which every other node answers 150 ms later than the rest, after 20 lookups by each. How many of
 /// a hundred contacts of far buckets are fast, how long a lookup took in all, and how many swaps there were.

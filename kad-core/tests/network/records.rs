@@ -7,7 +7,7 @@ use kad_core::{
     Record, Rules, Source, StoreOp, UnixTime, Verdict, outcome,
 };
 
-use crate::simulation::Simulation;
+use crate::network::simulation::Simulation;
 
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 

@@ -8,8 +8,8 @@ use kad_core::{
     outcome,
 };
 
-use crate::records::{DAY, holds, immutable, put, version};
-use crate::simulation::Simulation;
+use crate::network::records::{DAY, holds, immutable, put, version};
+use crate::network::simulation::Simulation;
 
 /// A small k, so that a few hundred nodes are many.
 pub(crate) const K: usize = 5;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use kad_core::{Command, Config, Duration, Record, Source, Stats, StoreEntry, StoreOp, outcome};
 
-use crate::records::{DAY, holds, immutable, put, version};
-use crate::simulation::Simulation;
+use crate::network::records::{DAY, holds, immutable, put, version};
+use crate::network::simulation::Simulation;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use kad_core::{Command, Config, Content, Duration, Kind, Read, Record, ReplicaClass, outcome};
 
-use crate::records::{DAY, holds, put, rules};
-use crate::simulation::Simulation;
+use crate::network::records::{DAY, holds, put, rules};
+use crate::network::simulation::Simulation;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -11,7 +11,7 @@ use kad_core::{
     StoreReply, UnixTime, outcome,
 };
 
-use crate::store::TestStore;
+use crate::network::store::TestStore;
 
 /// When the simulated world begins, on its wall clocks.
 pub(crate) const BEGINNING: u64 = 1_800_000_000;

@@ -10,7 +10,7 @@ use kad_core::{
     QueryError, Rejection, RequestId, Response, outcome,
 };
 
-use crate::simulation::Simulation;
+use crate::network::simulation::Simulation;
 
 fn contacts_of(
     world: &mut Simulation,

@@ -8,7 +8,7 @@ use kad_core::{
     MAX_RECORDS, NodeId, Record, Segment, Slot, Source, StoreOp, StoreReply, UnixTime, Verdict, Want,
 };
 
-use crate::records::rules;
+use crate::network::records::rules;
 
 /// Records by slot.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 
 use kad_core::{Command, Config, Duration, Kind, Read, outcome};
 
-use crate::simulation::Simulation;
+use crate::network::simulation::Simulation;
 
 /// Reads random keys from the given number of nodes in turn, and counts the reads that went beyond the k nearest
 /// although all nodes are honest.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kad_core::{Command, Config, Duration, Parameters, outcome};
 
-use crate::simulation::Simulation;
+use crate::network::simulation::Simulation;
 
 const SIZES: [u16; 3] = [64, 32, 16];
 

@@ -12,7 +12,7 @@ use kad_net::quic::{
 use kad_net::{Transport, WireAddress as _};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::nodes::*;
+use crate::quic::nodes::*;
 
 fn protocol(name: &str) -> Protocol {
     Protocol::new(name).unwrap()

@@ -17,8 +17,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::applications::connect_at;
-use crate::nodes::*;
+use crate::quic::applications::connect_at;
+use crate::quic::nodes::*;
 
 /// Bytes of a stream that the peer buffers before its application has read any.
 const WINDOW: usize = 512 * 1024;

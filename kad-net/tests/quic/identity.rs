@@ -7,7 +7,7 @@ use kad_core::{Contact, Failure, NetworkId, Parameters};
 use kad_net::quic::{BindError, QuicConfig, QuicError, QuicTransport};
 use kad_net::{Reply, Transport, TransportError, WireAddress};
 
-use crate::nodes::*;
+use crate::quic::nodes::*;
 
 #[tokio::test]
 async fn both_sides_learn_the_id_of_the_other() {

@@ -7,7 +7,7 @@ use kad_core::Failure;
 use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
 use kad_net::{Reply, Transport, TransportError, WireAddress};
 
-use crate::nodes::*;
+use crate::quic::nodes::*;
 
 #[tokio::test]
 async fn both_sides_ask_over_one_connection() {

@@ -3,7 +3,7 @@
 use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
 use kad_net::{MAX_FRAME, Reply, Transport};
 
-use crate::nodes::*;
+use crate::quic::nodes::*;
 
 fn limited(n: u8, limits: QuicLimits) -> std::sync::Arc<kad_net::quic::QuicTransport> {
     bind(QuicConfig { limits, ..config(n) })

@@ -7,7 +7,7 @@ use kad_core::Failure;
 use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
 use kad_net::{MAX_FRAME, Reply, Transport, TransportError};
 
-use crate::nodes::*;
+use crate::quic::nodes::*;
 
 #[tokio::test]
 async fn frames_of_every_size_come_back_whole() {

@@ -1,6 +1,5 @@
 //! Peers that violate the protocol of application connections cost bounded resources and do not affect others.
 
-#[path = "violations/floods.rs"]
 mod floods;
 
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use kad_net::quic::{Connection, Listener, Protocol, QuicConfig, QuicLimits, Quic
 use quinn::{ReadError, ReadExactError, RecvStream, SendStream};
 use tokio::io::AsyncReadExt;
 
-use crate::nodes::*;
+use crate::quic::nodes::*;
 
 const UNKNOWN_STREAM: u64 = 3;
 const TOO_SLOW: u64 = 4;

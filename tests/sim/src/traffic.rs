@@ -41,7 +41,7 @@ pub struct Traffic {
 
 /// Bytes that QUIC, UDP and IP add to a request and its answer over an open connection that is idle in between, over
 /// IPv4: three datagrams (request, answer, acknowledgement), each with 28 bytes of UDP and IP and some 38 of QUIC's
-/// header, frames and tag. Measured on real sockets: `cargo test -p kad-net --test quic bytes -- --nocapture`.
+/// header, frames and tag. Measured on real sockets: `cargo test -p kad-net --test main quic::bytes -- --nocapture`.
 pub const QUIC_BYTES_PER_RPC: u64 = 200;
 
 /// Bytes of a QUIC handshake in which both sides show a certificate, over IPv4, and of what follows it: padded first

@@ -20,7 +20,7 @@ fn planted() {
 fn child(seed: Option<&str>) -> (bool, String) {
     let mut command = Command::new(env::current_exe().expect("a test knows where it is"));
     command
-        .args(["--exact", "planted", "--nocapture"])
+        .args(["--exact", "replay::planted", "--nocapture"])
         .env(PLANTED, "1")
         .env_remove(SEED_VARIABLE);
     command.env("CARGO_PKG_NAME", "kad-sim");
@@ -40,7 +40,7 @@ fn a_failing_check_prints_the_command_that_repeats_it() {
     let (passed, text) = child(None);
     assert!(!passed && text.contains("the planted fault"), "{text}");
     assert!(
-        text.contains("replay: KAD_SIM_SEED=3 cargo test -p kad-sim planted"),
+        text.contains("replay: KAD_SIM_SEED=3 cargo test -p kad-sim replay::planted"),
         "{text}"
     );
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::process::{EXPERIMENT, NODES, Outcome, kad_sim, run_in};
+use crate::command::process::{EXPERIMENT, NODES, Outcome, kad_sim, run_in};
 
 /// One sentence with these words, for people and in JSON.
 #[track_caller]

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::process::{EXPERIMENT, NODES, run_in};
+use crate::command::process::{EXPERIMENT, NODES, run_in};
 
 /// The name and the result of a row of the experiment.
 fn figure() -> (String, f64) {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::process::{EXPERIMENT, NODES, run_in};
+use crate::command::process::{EXPERIMENT, NODES, run_in};
 
 const DOCUMENT: &str =
     "before\n<!-- figures: 'kad-sim docs' writes from here -->\nold\n<!-- figures: to here -->\nafter\n";

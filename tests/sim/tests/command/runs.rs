@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::process::{EXPERIMENT, NODES, checkout, kad_sim, run_in};
+use crate::command::process::{EXPERIMENT, NODES, checkout, kad_sim, run_in};
 
 #[test]
 fn the_list_names_every_experiment_for_people_and_programs() {

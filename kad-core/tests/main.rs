@@ -1,0 +1,8 @@
+//! The integration tests of `kad-core`. They share one program, which is quicker to build and to run.
+
+#[cfg(all(feature = "std", feature = "wire"))]
+mod examples;
+mod machine;
+mod memory;
+mod network;
+mod records;

@@ -1,0 +1,6 @@
+//! The integration tests of `kad-net`. They share one program, which is quicker to build and to run.
+
+mod conformance;
+#[cfg(feature = "quic")]
+mod quic;
+mod wire;

@@ -1,0 +1,27 @@
+//! Tests of the `kad-node` command: real processes and sockets on loopback.
+//!
+//! No test sleeps to synchronise. Tests wait for output of a process, up to a deadline.
+
+mod churn;
+mod clients;
+mod clocks;
+mod commands;
+mod crawl;
+mod durability;
+mod faults;
+mod files;
+mod forwarding;
+mod hostile;
+mod isolation;
+mod lists;
+mod outcome;
+mod pinning;
+mod pipes;
+mod policy;
+mod process;
+mod refusals;
+mod repair;
+mod restart;
+mod silence;
+mod status;
+mod testnet;

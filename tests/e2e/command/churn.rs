@@ -1,0 +1,402 @@
+#![allow(clippy::print_stdout, reason = "--nocapture shows the report")]
+//! No acknowledged record is lost while thirty daemons are killed and restarted.
+//!
+//! Time is compressed: two seconds stand for an hour of a daemon's intervals, and a minute for the day between two
+//! republications, which is also the median session. `KAD_CHURN` sets the duration in seconds; the default is 60.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use kad_core::{Key, Keypair, Parameters};
+use kad_net::quic::QuicAddress;
+use kad_node::files::{GetFileOptions, PutFileOptions};
+use kad_node::{ModePolicy, Node, Peer};
+use serde_json::{Value, json};
+
+use crate::command::process::{DEADLINE, Daemon};
+use crate::history::check::{Guarantee, History, check, tally};
+use crate::history::client::Client;
+
+const DAEMONS: usize = 30;
+/// Files that are stored before the first node is killed; one in ten has several chunks.
+const FILES: u64 = 300;
+const K: u16 = 8;
+/// Replicas that must be acknowledged: three quarters of the holders.
+const QUORUM: usize = 6;
+/// Mutable records that are updated during the churn.
+const OWNERS: u8 = 5;
+/// Seconds between two republications, and the median of the sessions.
+const REPUBLISH: f64 = 60.0;
+/// Seconds until a killed node is restarted.
+const DOWNTIME: std::ops::Range<f64> = 3.0..15.0;
+
+const CONFIG: &str = "\
+[parameters]
+k = 8
+[intervals]
+refresh = \"1s\"
+repair = \"2s\"
+republish = \"60s\"
+";
+
+/// SplitMix64, so that every run kills the same nodes.
+struct Rng(u64);
+
+impl Rng {
+    fn share(&mut self) -> f64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.0;
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        ((z ^ (z >> 31)) >> 11) as f64 / (1_u64 << 53) as f64
+    }
+
+    /// A session: exponential, half of them shorter than a republication.
+    fn session(&mut self) -> Duration {
+        Duration::from_secs_f64(-(1.0 - self.share()).log2() * REPUBLISH)
+    }
+
+    fn absence(&mut self) -> Duration {
+        Duration::from_secs_f64(DOWNTIME.start + self.share() * (DOWNTIME.end - DOWNTIME.start))
+    }
+}
+
+/// A daemon that is killed and restarted with the same data directory.
+struct Member {
+    disk: PathBuf,
+    daemon: Option<Daemon>,
+    /// When it is killed or restarted next.
+    next: Instant,
+    /// Its last report of repair traffic since its start.
+    reported: u64,
+}
+
+struct Network {
+    config: PathBuf,
+    members: Vec<Member>,
+    rng: Rng,
+    kills: usize,
+    short: usize,
+    /// Repair traffic in bytes of earlier sessions.
+    repaired: u64,
+}
+
+impl Network {
+    fn new(directory: &Path) -> Self {
+        let config = directory.join("kad-node.toml");
+        std::fs::write(&config, CONFIG).unwrap();
+        let mut network = Self {
+            config,
+            members: Vec::new(),
+            rng: Rng(7),
+            kills: 0,
+            short: 0,
+            repaired: 0,
+        };
+        for number in 0..DAEMONS {
+            let disk = directory.join(number.to_string());
+            let mut daemon = network.start(&disk);
+            if number > 0 {
+                daemon.wait_for_log("joined the network");
+            }
+            network.members.push(Member {
+                disk,
+                daemon: Some(daemon),
+                next: Instant::now(),
+                reported: 0,
+            });
+        }
+        network
+    }
+
+    fn start(&self, disk: &Path) -> Daemon {
+        let mut arguments = vec![
+            format!("--config={}", self.config.display()),
+            format!("--data={}", disk.display()),
+            "--report=1s".to_owned(),
+        ];
+        arguments.extend(
+            self.entry_points()
+                .take(3)
+                .map(|address| format!("--bootstrap={address}")),
+        );
+        Daemon::start(&arguments)
+    }
+
+    /// The addresses of running daemons.
+    fn entry_points(&self) -> impl Iterator<Item = String> + '_ {
+        let running = self.members.iter().filter_map(|member| member.daemon.as_ref());
+        running.map(|daemon| daemon.address.clone())
+    }
+
+    fn schedule(&mut self) {
+        let now = Instant::now();
+        for member in &mut self.members {
+            member.next = now + self.rng.session();
+        }
+    }
+
+    /// Kills and restarts daemons that are due.
+    fn tick(&mut self) {
+        for number in 0..self.members.len() {
+            if self.members[number].next > Instant::now() {
+                continue;
+            }
+            if self.members[number].daemon.is_some() {
+                self.note_repair(number);
+                let member = &mut self.members[number];
+                member.daemon.take().unwrap().kill();
+                member.next = Instant::now() + self.rng.absence();
+                self.repaired += std::mem::take(&mut member.reported);
+                self.kills += 1;
+            } else {
+                let daemon = self.start(&self.members[number].disk);
+                let session = self.rng.session();
+                self.short += usize::from(session.as_secs_f64() < REPUBLISH);
+                let member = &mut self.members[number];
+                member.daemon = Some(daemon);
+                member.next = Instant::now() + session;
+            }
+        }
+    }
+
+    fn note_repair(&mut self, number: usize) {
+        let member = &mut self.members[number];
+        if let Some(report) = member.daemon.as_mut().and_then(Daemon::last_report) {
+            member.reported = report["repair_bytes"].as_u64().unwrap();
+        }
+    }
+
+    /// Repair traffic of all daemons in bytes.
+    fn repair_bytes(&mut self) -> u64 {
+        (0..self.members.len()).for_each(|number| self.note_repair(number));
+        self.repaired + self.members.iter().map(|member| member.reported).sum::<u64>()
+    }
+
+    /// Bytes of records on running daemons, from their next reports.
+    fn stored_bytes(&mut self) -> u64 {
+        let running = self
+            .members
+            .iter_mut()
+            .filter_map(|member| member.daemon.as_mut());
+        let bytes = running.map(|daemon| daemon.next_report()["record_bytes"].as_u64().unwrap());
+        bytes.sum()
+    }
+}
+
+async fn client(entry_points: Vec<String>) -> Node {
+    let parameters = Parameters {
+        k: K,
+        ..Parameters::default()
+    };
+    let mut builder = Node::builder().parameters(parameters).mode(ModePolicy::Client);
+    for entry_point in entry_points {
+        builder = builder.bootstrap(entry_point.parse::<Peer>().unwrap());
+    }
+    let node = builder.spawn().await.unwrap();
+    tokio::time::timeout(DEADLINE, node.joined())
+        .await
+        .unwrap()
+        .unwrap();
+    node
+}
+
+/// The bytes of a file: a few hundred to a few thousand, of every tenth several chunks of 64 KiB.
+fn content(number: u64) -> Vec<u8> {
+    let length = match number % 10 {
+        0 => 70_000 + 900 * number as usize,
+        n => 100 + 700 * n as usize + number as usize,
+    };
+    let mut bytes = vec![0; length];
+    let mut hasher = blake3::Hasher::new();
+    hasher
+        .update(&number.to_be_bytes())
+        .finalize_xof()
+        .fill(&mut bytes);
+    bytes
+}
+
+/// Stores a file. Returns its key if enough replicas were acknowledged.
+async fn put(node: &Node, number: u64) -> Option<Key> {
+    let options = PutFileOptions::default().quorum(QUORUM);
+    let stored = node.files().put(&content(number)[..], options, |_| ()).await;
+    stored.ok().map(|stored| stored.key)
+}
+
+async fn reads_back(node: &Node, number: u64, key: Key) -> bool {
+    let mut bytes = Vec::new();
+    let got = node
+        .files()
+        .get(key, &mut bytes, GetFileOptions::default(), |_| ())
+        .await;
+    got.is_ok() && bytes == content(number)
+}
+
+/// A mutable record with one writer.
+struct MutableRecord {
+    owner: Keypair,
+    history: Arc<History>,
+}
+
+impl MutableRecord {
+    fn new(number: u8) -> Self {
+        Self {
+            owner: Keypair::from_secret(&[number; 32]),
+            history: Arc::default(),
+        }
+    }
+
+    fn client(&self, number: usize, node: &Node) -> Client<QuicAddress> {
+        Client::new(number, node, &self.owner, &self.history)
+    }
+
+    /// Reads it through all clients until they agree, and returns violated guarantees.
+    async fn check_final_state(&self, nodes: &[Node]) {
+        let clients: Vec<_> = (10..)
+            .zip(nodes)
+            .map(|(number, node)| self.client(number, node))
+            .collect();
+        let deadline = Instant::now() + DEADLINE;
+        let rest = loop {
+            let rest = self.history.now();
+            let found = join_all(clients.iter().map(Client::read)).await;
+            let found: Result<Vec<_>, _> = found.into_iter().collect();
+            match found {
+                Ok(found) if found.iter().all(|one| *one == found[0]) => break rest,
+                found => assert!(Instant::now() < deadline, "readers do not agree: {found:?}"),
+            }
+        };
+        let operations = self.history.operations();
+        assert_eq!(
+            check(&operations, Guarantee::Always, rest),
+            [],
+            "{:?}",
+            tally(&operations)
+        );
+        assert!(
+            tally(&operations).contains_key("acknowledged"),
+            "nothing was written"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "thirty daemons want the machine for themselves: cargo test -p kad-node --test e2e churn -- --ignored"]
+async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
+    let seconds =
+        std::env::var("KAD_CHURN").map_or(60, |seconds| seconds.parse().expect("KAD_CHURN is in seconds"));
+    let directory = tempfile::tempdir().unwrap();
+    let mut network = Network::new(directory.path());
+    let (writer, reader) = (
+        client(network.entry_points().collect()).await,
+        client(network.entry_points().collect()).await,
+    );
+    let mut files = BTreeMap::new();
+    for number in 0..FILES {
+        files.insert(
+            number,
+            put(&writer, number).await.expect("no node was killed yet"),
+        );
+    }
+    let before = network.repair_bytes();
+    let stored = network.stored_bytes();
+
+    network.schedule();
+    let over = Arc::new(AtomicBool::new(false));
+    let churning = thread::spawn({
+        let over = over.clone();
+        move || {
+            while !over.load(Ordering::Relaxed) {
+                network.tick();
+                // The pace of the churn, not a synchronisation.
+                thread::sleep(Duration::from_millis(50));
+            }
+            network
+        }
+    });
+    let mutables: Vec<MutableRecord> = (1..=OWNERS).map(MutableRecord::new).collect();
+    let end = Instant::now() + Duration::from_secs(seconds);
+    let (mut round, mut tried) = (0, FILES);
+    while Instant::now() < end {
+        round += 1;
+        // Every tenth version deletes.
+        let write = async |mutable: &MutableRecord| match round % 10 {
+            0 => mutable.client(0, &writer).delete(round).await,
+            _ => {
+                mutable
+                    .client(0, &writer)
+                    .write(round, &format!("version {round}"))
+                    .await
+            }
+        };
+        let writes = mutables.iter().map(write);
+        let reads = mutables
+            .iter()
+            .map(async |mutable| mutable.client(1, &reader).read().await);
+        let (_, _, key) = futures::join!(join_all(writes), join_all(reads), put(&writer, tried));
+        files.extend(key.map(|key| (tried, key)));
+        tried += 1;
+        // More than one version per second is refused.
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+    }
+    over.store(true, Ordering::Relaxed);
+    let mut network = tokio::task::spawn_blocking(move || churning.join().unwrap())
+        .await
+        .unwrap();
+
+    // Killed nodes stay down. New clients read all records.
+    let entry_points = |network: &Network| network.entry_points().collect::<Vec<_>>();
+    let nodes = [
+        client(entry_points(&network)).await,
+        client(entry_points(&network)).await,
+        client(entry_points(&network)).await,
+    ];
+    let (mut missing, deadline) = (files.clone(), Instant::now() + DEADLINE);
+    let mut late = 0;
+    while !missing.is_empty() {
+        let mut still = BTreeMap::new();
+        for (&number, &key) in &missing {
+            if !reads_back(&nodes[0], number, key).await {
+                still.insert(number, key);
+            }
+        }
+        late = late.max(still.len());
+        assert!(
+            still.is_empty() || Instant::now() < deadline,
+            "{} files are lost: {still:?}",
+            still.len()
+        );
+        missing = still;
+    }
+    for mutable in &mutables {
+        mutable.check_final_state(&nodes).await;
+    }
+    let repaired = network.repair_bytes() - before;
+    let reported: BTreeMap<_, _> = mutables
+        .iter()
+        .map(|mutable| tally(&mutable.history.operations()))
+        .fold(BTreeMap::new(), |mut all, one| {
+            one.into_iter()
+                .for_each(|(what, count)| *all.entry(what).or_insert(0) += count);
+            all
+        });
+    let report: Value = json!({
+        "seconds": seconds,
+        "kills": network.kills,
+        "sessions_shorter_than_republish": network.short,
+        "files": files.len(),
+        "files_not_acknowledged": tried as usize - files.len(),
+        "files_read_late": late,
+        "mutable": reported,
+        "stored_bytes": stored,
+        "repair_bytes": repaired,
+        "repair_bytes_per_stored_byte": repaired as f64 / stored as f64,
+    });
+    println!("{report}");
+    assert!(network.kills > 0, "no node was killed in {seconds} seconds");
+}

@@ -1,0 +1,281 @@
+//! Encrypted and erasure-coded files, repairs, and interrupted transfers.
+
+use std::fs;
+use std::path::Path;
+use std::sync::mpsc::{TryRecvError, sync_channel};
+use std::thread;
+use std::time::{Duration, UNIX_EPOCH};
+
+use kad_core::record::{Content, immutable_key};
+use kad_core::{Key, Kind, NodeId, ReplicaClass, Slot};
+use kad_store::{Limits, RedbBackend, RedbConfig, Store};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::command::process::{
+    Daemon, finish, kad_node, noise, outcome, path, run, run_with_input, text, until,
+};
+
+#[test]
+fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, input, output) = (
+        dir.path().join("data"),
+        dir.path().join("in"),
+        dir.path().join("out"),
+    );
+    let sentence = b"nobody else shall read this sentence; ";
+    let bytes = sentence.repeat(4000);
+    fs::write(&input, &bytes).unwrap();
+    let daemon = Daemon::with_data(&data, None);
+    let at = format!("--bootstrap={}", daemon.address);
+
+    let put =
+        finish(
+            kad_node()
+                .env("RUST_LOG", "trace")
+                .args(["put", "--json", "--encrypt", &at, path(&input)]),
+        );
+    assert_eq!(put.status.code(), Some(0), "{put:?}");
+    let report: Value = serde_json::from_slice(&put.stdout).unwrap();
+    assert_eq!(
+        (report["bytes"].as_u64(), report["chunks"].as_u64()),
+        (Some(152_000), Some(3))
+    );
+    assert_eq!(report["encrypted"], true);
+    let reference = text(&report["reference"]);
+    let (key, secret) = reference.split_once('#').unwrap();
+    assert_eq!((key, secret.len()), (report["key"].as_str().unwrap(), 64));
+    assert!(
+        put.stderr.contains("TRACE") && !put.stderr.contains(secret),
+        "{}",
+        put.stderr
+    );
+
+    let get = ["get", "--json", &at, "-o", path(&output)];
+    let got = finish(kad_node().env("RUST_LOG", "trace").args(get).arg(&reference));
+    assert!(got.status.success() && !got.stderr.contains(secret), "{got:?}");
+    assert!(!String::from_utf8(got.stdout).unwrap().contains(secret));
+    assert!(fs::read(&output).unwrap() == bytes);
+    // Some editors begin a file with a byte order mark.
+    let saved = format!("\u{feff}{reference}\r\n");
+    let piped = run_with_input(&["get", &at, "-"], saved.as_bytes());
+    assert!(piped.status.success() && piped.stdout == bytes);
+
+    fs::write(&output, "what was there before").unwrap();
+    let other = "5e".repeat(32);
+    let plain = text(&run(&["put", "--json", &at, path(&input)]).json()["key"]);
+    for (name, expected_text) in [
+        (key.to_owned(), "encrypted; give its whole key, KEY#SECRET"),
+        (format!("{key}#{other}"), "not that of this file"),
+        (format!("{plain}#{other}"), "not encrypted; give its key alone"),
+        (format!("{key}#{}", &secret[1..]), "after the #"),
+    ] {
+        let refused = run(&[get.as_slice(), &[name.as_str()]].concat()).failure(2);
+        assert!(
+            refused.contains(expected_text) && !refused.contains(&secret[1..]),
+            "{refused}"
+        );
+    }
+    assert_eq!(fs::read(&output).unwrap(), b"what was there before");
+    let names: Vec<_> = fs::read_dir(dir.path()).unwrap().collect();
+    assert_eq!(names.len(), 3, "other files remain: {names:?}");
+}
+
+#[test]
+fn standard_input_can_be_encrypted_and_its_holder_stores_no_plaintext() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = Daemon::with_data(dir.path(), None);
+    let at = format!("--bootstrap={}", daemon.address);
+    let plaintext = b"a word that is nowhere else";
+    let report = run_with_input(&["put", &at, "--encrypt", "-"], plaintext).text();
+    let key = report
+        .lines()
+        .next()
+        .and_then(|line| line.strip_prefix("key      "))
+        .unwrap();
+    assert_eq!(run(&["get", &at, key]).text().as_bytes(), plaintext);
+    assert!(report.contains("bytes    27\nchunks   1\n"), "{report}");
+    daemon.stop(Signal::SIGTERM);
+    let (_, secret) = key.split_once('#').unwrap();
+    let secret: Vec<u8> = secret.parse::<Key>().unwrap().to_bytes().into();
+    let store = fs::read(dir.path().join("records.redb")).unwrap();
+    for hidden in [&plaintext[..], &secret] {
+        assert!(!store.windows(hidden.len()).any(|held| held == hidden));
+    }
+}
+
+/// Removes values from the store of a stopped daemon.
+fn lose(data: &Path, keys: &[Key]) {
+    let backend = RedbBackend::open(data.join("records.redb"), &RedbConfig::default()).unwrap();
+    let mut store = Store::open(backend, Limits::default()).unwrap();
+    for key in keys {
+        let slot = Slot {
+            kind: Kind::Immutable,
+            key: *key,
+            provider: NodeId::default(),
+        };
+        assert!(store.remove(&slot).unwrap(), "{key} was there");
+    }
+    store.flush().unwrap();
+}
+
+#[test]
+fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
+    /// Bytes of a chunk.
+    const CHUNK: usize = 60 * 1024;
+    let dir = tempfile::tempdir().unwrap();
+    let (data, input, output) = (
+        dir.path().join("data"),
+        dir.path().join("in"),
+        dir.path().join("out"),
+    );
+    let bytes = noise(1, 4 * CHUNK);
+    let chunks: Vec<Key> = bytes
+        .chunks(CHUNK)
+        .map(|chunk| immutable_key(Content::Plain(ReplicaClass::Quarter), chunk))
+        .collect();
+    fs::write(&input, &bytes).unwrap();
+    let without = |daemon: Daemon, lost: &[Key]| {
+        assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
+        lose(&data, lost);
+        let daemon = Daemon::with_data(&data, None);
+        let at = format!("--bootstrap={}", daemon.address);
+        (daemon, at)
+    };
+
+    let daemon = Daemon::with_data(&data, None);
+    let at = format!("--bootstrap={}", daemon.address);
+    let put = run(&["put", "--json", "--code", "4+2", &at, path(&input)]).json();
+    assert_eq!(
+        (put["chunks"].as_u64(), put["parity"].as_u64()),
+        (Some(4), Some(2))
+    );
+    assert_eq!(put["reference"], put["key"]);
+    let key = text(&put["key"]);
+
+    let (daemon, at) = without(daemon, &chunks[1..3]);
+    let get = |at: &str, more: &[&str]| {
+        let arguments = ["get", &key, at, "-o", path(&output), "--json"];
+        run(&[arguments.as_slice(), more].concat())
+    };
+    assert_eq!(get(&at, &[]).json()["restored"], 2);
+    assert!(fs::read(&output).unwrap() == bytes);
+    let repaired = run(&["repair", &key, &at, "--json"]).json();
+    assert_eq!(repaired["restored"], 2);
+    assert_eq!(
+        repaired["repair"],
+        json!({ "checked": 7, "stored": 2, "failed": 0 })
+    );
+    assert_eq!(
+        get(&at, &[]).json()["restored"],
+        0,
+        "the repair has stored the chunks"
+    );
+
+    fs::write(&output, "what was there before").unwrap();
+    let (_daemon, at) = without(daemon, &chunks[..3]);
+    let sentence = get(&at, &[]).failure(1);
+    assert!(
+        sentence.contains("stripe 0 (at byte 0) needs 4 chunks, and 3 were found"),
+        "{sentence}"
+    );
+    assert_eq!(fs::read(&output).unwrap(), b"what was there before");
+}
+
+#[test]
+fn a_repair_stores_only_records_with_too_few_replicas() {
+    let first = Daemon::start::<&str>(&[]);
+    let at = format!("--bootstrap={}", first.address);
+    let bytes = noise(1, 300_000);
+    let put = run_with_input(&["put", "--json", &at, "-"], &bytes).json();
+    assert_eq!(
+        (put["copies"].as_u64(), put["chunks"].as_u64()),
+        (Some(1), Some(5))
+    );
+    let mut second = Daemon::start(&[&at]);
+    second.wait_for_log("joined the network");
+
+    let key = text(&put["key"]);
+    let repair = ["repair", &key, &at];
+    let whole = run(&[repair.as_slice(), &["--copies", "1", "--json"]].concat()).json();
+    // Five chunks, as many parity chunks, and the index node.
+    assert_eq!(
+        whole["repair"],
+        json!({ "checked": 11, "stored": 0, "failed": 0 })
+    );
+    let report = run(&repair).text();
+    assert!(
+        report.ends_with("11 of 11 records had too few replicas and were stored again\n"),
+        "{report}"
+    );
+    let report = run(&repair).text();
+    assert!(
+        report.starts_with("all records have enough replicas (11 checked)"),
+        "more replicas than nodes are impossible: {report}"
+    );
+    let got = run(&["get", &key, &at]);
+    assert!(got.status.success() && got.stdout == bytes);
+}
+
+#[test]
+fn put_warns_if_a_file_changes_while_it_is_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = Daemon::start::<&str>(&[]);
+    let at = format!("--bootstrap={}", daemon.address);
+    let (busy, other) = (dir.path().join("busy"), dir.path().join("other"));
+    fs::write(&busy, "content").unwrap();
+    fs::write(&other, "other").unwrap();
+    let file = fs::File::options().write(true).open(&busy).unwrap();
+    let (_test, ended) = sync_channel::<()>(0);
+    thread::spawn(move || {
+        let mut time = UNIX_EPOCH;
+        while ended.try_recv() == Err(TryRecvError::Empty) {
+            time += Duration::from_secs(1);
+            file.set_modified(time).unwrap();
+            // Other tests need the processor too.
+            thread::sleep(Duration::from_micros(50));
+        }
+    });
+    for files in [&[path(&busy)][..], &[path(&busy), path(&other)]] {
+        until("it warns", || {
+            let stored = run(&[&["put", &at], files].concat());
+            stored.stderr.contains("busy changed while it was read")
+        });
+    }
+}
+
+#[test]
+fn an_interrupted_download_leaves_one_partial_file_and_the_next_attempt_completes_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = Daemon::start::<&str>(&[]);
+    let at = format!("--bootstrap={}", daemon.address);
+    let content = noise(1, 8_000_000);
+    let put = run_with_input(&["put", "-", &at, "--json"], &content).json();
+    let key = text(&put["key"]);
+    let out = dir.path().join("film");
+    let part = dir.path().join(format!("film.{}.part", &key[..16]));
+
+    let child = kad_node()
+        .args(["get", &key, &at, "-o", path(&out)])
+        .spawn()
+        .unwrap();
+    until("the partial file grows", || {
+        fs::metadata(&part).is_ok_and(|about| about.len() > 0)
+    });
+    daemon.signal(Signal::SIGSTOP);
+    let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id()).unwrap());
+    nix::sys::signal::kill(pid, Signal::SIGTERM).unwrap();
+    let ended = outcome(child);
+    assert_eq!((ended.status.code(), ended.stderr.as_str()), (Some(143), ""));
+    let left: Vec<_> = fs::read_dir(dir.path())
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
+    assert_eq!(left, [part]);
+
+    daemon.signal(Signal::SIGCONT);
+    run(&["get", &key, &at, "-o", path(&out)]).text();
+    assert!(fs::read(&out).unwrap() == content);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+}

@@ -1,0 +1,198 @@
+//! Protection against other users of the machine, foreign nodes and malicious files.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
+
+use kad_core::record::Content;
+use kad_core::{Duration, Record, Request, Response, StoreEntry, Verdict};
+use nix::sys::signal::Signal;
+
+use crate::command::hostile::attackers::{answer_to, frame, member, now, rules, target};
+use crate::command::process::{Daemon, kad_node, path, run, run_with_input, text};
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+#[test]
+fn a_network_with_a_secret_is_closed_to_nodes_without_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let [secret, other] = ["secret", "other"].map(|name| {
+        let file = dir.path().join(name);
+        run(&["key", "new", "--out", path(&file)]).text();
+        format!("--network-secret-file={}", file.display())
+    });
+    let closed = Daemon::start(&[&secret]);
+    let open = Daemon::start::<&str>(&[]);
+    run(&["ping", &closed.address, &secret]).text();
+    run(&["ping", &open.address]).text();
+    for refused in [
+        &["ping", &closed.address][..],
+        &["ping", &closed.address, &other],
+        &["ping", &open.address, &secret],
+    ] {
+        let refused = run(refused);
+        assert!(
+            !refused.status.success() && refused.stderr.contains("another network"),
+            "{refused:?}"
+        );
+    }
+}
+
+#[test]
+fn only_the_owner_can_read_a_data_directory_and_an_exposed_key_gives_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    // Contacts are saved only if there are some.
+    let first = Daemon::start::<&str>(&[]);
+    let mut daemon = Daemon::with_data(&data, Some(&first));
+    daemon.wait_for_log("joined the network");
+    assert_eq!(mode(&data), 0o700);
+    assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
+    let files: Vec<_> = fs::read_dir(&data)
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .collect();
+    assert!(files.len() >= 4, "{files:?}");
+    for file in &files {
+        assert_eq!(mode(file), 0o600, "{}", file.display());
+    }
+    let key = data.join("key");
+    run(&["key", "show", path(&key)]).text();
+    fs::set_permissions(&key, Permissions::from_mode(0o644)).unwrap();
+    let shown = run(&["key", "show", path(&key)]);
+    assert!(
+        shown.status.success() && shown.stderr.contains("chmod 600"),
+        "{shown:?}"
+    );
+}
+
+#[test]
+fn fetched_files_keep_the_mode_of_the_replaced_file_and_decrypted_ones_are_private() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = Daemon::start::<&str>(&[]);
+    let at = format!("--bootstrap={}", daemon.address);
+    let file = dir.path().join("file");
+    fs::write(&file, "to be kept").unwrap();
+    let plain = run(&["put", &at, path(&file)]).text();
+    assert!(
+        plain.contains("not encrypted") && plain.contains("--encrypt"),
+        "{plain}"
+    );
+    let plain = plain.split_whitespace().nth(1).unwrap();
+    let encrypted = run(&["put", &at, "--json", "--encrypt", path(&file)]).json();
+    assert_eq!(encrypted["encrypted"], true);
+    let encrypted = text(&encrypted["reference"]);
+
+    let copy = dir.path().join("copy");
+    run(&["get", &at, &encrypted, "-o", path(&copy)]).text();
+    assert_eq!(mode(&copy), 0o600);
+    for kept in [0o640, 0o600] {
+        fs::set_permissions(&copy, Permissions::from_mode(kept)).unwrap();
+        run(&["get", &at, plain, "-o", path(&copy)]).text();
+        assert_eq!(mode(&copy), kept);
+        run(&["get", &at, &encrypted, "-o", path(&copy)]).text();
+        assert_eq!(mode(&copy), 0o600);
+    }
+    let refused = run(&["get", &at, plain, "--max-bytes", "9", "-o", path(&copy)]);
+    assert!(
+        refused.stderr.contains("10 bytes") && refused.stderr.contains("--max-bytes"),
+        "{refused:?}"
+    );
+    let refused = run(&["repair", &at, plain, "--max-bytes", "9"]);
+    assert!(refused.stderr.contains("10 bytes"), "{refused:?}");
+}
+
+#[test]
+fn malicious_names_in_a_list_control_no_terminal_and_leave_no_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = Daemon::start::<&str>(&[]);
+    let at = format!("--bootstrap={}", daemon.address);
+    let names = [
+        format!("a\n{}  .bashrc", "ab".repeat(32)),
+        "\u{1b}]0;title\u{7}".to_owned(),
+    ];
+    let files = names.each_ref().map(|name| dir.path().join(name));
+    files.iter().for_each(|file| fs::write(file, "x").unwrap());
+    let printed = run(&["put", &at, path(&files[0]), path(&files[1])]).text();
+    assert_eq!(printed.lines().count(), 2, "{printed:?}");
+    assert!(
+        !printed
+            .trim_end()
+            .chars()
+            .any(|one| one.is_control() && one != '\n'),
+        "{printed:?}"
+    );
+    let out = dir.path().join("out");
+    run_with_input(&["get", &at, "--list", "-", "-o", path(&out)], printed.as_bytes()).text();
+    for file in &files {
+        assert!(
+            out.join(file.strip_prefix("/").unwrap()).exists(),
+            "{}",
+            file.display()
+        );
+    }
+
+    let outside = dir.path().join("outside");
+    fs::create_dir(&outside).unwrap();
+    fs::write(outside.join("file"), "as it was").unwrap();
+    symlink(&outside, out.join("link")).unwrap();
+    symlink(outside.join("file"), out.join("file")).unwrap();
+    let key = printed.trim_start_matches('\\').split_once(' ').unwrap().0;
+    for name in ["link/new", "link/new/below", "link/file", "file"] {
+        let line = format!("{key}  {name}");
+        let refused = run_with_input(&["get", &at, "--list", "-", "-o", path(&out)], line.as_bytes());
+        assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+        assert!(refused.stderr.contains("leads out of"), "{refused:?}");
+    }
+    // The name of the partial file is predictable.
+    symlink(outside.join("new"), out.join(format!("name.{}.part", &key[..16]))).unwrap();
+    let line = format!("{key}  name");
+    let refused = run_with_input(&["get", &at, "--list", "-", "-o", path(&out)], line.as_bytes());
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+    assert_eq!(fs::read_dir(&outside).unwrap().count(), 1);
+    assert_eq!(fs::read(outside.join("file")).unwrap(), b"as it was");
+}
+
+/// An index can name the same child many times, so a single record can describe 870 TB.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_endless_file_is_refused_before_anything_is_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = Daemon::start::<&str>(&[]);
+    let bytes: u64 = 2 * 61_440 * 1919 * 1919 * 1919;
+    let root = [&[2, 4][..], &bytes.to_be_bytes(), &[0; 4], &[7; 64]].concat();
+    let end = now() + Duration::from_secs(3600);
+    let record = Record::with_content(Content::FileIndex, &root, end, &rules(), now()).unwrap();
+    let key = record.key().to_string();
+    let entry = StoreEntry {
+        record: Ok(record),
+        expected: None,
+    };
+    let store = Request::Store { entries: vec![entry] };
+    let stored = answer_to(&member(1), &target(&daemon), frame(&store), &store).await;
+    assert!(
+        matches!(&stored, Response::Stored { verdicts, .. } if verdicts[..] == [Verdict::Stored]),
+        "{stored:?}"
+    );
+
+    let at = format!("--bootstrap={}", daemon.address);
+    let (file, copy) = (dir.path().join("file"), dir.path().join("copy"));
+    for refused in [
+        run(&["get", &at, &key, "-o", path(&copy)]),
+        run(&["repair", &at, &key]),
+    ] {
+        assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+        assert!(refused.stderr.contains(&bytes.to_string()), "{refused:?}");
+    }
+    // As with > file in a shell.
+    let output = fs::File::create(&file).unwrap();
+    let refused = kad_node()
+        .args(["get", &at, &key])
+        .stdout(output)
+        .output()
+        .unwrap();
+    assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+    assert_eq!(fs::metadata(&file).unwrap().len(), 0);
+    assert!(!copy.exists());
+}

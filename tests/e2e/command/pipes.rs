@@ -1,0 +1,473 @@
+//! `listen` and `connect`.
+
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpListener;
+use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use kad_net::quic::Protocol;
+use kad_node::{ConnectError, Node, Peer};
+use nix::pty::openpty;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::Value;
+
+use crate::command::forwarding::reversing_service;
+use crate::command::outcome::Outcome;
+use crate::command::process::{
+    Daemon, finish, kad_node, kad_node_under_nohup, noise, outcome, path, run, run_with_input, text,
+};
+
+/// Limit on the run time of a listener. It is killed then, so that tests that wait for its output fail.
+const LISTENER_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// A `kad-node listen` that has printed its id. Killed when dropped.
+struct Listening {
+    child: Child,
+    stdin: Option<ChildStdin>,
+    stdout: Option<BufReader<ChildStdout>>,
+    stderr: BufReader<ChildStderr>,
+    id: String,
+    /// Its invitation, or its id if it has none.
+    peer: String,
+    /// Dropping it ends the thread that would kill the child.
+    _watched: mpsc::SyncSender<()>,
+}
+
+impl Listening {
+    /// The arguments of the command that connects to it.
+    fn connect_arguments<'a>(&'a self, daemon: &'a Daemon) -> [&'a str; 5] {
+        ["connect", &self.peer, "--json", "--bootstrap", &daemon.address]
+    }
+
+    fn start(daemon: &Daemon, arguments: &[&str]) -> Self {
+        Self::between(daemon, arguments, Stdio::piped(), Stdio::piped())
+    }
+
+    /// The same with another input and output.
+    fn between(daemon: &Daemon, arguments: &[&str], input: Stdio, output: Stdio) -> Self {
+        Self::spawn(kad_node().stdin(input).stdout(output), daemon, arguments)
+    }
+
+    fn spawn(command: &mut Command, daemon: &Daemon, arguments: &[&str]) -> Self {
+        let mut child = command
+            .args(["listen", "--json", "--listen", "127.0.0.1:0"])
+            .args(["--bootstrap", &daemon.address])
+            .args(arguments)
+            .spawn()
+            .unwrap();
+        let (watched, watch) = mpsc::sync_channel::<()>(1);
+        let pid = Pid::from_raw(i32::try_from(child.id()).unwrap());
+        thread::spawn(move || {
+            if watch.recv_timeout(LISTENER_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+                // It may have ended already.
+                let _ = kill(pid, Signal::SIGKILL);
+            }
+        });
+        let mut listening = Self {
+            stdin: child.stdin.take(),
+            stdout: child.stdout.take().map(BufReader::new),
+            stderr: BufReader::new(child.stderr.take().unwrap()),
+            child,
+            id: String::new(),
+            peer: String::new(),
+            _watched: watched,
+        };
+        let report = listening.next_json();
+        listening.id = text(&report["id"]);
+        let admits = if report["invitation"].is_string() {
+            "invitation"
+        } else {
+            "id"
+        };
+        listening.peer = text(&report[admits]);
+        listening
+    }
+
+    /// The next object on its standard error.
+    fn next_json(&mut self) -> Value {
+        let mut line = String::new();
+        loop {
+            line.clear();
+            assert!(self.stderr.read_line(&mut line).unwrap() > 0, "it has ended");
+            if let Ok(value @ Value::Object(_)) = serde_json::from_str(&line) {
+                return value;
+            }
+        }
+    }
+
+    fn writes(&mut self, bytes: &[u8]) {
+        self.stdin.as_mut().unwrap().write_all(bytes).unwrap();
+    }
+
+    fn reads(&mut self, length: usize) -> Vec<u8> {
+        let mut bytes = vec![0; length];
+        self.stdout.as_mut().unwrap().read_exact(&mut bytes).unwrap();
+        bytes
+    }
+
+    fn ends(mut self) -> Option<i32> {
+        drop(self.stdin.take());
+        self.child.wait().unwrap().code()
+    }
+
+    /// Waits for its failure, and returns the error.
+    fn fails(mut self) -> String {
+        let mut rest = String::new();
+        self.stderr.read_to_string(&mut rest).unwrap();
+        assert_eq!(self.child.wait().unwrap().code(), Some(1), "{rest}");
+        text(&object(&rest)["error"])
+    }
+}
+
+impl Drop for Listening {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// The last object that `listen` or `connect` has printed to standard error.
+fn object(stderr: &str) -> Value {
+    serde_json::from_str(stderr.lines().last().unwrap_or_default()).unwrap_or_else(|_| panic!("{stderr}"))
+}
+
+#[test]
+fn a_command_under_nohup_survives_sighup() {
+    let daemon = Daemon::start::<&str>(&[]);
+    let mut listening = Listening::spawn(&mut kad_node_under_nohup(), &daemon, &[]);
+    let pid = Pid::from_raw(i32::try_from(listening.child.id()).unwrap());
+    kill(pid, Signal::SIGHUP).unwrap();
+    let at = format!("--bootstrap={}", daemon.address);
+    let connected = run_with_input(&["connect", &listening.peer, &at], b"still here");
+    assert!(connected.status.success(), "{connected:?}");
+    assert_eq!(listening.reads(10), b"still here");
+}
+
+#[test]
+fn listen_and_connect_exchange_data_and_each_direction_ends_by_itself() {
+    let daemon = Daemon::start::<&str>(&[]);
+    let mut listening = Listening::start(&daemon, &[]);
+    let (question, answer) = (noise(1, 3_000_000), noise(2, 1_000_000));
+    let mut child = kad_node()
+        .args(listening.connect_arguments(&daemon))
+        .stdin(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    let asking = {
+        let question = question.clone();
+        thread::spawn(move || {
+            stdin.write_all(&question).unwrap();
+            // This direction ends, and the answer follows.
+            drop(stdin);
+        })
+    };
+    let connecting = thread::spawn(move || outcome(child));
+    assert!(listening.reads(question.len()) == question);
+    asking.join().unwrap();
+    listening.writes(&answer);
+    drop(listening.stdin.take());
+    let connected = connecting.join().unwrap();
+    assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
+    assert!(connected.stdout == answer);
+    let report = object(&connected.stderr);
+    assert_eq!(report["peer"], listening.id.as_str());
+    assert_eq!(
+        (&report["sent"], &report["received"]),
+        (&3_000_000.into(), &1_000_000.into())
+    );
+    assert_eq!(report["paths"][0]["kind"], "lan", "{report}");
+    assert!(
+        report["found_ms"].as_f64().is_some()
+            && report["connected_ms"].as_f64() >= report["found_ms"].as_f64()
+    );
+    assert!(report["first_byte_ms"].as_f64() >= report["connected_ms"].as_f64());
+    let report = listening.next_json();
+    assert_eq!(
+        (&report["sent"], &report["received"]),
+        (&1_000_000.into(), &3_000_000.into())
+    );
+    assert_eq!(listening.ends(), Some(0));
+}
+
+#[test]
+fn a_listener_with_keep_serves_several_peers_and_refuses_strangers() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = dir.path().join("friend.key");
+    let friend = text(&run(&["key", "new", "--out", path(&key), "--json"]).json()["id"]);
+    let daemon = Daemon::start::<&str>(&[]);
+    let mut listening = Listening::start(&daemon, &["chat/1", "--keep", "--from", &friend]);
+    let id = listening.id.clone();
+    let at = format!("--bootstrap={}", daemon.address);
+    let connect = ["connect", &id, "chat/1", &at, "--key", path(&key)];
+    drop(listening.stdin.take());
+    for word in ["one", "two"] {
+        let connected = run_with_input(&connect, word.as_bytes());
+        assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
+        assert_eq!(listening.reads(3), word.as_bytes());
+        assert!(connected.stderr.contains("looking for ") && connected.stderr.contains("connected"));
+    }
+    let stranger = run_with_input(&["connect", &id, "chat/1", &at, "--json"], b"three");
+    assert_eq!(stranger.status.code(), Some(1), "{}", stranger.stderr);
+    let error = text(&object(&stranger.stderr)["error"]);
+    assert!(error.contains("--from"), "{error}");
+    // For another protocol, there is an error at once.
+    let wrong = run_with_input(&["connect", &id, "other/1", &at, "--key", path(&key)], b"");
+    assert_eq!(wrong.status.code(), Some(1));
+    assert!(wrong.stderr.contains("listens for other/1"), "{}", wrong.stderr);
+}
+
+#[test]
+fn a_one_way_transfer_in_a_terminal_ends_at_both_ends() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = Daemon::start::<&str>(&[]);
+    let photos = noise(1, 2_000_000);
+    let at = format!("--bootstrap={}", daemon.address);
+    // kad-node listen > photos.tar, and tar c photos | kad-node connect ID
+    let received = dir.path().join("photos.tar");
+    let terminal_input = openpty(None, None).unwrap();
+    let output = File::create(&received).unwrap();
+    let listening = Listening::between(&daemon, &[], terminal_input.slave.into(), output.into());
+    let connected = run_with_input(&["connect", &listening.peer, &at], &photos);
+    assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
+    assert_eq!(listening.ends(), Some(0));
+    assert!(fs::read(&received).unwrap() == photos);
+
+    // The other way: kad-node listen < photos.tar, and kad-node connect ID > copy.tar
+    let input = File::open(&received).unwrap();
+    let mut listening = Listening::between(&daemon, &[], input.into(), Stdio::null());
+    let mut connecting = kad_node();
+    let connecting = connecting.args(["connect", &listening.peer, &at]);
+    let terminal_input = openpty(None, None).unwrap();
+    let connected = finish(connecting.stdin(terminal_input.slave));
+    assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
+    assert!(connected.stdout == photos);
+    assert_eq!(listening.next_json()["sent"], 2_000_000);
+    assert_eq!(listening.ends(), Some(0));
+}
+
+#[test]
+fn a_full_output_fails_both_ends_of_a_pipe_with_the_reason() {
+    let daemon = Daemon::start::<&str>(&[]);
+    let at = format!("--bootstrap={}", daemon.address);
+    // Less than the buffers on the way hold, and much more.
+    for size in [1, 5_000_000] {
+        let sends = |to: &Listening| {
+            let sent = piped(&["connect", &to.peer, "--json", &at], noise(1, size));
+            assert_eq!(sent.status.code(), Some(1), "{}", sent.stderr);
+            text(&object(&sent.stderr)["error"])
+        };
+        let full = File::options().write(true).open("/dev/full").unwrap();
+        let listening = Listening::between(&daemon, &[], Stdio::null(), full.into());
+        let (there, here) = (sends(&listening), listening.fails());
+        assert!(there.starts_with("the peer cannot write its output"), "{there}");
+        assert!(
+            there.contains("No space left") && here.contains("No space left"),
+            "{here}"
+        );
+
+        // The reader of the listener's output has closed it.
+        let mut listening = Listening::between(&daemon, &[], Stdio::null(), Stdio::piped());
+        drop(listening.stdout.take());
+        let (there, here) = (sends(&listening), listening.fails());
+        assert!(
+            there.contains("Broken pipe") && here.contains("Broken pipe"),
+            "{there}, {here}"
+        );
+    }
+}
+
+#[test]
+fn an_interrupted_pipe_fails_at_both_ends() {
+    let daemon = Daemon::start::<&str>(&[]);
+    for is_sender_cut in [true, false] {
+        // Its input has ended, as with </dev/null.
+        let mut listening = Listening::between(&daemon, &[], Stdio::null(), Stdio::piped());
+        let mut child = kad_node()
+            .args(listening.connect_arguments(&daemon))
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut input = child.stdin.take().unwrap();
+        input.write_all(&noise(1, 100_000)).unwrap();
+        listening.reads(100_000);
+        let cut = if is_sender_cut { &child } else { &listening.child };
+        kill(Pid::from_raw(i32::try_from(cut.id()).unwrap()), Signal::SIGTERM).unwrap();
+        let connected = outcome(child);
+        drop(input);
+        let codes = (connected.status.code(), listening.ends());
+        let expected = if is_sender_cut {
+            (Some(143), Some(1))
+        } else {
+            (Some(1), Some(143))
+        };
+        assert_eq!(codes, expected, "{}", connected.stderr);
+    }
+}
+
+#[test]
+fn a_listener_admits_only_the_peer_that_has_its_invitation() {
+    let daemon = Daemon::start::<&str>(&[]);
+    let at = format!("--bootstrap={}", daemon.address);
+    let port = reversing_service().to_string();
+    let mut listening = Listening::start(&daemon, &["--keep", "--allow-forward", &port]);
+    assert_ne!(listening.peer, listening.id);
+    drop(listening.stdin.take());
+    for to in [&[][..], &["--to", &port]] {
+        let stranger = piped(
+            &[&["connect", &listening.id, &at], to].concat(),
+            b"who are you".to_vec(),
+        );
+        assert_eq!((stranger.status.code(), stranger.stdout.len()), (Some(1), 0));
+        assert!(
+            stranger.stderr.contains("the peer does not admit this id"),
+            "{}",
+            stranger.stderr
+        );
+    }
+    let friend = run_with_input(&["connect", &listening.peer, &at], b"drawer");
+    assert_eq!(friend.status.code(), Some(0), "{}", friend.stderr);
+    assert_eq!(listening.reads(6), b"drawer");
+    let forwarded = run_with_input(&["connect", &listening.peer, "--to", &port, &at], b"drawer");
+    assert_eq!(forwarded.stdout, b"reward", "{}", forwarded.stderr);
+}
+
+#[test]
+fn a_refused_peer_gets_the_reason_and_a_public_key_in_place_of_an_id_is_explained() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = dir.path().join("friend.key");
+    let friend = run(&["key", "new", "--out", path(&key), "--json"]).json();
+    let (id, public_key) = (text(&friend["id"]), text(&friend["public_key"]));
+    let first = Daemon::start::<&str>(&[]);
+    let at = format!("--bootstrap={}", first.address);
+    let port = reversing_service().to_string();
+    let arguments = ["--from", &public_key, "--allow-forward", &port];
+    let mut listening = Listening::start(&first, &arguments);
+    for to in [&[][..], &["--to", &port]] {
+        let refused = [&["connect", &listening.id, &at, "--key", path(&key)], to].concat();
+        let refused = piped(&refused, b"let me in".to_vec());
+        assert_eq!(refused.status.code(), Some(1), "{}", refused.stderr);
+        let why = format!("the peer does not admit this id, {id}");
+        assert!(refused.stderr.contains(&why), "{}", refused.stderr);
+        assert!(
+            refused.stderr.contains(&format!("this is {id}")),
+            "{}",
+            refused.stderr
+        );
+    }
+    let mut report = String::new();
+    while !report.contains(&id) {
+        report.clear();
+        assert!(
+            listening.stderr.read_line(&mut report).unwrap() > 0,
+            "there is no message about it"
+        );
+    }
+    assert!(report.contains("--from names its public key"), "{report}");
+}
+
+/// Runs a command to its end, with input that it may leave unread.
+fn piped(arguments: &[&str], input: Vec<u8>) -> Outcome {
+    let mut child = kad_node().args(arguments).stdin(Stdio::piped()).spawn().unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    thread::spawn(move || {
+        // This fails if the command ends first.
+        let _ = stdin.write_all(&input);
+    });
+    outcome(child)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_that_opens_no_stream_does_not_block_a_listener() {
+    let daemon = Daemon::start::<&str>(&[]);
+    let mut listening = Listening::start(&daemon, &["--from=anyone"]);
+    let stranger = Node::builder()
+        .listen("127.0.0.1:0".parse().unwrap())
+        .bootstrap(daemon.address.parse::<Peer>().unwrap())
+        .spawn()
+        .await
+        .unwrap();
+    stranger.joined().await.unwrap();
+    let id: kad_core::NodeId = listening.id.parse().unwrap();
+    let protocol: Protocol = "nautilus-kad/pipe/2".parse().unwrap();
+    // A node publishes its addresses some time after it has printed its id.
+    let silent = loop {
+        match stranger.connect(id, protocol.clone()).await {
+            Err(ConnectError::NotFound { .. }) => tokio::time::sleep(Duration::from_millis(100)).await,
+            connected => break connected.unwrap(),
+        }
+    };
+    // The silent peer is the first in the queue.
+    let at = format!("--bootstrap={}", daemon.address);
+    let arguments = ["connect".to_owned(), listening.peer.clone(), at];
+    drop(listening.stdin.take());
+    let friend = tokio::task::spawn_blocking(move || run_with_input(&arguments, b"drawer"));
+    assert_eq!(listening.reads(6), b"drawer");
+    let friend = friend.await.unwrap();
+    assert_eq!(friend.status.code(), Some(0), "{}", friend.stderr);
+    assert_eq!(listening.ends(), Some(0));
+    drop(silent);
+}
+
+#[test]
+fn failed_connections_are_explained_with_a_remedy() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = dir.path().join("own.key");
+    let own = text(&run(&["key", "new", "--out", path(&key), "--json"]).json()["id"]);
+    let config = dir.path().join("node.toml");
+    fs::write(&config, "allow_forward = [\"22\"]").unwrap();
+    let daemon = Daemon::start::<&str>(&[]);
+    let at = format!("--bootstrap={}", daemon.address);
+    let unknown = run_with_input(&["connect", &"ab".repeat(32), &at], b"");
+    assert_eq!(unknown.status.code(), Some(1));
+    assert!(
+        unknown.stderr.contains("not found") && unknown.stderr.contains("check the id"),
+        "{}",
+        unknown.stderr
+    );
+    let itself = run_with_input(&["connect", &own, &at, "--key", path(&key)], b"");
+    assert_eq!(itself.status.code(), Some(2), "{}", itself.stderr);
+    let not_listening = run_with_input(&["connect", &daemon.id, &at], b"");
+    assert_eq!(not_listening.status.code(), Some(1));
+    assert!(
+        not_listening.stderr.contains("listens for"),
+        "{}",
+        not_listening.stderr
+    );
+    for (arguments, why) in [
+        (vec!["run", "--from", own.as_str()], "--allow-forward"),
+        (vec!["run", "--allow-forward", "ssh"], "port"),
+        (vec!["run", "--allow-forward", "22"], "--from anyone"),
+        (vec!["run", "--config", path(&config)], "--from anyone"),
+        (vec!["forward", own.as_str(), "22"], "LOCAL_PORT:REMOTE_PORT"),
+        (vec!["connect", own.as_str(), ""], "1 to 64"),
+    ] {
+        let refused = run(&arguments);
+        assert_eq!(refused.status.code(), Some(2), "{}", refused.stderr);
+        assert!(refused.stderr.contains(why), "{}", refused.stderr);
+    }
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let spec = format!("{}:22", taken.local_addr().unwrap().port());
+    let busy = run(&["forward", &daemon.id, &spec, &at]);
+    assert_eq!(busy.status.code(), Some(2));
+    assert!(busy.stderr.contains("another local port"), "{}", busy.stderr);
+}
+
+#[test]
+fn nodes_of_one_network_find_each_other_without_a_bootstrap_node() {
+    // The same test may run twice on this machine.
+    let network = format!("neighbours of {}", std::process::id());
+    let arguments = ["--mdns", "--network", &network];
+    let mut first = Daemon::start(&arguments);
+    let second = Daemon::start(&arguments);
+    first.wait_for_contact(&second.id);
+    let mut other = Daemon::start(&["--mdns", "--network", &format!("not {network}")]);
+    other.wait_for_log("no other node is known yet");
+    let mut not_listening = Daemon::start(&["--no-mdns", "--network", &network]);
+    not_listening.wait_for_log("no other node is known yet");
+}

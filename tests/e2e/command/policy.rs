@@ -1,0 +1,126 @@
+//! Deny lists, and nodes that store nothing for other nodes.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+
+use crate::command::process::{Daemon, run, run_with_input};
+
+/// Stores a value through a daemon, and returns its key.
+fn put(daemon: &Daemon, value: &[u8]) -> String {
+    let put = run_with_input(&["put", "--bootstrap", &daemon.address, "--json", "-"], value).json();
+    put["key"].as_str().unwrap().to_owned()
+}
+
+fn is_served(daemon: &Daemon, key: &str) -> bool {
+    let found = run(&[
+        "get",
+        key,
+        "--bootstrap",
+        &daemon.address,
+        "--json",
+        "-o",
+        "/dev/null",
+    ]);
+    found.status.success()
+}
+
+#[test]
+fn denied_records_are_removed_refused_and_not_served() {
+    let dir = tempfile::tempdir().unwrap();
+    let (list, data) = (dir.path().join("denied"), dir.path().join("data"));
+    let owner = dir.path().join("owner");
+    let shown = run(&["key", "new", "--out", owner.to_str().unwrap(), "--json"]).json();
+    let publisher = shown["public_key"].as_str().unwrap();
+    fs::write(&list, "# nobody yet\n").unwrap();
+    let arguments = |list: &std::path::Path| {
+        vec![
+            format!("--data={}", data.display()),
+            format!("--deny={}", list.display()),
+        ]
+    };
+    let mut daemon = Daemon::start(&arguments(&list));
+    let (unwanted, wanted) = (put(&daemon, b"unwanted"), put(&daemon, b"wanted"));
+    let bootstrap = daemon.address.clone();
+    let write = |value: &[u8], bootstrap: &str| {
+        let key = owner.to_str().unwrap();
+        let arguments = [
+            "put-mutable",
+            "-",
+            "--key",
+            key,
+            "--salt",
+            "s",
+            "--bootstrap",
+            bootstrap,
+            "--json",
+        ];
+        run_with_input(&arguments, value)
+    };
+    let read = |bootstrap: &str| {
+        let arguments = [
+            "get-mutable",
+            publisher,
+            "--salt",
+            "s",
+            "--bootstrap",
+            bootstrap,
+            "--json",
+        ];
+        run(&[&arguments[..], &["-o", "/dev/null"]].concat())
+            .status
+            .success()
+    };
+    assert_eq!(write(b"hello", &bootstrap).json()["copies"], 1);
+    assert!(is_served(&daemon, &unwanted) && is_served(&daemon, &wanted) && read(&bootstrap));
+
+    // An invalid list changes nothing.
+    fs::write(&list, format!("{unwanted}\nsomebody {publisher}\n")).unwrap();
+    daemon.signal(Signal::SIGHUP);
+    daemon.wait_for_log("line 2 begins with 'somebody'");
+    daemon.wait_for_log("the previous list stays in effect");
+    assert!(is_served(&daemon, &unwanted));
+
+    fs::write(&list, format!("{unwanted} # by order\npublisher {publisher}\n")).unwrap();
+    daemon.signal(Signal::SIGHUP);
+    daemon.wait_for_log("the deny list was reloaded entries=2 removed=2");
+    assert!(!is_served(&daemon, &unwanted) && !read(&bootstrap) && is_served(&daemon, &wanted));
+    let refused = run_with_input(&["put", "--bootstrap", &bootstrap, "--json", "-"], b"unwanted");
+    assert!(refused.failure(1).contains("acknowledged"));
+    assert!(
+        write(b"hello again", &bootstrap)
+            .failure(1)
+            .contains("acknowledged")
+    );
+    let (code, last) = daemon.stop(Signal::SIGTERM);
+    assert_eq!((code, last["records"].as_u64()), (Some(0), Some(1)));
+    // `put` tries several times.
+    assert!(last["refused"]["denied"].as_u64() >= Some(2), "{last}");
+
+    // Without the list, the value can be stored again. With it, it is removed at the start.
+    let nothing = dir.path().join("nothing");
+    fs::write(&nothing, "").unwrap();
+    let daemon = Daemon::start(&arguments(&nothing));
+    assert_eq!(put(&daemon, b"unwanted"), unwanted);
+    assert!(is_served(&daemon, &unwanted));
+    assert_eq!(daemon.stop(Signal::SIGTERM).1["records"], 2);
+    let daemon = Daemon::start(&arguments(&list));
+    assert!(!is_served(&daemon, &unwanted) && is_served(&daemon, &wanted));
+    assert_eq!(daemon.stop(Signal::SIGTERM).1["records"], 1);
+}
+
+#[test]
+fn a_daemon_without_storage_routes_to_those_that_store() {
+    let mut storing = Daemon::start::<&str>(&[]);
+    let mut idle = Daemon::start(&["--no-store", "--bootstrap", &storing.address]);
+    idle.wait_for_log("joined the network");
+    storing.wait_for_contact(&idle.id);
+    let put = run_with_input(&["put", "--bootstrap", &idle.address, "--json", "-"], b"x").json();
+    assert_eq!(put["copies"], 1, "{put}");
+    assert_eq!(put["stored_at"][0]["id"], storing.id.as_str());
+    let key = put["key"].as_str().unwrap();
+    assert!(is_served(&idle, key), "lookups through it find the value");
+    let last = idle.stop(Signal::SIGTERM).1;
+    assert_eq!(last["records"], 0);
+    assert!(last["refused"]["stores_nothing"].as_u64() > Some(0), "{last}");
+}

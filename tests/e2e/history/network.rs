@@ -1,0 +1,119 @@
+//! Nodes in one process, and clients that write and read one record through them and record the history.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use kad_core::{Config, Distance, Duration, Keypair, Parameters};
+use kad_net::memory::{Conditions, Network};
+use kad_node::Node;
+use kad_store::store::PutRule;
+
+use crate::history::check::History;
+use crate::history::client::{Client, key_of};
+
+/// Holders of a record: 6 of them must acknowledge, and a read asks 6.
+const K: u16 = 8;
+
+/// Rounds of reads after which all must read the same.
+const MAX_ROUNDS: usize = 30;
+
+/// A network, and the history of one record of it.
+pub(crate) struct World {
+    pub(crate) network: Network,
+    pub(crate) nodes: Vec<Node<SocketAddr>>,
+    pub(crate) history: Arc<History>,
+    owner: Keypair,
+}
+
+pub(crate) fn address(number: usize) -> SocketAddr {
+    SocketAddr::from(([10, 0, (number / 256) as u8, (number % 256) as u8], 4000))
+}
+
+impl World {
+    /// The given number of nodes. A node that breaks the rules has its own put rule.
+    pub(crate) async fn new(seed: u8, count: usize, put_rule: impl Fn() -> Option<PutRule>) -> Self {
+        let mut world = Self {
+            network: Network::new(seed.into(), Conditions::default()),
+            nodes: Vec::new(),
+            history: Arc::default(),
+            owner: Keypair::from_secret(&[seed; 32]),
+        };
+        for _ in 0..count {
+            world.add(seed, put_rule()).await;
+        }
+        world
+    }
+
+    /// One more node, which joins through the first.
+    pub(crate) async fn add(&mut self, seed: u8, put_rule: Option<PutRule>) {
+        let number = self.nodes.len();
+        let mut secret = [seed; 32];
+        secret[..8].copy_from_slice(&number.to_be_bytes());
+        let keypair = Keypair::from_secret(&secret);
+        let transport = self.network.join(keypair.node_id(), address(number));
+        let parameters = Parameters {
+            k: K,
+            ..Parameters::default()
+        };
+        let mut config = Config::for_network(&parameters);
+        // Peers are asked again soon after a partition.
+        config.tuning.failed_peer_timeout = Duration::from_secs(1);
+        // Concurrent writers write as fast as they can.
+        config.tuning.rewrite_interval = Duration::ZERO;
+        // There are no disks and no distances here, so timeouts are shorter.
+        config.tuning.timeouts.initial = Duration::from_millis(500);
+        config.tuning.timeouts.store_floor = Duration::from_secs(1);
+        let mut builder = Node::builder().parameters(parameters).config(config);
+        if number > 0 {
+            builder = builder.bootstrap(address(0));
+        }
+        if let Some(put_rule) = put_rule {
+            builder = builder.put_rule(put_rule);
+        }
+        let node = builder.spawn_with(keypair, transport).await.unwrap();
+        if number > 0 {
+            node.joined().await.unwrap();
+        }
+        self.nodes.push(node);
+    }
+
+    /// A client that acts through one of the nodes.
+    pub(crate) fn client(&self, node: usize) -> Client<SocketAddr> {
+        Client::new(node, &self.nodes[node], &self.owner, &self.history)
+    }
+
+    /// How far a node is from the key of the record.
+    pub(crate) fn distance(&self, node: usize) -> Distance {
+        self.nodes[node].id().distance(key_of(&self.owner))
+    }
+
+    /// Makes a node join again through another one.
+    pub(crate) async fn rejoin(&self, node: usize, other: usize) {
+        self.nodes[node]
+            .bootstrap(&[address(other).into()])
+            .await
+            .unwrap();
+    }
+
+    /// Reads through each of the nodes until two rounds agree, and returns when the last round began. If they never
+    /// agree, returns 0, so that the checker compares all reads.
+    pub(crate) async fn converge(&self, nodes: impl Iterator<Item = usize>) -> u64 {
+        // Each read reaches only some of the holders and repairs in the background, so it may take more than one.
+        let clients: Vec<Client<SocketAddr>> = nodes.map(|node| self.client(node)).collect();
+        let mut before = Vec::new();
+        for _ in 0..MAX_ROUNDS {
+            let quiescent_from = self.history.now();
+            let round = join_all(clients.iter().map(Client::read)).await;
+            let round: Vec<_> = round
+                .into_iter()
+                .map(|found| found.expect("reads succeed in a quiescent network"))
+                .collect();
+            if round == before && round.iter().all(|found| *found == round[0]) {
+                return quiescent_from;
+            }
+            before = round;
+        }
+        0
+    }
+}

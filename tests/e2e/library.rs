@@ -1,0 +1,20 @@
+//! Tests of the library through its public interface.
+
+mod connecting;
+mod crawl;
+mod damage;
+mod docs;
+mod examples;
+mod files;
+mod full_table;
+mod imports;
+mod joining;
+mod many;
+mod mutable;
+mod peer_records;
+mod pinning;
+mod pins;
+mod providers;
+mod quotas;
+mod refusals;
+mod slow_uplink;
