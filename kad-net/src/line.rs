@@ -20,7 +20,7 @@ use std::str::FromStr;
 
 use kad_core::{Duration, Instant};
 
-/// How long the full buffer of a router takes to drain, as in the tests in `tests/root`.
+/// How long the full buffer of a router takes to drain, as in the tests in `tests/netns`.
 pub const ROUTER_BUFFER: Duration = Duration::from_millis(100);
 
 /// Bytes that a connection sends without waiting for acknowledgements (RFC 9002, section 7.2). Larger frames wait

@@ -1,6 +1,6 @@
 """Real nodes for the tests: starts `kad-node run` several times, and runs the other commands of `kad-node`.
 
-The program is $KAD_NODE. Every wait has a time limit; its error names the awaited event.
+Every wait has a time limit; its error names the awaited event.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 
 from nkad.wire import Contact, Socket
 
-START_SECONDS = 20
+START_SECONDS = 60
 STOP_SECONDS = 10
 COMMAND_SECONDS = 60
 
@@ -39,8 +39,8 @@ class Daemon:
 class Daemons:
     """A network of nodes on this machine, with the first one as bootstrap node. Call `stop` when done."""
 
-    def __init__(self) -> None:
-        self.program = os.environ["KAD_NODE"]
+    def __init__(self, program: str) -> None:
+        self.program = program
         self._directory = tempfile.TemporaryDirectory(prefix="nkad-")
         self.directory = Path(self._directory.name)
         # The settings of the user do not apply to tests.

@@ -4,18 +4,20 @@ import asyncio
 import secrets
 import ssl
 import time
-import unittest
+from collections.abc import Iterator
+from contextlib import AsyncExitStack
 from dataclasses import replace
 
+import pytest
 from aioquic.quic.configuration import QuicConfiguration
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from attackers.peers import Peer
 from daemons import Daemons
-from hostile.peers import Peer
 from nkad import files, records, transport, wire
-from nkad.lookup import Client, WasRejected, acknowledged
+from nkad.lookup import Client, acknowledged
 from nkad.records import Identity, Immutable, Mutable, Network, Provider, Refusal, distance
 from nkad.transport import Connection, NoAnswer, StreamWasReset, Unreachable
 from nkad.wire import Digest, Entry, FindValue, Reason, RecordKind, Verdict, Want
@@ -33,18 +35,19 @@ UNKNOWN_STREAM = 3
 NO_APPLICATION_PROTOCOL = 0x178
 CERTIFICATE_REQUIRED = 0x174
 
-daemons: Daemons
+
+@pytest.fixture(scope="module")
+def daemons(kad_node: str) -> Iterator[Daemons]:
+    daemons = Daemons(kad_node)
+    try:
+        daemons.start(NODES)
+        asyncio.run(asyncio.wait_for(wait_for_full_routing_tables(daemons), SETTLE_SECONDS))
+        yield daemons
+    finally:
+        daemons.stop()
 
 
-def setUpModule():
-    global daemons
-    daemons = Daemons()
-    unittest.addModuleCleanup(daemons.stop)
-    daemons.start(NODES)
-    asyncio.run(asyncio.wait_for(wait_for_full_routing_tables(), SETTLE_SECONDS))
-
-
-async def wait_for_full_routing_tables():
+async def wait_for_full_routing_tables(daemons: Daemons):
     """Polls the nodes until each lists all others, because they print nothing when they have joined."""
     ids = {node.contact.id for node in daemons.nodes}
     async with Client(Identity(), NETWORK) as client:
@@ -54,14 +57,17 @@ async def wait_for_full_routing_tables():
                 await asyncio.sleep(0.1)
 
 
-class AgainstDaemons(unittest.IsolatedAsyncioTestCase):
-    async def asyncSetUp(self):
-        self.identity = Identity()
-        self.client = Client(self.identity, NETWORK)
-        self.addAsyncCleanup(self.client.__aexit__)
-        self.node = daemons.nodes[0]
-        await self.client.join(self.node.socket, self.node.contact.id)
-        self.now = int(time.time())
+class AgainstDaemons:
+    """Gives each test a new identity, and a client that has joined through the first node."""
+
+    @pytest.fixture(autouse=True)
+    async def joined(self, daemons):
+        async with AsyncExitStack() as self.cleanup:
+            self.daemons, self.node, self.identity = daemons, daemons.nodes[0], Identity()
+            self.client = await self.cleanup.enter_async_context(Client(self.identity, NETWORK))
+            await self.client.join(self.node.socket, self.node.contact.id)
+            self.now = int(time.time())
+            yield
 
     def mutable(self, signer: Identity | None = None, network: Network = NETWORK, **changes) -> Mutable:
         fields = dict(seq=1, issued=self.now, expiry=self.now + DAY, salt=b"salt", value=b"value") | changes
@@ -78,25 +84,25 @@ class AgainstDaemons(unittest.IsolatedAsyncioTestCase):
         return Provider(provider=signer.public_key, **fields).signed(signer, NETWORK)
 
 
-class Handshake(AgainstDaemons):
+class TestHandshake(AgainstDaemons):
     async def test_a_node_proves_the_id_that_it_prints(self):
-        for node in daemons.nodes:
+        for node in self.daemons.nodes:
             contact = await self.client.join(node.socket)
-            self.assertEqual(contact.id, node.contact.id)
+            assert contact.id == node.contact.id
 
     async def test_a_node_with_an_unexpected_id_is_refused(self):
-        with self.assertRaises(Unreachable):
+        with pytest.raises(Unreachable):
             await Connection.open(self.node.socket, self.identity, NETWORK, expected_id=bytes(32))
 
     async def test_a_node_of_another_network_ends_the_handshake(self):
         for other in (Network(name="other"), Network(k=21), Network(max_value=1000), Network(max_lifetime=60)):
-            with self.subTest(other), self.assertRaises(Unreachable) as refused:
+            with pytest.raises(Unreachable) as refused:
                 await Connection.open(self.node.socket, self.identity, other)
-            self.assertEqual(refused.exception.error_code, NO_APPLICATION_PROTOCOL)
+            assert refused.value.error_code == NO_APPLICATION_PROTOCOL
 
     async def test_a_client_without_a_certificate_is_refused(self):
         error = await self.first_request_with(self.configuration())
-        self.assertIn(f"{CERTIFICATE_REQUIRED:#x}", error)
+        assert f"{CERTIFICATE_REQUIRED:#x}" in error
 
     async def test_a_client_whose_key_is_not_ed25519_is_refused(self):
         key = ec.generate_private_key(ec.SECP256R1())
@@ -107,33 +113,37 @@ class Handshake(AgainstDaemons):
         error = await self.first_request_with(
             self.configuration(certificate=builder.sign(key, hashes.SHA256()), private_key=key)
         )
-        self.assertIn("the connection ended", error)
+        assert "the connection ended" in error
 
     def configuration(self, **changes) -> QuicConfiguration:
         return QuicConfiguration(alpn_protocols=[NETWORK.alpn], verify_mode=ssl.CERT_NONE, **changes)
 
     async def first_request_with(self, configuration: QuicConfiguration) -> str:
         """In TLS 1.3 the client finishes before the server checks its certificate, so its first request fails."""
-        with self.assertRaises((NoAnswer, Unreachable)) as refused:
+
+        async def ping() -> None:
             connection = await Connection.open_with(configuration, self.node.socket)
-            self.addAsyncCleanup(connection.end)
+            self.cleanup.push_async_callback(connection.end)
             await connection.request(wire.Ping())
-        error = refused.exception
+
+        with pytest.raises((NoAnswer, Unreachable)) as refused:
+            await ping()
+        error = refused.value
         code = getattr(error, "error_code", None)
         return str(error) if code is None else f"the connection ended: {code:#x}"
 
 
-class Frames(AgainstDaemons):
+class TestFrames(AgainstDaemons):
     """Responses to invalid frames. The connection stays open in every case."""
 
-    async def asyncSetUp(self):
-        await super().asyncSetUp()
+    @pytest.fixture(autouse=True)
+    async def connected(self, joined):
         self.connection = await Connection.open(self.node.socket, self.identity, NETWORK)
-        self.addAsyncCleanup(self.connection.end)
+        self.cleanup.push_async_callback(self.connection.end)
 
     async def answer_to(self, frame: bytes) -> wire.Answer:
         answer = wire.decode_answer(await self.connection.exchange(b"\x01" + frame))
-        self.assertIsInstance(await self.connection.request(wire.Ping()), wire.Pong)
+        assert isinstance(await self.connection.request(wire.Ping()), wire.Pong)
         return answer
 
     async def test_unknown_kinds_versions_and_flags_are_unsupported(self):
@@ -146,8 +156,7 @@ class Frames(AgainstDaemons):
             "record kind": bytes(question[:35]) + b"\x03\x00\x00\x00\x00",
             "want": bytes(question[:35]) + b"\x00\x02\x00\x00\x00",
         }.items():
-            with self.subTest(name):
-                self.assertEqual(await self.answer_to(frame), wire.Rejected(Reason.UNSUPPORTED))
+            assert await self.answer_to(frame) == wire.Rejected(Reason.UNSUPPORTED), name
 
     async def test_unparsable_frames_are_malformed(self):
         ping = wire.encode(wire.Ping())
@@ -163,62 +172,61 @@ class Frames(AgainstDaemons):
             "an option that is neither": wire.encode(FindValue(bytes(32), 0))[:-2] + b"\x02\x00",
             "seventeen extensions": ping[:3] + b"\x11" + b"\x07\x00" * 17,
         }.items():
-            with self.subTest(name):
-                self.assertEqual(await self.answer_to(frame), wire.Rejected(Reason.MALFORMED))
+            assert await self.answer_to(frame) == wire.Rejected(Reason.MALFORMED), name
 
     async def test_optional_flags_and_extensions_are_ignored(self):
-        self.assertIsInstance(await self.answer_to(b"\x01\x01\x0f\x00"), wire.Pong)
-        self.assertIsInstance(await self.answer_to(b"\x01\x01\x01\x01\x07\x02hi"), wire.Pong)
+        assert isinstance(await self.answer_to(b"\x01\x01\x0f\x00"), wire.Pong)
+        assert isinstance(await self.answer_to(b"\x01\x01\x01\x01\x07\x02hi"), wire.Pong)
 
     async def test_streams_without_a_valid_request_are_reset(self):
         for name, data, code in (
             ("unknown first byte", b"\x07abc", UNKNOWN_STREAM),
             ("a frame that is too large", b"\x01" + bytes(wire.MAX_FRAME + 1), TOO_LARGE),
         ):
-            with self.subTest(name), self.assertRaises(StreamWasReset) as reset:
+            with pytest.raises(StreamWasReset) as reset:
                 await self.connection.exchange(data)
-            self.assertEqual(reset.exception.error_code, code)
-            self.assertIsInstance(await self.connection.request(wire.Ping()), wire.Pong)
+            assert reset.value.error_code == code, name
+            assert isinstance(await self.connection.request(wire.Ping()), wire.Pong)
 
 
-class Routing(AgainstDaemons):
+class TestRouting(AgainstDaemons):
     async def test_pong_has_the_time_and_the_observed_address(self):
         pong = await self.client.ping(self.node.contact)
-        self.assertLess(abs(pong.unix - self.now), 60)
-        self.assertEqual([str(socket.ip) for socket in pong.observed], ["127.0.0.1"])
+        assert abs(pong.unix - self.now) < 60
+        assert [str(socket.ip) for socket in pong.observed] == ["127.0.0.1"]
 
     async def test_find_node_returns_the_closest_nodes_except_the_responder(self):
         target = Identity().id
         contacts = await self.client.find_node(self.node.contact, target)
-        others = [node.contact.id for node in daemons.nodes[1:]]
+        others = [node.contact.id for node in self.daemons.nodes[1:]]
         # The order is unspecified.
-        self.assertEqual(self.sorted([contact.id for contact in contacts], target), self.sorted(others, target))
+        assert self.sorted([contact.id for contact in contacts], target) == self.sorted(others, target)
 
     async def test_a_lookup_through_one_node_finds_all(self):
         target = Identity().id
         found = await self.client.closest(target)
-        self.assertEqual([contact.id for contact in found], self.sorted([n.contact.id for n in daemons.nodes], target))
-        self.assertEqual({contact.address for contact in found}, {node.contact.address for node in daemons.nodes})
+        assert [contact.id for contact in found] == self.sorted([n.contact.id for n in self.daemons.nodes], target)
+        assert {contact.address for contact in found} == {node.contact.address for node in self.daemons.nodes}
 
     async def test_a_node_in_client_mode_enters_no_routing_table(self):
         other = Client(Identity(), NETWORK)
-        self.addAsyncCleanup(other.__aexit__)
-        for node in daemons.nodes:
+        await self.cleanup.enter_async_context(other)
+        for node in self.daemons.nodes:
             await other.join(node.socket)
-            self.assertNotIn(self.identity.id, [c.id for c in await other.find_node(node.contact, self.identity.id)])
+            assert self.identity.id not in [c.id for c in await other.find_node(node.contact, self.identity.id)]
 
     async def test_the_command_finds_the_same_nodes(self):
         target = Identity().id
-        answer = await daemons.ask("closest", target.hex())
+        answer = await self.daemons.ask("closest", target.hex())
         named = [contact["id"] for contact in answer["closest"]]
-        self.assertEqual(named, [contact.id.hex() for contact in await self.client.closest(target)])
+        assert named == [contact.id.hex() for contact in await self.client.closest(target)]
 
     @staticmethod
     def sorted(ids, target):
         return sorted(ids, key=lambda node: distance(node, target))
 
 
-class Storing(AgainstDaemons):
+class TestStoring(AgainstDaemons):
     """Requests sent directly to one node."""
 
     async def store(self, record, expected=None, remaining=DAY):
@@ -228,7 +236,7 @@ class Storing(AgainstDaemons):
     async def test_a_record_that_is_written_too_fast_is_refused_by_name(self):
         versions = [Entry(self.mutable(seq=seq, salt=b"fast").on_wire()) for seq in range(1, 21)]
         verdicts = await self.client.store_at(self.node.contact, *versions)
-        self.assertEqual([code for code, _ in verdicts], [Verdict.STORED] * 16 + [Verdict.TOO_OFTEN] * 4)
+        assert [code for code, _ in verdicts] == [Verdict.STORED] * 16 + [Verdict.TOO_OFTEN] * 4
 
     async def test_each_invalid_record_gets_its_own_verdict(self):
         good = self.mutable()
@@ -254,88 +262,89 @@ class Storing(AgainstDaemons):
         ]
         verdicts = await self.client.store_at(self.node.contact, *(Entry(record) for record, _ in entries))
         for at, ((_, expected), verdict) in enumerate(zip(entries, verdicts, strict=True)):
-            with self.subTest(at=at):
-                self.assertEqual(verdict, (Verdict.REFUSED, expected) if isinstance(expected, Refusal) else expected)
+            assert verdict == ((Verdict.REFUSED, expected) if isinstance(expected, Refusal) else expected), (
+                f"entry {at}"
+            )
 
     async def test_a_value_that_is_too_large_is_refused_and_the_largest_is_not(self):
         largest = Immutable(self.identity.id * (records.MAX_VALUE // 32))
-        self.assertEqual(await self.store(Immutable(largest.value + b"!")), (Verdict.REFUSED, Refusal.TOO_LARGE))
-        self.assertEqual(await self.store(largest), (Verdict.STORED, 0))
+        assert await self.store(Immutable(largest.value + b"!")) == (Verdict.REFUSED, Refusal.TOO_LARGE)
+        assert await self.store(largest) == (Verdict.STORED, 0)
         found, _ = await self.client.find_at(self.node.contact, FindValue(largest.key, RecordKind.IMMUTABLE))
-        self.assertEqual(found, [largest])
+        assert found == [largest]
 
     async def test_a_key_of_small_order_signs_nothing(self):
         neutral = (1).to_bytes(32, "little")
         forged = replace(self.mutable(), owner=neutral, signature=neutral + bytes(32))
-        self.assertEqual(await self.store(forged), (Verdict.REFUSED, Refusal.BAD_SIGNATURE))
+        assert await self.store(forged) == (Verdict.REFUSED, Refusal.BAD_SIGNATURE)
 
     async def test_stored_records_are_compared_and_fetched(self):
         record = Immutable(self.identity.id)
-        self.assertEqual(await self.store(record), (Verdict.STORED, 0))
+        assert await self.store(record) == (Verdict.STORED, 0)
         connection = await Peer.open(self.node.socket, self.identity, NETWORK)
-        self.addAsyncCleanup(connection.end)
+        self.cleanup.push_async_callback(connection.end)
         mark = records.mark(record)
         segment = wire.Segment(int.from_bytes(record.key[:8], "big"), 64)
         nothing, it = wire.Fingerprint(), records.fingerprint([record])
         for fingerprint, difference in ((nothing, wire.Listed([mark])), (it, wire.Same())):
             compared = await connection.request(wire.Compare([(segment, fingerprint)]))
-            self.assertEqual(compared, wire.Compared([difference]))
+            assert compared == wire.Compared([difference])
         fetch = wire.Fetch(segment, sorted([mark, bytes(wire.MARK)]))
-        self.assertEqual(await connection.request(fetch), wire.Fetched([]), "clients get no records")
+        assert await connection.request(fetch) == wire.Fetched([]), "clients get no records"
         # The first request as a server causes a PING, which this connection answers.
         async with asyncio.timeout(10):
             while not (fetched := await connection.request(fetch, client_mode=False)).records:
                 await asyncio.sleep(0.01)
-        self.assertEqual([records.verify(found, NETWORK, self.now) for found in fetched.records], [record])
+        assert [records.verify(found, NETWORK, self.now) for found in fetched.records] == [record]
         everything = wire.Compare([(wire.Segment(0, 0), nothing)])
         whole = await connection.request(everything, client_mode=False)
-        self.assertEqual(await connection.request(everything), wire.Compared([wire.Listed([])]))
+        assert await connection.request(everything) == wire.Compared([wire.Listed([])])
         match whole.differences:
             case [wire.Listed(marks)]:
-                self.assertIn(mark, marks)
+                assert mark in marks
             case [wire.InParts(parts)]:
-                self.assertGreater(parts[record.key[0] >> 4].count, 0)
+                assert parts[record.key[0] >> 4].count > 0
             case other:
-                self.fail(f"{other} where something is held")
+                pytest.fail(f"{other} where something is held")
         twice = await connection.request(wire.Compare([(segment, nothing), (segment, nothing)]))
-        self.assertEqual(twice, wire.Rejected(Reason.MALFORMED))
+        assert twice == wire.Rejected(Reason.MALFORMED)
 
     async def test_an_immutable_value_that_lives_longer_stays(self):
         value = Immutable(b"of " + self.identity.id)
-        self.assertEqual(await self.store(value, remaining=1000), (Verdict.STORED, 0))
-        self.assertEqual(await self.store(value, remaining=500), (Verdict.UNCHANGED, 0))
-        self.assertEqual(await self.store(value, remaining=2000), (Verdict.STORED, 0))
+        assert await self.store(value, remaining=1000) == (Verdict.STORED, 0)
+        assert await self.store(value, remaining=500) == (Verdict.UNCHANGED, 0)
+        assert await self.store(value, remaining=2000) == (Verdict.STORED, 0)
         values = (await self.client.find_at(self.node.contact, FindValue(value.key, RecordKind.IMMUTABLE)))[1]
-        self.assertTrue(1000 < values.found[0].remaining <= 2000)
+        assert 1000 < values.found[0].remaining <= 2000
 
     async def test_versions_and_compare_and_swap(self):
         first, second = self.mutable(seq=5), self.mutable(seq=6)
-        self.assertEqual(await self.store(first, expected=4), (Verdict.STORED, 0), "a new holder catches up")
-        self.assertEqual(await self.store(first), (Verdict.UNCHANGED, 0))
-        self.assertEqual(await self.store(second, expected=0), (Verdict.CONFLICT, 5))
-        self.assertEqual(await self.store(second, expected=5), (Verdict.STORED, 0))
-        self.assertEqual(await self.store(first), (Verdict.STALE, 6))
+        assert await self.store(first, expected=4) == (Verdict.STORED, 0), "a new holder catches up"
+        assert await self.store(first) == (Verdict.UNCHANGED, 0)
+        assert await self.store(second, expected=0) == (Verdict.CONFLICT, 5)
+        assert await self.store(second, expected=5) == (Verdict.STORED, 0)
+        assert await self.store(first) == (Verdict.STALE, 6)
         rival = self.mutable(seq=6, value=b"z greater value")
-        self.assertEqual(await self.store(rival), (Verdict.STORED, 0))
-        self.assertEqual(await self.store(self.mutable(seq=6, tombstone=True)), (Verdict.STORED, 0))
-        self.assertEqual(await self.store(rival), (Verdict.STALE, 6))
+        assert await self.store(rival) == (Verdict.STORED, 0)
+        assert await self.store(self.mutable(seq=6, tombstone=True)) == (Verdict.STORED, 0)
+        assert await self.store(rival) == (Verdict.STALE, 6)
 
     async def test_compare_and_swap_of_a_provider_goes_by_its_date(self):
         record = self.provider(self.identity.id)
-        self.assertEqual(await self.store(record, expected=0), (Verdict.STORED, 0))
+        assert await self.store(record, expected=0) == (Verdict.STORED, 0)
         later = self.provider(self.identity.id, issued=self.now + 1)
-        self.assertEqual(await self.store(later, expected=7), (Verdict.CONFLICT, self.now))
-        self.assertEqual(await self.store(later, expected=self.now), (Verdict.STORED, 0))
+        assert await self.store(later, expected=7) == (Verdict.CONFLICT, self.now)
+        assert await self.store(later, expected=self.now) == (Verdict.STORED, 0)
 
     async def test_digests_and_versions_can_be_asked_for(self):
         record = self.mutable(seq=300)
         await self.store(record)
         question = FindValue(record.key, RecordKind.MUTABLE, Want.DIGEST, min_seq=300)
         found, _ = await self.client.find_at(self.node.contact, question)
-        self.assertEqual(found, [Digest(300, records.record_digest(record))])
+        assert found == [Digest(300, records.record_digest(record))]
         found, values = await self.client.find_at(self.node.contact, replace(question, min_seq=301))
-        self.assertEqual(found, [])
-        self.assertTrue(values.contacts)
+        assert found == []
+        assert values.contacts
 
     async def test_providers_come_in_pages_in_the_order_of_their_ids(self):
         key = Identity().id
@@ -343,7 +352,7 @@ class Storing(AgainstDaemons):
         entries = [Entry(self.provider(key, signer).on_wire()) for signer in signers]
         verdicts = await self.client.store_at(self.node.contact, *entries[: wire.MAX_RECORDS])
         verdicts += await self.client.store_at(self.node.contact, *entries[wire.MAX_RECORDS :])
-        self.assertEqual(acknowledged(verdicts), len(entries))
+        assert acknowledged(verdicts) == len(entries)
         right = sorted(signer.id for signer in signers)
 
         async def page(after: bytes | None) -> tuple[list[bytes], bytes | None]:
@@ -355,108 +364,103 @@ class Storing(AgainstDaemons):
             behind = [provider for provider in right if start is None or provider > start]
             round_trip = behind + right[: len(right) - len(behind)]
             first, after = await page(start)
-            self.assertEqual((first, after), (round_trip[: wire.MAX_RECORDS], first[-1]))
+            assert (first, after) == (round_trip[: wire.MAX_RECORDS], first[-1])
             # The page continues past the start, which shows the requester that the list has wrapped around.
             second, after = await page(after)
-            self.assertEqual(second[:6], round_trip[wire.MAX_RECORDS :])
-            self.assertIsNotNone(after)
-        self.assertEqual(set(await self.client.providers(key)), set(right))
+            assert second[:6] == round_trip[wire.MAX_RECORDS :]
+            assert after is not None
+        assert set(await self.client.providers(key)) == set(right)
 
 
-class BothWays(AgainstDaemons):
+class TestBothWays(AgainstDaemons):
     """The command reads records that Python stores, and vice versa, through the whole network."""
 
     async def fetched(self, *arguments: str) -> tuple[dict, bytes]:
-        path = daemons.directory / f"fetched-{self.identity.id.hex()}"
-        answer = await daemons.ask(*arguments, "--output", str(path))
+        path = self.daemons.directory / f"fetched-{self.identity.id.hex()}"
+        answer = await self.daemons.ask(*arguments, "--output", str(path))
         return answer, path.read_bytes()
 
     async def test_immutable_from_python(self):
         value = Immutable(b"from Python to " + self.identity.id)
-        self.assertEqual(acknowledged(await self.client.put(value)), NODES)
-        self.assertEqual((await self.fetched("get", value.key.hex()))[1], value.value)
+        assert acknowledged(await self.client.put(value)) == NODES
+        assert (await self.fetched("get", value.key.hex()))[1] == value.value
 
     async def test_immutable_from_the_command(self):
         value = b"from the command to " + self.identity.id
-        key = (await daemons.ask("put", "-", stdin=value))["key"]
-        self.assertEqual(key, Immutable(value).key.hex())
-        self.assertEqual(await self.client.get_immutable(bytes.fromhex(key)), Immutable(value))
+        key = (await self.daemons.ask("put", "-", stdin=value))["key"]
+        assert key == Immutable(value).key.hex()
+        assert await self.client.get_immutable(bytes.fromhex(key)) == Immutable(value)
 
     async def test_a_file_from_python(self):
         data = self.identity.id * 6000
         parts = files.split(data, NETWORK)
         for part in parts:
-            self.assertEqual(acknowledged(await self.client.put(part)), NODES)
-        self.assertEqual((await self.fetched("get", parts[-1].key.hex()))[1], data)
+            assert acknowledged(await self.client.put(part)) == NODES
+        assert (await self.fetched("get", parts[-1].key.hex()))[1] == data
 
     async def test_a_file_from_the_command(self):
         # More than four chunks: short files have no parity.
         data = self.identity.id * 10_000
         plain = ("--copies", "20", "--code", "none")
         for options in ((), ("--copies", "10"), plain):
-            with self.subTest(options):
-                key = bytes.fromhex((await daemons.ask("put", "-", *options, stdin=data))["key"])
-                self.assertEqual(await self.client.get_file(key), data)
-                self.assertEqual(key == files.split(data, NETWORK)[-1].key, options == plain)
+            key = bytes.fromhex((await self.daemons.ask("put", "-", *options, stdin=data))["key"])
+            assert await self.client.get_file(key) == data
+            assert (key == files.split(data, NETWORK)[-1].key) == (options == plain)
 
     async def test_mutable_from_python(self):
         for seq, value in ((1, b"old"), (2, b"new")):
             verdicts = await self.client.put(self.mutable(seq=seq, salt=b"blog", value=value), expected=seq - 1)
-            self.assertEqual(acknowledged(verdicts), NODES)
+            assert acknowledged(verdicts) == NODES
         question = ("get-mutable", self.identity.public_key.hex(), "--salt", "blog")
         answer, value = await self.fetched(*question)
-        self.assertEqual((answer["seq"], value), (2, b"new"))
+        assert (answer["seq"], value) == (2, b"new")
         await self.client.put(self.mutable(seq=3, salt=b"blog", tombstone=True))
-        path = daemons.directory / "nothing"
-        await daemons.ask(*question, "--output", str(path), status=1)
+        path = self.daemons.directory / "nothing"
+        await self.daemons.ask(*question, "--output", str(path), status=1)
 
     async def test_mutable_from_the_command(self):
-        key_file = str(daemons.directory / f"{self.identity.id.hex()}.key")
-        owner = bytes.fromhex((await daemons.command("key", "new", "--out", key_file))["public_key"])
-        arguments = ("--key", key_file, "--salt", "blog")
+        key_file = str(self.daemons.directory / f"{self.identity.id.hex()}.key")
+        owner = bytes.fromhex((await self.daemons.command("key", "new", "--out", key_file))["public_key"])
+        arguments = ("--sign-with", key_file, "--salt", "blog")
         for seq, value in ((1, b"old"), (2, b"new")):
-            answer = await daemons.ask("put-mutable", *arguments, "-", stdin=value)
-            self.assertEqual(answer["seq"], seq)
+            answer = await self.daemons.ask("put-mutable", *arguments, "-", stdin=value)
+            assert answer["seq"] == seq
         found = await self.client.get_mutable(owner, b"blog")
-        self.assertEqual((found.seq, found.value, found.tombstone), (2, b"new", False))
-        await daemons.ask("delete-mutable", *arguments)
+        assert (found.seq, found.value, found.tombstone) == (2, b"new", False)
+        await self.daemons.ask("delete-mutable", *arguments)
         found = await self.client.get_mutable(owner, b"blog")
-        self.assertEqual((found.seq, found.value, found.tombstone), (3, b"", True))
+        assert (found.seq, found.value, found.tombstone) == (3, b"", True)
 
     async def test_a_peer_record_is_kept_under_the_id_of_its_owner(self):
         peer_record = self.mutable(salt=b"", value=b"card")
-        self.assertEqual(peer_record.key, self.identity.id)
-        self.assertEqual(acknowledged(await self.client.put(peer_record)), NODES)
-        self.assertEqual(await self.client.get_mutable(self.identity.public_key, b""), peer_record)
+        assert peer_record.key == self.identity.id
+        assert acknowledged(await self.client.put(peer_record)) == NODES
+        assert await self.client.get_mutable(self.identity.public_key, b"") == peer_record
         for node in await self.client.closest(peer_record.key):
-            self.assertEqual(await self.client.peer_record_at(node, peer_record.key), peer_record)
-            self.assertIsNone(await self.client.peer_record_at(node, Identity().id))
+            assert await self.client.peer_record_at(node, peer_record.key) == peer_record
+            assert await self.client.peer_record_at(node, Identity().id) is None
 
     async def test_provider_from_python(self):
         key = Identity().id
-        self.assertEqual(acknowledged(await self.client.put(self.provider(key))), NODES)
-        (listed,) = (await daemons.ask("providers", key.hex()))["providers"]
-        self.assertEqual((listed["id"], listed["payload"]), (self.identity.id.hex(), "here"))
+        assert acknowledged(await self.client.put(self.provider(key))) == NODES
+        (listed,) = (await self.daemons.ask("providers", key.hex()))["providers"]
+        assert (listed["id"], listed["payload"]) == (self.identity.id.hex(), "here")
         await self.client.put(self.provider(key, issued=self.now + 1, tombstone=True))
-        await daemons.ask("providers", key.hex(), status=1)
-        self.assertEqual(await self.client.providers(key), {})
+        await self.daemons.ask("providers", key.hex(), status=1)
+        assert await self.client.providers(key) == {}
 
     async def test_provider_from_the_command(self):
         key = Identity().id
-        key_file = str(daemons.directory / f"{self.identity.id.hex()}.key")
-        node = bytes.fromhex((await daemons.command("key", "new", "--out", key_file))["id"])
-        await daemons.ask("provide", key.hex(), "--key", key_file, "--payload", "there")
+        key_file = str(self.daemons.directory / f"{self.identity.id.hex()}.key")
+        node = bytes.fromhex((await self.daemons.command("key", "new", "--out", key_file))["id"])
+        await self.daemons.ask("provide", key.hex(), "--sign-with", key_file, "--payload", "there")
         found = await self.client.providers(key)
-        self.assertEqual({id: record.payload for id, record in found.items()}, {node: b"there"})
-        await daemons.ask("provide", key.hex(), "--key", key_file, "--withdraw")
-        self.assertEqual(await self.client.providers(key), {})
+        assert {id: record.payload for id, record in found.items()} == {node: b"there"}
+        await self.daemons.ask("provide", key.hex(), "--sign-with", key_file, "--withdraw")
+        assert await self.client.providers(key) == {}
 
     async def test_a_missing_record_is_not_found(self):
         key = Identity().id
-        self.assertIsNone(await self.client.get_immutable(key))
-        self.assertIsNone(await self.client.get_mutable(self.identity.public_key, b"none"))
-        await daemons.ask("get", key.hex(), "--output", str(daemons.directory / "none"), status=1)
-
-
-if __name__ == "__main__":
-    unittest.main()
+        assert await self.client.get_immutable(key) is None
+        assert await self.client.get_mutable(self.identity.public_key, b"none") is None
+        await self.daemons.ask("get", key.hex(), "--output", str(self.daemons.directory / "none"), status=1)

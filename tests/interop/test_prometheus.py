@@ -1,28 +1,28 @@
-#!/usr/bin/env python3
-"""Loads the alert rules and the dashboard of docs/ into a real Prometheus that scrapes a running node.
+"""The alert rules and the dashboard of docs/ in a real Prometheus that scrapes two healthy nodes."""
 
-Fails if a rule is invalid or fires for a healthy node, or if a dashboard or alert query names a metric that the node
-lacks. Uses the `kad-node`, `prometheus` and `promtool` on the path.
-"""
-
+import contextlib
 import json
-import pathlib
 import re
+import shutil
 import subprocess
-import sys
-import tempfile
 import time
 import urllib.parse
 import urllib.request
+from collections.abc import Callable, Iterator
+from pathlib import Path
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-RULES = ROOT / "docs/prometheus-alerts.yml"
-DASHBOARD = ROOT / "docs/grafana-dashboard.json"
-SECONDS = 60
+import pytest
+
+DOCS = Path(__file__).resolve().parents[2] / "docs"
+RULES = DOCS / "prometheus-alerts.yml"
+DASHBOARD = DOCS / "grafana-dashboard.json"
+
+SECONDS = 120
 PROMETHEUS = "127.0.0.1:19090"
+NODES = ["127.0.0.1:19101", "127.0.0.1:19102"]
+
 # A node reports this metric only after it has sampled the clocks of several peers.
 LATER = {"kad_clock_offset_seconds"}
-NODES = ["127.0.0.1:19101", "127.0.0.1:19102"]
 
 CONFIG = f"""
 global: {{scrape_interval: 1s, evaluation_interval: 1s}}
@@ -35,60 +35,62 @@ scrape_configs:
 
 def ask(path: str, **parameters: str):
     url = f"http://{PROMETHEUS}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
-    with urllib.request.urlopen(url, timeout=10) as response:
+    with urllib.request.urlopen(url, timeout=30) as response:
         return json.load(response)["data"]
 
 
-def wait_for(what: str, condition) -> None:
+def wait_for(condition: Callable[[], bool], otherwise: str) -> None:
     until = time.monotonic() + SECONDS
     while time.monotonic() < until:
-        try:
+        with contextlib.suppress(OSError):
             if condition():
                 return
-        except OSError:
-            pass
         time.sleep(0.5)
-    sys.exit(f"after {SECONDS} s: {what}")
+    pytest.fail(f"after {SECONDS} s: {otherwise}")
 
 
-def check() -> None:
-    wait_for("Prometheus does not reach both nodes", lambda: len(ask("query", query="kad_healthy == 1")["result"]) == 2)
-    known = set(ask("label/__name__/values"))
-    panels = json.loads(DASHBOARD.read_text())["panels"]
-    queries = [target["expr"] for panel in panels for target in panel.get("targets", [])]
-    rules = [rule for group in ask("rules")["groups"] for rule in group["rules"]]
-    queries += [rule["query"] for rule in rules]
-    for query in queries:
-        query = query.replace("$__rate_interval", "1m").replace("$instance", ".*")
-        ask("query", query=query)
-        if missing := set(re.findall(r"\b(?:kad|process)_\w+", query)) - known - LATER:
-            sys.exit(f"no node has the metrics {', '.join(sorted(missing))}, which this query names: {query}")
-    wait_for("an alert is active although both nodes are healthy", lambda: not ask("alerts")["alerts"])
-    print(f"{len(rules)} alert rules and {len(queries) - len(rules)} queries of the dashboard hold")
+def rules() -> list[dict]:
+    return [rule for group in ask("rules")["groups"] for rule in group["rules"]]
 
 
-def main() -> None:
+@pytest.fixture(scope="module", autouse=True)
+def prometheus(kad_node: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    assert shutil.which("prometheus") and shutil.which("promtool"), "Prometheus is not on PATH; run `.ci/setup`"
+    directory = tmp_path_factory.mktemp("prometheus")
+    config = directory / "prometheus.yml"
+    config.write_text(CONFIG)
+    node = [kad_node, "run", "--no-mdns", "--no-port-mapping", "--network", "metrics"]
+    commands = [
+        [*node, "--listen", "127.0.0.1:19001", "--metrics", NODES[0], "--data", f"{directory}/one"],
+        [*node, "--listen", "127.0.0.1:19002", "--metrics", NODES[1], "--data", f"{directory}/two"]
+        + ["--bootstrap", "127.0.0.1:19001"],
+        ["prometheus", f"--config.file={config}", f"--storage.tsdb.path={directory}/data"]
+        + [f"--web.listen-address={PROMETHEUS}", "--log.level=warn"],
+    ]
+    with contextlib.ExitStack() as stack:
+        for command in commands:
+            process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
+            stack.callback(process.terminate)
+        wait_for(lambda: len(ask("query", query="kad_healthy == 1")["result"]) == 2, "two healthy nodes are not seen")
+        yield
+
+
+def test_the_alert_rules_are_valid() -> None:
     subprocess.run(["promtool", "check", "rules", RULES], check=True)
-    with tempfile.TemporaryDirectory() as directory:
-        config = pathlib.Path(directory, "prometheus.yml")
-        config.write_text(CONFIG)
-        node = ["kad-node", "run", "--no-mdns", "--no-port-mapping", "--network", "metrics"]
-        commands = [
-            [*node, "--listen", "127.0.0.1:19001", "--metrics", NODES[0], "--data", f"{directory}/one"],
-            [*node, "--listen", "127.0.0.1:19002", "--metrics", NODES[1], "--data", f"{directory}/two"]
-            + ["--bootstrap", "127.0.0.1:19001"],
-            ["prometheus", f"--config.file={config}", f"--storage.tsdb.path={directory}/data"]
-            + [f"--web.listen-address={PROMETHEUS}", "--log.level=warn"],
-        ]
-        running = [subprocess.Popen(command, stdout=subprocess.DEVNULL) for command in commands]
-        try:
-            check()
-        finally:
-            for process in running:
-                process.terminate()
-            for process in running:
-                process.wait(SECONDS)
 
 
-if __name__ == "__main__":
-    main()
+def test_all_queries_are_valid_and_name_existing_metrics() -> None:
+    known = set(ask("label/__name__/values")) | LATER
+    panels = json.loads(DASHBOARD.read_text())["panels"]
+    dashboard = [target["expr"] for panel in panels for target in panel.get("targets", [])]
+    alerts = [rule["query"] for rule in rules()]
+    assert dashboard and alerts
+    for query in dashboard + alerts:
+        ask("query", query=query.replace("$__rate_interval", "1m").replace("$instance", ".*"))
+        missing = set(re.findall(r"\b(?:kad|process)_\w+", query)) - known
+        assert not missing, f"no node has these metrics of the query {query}"
+
+
+def test_no_alert_is_active_for_healthy_nodes() -> None:
+    wait_for(lambda: all(rule["health"] == "ok" for rule in rules()), "not all rules have been evaluated")
+    wait_for(lambda: not ask("alerts")["alerts"], "an alert is active")

@@ -1,11 +1,12 @@
 """The test vectors of docs/protocol.md, in both directions: value to bytes, and bytes to value."""
 
 import re
-import unittest
 from pathlib import Path
 
+import pytest
+
 from nkad import files, records, wire
-from nkad.peer_record import CandidateKind, PeerRecord, NatClass
+from nkad.peer_record import CandidateKind, NatClass, PeerRecord
 from nkad.records import Content, Identity, Immutable, Mutable, Network, Provider, Refusal, Refused
 from nkad.wire import (
     Compare,
@@ -36,7 +37,7 @@ from nkad.wire import (
     Want,
 )
 
-DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "protocol.md"
+DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "protocol.md"
 NOW = 1800000000
 NETWORK = Network()
 END = NOW + NETWORK.max_lifetime
@@ -48,6 +49,7 @@ def read_vectors(name: str = "vectors") -> dict[str, bytes]:
     return {name: bytes.fromhex(digits) for name, digits in (line.split(" = ") for line in lines)}
 
 
+VECTORS = read_vectors()
 ONE = Identity(bytes([1]) * 32)
 TWO = Identity(bytes([2]) * 32)
 HELLO = Immutable(b"hello")
@@ -77,9 +79,7 @@ REQUESTS = {
     "find_value, mutable digest": FindValue(BLOG.key, RecordKind.MUTABLE, Want.DIGEST, min_seq=300),
     "find_value, providers": FindValue(HELLO.key, RecordKind.PROVIDER, after=ONE.id),
     "store": Store([Entry(HELLO_ON_WIRE), Entry(BLOG_ON_WIRE, expected=6)]),
-    "offer": Offer(
-        [Offered(HELLO.key, 86400, [b"\x01" * 32, b"\x02" * 32]), Offered(Immutable(b"world").key, 86400)]
-    ),
+    "offer": Offer([Offered(HELLO.key, 86400, [b"\x01" * 32, b"\x02" * 32]), Offered(Immutable(b"world").key, 86400)]),
     "compare": Compare(
         [(Segment(0, 1), Fingerprint()), (Segment(0x9 << 60, 4), records.fingerprint([HELLO, RECORDS["mutable blog"]]))]
     ),
@@ -95,7 +95,20 @@ ANSWERS = {
     "values, providers": Values([RECORDS["provider"].on_wire()], next=TWO.id),
     "values, none": Values([], contacts=CONTACTS),
     "stored": Stored(
-        [(0, 0), (1, 0), (2, 9), (3, 70000), (4, 0), (5, 5), (6, 0), (7, 0), (8, 0), (9, 0), (5, Refusal.DENIED), (10, 0)],
+        [
+            (0, 0),
+            (1, 0),
+            (2, 9),
+            (3, 70000),
+            (4, 0),
+            (5, 5),
+            (6, 0),
+            (7, 0),
+            (8, 0),
+            (9, 0),
+            (5, Refusal.DENIED),
+            (10, 0),
+        ],
         CONTACTS,
     ),
     "compared, same and listed": Compared([Same(), Listed([records.mark(HELLO)])]),
@@ -131,88 +144,88 @@ HASHES = {
 }
 
 
-class Vectors(unittest.TestCase):
-    @classmethod
-    def setUpClass(cls):
-        cls.vectors = read_vectors()
-
+class TestVectors:
     def test_every_vector_is_checked_here(self):
         checked = set(HASHES) | set(REQUESTS) | set(ANSWERS) | {"ping, client mode"} | {f"record, {n}" for n in RECORDS}
-        self.assertEqual(set(self.vectors), checked)
+        assert set(VECTORS) == checked
 
-    def test_hashes_and_keys(self):
-        for name, value in HASHES.items():
-            with self.subTest(name):
-                self.assertEqual(value.hex(), self.vectors[name].hex())
+    @pytest.mark.parametrize("name", HASHES)
+    def test_hashes_and_keys(self, name):
+        value = HASHES[name]
+        assert value.hex() == VECTORS[name].hex()
 
-    def test_records_are_written_signed_read_and_verified(self):
-        for name, record in RECORDS.items():
-            with self.subTest(name):
-                vector = self.vectors[f"record, {name}"]
-                self.assertEqual(record.encode().hex(), vector.hex())
-                self.assertEqual(records.parse(vector), record)
-                self.assertEqual(records.verify(wire.WireRecord(86400, vector), NETWORK, NOW), record)
+    @pytest.mark.parametrize("name", RECORDS)
+    def test_records_are_written_signed_read_and_verified(self, name):
+        record = RECORDS[name]
+        vector = VECTORS[f"record, {name}"]
+        assert record.encode().hex() == vector.hex()
+        assert records.parse(vector) == record
+        assert records.verify(wire.WireRecord(86400, vector), NETWORK, NOW) == record
 
-    def test_requests_both_ways(self):
-        for name, request in REQUESTS.items():
-            with self.subTest(name):
-                self.assertEqual(wire.encode(request).hex(), self.vectors[name].hex())
-                self.assertEqual(wire.decode_request(self.vectors[name]), (request, False))
-        self.assertEqual(wire.encode(Ping(), client_mode=True), self.vectors["ping, client mode"])
-        self.assertEqual(wire.decode_request(self.vectors["ping, client mode"]), (Ping(), True))
+    @pytest.mark.parametrize("name", REQUESTS)
+    def test_requests_both_ways(self, name):
+        request = REQUESTS[name]
+        assert wire.encode(request).hex() == VECTORS[name].hex()
+        assert wire.decode_request(VECTORS[name]) == (request, False)
 
-    def test_answers_both_ways(self):
-        for name, answer in ANSWERS.items():
-            with self.subTest(name):
-                self.assertEqual(wire.encode(answer).hex(), self.vectors[name].hex())
-                self.assertEqual(wire.decode_answer(self.vectors[name]), answer)
+    def test_the_flag_of_client_mode_both_ways(self):
+        assert wire.encode(Ping(), client_mode=True) == VECTORS["ping, client mode"]
+        assert wire.decode_request(VECTORS["ping, client mode"]) == (Ping(), True)
+
+    @pytest.mark.parametrize("name", ANSWERS)
+    def test_answers_both_ways(self, name):
+        answer = ANSWERS[name]
+        assert wire.encode(answer).hex() == VECTORS[name].hex()
+        assert wire.decode_answer(VECTORS[name]) == answer
 
     def test_every_shorter_and_every_longer_frame_is_malformed(self):
         for names, decode in ((REQUESTS, wire.decode_request), (ANSWERS, wire.decode_answer)):
             for name in names:
-                frame = self.vectors[name]
+                frame = VECTORS[name]
                 for end in range(len(frame)):
-                    with self.subTest(name, end=end), self.assertRaises(wire.Malformed):
+                    with pytest.raises(wire.Malformed):
                         decode(frame[:end])
-                with self.subTest(name, end="over"), self.assertRaises(wire.Malformed):
+                with pytest.raises(wire.Malformed):
                     decode(frame + b"\0")
 
     def test_a_peer_record_is_decoded_and_a_malformed_one_is_refused(self):
-        value = self.vectors["value of a peer record"]
-        self.assertEqual(PeerRecord.decode(value), PEER_RECORD)
+        value = VECTORS["value of a peer record"]
+        assert PeerRecord.decode(value) == PEER_RECORD
         for end in range(len(value)):
-            with self.subTest(end=end), self.assertRaises(wire.Malformed):
+            with pytest.raises(wire.Malformed):
                 PeerRecord.decode(value[:end])
-        with self.assertRaises(wire.Malformed):
+        with pytest.raises(wire.Malformed):
             PeerRecord.decode(value + b"\0")
 
     def test_a_peer_record_is_there_once_and_not_too_large(self):
         nodes = wire.encode(Nodes([]))[:-1]
         peer_record = b"\x01\x02hi"
-        self.assertEqual(wire.decode_answer(nodes + b"\x01" + peer_record), Nodes([], b"hi"))
-        with self.assertRaises(wire.Malformed):
+        assert wire.decode_answer(nodes + b"\x01" + peer_record) == Nodes([], b"hi")
+        with pytest.raises(wire.Malformed):
             wire.decode_answer(nodes + b"\x02" + peer_record + peer_record)
-        too_long = b"\x01\xfb" + (wire.MAX_PEER_RECORD_BYTES + 1).to_bytes(2, "little") + bytes(wire.MAX_PEER_RECORD_BYTES + 1)
-        with self.assertRaises(wire.Malformed):
+        too_long = (
+            b"\x01\xfb" + (wire.MAX_PEER_RECORD_BYTES + 1).to_bytes(2, "little") + bytes(wire.MAX_PEER_RECORD_BYTES + 1)
+        )
+        with pytest.raises(wire.Malformed):
             wire.decode_answer(nodes + b"\x01" + too_long)
 
     def test_unknown_extensions_are_skipped_and_bounded(self):
         ping = wire.encode(Ping())[:-1]
-        self.assertEqual(wire.decode_request(ping + b"\x01\x07\x02hi"), (Ping(), False))
-        with self.assertRaises(wire.Malformed):
+        assert wire.decode_request(ping + b"\x01\x07\x02hi") == (Ping(), False)
+        with pytest.raises(wire.Malformed):
             wire.decode_request(ping + bytes([17]) + b"\x07\x00" * 17)
         too_long = b"\xfb" + (wire.MAX_EXTENSION_BYTES + 1).to_bytes(2, "little") + bytes(wire.MAX_EXTENSION_BYTES + 1)
-        with self.assertRaises(wire.Malformed):
+        with pytest.raises(wire.Malformed):
             wire.decode_request(ping + b"\x01\x07" + too_long)
 
 
-class Verification(unittest.TestCase):
+class TestVerification:
     """The reasons for which `verify` refuses a record, one at a time."""
 
     def assert_refused(self, reason: Refusal, record: wire.WireRecord, network: Network = NETWORK, now: int = NOW):
-        with self.assertRaises(Refused) as refused:
+        with pytest.raises(Refused) as refused:
             records.verify(record, network, now)
-        self.assertEqual(refused.exception.reason, reason)
+        assert refused.value.reason == reason
 
     def mutable(self, **changes) -> wire.WireRecord:
         fields = dict(owner=ONE.public_key, seq=1, issued=NOW, expiry=END, salt=b"s", value=b"v") | changes
@@ -224,7 +237,7 @@ class Verification(unittest.TestCase):
             for at in range(len(good)):
                 changed = bytearray(good)
                 changed[at] ^= 0x01
-                with self.subTest(name, at=at), self.assertRaises(Refused):
+                with pytest.raises(Refused):
                     records.verify(wire.WireRecord(0, bytes(changed)), NETWORK, NOW)
 
     def test_a_signature_counts_in_its_own_network_only(self):
@@ -262,12 +275,12 @@ class Verification(unittest.TestCase):
 
     def test_of_two_versions_the_greater_rank_wins(self):
         post, deleted = RECORDS["mutable blog"], RECORDS["mutable tombstone"]
-        self.assertGreater(deleted.rank, post.rank)
+        assert deleted.rank > post.rank
         same_seq = Mutable(ONE.public_key, 7, NOW, END, b"blog", b"", tombstone=True)
-        self.assertGreater(same_seq.rank, post.rank)
+        assert same_seq.rank > post.rank
 
 
-class Files(unittest.IsolatedAsyncioTestCase):
+class TestFiles:
     """Trees of a network whose values are small, so that they have several levels."""
 
     network = Network(max_value=80)
@@ -276,29 +289,34 @@ class Files(unittest.IsolatedAsyncioTestCase):
         for size in (0, 1, 80, 81, 160, 161, 320, 321, 1000):
             data = bytes(at % 251 for at in range(size))
             held = {record.key: record for record in files.split(data, self.network)}
-            with self.subTest(size=size):
-                self.assertEqual(await self.read(files.split(data, self.network)[-1].key, held), data)
+            assert await self.read(files.split(data, self.network)[-1].key, held) == data, f"{size} bytes"
 
     async def test_an_inconsistent_or_incomplete_tree_is_refused(self):
         parts = files.split(bytes(range(200)), self.network)
         held = {record.key: record for record in parts}
         root = parts[-1].value
-        for wrong in (root[:9], b"\x01" + root[1:], root[:1] + b"\x01" + root[2:], root[:9] + b"\xc9" + root[10:], root[:-32]):
+        for wrong in (
+            root[:9],
+            b"\x01" + root[1:],
+            root[:1] + b"\x01" + root[2:],
+            root[:9] + b"\xc9" + root[10:],
+            root[:-32],
+        ):
             liar = Immutable(wrong, Content.FILE_INDEX)
-            with self.subTest(wrong.hex()), self.assertRaises(files.BadFile):
+            with pytest.raises(files.BadFile):
                 await self.read(liar.key, held | {liar.key: liar})
         del held[parts[0].key]
-        with self.assertRaises(files.BadFile):
+        with pytest.raises(files.BadFile):
             await self.read(parts[-1].key, held)
 
     async def test_an_erasure_coded_file_is_read_without_its_parity(self):
         vectors = read_vectors("file-vectors")
         data = bytes(at % 251 for at in range(files.MAX_CHUNK + 1))
         root = Immutable(vectors["root of the coded file"], Content.FILE_INDEX)
-        self.assertEqual(root.key, vectors["key of the coded file"])
+        assert root.key == vectors["key of the coded file"]
         chunks = [Immutable(data[: files.MAX_CHUNK]), Immutable(data[files.MAX_CHUNK :])]
         held = {record.key: record for record in [root, *chunks]}
-        self.assertEqual(await self.read(root.key, held, NETWORK), data)
+        assert await self.read(root.key, held, NETWORK) == data
 
     async def read(self, key, held, network=None):
         async def fetch(key):
@@ -307,15 +325,10 @@ class Files(unittest.IsolatedAsyncioTestCase):
         return await files.read(key, fetch, network or self.network)
 
 
-class Announcements(unittest.TestCase):
+class TestAnnouncements:
     def test_an_address_in_front_of_a_payload_is_read_and_anything_else_is_payload(self):
         at = bytes.fromhex("6b61642d61646472 01 00 c0000207 fba00f 68657265")
-        self.assertEqual(wire.announced(at), ((Socket.of("192.0.2.7", 4000),), b"here"))
-        self.assertEqual(wire.announced(b"kad-addr\x00kad-addr"), ((), b"kad-addr"))
+        assert wire.announced(at) == ((Socket.of("192.0.2.7", 4000),), b"here")
+        assert wire.announced(b"kad-addr\x00kad-addr") == ((), b"kad-addr")
         for payload in (b"", b"here", b"kad-addr", b"kad-addr\x05", b"kad-addr\x01\x02\x01"):
-            with self.subTest(payload):
-                self.assertEqual(wire.announced(payload), ((), payload))
-
-
-if __name__ == "__main__":
-    unittest.main()
+            assert wire.announced(payload) == ((), payload)

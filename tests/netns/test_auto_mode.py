@@ -1,19 +1,15 @@
-#!/usr/bin/env python3
 """Automatic mode: three minutes after the start, exactly the publicly reachable nodes are in server mode. All nodes
-start at once, as after a power cut.
-
-Writes the results to $NATLAB_RESULTS/truth.md.
-"""
+start at once, as after a power cut."""
 
 import time
-import sys
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "e2e"))
+import pytest
 
-from natlab.lab import Lab
-from natlab.nodes import CLIENT_MODE_LOG, Daemon, PublicNetwork
-from natlab.tests import expect, main, save, table
+from lab.nodes import CLIENT_MODE_LOG, Daemon, PublicNetwork
+from lab.results import print_table
+from lab.topology import Lab
+
+pytestmark = pytest.mark.long
 
 # More nodes than a new node contacts before its reachability check ends.
 PUBLIC_NODES = 60
@@ -44,8 +40,8 @@ AFTER = 180
 MEET_SECONDS = 60
 
 
-def only_publicly_reachable_nodes_become_servers() -> None:
-    with Lab("truth") as lab, PublicNetwork(lab, PUBLIC_NODES) as network:
+def test_only_publicly_reachable_nodes_become_servers() -> None:
+    with Lab("auto") as lab, PublicNetwork(lab, PUBLIC_NODES) as network:
         daemons = {}
         try:
             for number, kind in enumerate(REACHABLE):
@@ -65,29 +61,17 @@ def only_publicly_reachable_nodes_become_servers() -> None:
             for daemon in daemons.values():
                 daemon.end()
     head = ["behind", "mode after three minutes", "server after"]
-    print(table(head, rows))
-    save("truth.md", table(head, rows))
-    expect(not wrong, "; ".join(wrong))
+    print_table(head, rows)
+    assert not wrong, "; ".join(wrong)
 
 
-def a_node_behind_a_nat_becomes_a_client_after_joining_through_a_local_peer() -> None:
-    with Lab("truth") as lab, PublicNetwork(lab, 24) as network:
+def test_a_node_behind_a_nat_becomes_a_client_after_joining_through_a_local_peer() -> None:
+    with Lab("auto") as lab, PublicNetwork(lab, 24) as network:
         home = lab.home("home", "cone", DELAY, clients=2)
         known, alone = home.clients
         # The first node must be in server mode, or the second would not bootstrap from it.
         with Daemon(known.namespace, network.bootstrap, "--mode", "server"), Daemon(alone.namespace, []) as daemon:
-            expect(daemon.mode == "server", f"without peers the node starts as a {daemon.mode}")
+            assert daemon.mode == "server", f"without peers the node starts as a {daemon.mode}"
             found = daemon.errors.wait(lambda line: CLIENT_MODE_LOG in line, MEET_SECONDS)
-            expect(found, f"the node stays in server mode behind a NAT; {daemon.said()}")
+            assert found, f"the node stays in server mode behind a NAT; {daemon.said()}"
             print(f"  client mode after {found[0] - daemon.began:.1f} s")
-
-
-if __name__ == "__main__":
-    main(
-        [
-            only_publicly_reachable_nodes_become_servers,
-            a_node_behind_a_nat_becomes_a_client_after_joining_through_a_local_peer,
-        ],
-        limit=400,
-        tools=("miniupnpd",),
-    )

@@ -1,23 +1,20 @@
-#!/usr/bin/env python3
-"""IPv6: dual-stack and single-stack homes, and the loss and return of IPv6. Prints the table of docs/nat-results.md,
-and writes it to $NATLAB_RESULTS/six.md.
-"""
+"""IPv6: dual-stack and single-stack homes, and the loss and return of IPv6. Prints the table of docs/nat-results.md."""
 
 import ipaddress
 import os
-import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "e2e"))
+import pytest
 
-from natlab.lab import Home, Lab
-from natlab.nodes import PublicNetwork, ask
-from natlab.pairs import DIRECT, MEGABYTE, Connector, Keys, Listener, Outcome, converse
-from natlab.tests import Failed, expect, main, save, table
+from lab.nodes import PublicNetwork, ask
+from lab.pairs import DIRECT, MEGABYTE, Connector, Keys, Listener, Outcome, converse
+from lab.results import print_table
+from lab.topology import Home, Lab
+
+pytestmark = pytest.mark.long
 
 # More nodes than any one node knows, so that uncontacted peers remain for dial-backs. A fifth are IPv4-only.
 PUBLIC_NODES, V4_ONLY = 60, 12
@@ -115,12 +112,12 @@ def wait_for_peer_record(kind: Kind, home: Home, network: PublicNetwork, listene
         if is_complete(kind, said) and (kind.v6 != "open" or is_verified(said) or waited > VERIFIED_SECONDS):
             return said
         if waited > PUBLISHED_SECONDS:
-            raise Failed(f"{kind}: the peer record lacks addresses of the listener: {said}; {listener.said()}")
+            raise AssertionError(f"{kind}: the peer record lacks addresses of the listener: {said}; {listener.said()}")
         time.sleep(1)
 
 
-def each_pair_connects_over_the_best_common_path() -> None:
-    with Lab("six", v6=True) as lab, Keys() as keys, PublicNetwork(lab, PUBLIC_NODES, v4_only=V4_ONLY) as network:
+def test_each_pair_connects_over_the_best_common_path(keys: Keys) -> None:
+    with Lab("ipv6", v6=True) as lab, PublicNetwork(lab, PUBLIC_NODES, v4_only=V4_ONLY) as network:
         homes = [
             [lab.home(f"{side}{number}", kind.v4, DELAY, v6=kind.v6) for side, kind in (("a", one), ("b", other))]
             for number, (one, other, _, _) in enumerate(PAIRS)
@@ -134,41 +131,41 @@ def each_pair_connects_over_the_best_common_path() -> None:
                 should = "punched" if path == "direct_v6" and not is_verified(said) else path
                 with Connector(a.client, network.bootstrap, listener.id) as connector:
                     outcome = converse(connector, listener, DIRECT_SECONDS, SIZE, EXCHANGE_SECONDS)
-            print(f"  {one} to {other}: {describe(outcome)}", flush=True)
+            print(f"  {one} to {other}: {describe(outcome)}")
             return outcome, should
 
         with ThreadPoolExecutor(AT_ONCE) as workers:
             outcomes = list(workers.map(meet, range(len(PAIRS))))
     rows = [[f"**{one}**", other, describe(outcome)] for (one, other, _, _), (outcome, _) in zip(PAIRS, outcomes)]
-    save("six.md", table(["from", "to", "path"], rows))
+    print_table(["from", "to", "path"], rows)
     wrong = []
     for (one, other, _, version), (outcome, path) in zip(PAIRS, outcomes):
         if outcome.bytes != SIZE or outcome.status != 0:
             wrong.append(f"{one} to {other}: {outcome.bytes} bytes, exit status {outcome.status}: {outcome.reason}")
         elif (outcome.path, family(outcome)) != (path, version):
             wrong.append(f"{one} to {other}: {describe(outcome)}, not {path} over IPv{version}: {outcome.report}")
-    expect(not wrong, "\n".join(wrong))
+    assert not wrong, "\n".join(wrong)
 
 
-def ipv6_only_and_ipv4_only_clients_read_each_others_values() -> None:
-    with Lab("six", v6=True) as lab, PublicNetwork(lab, 24, v4_only=4) as network:
+def test_ipv6_only_and_ipv4_only_clients_read_each_others_values() -> None:
+    with Lab("ipv6", v6=True) as lab, PublicNetwork(lab, 24, v4_only=4) as network:
         homes = [lab.home(name, kind.v4, DELAY, v6=kind.v6) for name, kind in (("ada", ONLY_V6), ("ben", ONLY_V4))]
         for one, other in (homes, homes[::-1]):
             value = f"from {one.name}".encode()
             said = ask(one.client.namespace, network.bootstrap, "put", "-", stdin=value)
-            expect(said["status"] == 0, f"{one.name} cannot store a value: {said}")
+            assert said["status"] == 0, f"{one.name} cannot store a value: {said}"
             found = ask(other.client.namespace, network.bootstrap, "get", said["key"], "-o", "/dev/null")
-            expect(found["status"] == 0, f"{other.name} cannot read what {one.name} has stored: {found}")
+            assert found["status"] == 0, f"{other.name} cannot read what {one.name} has stored: {found}"
 
 
-def an_ipv6_only_client_reaches_k_nodes_of_an_idle_network_through_each_bootstrap_node() -> None:
+def test_an_ipv6_only_client_reaches_k_nodes_of_an_idle_network_through_each_bootstrap_node() -> None:
     """The servers have joined over IPv4, and send each other no requests afterwards."""
-    with Lab("six", v6=True) as lab, PublicNetwork(lab, PUBLIC_NODES, v4_only=V4_ONLY) as network:
+    with Lab("ipv6", v6=True) as lab, PublicNetwork(lab, PUBLIC_NODES, v4_only=V4_ONLY) as network:
         client = lab.home("ada", ONLY_V6.v4, DELAY, v6=ONLY_V6.v6).client.namespace
         until = time.monotonic() + VERIFIED_SECONDS
         for peer in (peer for peer in network.bootstrap if "[" in peer):
             while (found := len(ask(client, [peer], "closest", os.urandom(32).hex()).get("closest", []))) < 20:
-                expect(time.monotonic() < until, f"{found} nodes were reached through {peer}")
+                assert time.monotonic() < until, f"{found} nodes were reached through {peer}"
                 time.sleep(1)
 
 
@@ -188,8 +185,8 @@ CHANGES = [
 ]
 
 
-def streams_fall_back_to_ipv4_and_new_ones_use_ipv6_when_it_returns() -> None:
-    with Lab("six", v6=True) as lab, Keys() as keys, PublicNetwork(lab, PUBLIC_NODES, v4_only=V4_ONLY) as network:
+def test_streams_fall_back_to_ipv4_and_new_ones_use_ipv6_when_it_returns(keys: Keys) -> None:
+    with Lab("ipv6", v6=True) as lab, PublicNetwork(lab, PUBLIC_NODES, v4_only=V4_ONLY) as network:
         homes = [
             [lab.home(f"{side}{number}", CONE.v4, DELAY, v6=CONE.v6) for side in "ab"] for number in range(len(CHANGES))
         ]
@@ -198,14 +195,14 @@ def streams_fall_back_to_ipv4_and_new_ones_use_ipv6_when_it_returns() -> None:
             a, b = homes[number]
             try:
                 return check_change(CHANGES[number], a, b, network, keys)
-            except Failed as error:
+            except AssertionError as error:
                 return f"FAILED: {error}"
 
         with ThreadPoolExecutor(len(CHANGES)) as workers:
             outcomes = workers.map(run_change, range(len(CHANGES)))
             summary = [f"{change.name}: {text}" for change, text in zip(CHANGES, outcomes)]
-    print("  " + "\n  ".join(summary), flush=True)
-    expect(not any("FAILED" in text for text in summary), "not all streams resumed")
+    print("  " + "\n  ".join(summary))
+    assert not any("FAILED" in text for text in summary), "not all streams resumed"
 
 
 def check_change(change: Change, a: Home, b: Home, network: PublicNetwork, keys: Keys) -> str:
@@ -214,16 +211,16 @@ def check_change(change: Change, a: Home, b: Home, network: PublicNetwork, keys:
     with Listener(b.client, network.bootstrap, keys, "--keep").ready() as listener:
         wait_for_peer_record(CONE, a, network, listener)
         with Connector(a.client, network.bootstrap, listener.id, json=False) as connector:
-            expect(connector.exchange(os.urandom(PIECE), WITHIN) == PIECE, f"no connection: {connector.said()}")
+            assert connector.exchange(os.urandom(PIECE), WITHIN) == PIECE, f"no connection: {connector.said()}"
             direct = connector.errors.wait(lambda line: DIRECT in line, DIRECT_SECONDS)
-            expect(direct and "[2a02" in direct[1], f"the path is not over IPv6: {connector.said()}")
+            assert direct and "[2a02" in direct[1], f"the path is not over IPv6: {connector.said()}"
             change.away(a, b)
             began = time.monotonic()
             resumed = connector.exchange(os.urandom(PIECE), WITHIN) == PIECE
-            expect(resumed, f"the stream stopped: {connector.said()}")
+            assert resumed, f"the stream stopped: {connector.said()}"
             took = time.monotonic() - began
             direct = connector.errors.wait(lambda line: DIRECT in line and "22." in line, WITHIN)
-            expect(direct, f"the path is not direct over IPv4: {connector.said()}")
+            assert direct, f"the path is not direct over IPv4: {connector.said()}"
             summary = f"resumed after {took:.1f} s, direct after {direct[0] - began:.1f} s"
         if change.back is None:
             return summary
@@ -231,7 +228,7 @@ def check_change(change: Change, a: Home, b: Home, network: PublicNetwork, keys:
         began = time.monotonic()
         # The listener may still be waiting for the first connector, and its peer record may not list IPv6 yet.
         while not connects_over_v6(a, network, listener):
-            expect(time.monotonic() - began < BACK_WITHIN, f"IPv6 is back and not used; {listener.said()}")
+            assert time.monotonic() - began < BACK_WITHIN, f"IPv6 is back and not used; {listener.said()}"
         return f"{summary}; over IPv6 again after {time.monotonic() - began:.1f} s"
 
 
@@ -241,15 +238,3 @@ def connects_over_v6(home: Home, network: PublicNetwork, listener: Listener) -> 
             return False
         direct = connector.errors.wait(lambda line: DIRECT in line, DIRECT_SECONDS)
         return direct is not None and "[2a02" in direct[1]
-
-
-if __name__ == "__main__":
-    main(
-        [
-            each_pair_connects_over_the_best_common_path,
-            ipv6_only_and_ipv4_only_clients_read_each_others_values,
-            an_ipv6_only_client_reaches_k_nodes_of_an_idle_network_through_each_bootstrap_node,
-            streams_fall_back_to_ipv4_and_new_ones_use_ipv6_when_it_returns,
-        ],
-        limit=400,
-    )

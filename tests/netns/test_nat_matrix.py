@@ -1,21 +1,17 @@
-#!/usr/bin/env python3
 """The NAT matrix: nodes behind each pair of router kinds connect by id and echo a megabyte. Prints the table of
-docs/nat-results.md, and writes it to $NATLAB_RESULTS/matrix.md.
+docs/nat-results.md.
 """
 
 import itertools
 import os
-import sys
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "e2e"))
-
 from concurrent.futures import ThreadPoolExecutor
 
-from natlab.lab import Home, Lab
-from natlab.nodes import PublicNetwork
-from natlab.pairs import MEGABYTE, Connector, Keys, Listener, Outcome, converse
-from natlab.tests import expect, main, save, table
+import pytest
+
+from lab.nodes import PublicNetwork
+from lab.pairs import GENEROUS_SECONDS, MEGABYTE, Connector, Keys, Listener, Outcome, converse
+from lab.results import print_table
+from lab.topology import Home, Lab
 
 KINDS = ("full", "addr", "cone", "leaky", "sym", "fw", "open")
 
@@ -35,26 +31,53 @@ DIRECT_SECONDS = 10
 EXCHANGE_SECONDS = 120
 
 # Concurrent pairs. With too many, the times measure the machine's load.
-AT_ONCE = int(os.environ.get("NATLAB_AT_ONCE", "4"))
+AT_ONCE = 4
 
 
-def each_pair_connects_by_id_and_directly_where_hole_punching_can_work() -> None:
-    with Lab("matrix") as lab, Keys() as keys, PublicNetwork(lab, PUBLIC_NODES) as network:
+@pytest.mark.parametrize(
+    ("kind", "v6", "remote"),
+    [
+        pytest.param("cone", None, "22.", id="hole-punched"),
+        pytest.param("sym", None, None, id="relayed"),
+        pytest.param("sym", "firewall", "[2a02:", id="ipv6"),
+    ],
+)
+def test_two_homes_exchange_data(keys: Keys, kind: str, v6: str | None, remote: str | None) -> None:
+    """`remote` is the start of the address of the direct path; None if the path must stay relayed."""
+    data = os.urandom(MEGABYTE // 16)
+    with Lab("matrix", v6=bool(v6)) as lab, PublicNetwork(lab, 24) as network:
+        a, b = (lab.home(name, kind, DELAY, v6=v6) for name in ("ada", "ben"))
+        with (
+            Listener(b.client, network.bootstrap, keys).ready(GENEROUS_SECONDS) as listener,
+            Connector(a.client, network.bootstrap, listener.id, json=False) as connector,
+        ):
+            assert connector.exchange(data, GENEROUS_SECONDS) == len(data), connector.said()
+            path = connector.direct_path(GENEROUS_SECONDS if remote else 0)
+            if remote:
+                assert path and path["remote"].startswith(remote) and "punch" in path["kind"], connector.said()
+                assert connector.exchange(data, GENEROUS_SECONDS) == len(data), connector.said()
+            else:
+                assert not path and "connected through relay" in connector.said(), connector.said()
+            status, _ = connector.finish(listener, GENEROUS_SECONDS)
+            assert (status, listener.wait(GENEROUS_SECONDS)) == (0, 0), f"{connector.said()}\n{listener.said()}"
+
+
+@pytest.mark.long
+def test_each_pair_connects_by_id_and_directly_where_hole_punching_can_work(keys: Keys) -> None:
+    with Lab("matrix") as lab, PublicNetwork(lab, PUBLIC_NODES) as network:
         # Two homes of each kind, so that each kind is also paired with itself.
         a = {kind: lab.home(f"{kind}a", kind, DELAY) for kind in KINDS}
         b = {kind: lab.home(f"{kind}b", kind, DELAY) for kind in KINDS}
 
         def meet(pair: tuple[str, str]) -> Outcome:
             outcome = connect(a[pair[0]], b[pair[1]], network, keys)
-            print(f"  {pair[0]:6} {pair[1]:6} {describe(outcome)}", flush=True)
+            print(f"  {pair[0]:6} {pair[1]:6} {describe(outcome)}")
             return outcome
 
         pairs = list(itertools.combinations_with_replacement(KINDS, 2))
         with ThreadPoolExecutor(AT_ONCE) as workers:
             outcomes = dict(zip(pairs, workers.map(meet, pairs)))
-    text = format_table(outcomes)
-    print(text)
-    save("matrix.md", text)
+    print_matrix(outcomes)
     wrong = []
     for (one, other), outcome in outcomes.items():
         should = frozenset((one, other)) not in RELAYED
@@ -63,41 +86,44 @@ def each_pair_connects_by_id_and_directly_where_hole_punching_can_work() -> None
             wrong.append(f"{one} and {other}: {ended}: {outcome.reason}")
         elif outcome.is_direct != should:
             wrong.append(f"{one} and {other}: the path {'is' if outcome.is_direct else 'never became'} direct")
-    expect(not wrong, "; ".join(wrong))
+    assert not wrong, "; ".join(wrong)
 
 
-def blocked_udp_is_reported_as_an_error() -> None:
-    with Lab("matrix") as lab, Keys() as keys, PublicNetwork(lab, 24) as network:
+@pytest.mark.long
+def test_blocked_udp_is_reported_as_an_error(keys: Keys) -> None:
+    with Lab("matrix") as lab, PublicNetwork(lab, 24) as network:
         blocked, cone = lab.home("block", "block", DELAY), lab.home("cone", "cone", DELAY)
         with Listener(cone.client, network.bootstrap, keys).ready() as listener:
             with Connector(blocked.client, network.bootstrap, listener.id) as connector:
                 outcome = converse(connector, listener, 0)
             print(f"  connector without UDP: {outcome.reason}")
-            expect(outcome.status == 2 and "UDP" in outcome.reason, f"exit status {outcome.status}: {outcome.reason}")
+            assert outcome.status == 2 and "UDP" in outcome.reason, f"exit status {outcome.status}: {outcome.reason}"
         with Listener(blocked.client, network.bootstrap, keys) as listener:
             with Connector(cone.client, network.bootstrap, listener.id) as connector:
                 outcome = converse(connector, listener, 0)
             print(f"  listener without UDP: {outcome.reason}")
-            expect(outcome.status == 1 and outcome.reason, f"exit status {outcome.status}: {outcome.reason}")
+            assert outcome.status == 1 and outcome.reason, f"exit status {outcome.status}: {outcome.reason}"
 
 
-def two_nodes_behind_one_router_connect_over_the_local_network() -> None:
-    with Lab("matrix") as lab, Keys() as keys, PublicNetwork(lab, 24) as network:
+@pytest.mark.long
+def test_two_nodes_behind_one_router_connect_over_the_local_network(keys: Keys) -> None:
+    with Lab("matrix") as lab, PublicNetwork(lab, 24) as network:
         home = lab.home("home", "cone", DELAY, clients=2)
         with Listener(home.clients[1], network.bootstrap, keys).ready() as listener:
             with Connector(home.clients[0], network.bootstrap, listener.id) as connector:
                 outcome = converse(connector, listener, DIRECT_SECONDS)
     print(f"  {describe(outcome)}")
-    expect(outcome.bytes == MEGABYTE and outcome.path == "lan", describe(outcome))
+    assert outcome.bytes == MEGABYTE and outcome.path == "lan", describe(outcome)
 
 
-def the_outer_router_of_a_double_nat_determines_the_path() -> None:
-    with Lab("matrix") as lab, Keys() as keys, PublicNetwork(lab, 60) as network:
+@pytest.mark.long
+def test_the_outer_router_of_a_double_nat_determines_the_path(keys: Keys) -> None:
+    with Lab("matrix") as lab, PublicNetwork(lab, 60) as network:
         cone = lab.home("cone", "cone", DELAY)
         for name, kinds, should in (("twice", "cone+cone", True), ("mobile", "cone+sym", False)):
             outcome = connect(cone, lab.home(name, kinds, DELAY), network, keys)
             print(f"  cone   {kinds}: {describe(outcome)}")
-            expect(outcome.bytes == MEGABYTE and outcome.is_direct == should, f"{kinds}: {describe(outcome)}")
+            assert outcome.bytes == MEGABYTE and outcome.is_direct == should, f"{kinds}: {describe(outcome)}"
 
 
 def connect(one: Home, other: Home, network: PublicNetwork, keys: Keys) -> Outcome:
@@ -114,7 +140,7 @@ def describe(outcome: Outcome) -> str:
     return f"{outcome.path}, first byte after {report['first_byte_ms']:.0f} ms{direct}"
 
 
-def format_table(outcomes: dict[tuple[str, str], Outcome]) -> str:
+def print_matrix(outcomes: dict[tuple[str, str], Outcome]) -> None:
     rows = []
     for one in KINDS:
         row = [f"**{one}**"]
@@ -127,16 +153,4 @@ def format_table(outcomes: dict[tuple[str, str], Outcome]) -> str:
             else:
                 row.append(outcome.path.replace("_", " "))
         rows.append(row)
-    return table(["", *KINDS], rows)
-
-
-if __name__ == "__main__":
-    main(
-        [
-            each_pair_connects_by_id_and_directly_where_hole_punching_can_work,
-            blocked_udp_is_reported_as_an_error,
-            two_nodes_behind_one_router_connect_over_the_local_network,
-            the_outer_router_of_a_double_nat_determines_the_path,
-        ],
-        limit=400,
-    )
+    print_table(["", *KINDS], rows)

@@ -1,19 +1,18 @@
-#!/usr/bin/env python3
 """Network changes during a connection: a stream resumes within seconds without loss, or both ends report an error."""
 
 import os
 import threading
 import time
-from collections.abc import Callable
-import sys
-from pathlib import Path
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "e2e"))
+import pytest
 
-from natlab.lab import Home, Lab
-from natlab.nodes import PublicNetwork
-from natlab.pairs import DIRECT, Connector, Keys, Listener
-from natlab.tests import Failed, expect, main
+from lab.nodes import END_SECONDS, PublicNetwork
+from lab.pairs import GENEROUS_SECONDS, READY_SECONDS, Connector, Keys, Listener
+from lab.topology import Home, Lab
 
 DELAY = 10
 PUBLIC_NODES = 60
@@ -43,83 +42,112 @@ SHORT_LIVED = 20
 SILENT = 60
 
 
-def check_change(
-    change: Callable[[Lab, Home, Home], None],
-    one: str,
-    other: str,
-    must_resume: bool = True,
-    within: float = WITHIN,
-) -> None:
-    """Exchanges data, applies the change, and checks whether the stream resumes."""
-    with Lab("change") as lab, Keys() as keys, PublicNetwork(lab, PUBLIC_NODES) as network:
-        a, b = lab.home("ada", one, DELAY), lab.home("ben", other, DELAY)
-        with Listener(b.client, network.bootstrap, keys).ready() as listener:
-            with Connector(a.client, network.bootstrap, listener.id, json=False) as connector:
-                expect(connector.exchange(os.urandom(PIECE), 20) == PIECE, f"no connection: {connector.said()}")
-                became_direct = connector.errors.wait(lambda line: DIRECT in line, DIRECT_SECONDS)
-                expect(became_direct or one == other == "sym", f"the path never became direct: {connector.said()}")
-                expect(connector.exchange(os.urandom(PIECE), 5) == PIECE, f"the path carries no data: {connector.said()}")
-                change(lab, a, b)
-                began = time.monotonic()
-                resumed = connector.exchange(os.urandom(PIECE), within) == PIECE
-                took = time.monotonic() - began
-                if resumed:
-                    expect(must_resume, "the stream resumed although the network was cut")
-                    status, _ = connector.finish(listener)
-                    print(f"  {one} to {other}: resumed after {took:.1f} s")
-                    expect(status == 0, f"the stream resumed, but the exit status is {status}: {connector.said()}")
-                    return
-                ended = connector.process.poll()
-                expect(not must_resume, f"the stream stopped; {connector.said()}")
-                while ended is None and time.monotonic() - began < GIVEN_UP_WITHIN:
-                    time.sleep(0.1)
-                    ended = connector.process.poll()
-                took = time.monotonic() - began
-                if ended is None:
-                    raise Failed(f"the stream stopped without an error for {GIVEN_UP_WITHIN} s; {connector.said()}")
-                last = connector.errors.last()
-                print(f"  {one} to {other}: ended after {took:.1f} s: {last}")
-                expect(ended == 1 and last, f"exit status {ended}: {last}")
+@dataclass
+class Stream:
+    """A working connection from home `a` to home `b`."""
+
+    lab: Lab
+    a: Home
+    b: Home
+    connector: Connector
+    listener: Listener
+
+    def carries_data(self, seconds: float) -> bool:
+        return self.connector.exchange(os.urandom(PIECE), seconds) == PIECE
+
+    def assert_resumes(self, seconds: float, end_seconds: float = END_SECONDS) -> None:
+        began = time.monotonic()
+        assert self.carries_data(seconds), f"the stream stopped; {self.connector.said()}"
+        print(f"  {self.lab.name}, {self.a.kind} to {self.b.kind}: resumed after {time.monotonic() - began:.1f} s")
+        status, _ = self.connector.finish(self.listener, end_seconds)
+        assert status == 0, f"the stream resumed, but the exit status is {status}: {self.connector.said()}"
 
 
-def a_stream_survives_a_new_public_address_of_the_listener() -> None:
-    check_change(lambda lab, a, b: b.renumber(), "cone", "cone", within=NEW_ADDRESS_WITHIN)
+@contextmanager
+def connected(name: str, kind: str, deadline: float | None = None) -> Iterator[Stream]:
+    """Connects two homes of this kind in a lab of their own. A `deadline` replaces the time limits of all steps."""
+    with Lab(name) as lab, Keys() as keys, PublicNetwork(lab, 24 if deadline else PUBLIC_NODES) as network:
+        a, b = lab.home("ada", kind, DELAY), lab.home("ben", kind, DELAY)
+        with (
+            Listener(b.client, network.bootstrap, keys).ready(deadline or READY_SECONDS) as listener,
+            Connector(a.client, network.bootstrap, listener.id, json=False) as connector,
+        ):
+            stream = Stream(lab, a, b, connector, listener)
+            assert stream.carries_data(deadline or 20), f"no connection: {connector.said()}"
+            direct = connector.direct_path(deadline or DIRECT_SECONDS)
+            assert direct or kind == "sym", f"the path never became direct: {connector.said()}"
+            assert stream.carries_data(deadline or 5), f"the path carries no data: {connector.said()}"
+            yield stream
 
 
-def a_stream_survives_a_new_public_address_of_the_connector() -> None:
-    check_change(lambda lab, a, b: a.renumber(), "cone", "cone", within=NEW_ADDRESS_WITHIN)
+def test_a_stream_survives_a_new_public_address() -> None:
+    with connected("address", "cone", GENEROUS_SECONDS) as stream:
+        stream.b.renumber()
+        stream.assert_resumes(GENEROUS_SECONDS, GENEROUS_SECONDS)
 
 
-def a_stream_survives_the_loss_of_all_mappings_at_both_ends() -> None:
-    check_change(lambda lab, a, b: (a.routers[0].forget(), b.routers[0].forget()), "cone", "cone")
+@pytest.mark.long
+@pytest.mark.parametrize(("kind", "end"), [("cone", "listener"), ("cone", "connector"), ("sym", "connector")])
+def test_a_stream_resumes_within_seconds_at_a_new_public_address(kind: str, end: str) -> None:
+    with connected("address", kind) as stream:
+        (stream.a if end == "connector" else stream.b).renumber()
+        stream.assert_resumes(NEW_ADDRESS_WITHIN)
 
 
-def a_relayed_stream_survives_a_new_address() -> None:
-    check_change(lambda lab, a, b: a.renumber(), "sym", "sym", within=NEW_ADDRESS_WITHIN)
+@pytest.mark.long
+def test_a_stream_survives_the_loss_of_all_mappings_at_both_ends() -> None:
+    with connected("mappings", "cone") as stream:
+        for home in (stream.a, stream.b):
+            home.routers[0].forget()
+        stream.assert_resumes(WITHIN)
 
 
-def a_stream_survives_a_move_into_another_network() -> None:
-    def move(lab: Lab, a: Home, b: Home) -> None:
-        lab.home("cafe", "sym", DELAY).take(a.client)
+@pytest.mark.long
+def test_a_stream_survives_a_move_into_another_network() -> None:
+    with connected("move", "cone") as stream:
+        stream.lab.home("cafe", "sym", DELAY).take(stream.a.client)
+        stream.assert_resumes(WITHIN)
 
-    check_change(move, "cone", "cone")
+
+@pytest.mark.long
+def test_a_stream_survives_a_minute_of_silence_and_fails_at_a_permanent_loss(subtests: pytest.Subtests) -> None:
+    """The cases mostly wait, so they run concurrently."""
+    cases = {
+        "an idle stream keeps its mappings": check_idle_minute,
+        "a direct stream survives an outage": lambda: check_outage("cone"),
+        "a relayed stream survives an outage": lambda: check_outage("sym"),
+        "a permanent loss ends the stream with an error": check_permanent_loss,
+    }
+    with ThreadPoolExecutor(len(cases)) as workers:
+        results = {name: workers.submit(case) for name, case in cases.items()}
+    for name, result in results.items():
+        with subtests.test(name):
+            result.result()
 
 
-def a_stream_that_is_idle_for_a_minute_keeps_its_mappings() -> None:
-    def wait(lab: Lab, a: Home, b: Home) -> None:
-        for home in (a, b):
+def check_idle_minute() -> None:
+    with connected("idle", "cone") as stream:
+        for home in (stream.a, stream.b):
             home.routers[0].expire_after(SHORT_LIVED)
         time.sleep(SILENT)
-
-    check_change(wait, "cone", "cone")
-
-
-def a_stream_survives_an_outage_of_a_minute() -> None:
-    check_change(lambda lab, a, b: outage(b), "cone", "cone", within=OUTAGE + AFTER_OUTAGE)
+        stream.assert_resumes(WITHIN)
 
 
-def a_relayed_stream_survives_an_outage_of_a_minute() -> None:
-    check_change(lambda lab, a, b: outage(b), "sym", "sym", within=OUTAGE + AFTER_OUTAGE)
+def check_outage(kind: str) -> None:
+    with connected(f"outage{kind}", kind) as stream:
+        outage(stream.b)
+        stream.assert_resumes(OUTAGE + AFTER_OUTAGE)
+
+
+def check_permanent_loss() -> None:
+    with connected("cut", "cone") as stream:
+        stream.b.client.namespace.ip("link set eth0 down")
+        began = time.monotonic()
+        assert not stream.carries_data(WITHIN), "the stream resumed although the network was cut"
+        status = stream.connector.wait(began + GIVEN_UP_WITHIN - time.monotonic())
+        last = stream.connector.errors.last()
+        print(f"  permanent loss: ended after {time.monotonic() - began:.1f} s: {last}")
+        assert status == 1 and last, f"exit status {status}: {last}"
 
 
 def outage(home: Home) -> None:
@@ -132,27 +160,3 @@ def outage(home: Home) -> None:
         }"""
     )
     threading.Timer(OUTAGE, lambda: router.nft("delete table inet outage")).start()
-
-
-def a_permanent_loss_of_the_network_ends_the_stream_with_an_error() -> None:
-    def cut(lab: Lab, a: Home, b: Home) -> None:
-        b.client.namespace.ip("link set eth0 down")
-
-    check_change(cut, "cone", "cone", must_resume=False)
-
-
-if __name__ == "__main__":
-    main(
-        [
-            a_stream_survives_a_new_public_address_of_the_listener,
-            a_stream_survives_a_new_public_address_of_the_connector,
-            a_stream_survives_the_loss_of_all_mappings_at_both_ends,
-            a_relayed_stream_survives_a_new_address,
-            a_stream_survives_a_move_into_another_network,
-            a_stream_that_is_idle_for_a_minute_keeps_its_mappings,
-            a_stream_survives_an_outage_of_a_minute,
-            a_relayed_stream_survives_an_outage_of_a_minute,
-            a_permanent_loss_of_the_network_ends_the_stream_with_an_error,
-        ],
-        limit=300,
-    )

@@ -1,24 +1,16 @@
-#!/usr/bin/env python3
 """Nodes on typical access lines: each direction has a rate and a queue.
 
-All tests run by default, with small files; pass names to run only some. These commands measure a single case:
+Times are compared with the transmission time of the sent bytes at the line rate. The options --line and --size replace
+the lines and file sizes of the long tests of puts, pipes and lookups, to measure another case:
 
-    tests/root/lines put --line 2mbit --size 1000000      store a file, exit, read it elsewhere, count replicas
-    tests/root/lines pipe --line 1mbit --size 1000000     connect < file; with --relayed, --outage SECONDS or --cut
-    tests/root/lines lookups --line cable --size 1000000  the latency of lookups while the same node stores a file
-    tests/root/lines address --nodes 60                   nodes behind one address join through the first
-
-A line is adsl, cable, fibre, mobile or satellite, or the rate of an uplink such as 500kbit. Times are compared with
-the transmission time of the sent bytes at the line rate. Writes tables to $NATLAB_RESULTS/lines.md.
+    pytest tests/netns/test_slow_links.py -k line_rate --line 2mbit --size 1000000
 """
 
-import argparse
 import filecmp
 import json
 import os
 import pty
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -26,13 +18,14 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "e2e"))
+import pytest
 
-from natlab.lab import Home, Lab
-from natlab.lines import named
-from natlab.nodes import NETWORK, PORT, START_SECONDS, Daemon, Process, PublicNetwork, ask, example, kad_node
-from natlab.pairs import PEER_RECORD, LOG, READY_SECONDS, RELAYED, Keys
-from natlab.tests import Failed, expect, main, save, table
+from lab.lines import named
+from lab.nodes import NETWORK, PORT, START_SECONDS, Daemon, Process, PublicNetwork, ask
+from lab.pairs import GENEROUS_SECONDS, LOG, PEER_RECORD, READY_SECONDS, RELAYED, Keys
+from lab.requirements import program
+from lab.results import print_table
+from lab.topology import Home, Lab
 
 # Public nodes; replicas of a value or a single-chunk file; replicas of each chunk of a larger file.
 NODES, COPIES, COPIES_OF_CHUNK = 24, 20, 5
@@ -62,6 +55,8 @@ REPORTED_SECONDS = 2
 
 # Time limit for a process to exit once its work is done.
 END_SECONDS = 15
+
+Choice = Callable[[str, int], tuple[str, int]]
 
 
 class Internet:
@@ -143,74 +138,66 @@ def random_file(size: int) -> Files:
 
 
 def measure(where, bootstrap: list[str], file: Path, seconds: float) -> dict:
-    """Runs the example `over_a_line`, and returns its report."""
+    """Runs the fixture `lookups_during_put`, and returns its report."""
     known = [word for peer in bootstrap for word in ("--bootstrap", peer)]
-    command = [example("over_a_line"), str(file), "--network", NETWORK, *known]
+    command = [program("lookups_during_put"), str(file), "--network", NETWORK, *known]
     with Process(where, *command) as process:
-        expect(process.wait(seconds) == 0, f"{process.called()} failed; {process.said()}")
+        assert process.wait(seconds) == 0, f"{process.called()} failed; {process.said()}"
         return json.loads(process.out.wait(lambda _: True, END_SECONDS)[1])
 
 
-def put(internet: Internet, name: str, line: str, size: int) -> tuple[list[object], list[str]]:
-    """Stores a file over a line, and reads it from another node after the publisher has exited. Returns a table row and
-    a list of failures."""
-    home, up = internet.lab.home(name, "cone", line=named(line)), named(line).up
+@pytest.fixture
+def chosen(pytestconfig: pytest.Config) -> Choice:
+    """Replaces the line and the size of a case with those of the command line, if any."""
+    return lambda line, size: (pytestconfig.getoption("line") or line, pytestconfig.getoption("size") or size)
+
+
+def put(internet: Internet, home: Home, size: int) -> tuple[dict, float, int]:
+    """Stores a file from a home, and checks its availability after the publisher has exited. Returns the publisher's
+    report, its duration in seconds, and the bytes that it sent."""
     with random_file(size) as files:
-        known, records = internet.contacts(), internet.records()
-        before, began = home.sent(), time.monotonic()
-        timeout = 60 + 400 * size * 8 / up
+        records, before, began = internet.records(), home.sent(), time.monotonic()
+        timeout = 60 + 400 * size * 8 / home.line.up
         stored = ask(home.client.namespace, internet.bootstrap, "put", str(files.sent), seconds=timeout)
         took, sent = time.monotonic() - began, home.sent() - before
-        wrong = []
-        if stored["status"] != 0:
-            wrong.append(f"exit status {stored['status']}: {stored.get('error', stored)}")
-        allowed = SLACK * sent * 8 / up + MORE_SECONDS
-        if took > allowed:
-            wrong.append(f"it took {took:.1f} s, but the limit for the sent bytes is {allowed:.1f} s")
-        if size >= 1_000_000 and sent > MAX_SENT * size:
-            wrong.append(f"it sent {sent / size:.1f} times the size of the file")
-        alike = False
-        if key := stored.get("key"):
-            fetched = ask(internet.lab.internet, internet.bootstrap, "get", key, "-o", str(files.received))
-            alike = fetched["status"] == 0 and files.are_alike()
-        if not alike:
-            wrong.append("another node cannot get the file")
-        copies, mean = stored.get("copies", 0), stored.get("copies_mean", 0)
-        wanted = COPIES if stored.get("chunks") == 1 else COPIES_OF_CHUNK
-        if copies < min(wanted, len(internet.daemons)):
-            wrong.append(f"a chunk has {copies} replicas")
-        # Checks the publisher's count against the daemons' reports, which are at most a second old.
-        time.sleep(REPORTED_SECONDS)
-        parts = sum(stored.get(kind, 0) for kind in ("chunks", "parity", "indexes"))
-        added, claimed = internet.records() - records, mean * parts
-        if added < round(claimed):
-            wrong.append(f"the publisher counts {claimed:.0f} replicas, but the daemons gained {added} records")
-        lost = sum(max(0, then - now) for then, now in zip(known, internet.contacts()))
-        if lost:
-            wrong.append(f"{lost} healthy contacts were lost")
-    share = took / (sent * 8 / up)
-    row = [line, size, stored["status"], f"{took:.1f}", f"{sent / size:.1f}", f"{share:.2f}"]
-    row += [copies, f"{mean:.1f}", lost]
-    print("  " + " ".join(str(cell) for cell in row), flush=True)
-    return row, [f"{line}, {size} bytes: {text}" for text in wrong]
+        assert stored["status"] == 0, stored
+        get = ["get", stored["key"], "-o", str(files.received)]
+        fetched = ask(internet.lab.internet, internet.bootstrap, *get, seconds=GENEROUS_SECONDS)
+        assert fetched["status"] == 0 and files.are_alike(), f"another node cannot get the file: {fetched}"
+    assert stored["copies"] >= min(COPIES if stored["chunks"] == 1 else COPIES_OF_CHUNK, len(internet.daemons)), stored
+    # The daemons report their records once a second, and must confirm the publisher's count.
+    claimed = round(stored["copies_mean"] * sum(stored.get(kind, 0) for kind in ("chunks", "parity", "indexes")))
+    until = time.monotonic() + GENEROUS_SECONDS
+    while (added := internet.records() - records) < claimed:
+        assert time.monotonic() < until, f"the publisher counts {claimed} replicas, but the daemons gained {added}"
+        time.sleep(0.2)
+    return stored, took, sent
 
 
-PUT_HEAD = ["line", "bytes", "exit", "s", "sent / size", "time / (sent / rate)"]
-PUT_HEAD += ["fewest replicas", "mean", "contacts lost"]
+def test_a_file_stored_over_a_slow_line_is_available_after_its_publisher_exits() -> None:
+    with Lab("links") as lab, Internet(lab, 8) as internet:
+        put(internet, lab.home("home", "cone", line=named("2mbit")), 130_000)
 
 
-def puts(cases: list[tuple[str, int]], nodes: int = NODES) -> None:
-    with Lab("lines") as lab, Internet(lab, nodes) as internet:
-        done = [put(internet, f"h{number}", line, size) for number, (line, size) in enumerate(cases)]
-    text = table(PUT_HEAD, [row for row, _ in done])
-    print(text)
-    save("lines.md", text)
-    wrong = [each for _, some in done for each in some]
-    expect(not wrong, "; ".join(wrong))
-
-
-def a_file_stored_over_a_slow_line_is_available_after_its_publisher_exits() -> None:
-    puts([("500kbit", 30_000), ("2mbit", 130_000), ("10mbit", 500_000), ("cable", 300_000)])
+@pytest.mark.long
+def test_files_are_stored_at_line_rate_without_losing_contacts(chosen: Choice, subtests: pytest.Subtests) -> None:
+    cases = [("500kbit", 30_000), ("2mbit", 130_000), ("10mbit", 500_000), ("cable", 300_000)]
+    rows = []
+    with Lab("links") as lab, Internet(lab) as internet:
+        for number, (line, size) in enumerate(dict.fromkeys(chosen(*case) for case in cases)):
+            with subtests.test(line=line, size=size):
+                home, known = lab.home(f"h{number}", "cone", line=named(line)), internet.contacts()
+                stored, took, sent = put(internet, home, size)
+                time.sleep(REPORTED_SECONDS)
+                lost = sum(max(0, then - now) for then, now in zip(known, internet.contacts()))
+                transmission = sent * 8 / home.line.up
+                row = [line, size, f"{took:.1f}", f"{sent / size:.1f}", f"{took / transmission:.2f}"]
+                rows.append([*row, stored["copies"], f"{stored['copies_mean']:.1f}", lost])
+                assert took <= SLACK * transmission + MORE_SECONDS
+                assert size < 1_000_000 or sent <= MAX_SENT * size
+                assert lost == 0, "healthy contacts were lost"
+    head = ["line", "bytes", "s", "sent / size", "time / (sent / rate)", "fewest replicas", "mean", "contacts lost"]
+    print_table(head, rows)
 
 
 @dataclass
@@ -227,17 +214,17 @@ class Pipe:
         key, id = keys.new(self.receiver.client.namespace)
         known = ["--network", NETWORK, *(word for peer in network.bootstrap for word in ("--bootstrap", peer))]
         with random_file(size) as files, files.sent.open("rb") as source, files.received.open("wb") as sink:
-            listen = [kad_node(), "listen", *known, "--key", key, "--from", "anyone"]
+            listen = [program("kad-node"), "listen", *known, "--identity", key, "--from", "anyone"]
             to, nothing = self.receiver.client.namespace, subprocess.DEVNULL
             with Process(to, *listen, log=LOG, stdin=nothing, stdout=sink) as listener:
                 wait_until_ready(listener)
-                connect = [kad_node(), "connect", id, *known, "--json"]
+                connect = [program("kad-node"), "connect", id, *known, "--json"]
                 with Process(self.sender.client.namespace, *connect, stdin=source, stdout=nothing) as connector:
                     slowest = 16 * size * 8 / min(self.sender_rate(), 500_000)
                     first = wait_for(lambda: files.arrived() > 0 or connector.process.poll() is not None, 60)
                     if fault:
                         wait_for(lambda: files.arrived() >= size // 3, slowest)
-                        expect(files.arrived() < size, "all bytes arrived before the fault began")
+                        assert files.arrived() < size, "all bytes arrived before the fault began"
                         fault()
                     statuses = [ended(connector, slowest + DEAD_SECONDS)]
                     statuses.append(ended(listener, DEAD_SECONDS if fault else END_SECONDS))
@@ -246,7 +233,7 @@ class Pipe:
                     paths = json.loads(report[-1]).get("paths", []) if report else []
             if paths and not fault:
                 relayed = paths[-1].get("kind") == RELAYED
-                expect(relayed == self.relayed, f"the path is {paths[-1].get('kind')}")
+                assert relayed == self.relayed, f"the path is {paths[-1].get('kind')}"
             return (*statuses, files.are_alike(), files.arrived(), took)
 
     def sender_rate(self) -> int:
@@ -260,7 +247,7 @@ class Pipe:
 
 def wait_until_ready(listener: Process) -> None:
     ready = listener.errors.wait(PEER_RECORD.search, READY_SECONDS)
-    expect(ready, f"the listener is unreachable: {listener.said()}")
+    assert ready, f"the listener is unreachable: {listener.said()}"
 
 
 def ended(process: Process, seconds: float) -> int | None:
@@ -275,7 +262,7 @@ def wait_for(holds: Callable[[], bool], seconds: float) -> float:
     """Waits until a condition holds, and returns that time."""
     until = time.monotonic() + seconds
     while not holds():
-        expect(time.monotonic() < until, f"nothing happened within {seconds:.0f} s")
+        assert time.monotonic() < until, f"nothing happened within {seconds:.0f} s"
         time.sleep(0.02)
     return time.monotonic()
 
@@ -284,26 +271,25 @@ def wait_for(holds: Callable[[], bool], seconds: float) -> float:
 NO_FAULT, OUTAGE, CUT = "", "outage", "cut"
 
 
-def pipes(cases: list[tuple[str, int, bool, str]], outage: float = OUTAGE_SECONDS) -> None:
+def pipes(cases: list[tuple[str, int, bool, str]]) -> None:
     """Runs file transfers concurrently. A case is the line, the size, whether the path is relayed, and the fault."""
 
     def transfer(number: int) -> tuple[list[object], str]:
         line, size, relayed, fault = cases[number]
         pipe, name = pairs[number], "relayed" if relayed else "direct"
-        faults = {NO_FAULT: None, OUTAGE: lambda: pipe.outage(outage), CUT: pipe.sender.cut}
+        faults = {NO_FAULT: None, OUTAGE: lambda: pipe.outage(OUTAGE_SECONDS), CUT: pipe.sender.cut}
         try:
             sender, receiver, alike, arrived, took = pipe.run(network, keys, size, faults[fault])
-        except Failed as error:
+        except AssertionError as error:
             return [line, name, fault, size, "", "", "", ""], f"{line}, {name} {fault}: {error}"
         row = [line, name, fault, size, sender, receiver, arrived, f"{took:.1f}"]
-        print("  " + " ".join(str(cell) for cell in row), flush=True)
         if fault == CUT:
             good = bool(sender and receiver)
         else:
             good = (sender, receiver, alike) == (0, 0, True)
         return row, "" if good else f"{line}, {name} {fault}: exit {sender} and {receiver}, {arrived} of {size} bytes"
 
-    with Lab("lines") as lab, Keys() as keys, PublicNetwork(lab, NODES) as network:
+    with Lab("links") as lab, Keys() as keys, PublicNetwork(lab, NODES) as network:
         pairs = []
         for number, (line, _, relayed, _) in enumerate(cases):
             kind = "sym" if relayed else "cone"
@@ -312,38 +298,40 @@ def pipes(cases: list[tuple[str, int, bool, str]], outage: float = OUTAGE_SECOND
         with ThreadPoolExecutor(len(cases)) as workers:
             done = list(workers.map(transfer, range(len(cases))))
     head = ["line", "path", "fault", "bytes", "sender's exit", "receiver's exit", "arrived", "s"]
-    text = table(head, [row for row, _ in done])
-    print(text)
-    save("lines-pipes.md", text)
+    print_table(head, [row for row, _ in done])
     wrong = [text for _, text in done if text]
-    expect(not wrong, "; ".join(wrong))
+    assert not wrong, "; ".join(wrong)
 
 
-def pipes_lose_no_data_and_both_ends_detect_a_cut() -> None:
-    pipes(
-        [
-            ("200kbit", 100_000, False, NO_FAULT),
-            ("1mbit", 500_000, False, NO_FAULT),
-            ("10mbit", 1_000_000, False, NO_FAULT),
-            ("200kbit", 100_000, True, NO_FAULT),
-            ("1mbit", 300_000, True, NO_FAULT),
-            ("10mbit", 500_000, True, NO_FAULT),
-            ("1mbit", 500_000, False, OUTAGE),
-            ("1mbit", 500_000, True, OUTAGE),
-            ("1mbit", 500_000, False, CUT),
-            ("1mbit", 500_000, True, CUT),
-        ]
-    )
+@pytest.mark.long
+def test_pipes_lose_no_data_and_both_ends_detect_a_cut(chosen: Choice) -> None:
+    cases = [
+        ("200kbit", 100_000, False, NO_FAULT),
+        ("1mbit", 500_000, False, NO_FAULT),
+        ("10mbit", 1_000_000, False, NO_FAULT),
+        ("200kbit", 100_000, True, NO_FAULT),
+        ("1mbit", 300_000, True, NO_FAULT),
+        ("10mbit", 500_000, True, NO_FAULT),
+        ("1mbit", 500_000, False, OUTAGE),
+        ("1mbit", 500_000, True, OUTAGE),
+        ("1mbit", 500_000, False, CUT),
+        ("1mbit", 500_000, True, CUT),
+    ]
+    pipes(list(dict.fromkeys((*chosen(line, size), relayed, fault) for line, size, relayed, fault in cases)))
 
 
-def transfers_in_a_terminal_end_by_themselves() -> None:
-    with Lab("lines") as lab, Keys() as keys, PublicNetwork(lab, NODES) as network, random_file(300_000) as files:
+@pytest.mark.long
+def test_transfers_in_a_terminal_end_by_themselves(keys: Keys) -> None:
+    with Lab("links") as lab, PublicNetwork(lab, NODES) as network, random_file(300_000) as files:
         a, b = (lab.home(name, "cone", line=named("10mbit")) for name in ("a", "b"))
         known = ["--network", NETWORK, *(word for peer in network.bootstrap for word in ("--bootstrap", peer))]
         key, id = keys.new(b.client.namespace)
         # The terminals of users who type `listen > photos.tar` and `tar c photos | connect ID`.
         (keyboard, input), (screen, output) = pty.openpty(), pty.openpty()
-        listen, connect = [kad_node(), "listen", *known, "--key", key, "--from", "anyone"], [kad_node(), "connect", id, *known]
+        listen, connect = (
+            [program("kad-node"), "listen", *known, "--identity", key, "--from", "anyone"],
+            [program("kad-node"), "connect", id, *known],
+        )
         with files.received.open("wb") as sink, subprocess.Popen(["cat", files.sent], stdout=subprocess.PIPE) as tar:
             with Process(b.client.namespace, *listen, log=LOG, stdin=input, stdout=sink) as listener:
                 wait_until_ready(listener)
@@ -353,15 +341,27 @@ def transfers_in_a_terminal_end_by_themselves() -> None:
             tar.stdout.close()
         for end in (keyboard, input, screen, output):
             os.close(end)
-        expect(statuses == (0, 0) and files.are_alike(), f"exit {statuses}, {files.arrived()} of {files.size} bytes")
+        assert statuses == (0, 0) and files.are_alike(), f"exit {statuses}, {files.arrived()} of {files.size} bytes"
 
 
-def one_address(count: int) -> None:
+@pytest.mark.long
+@pytest.mark.parametrize("count", [24, 60])
+def test_all_nodes_behind_one_address_join(count: int) -> None:
     """`count` daemons that share an address join through the first of them."""
     address = "10.77.0.1"
-    with Lab("lines") as lab:
+    with Lab("links") as lab:
         lab.internet.ip(f"addr add {address}/32 dev lo")
-        how = [kad_node(), "run", "--network", NETWORK, "--mode", "server", "--no-mdns", "--no-port-mapping", "--json"]
+        how = [
+            program("kad-node"),
+            "run",
+            "--network",
+            NETWORK,
+            "--mode",
+            "server",
+            "--no-mdns",
+            "--no-port-mapping",
+            "--json",
+        ]
         first = Process(lab.internet, *how, "--listen", f"{address}:{PORT}", log="info")
         daemons = [first]
         try:
@@ -377,97 +377,38 @@ def one_address(count: int) -> None:
             with ThreadPoolExecutor(16) as ending:
                 list(ending.map(Process.end, daemons))
     times = [found[0] - began for found in joined if found]
-    print(f"  {len(times)} of {count - 1} joined, the last after {max(times, default=0):.1f} s", flush=True)
+    print(f"  {len(times)} of {count - 1} joined, the last after {max(times, default=0):.1f} s")
     late = [daemon.said() for daemon, found in zip(daemons[1:], joined) if not found]
-    expect(not late, f"{len(late)} of {count - 1} have not joined after {JOIN_SECONDS} s; one of them: {late[:1]}")
+    assert not late, f"{len(late)} of {count - 1} have not joined after {JOIN_SECONDS} s; one of them: {late[:1]}"
 
 
-def all_of_24_nodes_behind_one_address_join() -> None:
-    one_address(24)
-
-
-def all_of_60_nodes_behind_one_address_join() -> None:
-    one_address(60)
-
-
-def lookups(line: str, size: int) -> None:
-    with Lab("lines") as lab, Internet(lab) as internet:
+@pytest.mark.long
+def test_lookups_are_not_stuck_behind_a_file(chosen: Choice) -> None:
+    line, size = chosen("cable", 500_000)
+    with Lab("links") as lab, Internet(lab) as internet:
         home = lab.home("home", "cone", line=named(line))
         with random_file(size) as files:
             seconds = START_SECONDS + 400 * size * 8 / home.line.up
             found = measure(home.client.namespace, internet.bootstrap, files.sent, seconds)
-    print(f"  {json.dumps(found)}", flush=True)
+    print(f"  {json.dumps(found)}")
     idle, busy = found["idle"]["p99_ms"], found["busy"]["p99_ms"]
-    expect(busy and busy <= SLOWER * idle, f"lookups take {busy} ms during an upload, and {idle} ms without (p99)")
-    expect(not found["busy"]["failed"], f"{found['busy']['failed']} lookups failed")
-    expect(found["contacts"] >= found["contacts_before"], f"the node lost contacts: {found}")
-    expect(found["stored"].get("copies", 0) >= COPIES_OF_CHUNK, f"the file has too few replicas: {found['stored']}")
+    assert busy and busy <= SLOWER * idle, f"lookups take {busy} ms during an upload, and {idle} ms without (p99)"
+    assert not found["busy"]["failed"], f"{found['busy']['failed']} lookups failed"
+    assert found["contacts"] >= found["contacts_before"], f"the node lost contacts: {found}"
+    assert found["stored"].get("copies", 0) >= COPIES_OF_CHUNK, f"the file has too few replicas: {found['stored']}"
 
 
-def lookups_are_not_stuck_behind_a_file() -> None:
-    lookups("cable", 500_000)
-
-
-def an_unresponsive_resolver_does_not_delay_a_command_that_has_another_bootstrap_node() -> str:
-    with Lab("lines") as lab, Internet(lab, 2) as internet, tempfile.NamedTemporaryFile("w") as resolvers:
+@pytest.mark.long
+def test_an_unresponsive_resolver_does_not_delay_a_command_that_has_another_bootstrap_node() -> None:
+    with Lab("links") as lab, Internet(lab, 2) as internet, tempfile.NamedTemporaryFile("w") as resolvers:
         client = lab.home("home", "cone").client.namespace
         client.nft("table inet mute {\n chain input { type filter hook input priority 0; udp dport 53 drop; }\n}")
-        print("nameserver 127.0.0.1", file=resolvers, flush=True)
+        print("nameserver 127.0.0.1", file=resolvers)
         # `ip netns exec` gives each process a mount namespace of its own.
         mute = ["sh", "-c", f'mount --bind {resolvers.name} /etc/resolv.conf && exec "$@"', "sh"]
         known = ["--network", NETWORK, "--bootstrap", f"slow.example:{PORT},{internet.bootstrap[0]}"]
         with Process(client, *mute, "getent", "hosts", "slow.example") as resolving:
-            with Process(client, *mute, kad_node(), "closest", "0" * 64, *known) as process:
-                expect(process.wait(END_SECONDS) == 0, process.said())
-            expect(resolving.process.poll() is None, "the command took as long as the resolver")
-            return f"the command took {time.monotonic() - process.began:.1f} s"
-
-
-def command(arguments: list[str]) -> Callable[[], None]:
-    """Parses the arguments of a single measurement, and returns it as a test."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    commands = parser.add_subparsers(dest="command", required=True)
-    for name in ("put", "pipe", "lookups"):
-        each = commands.add_parser(name)
-        each.add_argument("--line", "--rate", default="cable")
-        each.add_argument("--size", type=int, default=1_000_000, help="bytes of the file")
-    commands.choices["put"].add_argument("--nodes", type=int, default=NODES)
-    pipe = commands.choices["pipe"]
-    pipe.add_argument("--relayed", action="store_true")
-    pipe.add_argument("--outage", type=float, metavar="SECONDS")
-    pipe.add_argument("--cut", action="store_true")
-    commands.add_parser("address").add_argument("--nodes", type=int, default=60)
-    given = parser.parse_args(arguments)
-
-    def measured() -> None:
-        match given.command:
-            case "put":
-                puts([(given.line, given.size)], given.nodes)
-            case "pipe":
-                fault = CUT if given.cut else OUTAGE if given.outage else NO_FAULT
-                pipes([(given.line, given.size, given.relayed, fault)], given.outage or 0)
-            case "lookups":
-                lookups(given.line, given.size)
-            case "address":
-                one_address(given.nodes)
-
-    measured.__name__ = " ".join(arguments)
-    return measured
-
-
-if __name__ == "__main__":
-    if sys.argv[1:] and sys.argv[1] in ("put", "pipe", "lookups", "address", "-h", "--help"):
-        test, sys.argv[1:] = command(sys.argv[1:]), []
-        main([test], limit=3600)
-    main(
-        [
-            a_file_stored_over_a_slow_line_is_available_after_its_publisher_exits,
-            pipes_lose_no_data_and_both_ends_detect_a_cut,
-            transfers_in_a_terminal_end_by_themselves,
-            all_of_24_nodes_behind_one_address_join,
-            all_of_60_nodes_behind_one_address_join,
-            lookups_are_not_stuck_behind_a_file,
-            an_unresponsive_resolver_does_not_delay_a_command_that_has_another_bootstrap_node,
-        ],
-        limit=400,
-    )
+            with Process(client, *mute, program("kad-node"), "closest", "0" * 64, *known) as process:
+                assert process.wait(END_SECONDS) == 0, process.said()
+            assert resolving.process.poll() is None, "the command took as long as the resolver"
+            print(f"the command took {time.monotonic() - process.began:.1f} s")

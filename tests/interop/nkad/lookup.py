@@ -96,7 +96,9 @@ class Client:
         is_page = question.record_kind == RecordKind.PROVIDER
         if len(found) > 1 and not is_page:
             raise BadAnswer("more than one record in a slot")
-        turns = [question.page_position(records.node_id(record.provider)) for record in found if isinstance(record, Provider)]
+        turns = [
+            question.page_position(records.node_id(record.provider)) for record in found if isinstance(record, Provider)
+        ]
         if any(turn <= before for before, turn in zip(turns, turns[1:])):
             raise BadAnswer("providers out of their order")
         if values.next is not None:

@@ -5,8 +5,17 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from .wire import SMALLEST_CONTACT, SMALLEST_SOCKET, Contact, Malformed, Reader, Socket, Unsupported, Writer
-from .wire import read_extensions
+from .wire import (
+    SMALLEST_CONTACT,
+    SMALLEST_SOCKET,
+    Contact,
+    Malformed,
+    Reader,
+    Socket,
+    Unsupported,
+    Writer,
+    read_extensions,
+)
 
 MARKER = b"kad-card"
 VERSION = 1

@@ -6,10 +6,11 @@ its elements are read, and a frame must be filled exactly.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Callable, ClassVar, TypeVar
+from typing import ClassVar, TypeVar
 
 T = TypeVar("T")
 
@@ -265,8 +266,8 @@ def check_record_bytes(records: list[WireRecord]) -> None:
 
 @dataclass(frozen=True)
 class Segment:
-    """The records with this class of replicas (0 all, 1 half, 2 a quarter) whose keys begin with the first `length` bits
-    of `bits`; the other bits of `bits` are 0."""
+    """The records with this class of replicas (0 all, 1 half, 2 a quarter) whose keys begin with the first `length`
+    bits of `bits`; the other bits of `bits` are 0."""
 
     bits: int
     length: int
@@ -577,9 +578,7 @@ class Offered:
 
     @staticmethod
     def read(source: Reader) -> Offered:
-        return Offered(
-            source.fixed(32), source.u64(), source.list(MAX_OFFER_HOLDERS, 32, lambda: source.fixed(32))
-        )
+        return Offered(source.fixed(32), source.u64(), source.list(MAX_OFFER_HOLDERS, 32, lambda: source.fixed(32)))
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterable
 
 from aioquic.quic.connection import QuicConnection
+
 from nkad import wire
 from nkad.records import Identity
 from nkad.transport import REQUEST_STREAM, Busy, NoAnswer, StreamWasReset, Unreachable, configuration
@@ -26,6 +27,8 @@ RETRY_SECONDS = 1
 
 # Concurrent handshakes. More would time out in this process, whatever the node does.
 HANDSHAKES = 16
+
+PING = wire.Ping()
 
 Attack = Callable[["Flood"], Coroutine[None, None, None]]
 
@@ -88,7 +91,7 @@ class Flood:
         return peer
 
 
-def hold(to: Socket, source: str, request: wire.Request = wire.Ping()) -> Attack:
+def hold(to: Socket, source: str, request: wire.Request = PING) -> Attack:
     """Holds a connection open with one request that is never completed, and one whose response is never read."""
 
     async def attack(flood: Flood) -> None:

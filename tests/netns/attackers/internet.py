@@ -10,23 +10,21 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from natlab.cable import enter_namespace
-from natlab.lab import Home, Lab
-from natlab.nodes import NETWORK as NAME
-from natlab.nodes import PORT, Daemon, Process, ask, example, kad_node
-from natlab.tests import Failed, expect
+from lab.cable import enter, enter_namespace
+from lab.nodes import NETWORK as NAME
+from lab.nodes import PORT, Daemon, Process, ask
+from lab.pairs import GENEROUS_SECONDS
+from lab.requirements import program
+from lab.topology import Home, Lab
 from nkad.wire import Socket
 
 JOINED = "joined the network"
-
-# Time limit for all daemons to join, on a busy machine.
-START_SECONDS = 30
 
 # Time limit for a command.
 COMMAND_SECONDS = 15
 
 # Time limit for a scenario.
-LIMIT_SECONDS = 100
+LIMIT_SECONDS = 300
 
 SERVER = ("--mode", "server")
 
@@ -36,9 +34,17 @@ class Internet(Lab):
     attacks from 66.0.0.0/8 and 2a06::/32. Honest clients are behind home routers."""
 
     def __init__(self, count: int, config: str = "", later: int = 0) -> None:
-        super().__init__("hostile", v6=True)
+        super().__init__("attacks", v6=True)
         self.daemons: list[Daemon] = []
         self._files = tempfile.TemporaryDirectory(prefix="natlab-")
+        self._original_namespace = open("/proc/thread-self/ns/net", "rb")
+        try:
+            self._build(count, config, later)
+        except BaseException:
+            self.remove()
+            raise
+
+    def _build(self, count: int, config: str, later: int) -> None:
         self.directory = Path(self._files.name)
         self.config = ["--config", self.file("config.toml", config.encode())]
         public = self.public(count + later, per_site=1)
@@ -50,8 +56,8 @@ class Internet(Lab):
         with ThreadPoolExecutor(4) as starting:
             list(starting.map(lambda _: self.start(), range(1, count)))
         for daemon in self.daemons[1:]:
-            found = daemon.errors.wait(lambda line: JOINED in line, START_SECONDS)
-            expect(found, f"a daemon has not joined: {daemon.said()}")
+            found = daemon.errors.wait(lambda line: JOINED in line, GENEROUS_SECONDS)
+            assert found, f"a daemon has not joined: {daemon.said()}"
 
     def start(self, *mode: str) -> Daemon:
         """Starts a daemon at the next address, bootstrapping from the first daemons. The default mode is server."""
@@ -87,7 +93,7 @@ class Internet(Lab):
                 options = [*arguments, *self.config]
                 peers = self.bootstrap if known is None else known
                 return ask(home.client.namespace, peers, *options, stdin=stdin, seconds=seconds)
-            except Failed as error:
+            except AssertionError as error:
                 return {"status": None, "error": str(error)}
 
         return await asyncio.to_thread(run)
@@ -96,10 +102,11 @@ class Internet(Lab):
         """Runs a command, and returns its standard output and standard error."""
 
         def run() -> str:
-            with Process(home.client.namespace, kad_node(), *arguments, "--network", NAME, *self.config) as process:
+            with Process(
+                home.client.namespace, program("kad-node"), *arguments, "--network", NAME, *self.config
+            ) as process:
                 process.process.stdin.close()
-                process.wait(COMMAND_SECONDS)
-                process.said()
+                process.wait(GENEROUS_SECONDS)
                 return "\n".join(text for lines in (process.out, process.errors) for _, text in lines.all())
 
         return await asyncio.to_thread(run)
@@ -108,14 +115,16 @@ class Internet(Lab):
         """Measures a daemon's response times from a home, in milliseconds, over an established connection."""
 
         def run() -> dict:
-            command = [example("ask_often"), "--network", NAME, "--count", str(25 * seconds), "--every", "40"]
+            command = [program("response_times"), "--network", NAME, "--count", str(25 * seconds), "--every", "40"]
             with Process(home.client.namespace, *command, f"{to.id}@{to.address}") as process:
-                expect(process.wait(3 * seconds) == 0, f"nothing was measured: {process.said()}")
+                assert process.wait(3 * seconds) == 0, f"nothing was measured: {process.said()}"
                 return json.loads(process.out.wait(lambda _: True, COMMAND_SECONDS)[1])
 
         return await asyncio.to_thread(run)
 
     def remove(self) -> None:
+        with self._original_namespace as namespace:
+            enter(namespace)
         super().remove()
         self._files.cleanup()
 
@@ -126,23 +135,18 @@ def memory(daemon: Daemon) -> float:
     return next(int(line.split()[1]) for line in status.splitlines() if line.startswith("VmHWM")) / 1024
 
 
-def scenario(test: Callable[[], Awaitable[str]]) -> Callable[[], str]:
-    """Wraps a test that runs hostile peers in this process and returns its measurements."""
+def scenario(test: Callable[..., Awaitable[None]]) -> Callable[..., Awaitable[None]]:
+    """Wraps a test that runs hostile peers in this process. The time limit of pytest is not enough: it raises its
+    exception in the running task, which may be an attacker's."""
 
     def failed(loop: asyncio.AbstractEventLoop, context: dict) -> None:
         # aioquic leaves these behind when a handshake has taken too long.
         if not isinstance(context.get("exception"), ConnectionError):
             loop.default_exception_handler(context)
 
-    async def within_limit() -> str:
-        asyncio.get_running_loop().set_exception_handler(failed)
-        return await asyncio.wait_for(test(), LIMIT_SECONDS)
-
     @functools.wraps(test)
-    def run() -> str:
-        try:
-            return asyncio.run(within_limit())
-        except TimeoutError:
-            raise Failed(f"it took longer than {LIMIT_SECONDS} s") from None
+    async def run(**arguments: object) -> None:
+        asyncio.get_running_loop().set_exception_handler(failed)
+        await asyncio.wait_for(test(**arguments), LIMIT_SECONDS)
 
     return run

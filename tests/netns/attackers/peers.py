@@ -11,6 +11,7 @@ from typing import TypeVar
 from aioquic.asyncio.server import QuicServer
 from aioquic.quic.connection import QuicConnection
 from aioquic.quic.events import QuicEvent, StreamDataReceived
+
 from nkad import wire
 from nkad.records import Identity, Network
 from nkad.transport import HANDSHAKE_SECONDS, REQUEST_STREAM, Connection, configuration

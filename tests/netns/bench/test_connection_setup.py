@@ -1,20 +1,16 @@
-#!/usr/bin/env python3
-"""Connection setup over 20 ms links: the time from the peer record to the first relayed byte, and to the direct path.
+"""Connection setup over 20 ms links: the time from the peer record to the first byte, and to the direct path."""
 
-Writes the results to $NATLAB_RESULTS/speed.md.
-"""
-
-import sys
-from math import inf
 from contextlib import ExitStack
-from pathlib import Path
+from math import inf
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "e2e"))
+import pytest
 
-from natlab.lab import Lab
-from natlab.nodes import PublicNetwork
-from natlab.pairs import FIRST_BYTES, Connector, Keys, Listener, converse
-from natlab.tests import expect, main, median, save, table
+from lab.nodes import PublicNetwork
+from lab.pairs import FIRST_BYTES, Connector, Keys, Listener, converse
+from lab.results import median, print_table
+from lab.topology import Lab
+
+pytestmark = pytest.mark.long
 
 DELAY = 20
 PUBLIC_NODES = 60
@@ -32,10 +28,12 @@ DIRECT_MS = 1000
 DIRECT_SECONDS = 2
 
 
-def the_first_byte_comes_through_the_relay_in_four_round_trips_and_the_direct_path_within_a_second() -> None:
+def test_the_first_byte_comes_through_the_relay_in_four_round_trips_and_the_direct_path_within_a_second(
+    keys: Keys,
+) -> None:
     rows, wrong = [], []
     for one, other, is_direct in (("cone", "cone", True), ("fw", "leaky", True), ("cone", "sym", False)):
-        with Lab("speed") as lab, Keys() as keys, PublicNetwork(lab, PUBLIC_NODES) as network:
+        with Lab("speed") as lab, PublicNetwork(lab, PUBLIC_NODES) as network:
             a, b = lab.home("ada", one, DELAY), lab.home("ben", other, DELAY)
             first, direct = [], []
             with ExitStack() as stack:
@@ -48,7 +46,7 @@ def the_first_byte_comes_through_the_relay_in_four_round_trips_and_the_direct_pa
                     with Connector(a.client, network.bootstrap, listener.id) as connector:
                         wait = DIRECT_SECONDS if is_direct else 0
                         outcome = converse(connector, listener, wait, size=2 * FIRST_BYTES)
-                    expect(outcome.bytes == 2 * FIRST_BYTES, f"{one} and {other} did not connect: {outcome.reason}")
+                    assert outcome.bytes == 2 * FIRST_BYTES, f"{one} and {other} did not connect: {outcome.reason}"
                     found = outcome.report["found_ms"]
                     first.append(outcome.report["first_byte_ms"] - found)
                     if is_direct:
@@ -62,10 +60,5 @@ def the_first_byte_comes_through_the_relay_in_four_round_trips_and_the_direct_pa
             if is_direct and median(direct) > DIRECT_MS:
                 wrong.append(f"{one} to {other}: the path was direct after {median(direct):.0f} ms")
     head = ["pair", "first byte, median ms", "slowest", "direct, median ms", "slowest"]
-    print(table(head, rows))
-    save("speed.md", table(head, rows))
-    expect(not wrong, "; ".join(wrong))
-
-
-if __name__ == "__main__":
-    main([the_first_byte_comes_through_the_relay_in_four_round_trips_and_the_direct_path_within_a_second], limit=400)
+    print_table(head, rows)
+    assert not wrong, "; ".join(wrong)

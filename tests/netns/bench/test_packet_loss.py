@@ -1,21 +1,17 @@
-#!/usr/bin/env python3
-"""Lossy links: with a one-way delay of 50 ms and 5 % packet loss on each link, all pairs connect within 3 s.
-
-Writes the results to $NATLAB_RESULTS/loss.md.
-"""
-
-import sys
-from contextlib import ExitStack
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "e2e"))
+"""Lossy links: with a one-way delay of 50 ms and 5 % packet loss on each link, all pairs connect within 3 s."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
 
-from natlab.lab import Lab
-from natlab.nodes import PublicNetwork
-from natlab.pairs import FIRST_BYTES, Connector, Keys, Listener, converse
-from natlab.tests import expect, main, median, save, table
+import pytest
+
+from lab.nodes import PublicNetwork
+from lab.pairs import FIRST_BYTES, Connector, Keys, Listener, converse
+from lab.results import median, print_table
+from lab.topology import Home, Lab
+
+pytestmark = pytest.mark.long
 
 DELAY, LOSS = 50, 5
 PUBLIC_NODES = 60
@@ -26,32 +22,19 @@ WITHIN_MS = 3000
 AT_ONCE = 4
 
 
-def all_pairs_connect_within_three_seconds_despite_packet_loss() -> None:
+def test_all_pairs_connect_within_three_seconds_despite_packet_loss(keys: Keys) -> None:
     rows, wrong = [], []
     for one, other in (("cone", "cone"), ("cone", "sym")):
-        with Lab("loss") as lab, Keys() as keys, PublicNetwork(lab, PUBLIC_NODES) as network:
+        with Lab("loss") as lab, PublicNetwork(lab, PUBLIC_NODES) as network:
             homes = [
                 (lab.home(f"ada{index}", one, DELAY, LOSS), lab.home(f"ben{index}", other, DELAY, LOSS))
                 for index in range(AT_ONCE)
             ]
 
-            def runs(index: int) -> list[float | None]:
-                a, b = homes[index]
-                took = []
-                with ExitStack() as stack:
-                    # Starts all listeners first, because each takes a while to publish its peer record.
-                    started = [Listener(b.client, network.bootstrap, keys) for _ in range(REPETITIONS // AT_ONCE)]
-                    for listener in [stack.enter_context(one) for one in started]:
-                        listener.ready()
-                        with Connector(a.client, network.bootstrap, listener.id) as connector:
-                            outcome = converse(connector, listener, 0, size=2 * FIRST_BYTES)
-                        connected = outcome.bytes == 2 * FIRST_BYTES
-                        report = outcome.report
-                        took.append(report["connected_ms"] - report["found_ms"] if connected else None)
-                return took
-
             with ThreadPoolExecutor(AT_ONCE) as workers:
-                took = [one for of_home in workers.map(runs, range(AT_ONCE)) for one in of_home]
+                took = [
+                    one for of_home in workers.map(partial(connect_repeatedly, network, keys), homes) for one in of_home
+                ]
         connected = [one for one in took if one is not None]
         times = [f"{median(connected):.0f}", f"{max(connected):.0f}"]
         rows.append([f"{one} to {other}", len(took), len(connected), *times])
@@ -60,10 +43,22 @@ def all_pairs_connect_within_three_seconds_despite_packet_loss() -> None:
             failed = len(took) - len(connected)
             wrong.append(f"{one} to {other}: {failed} did not connect, {len(late)} took more than {WITHIN_MS} ms")
     head = ["pair", "runs", "connected", "median ms from the peer record to the connection", "slowest"]
-    print(table(head, rows))
-    save("loss.md", table(head, rows))
-    expect(not wrong, "; ".join(wrong))
+    print_table(head, rows)
+    assert not wrong, "; ".join(wrong)
 
 
-if __name__ == "__main__":
-    main([all_pairs_connect_within_three_seconds_despite_packet_loss], limit=400)
+def connect_repeatedly(network: PublicNetwork, keys: Keys, pair: tuple[Home, Home]) -> list[float | None]:
+    """The milliseconds from the peer record to each connection; None for a failure."""
+    a, b = pair
+    took = []
+    with ExitStack() as stack:
+        # Starts all listeners first, because each takes a while to publish its peer record.
+        started = [Listener(b.client, network.bootstrap, keys) for _ in range(REPETITIONS // AT_ONCE)]
+        for listener in [stack.enter_context(one) for one in started]:
+            listener.ready()
+            with Connector(a.client, network.bootstrap, listener.id) as connector:
+                outcome = converse(connector, listener, 0, size=2 * FIRST_BYTES)
+            connected = outcome.bytes == 2 * FIRST_BYTES
+            report = outcome.report
+            took.append(report["connected_ms"] - report["found_ms"] if connected else None)
+    return took

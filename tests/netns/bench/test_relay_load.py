@@ -1,21 +1,18 @@
-#!/usr/bin/env python3
-"""Relaying must not slow down routing: a fully loaded relay answers lookups nearly as fast as an idle one.
-
-Writes the results to $NATLAB_RESULTS/routing.md.
-"""
+"""Relaying must not slow down routing: a fully loaded relay answers lookups nearly as fast as an idle one."""
 
 import os
 import threading
 import time
-import sys
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "e2e"))
+import pytest
 
-from natlab.lab import Home, Lab
-from natlab.nodes import NETWORK, PORT, Daemon, Process, PublicNetwork, example
-from natlab.pairs import FIRST_BYTES, MEGABYTE, Connector, Keys, Listener
-from natlab.tests import expect, main, save, table
+from lab.nodes import NETWORK, PORT, Daemon, Process, PublicNetwork
+from lab.pairs import FIRST_BYTES, MEGABYTE, Connector, Keys, Listener
+from lab.requirements import program
+from lab.results import print_table
+from lab.topology import Home, Lab
+
+pytestmark = pytest.mark.long
 
 
 PUBLIC_NODES = 24
@@ -33,11 +30,11 @@ EVERY_MS = 10
 AT_MOST = 2
 
 
-def lookups_at_a_relay_take_at_most_twice_as_long_while_streams_go_through_it() -> None:
-    with Lab("routing") as lab, Keys() as keys, PublicNetwork(lab, PUBLIC_NODES, "--no-relay") as network:
+def test_lookups_at_a_relay_take_at_most_twice_as_long_while_streams_go_through_it(keys: Keys) -> None:
+    with Lab("routing") as lab, PublicNetwork(lab, PUBLIC_NODES, "--no-relay") as network:
         address = lab.public(1, first_site=200)[0]
         with Daemon(lab.internet, network.bootstrap, "--mode", "server", listen=f"{address}:{PORT}") as relay:
-            expect(relay.errors.wait(lambda line: "joined" in line, 20), f"the relay did not join: {relay.said()}")
+            assert relay.errors.wait(lambda line: "joined" in line, 20), f"the relay did not join: {relay.said()}"
             asker = lab.home("asker", "cone", DELAY)
             homes = [(lab.home(f"ada{i}", "sym", DELAY), lab.home(f"ben{i}", "sym", DELAY)) for i in range(PAIRS)]
             idle = measure_latency(asker, relay)
@@ -55,10 +52,9 @@ def lookups_at_a_relay_take_at_most_twice_as_long_while_streams_go_through_it() 
                     listener.ready()
                     connector = Connector(a.client, network.bootstrap, listener.id, json=False)
                     streams.append(connector)
-                    expect(connector.exchange(bytes(FIRST_BYTES), 20), f"no connection: {connector.said()}")
-                    expect(
-                        any(relay.id in line for _, line in connector.errors.all()),
-                        f"another relay was used: {connector.said()}",
+                    assert connector.exchange(bytes(FIRST_BYTES), 20), f"no connection: {connector.said()}"
+                    assert any(relay.id in line for _, line in connector.errors.all()), (
+                        f"another relay was used: {connector.said()}"
                     )
                     threading.Thread(target=stream, args=(index, connector), daemon=True).start()
                 time.sleep(1)
@@ -74,20 +70,15 @@ def lookups_at_a_relay_take_at_most_twice_as_long_while_streams_go_through_it() 
         ["idle", f"{idle['p50_ms']:.2f}", f"{idle['p99_ms']:.2f}", "0"],
         [f"with {PAIRS} streams", f"{busy['p50_ms']:.2f}", f"{busy['p99_ms']:.2f}", f"{rate:,.0f}"],
     ]
-    print(table(head, rows))
-    save("routing.md", table(head, rows))
-    expect(rate > 0, "no data was relayed during the measurement")
-    expect(idle["failed"] == busy["failed"] == 0, f"requests failed: {idle['failed']}, {busy['failed']}")
-    expect(busy["p99_ms"] <= AT_MOST * idle["p99_ms"], f"p99 went from {idle['p99_ms']} to {busy['p99_ms']} ms")
+    print_table(head, rows)
+    assert rate > 0, "no data was relayed during the measurement"
+    assert idle["failed"] == busy["failed"] == 0, f"requests failed: {idle['failed']}, {busy['failed']}"
+    assert busy["p99_ms"] <= AT_MOST * idle["p99_ms"], f"p99 went from {idle['p99_ms']} to {busy['p99_ms']} ms"
 
 
 def measure_latency(asker: Home, relay: Daemon) -> dict:
     """Measures the latency of repeated requests to the relay."""
     options = ["--network", NETWORK, "--count", str(REQUESTS), "--every", str(EVERY_MS)]
     peer = f"{relay.id}@{relay.address}"
-    with Process(asker.client.namespace, example("ask_often"), *options, peer) as process:
+    with Process(asker.client.namespace, program("response_times"), *options, peer) as process:
         return process.first_line(REQUESTS * EVERY_MS / 1000 + 60)
-
-
-if __name__ == "__main__":
-    main([lookups_at_a_relay_take_at_most_twice_as_long_while_streams_go_through_it], limit=300)

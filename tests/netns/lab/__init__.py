@@ -15,17 +15,18 @@ The private network is 192.168.1.0/24 in *every* home, as in real homes, so the 
 another machine here. The public addresses are from blocks that nodes and routers treat as public, unlike those for
 documentation; no packet leaves the namespaces.
 
-namespace.py   one namespace; also removes those of earlier runs
-cable.py       a link with delay, jitter and loss, for kernels without netem
-lines.py       access lines by name, with a rate and a queue in each direction
-router.py      the kinds of NAT as rules of nftables; port mapping by miniupnpd; mappings that expire or are lost
-lab.py         the internet, homes, and moves from one home to another
-nodes.py       kad-node in the lab: the public network, daemons and commands
-pairs.py       a node that connects to another one, which echoes a megabyte
-tests.py       the test runner of tests/root: requirements, cleanup, reports
-punch.py       hole punching without kad-node, to test the lab itself
-datagrams.py   plain datagrams, also to test the lab
-natlab         the command
+namespace.py     one namespace; also removes those of earlier runs
+cable.py         a link with delay, jitter and loss, for kernels without netem
+lines.py         access lines by name, with a rate and a queue in each direction
+router.py        the kinds of NAT as rules of nftables; port mapping by miniupnpd; mappings that expire or are lost
+topology.py      the internet, homes, and moves from one home to another
+nodes.py         kad-node in the lab: the public network, daemons and commands
+pairs.py         a node that connects to another one, which echoes a megabyte
+requirements.py  the programs and privileges that the lab needs
+results.py       statistics and tables of measurements
+punch.py         hole punching without kad-node, to test the lab itself
+datagrams.py     plain datagrams, also to test the lab
+__main__.py      `python3 -m lab` in tests/netns builds a lab for manual tests
 
 It needs root, iproute2, nftables and /dev/net/tun; for `upnp` miniupnpd. Several labs can run at the same time under
 different names.

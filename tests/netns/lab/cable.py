@@ -14,6 +14,7 @@ import select
 import struct
 import sys
 import time
+from typing import BinaryIO
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 
@@ -30,8 +31,13 @@ MAX_TAKEN = 64
 def enter_namespace(name: str) -> None:
     """Moves the calling thread into this namespace."""
     with open(f"/run/netns/{name}", "rb") as file:
-        if LIBC.setns(file.fileno(), 0):
-            raise OSError(ctypes.get_errno(), f"the namespace {name} cannot be entered")
+        enter(file)
+
+
+def enter(namespace: BinaryIO) -> None:
+    """Moves the calling thread into the namespace of an open file."""
+    if LIBC.setns(namespace.fileno(), 0):
+        raise OSError(ctypes.get_errno(), f"the namespace {namespace.name} cannot be entered")
 
 
 def tap(namespace: str, name: str) -> int:

@@ -1,9 +1,9 @@
 """Plain datagrams, to test links and routers without kad-node.
 
-    datagrams.py echo IP PORT               sends datagrams back, and prints their sources
-    datagrams.py ask IP PORT COUNT          sends one to an echo every five milliseconds, and prints round trips
-    datagrams.py say PORT IP PORT           sends each line of standard input from this port; prints answers
-    datagrams.py map ROUTER PORT            requests a mapping of this port by NAT-PMP (RFC 6886); prints the outer port
+datagrams.py echo IP PORT               sends datagrams back, and prints their sources
+datagrams.py ask IP PORT COUNT          sends one to an echo every five milliseconds, and prints round trips
+datagrams.py say PORT IP PORT           sends each line of standard input from this port; prints answers
+datagrams.py map ROUTER PORT            requests a mapping of this port by NAT-PMP (RFC 6886); prints the outer port
 """
 
 import json

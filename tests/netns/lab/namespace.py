@@ -47,7 +47,9 @@ class Namespace:
 
     def with_v6(self) -> None:
         """Enables IPv6, without duplicate address detection."""
-        self.settings({"ipv6/conf/all/disable_ipv6": 0, "ipv6/conf/all/accept_dad": 0, "ipv6/conf/default/accept_dad": 0})
+        self.settings(
+            {"ipv6/conf/all/disable_ipv6": 0, "ipv6/conf/all/accept_dad": 0, "ipv6/conf/default/accept_dad": 0}
+        )
 
     def inside(self, *command: str) -> list[str]:
         """The command line that runs a command in this namespace."""

@@ -1,23 +1,21 @@
 """Processes of kad-node in the laboratory, and their output.
 
-The program is $KAD_NODE, or `kad-node` on the path; the public network is the example of that name beside it. Every
-wait has a time limit; its error has the last output of the process.
+Every wait has a time limit; its error has the last output of the process.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
 
-from .lab import Lab
-from .namespace import LabError, Namespace
-from .tests import Failed
+from .namespace import Namespace
+from .requirements import program
+from .topology import Lab
 
 NETWORK = "natlab"
 PORT = 4000
@@ -34,20 +32,6 @@ MAX_LINES = 50_000
 
 # Lines of output in an error message.
 SHOWN_LINES = 12
-
-
-def kad_node() -> str:
-    found = os.environ.get("KAD_NODE") or shutil.which("kad-node")
-    if not found or not Path(found).exists():
-        raise LabError("there is no kad-node; run `cargo build --release -p kad-node`, and set KAD_NODE or PATH")
-    return str(Path(found).resolve())
-
-
-def example(name: str) -> str:
-    found = Path(kad_node()).parent / "examples" / name
-    if not found.exists():
-        raise LabError(f"there is no {found}; run `cargo build --release -p kad-node --example {name}`")
-    return str(found)
 
 
 class Lines:
@@ -93,8 +77,8 @@ class Lines:
 
 
 class Process:
-    """A process in a namespace. A context manager: the process ends with it. Standard output is read in lines, unless the
-    caller reads it (`raw`) or passes a file."""
+    """A process in a namespace. A context manager: the process ends with it. Standard output is read in lines, unless
+    the caller reads it (`raw`) or passes a file."""
 
     def __init__(
         self,
@@ -124,17 +108,21 @@ class Process:
         self.end()
 
     def wait(self, seconds: float) -> int:
-        """The exit status."""
+        """The exit status. All output has been read when this returns."""
         try:
-            return self.process.wait(seconds)
+            status = self.process.wait(seconds)
         except subprocess.TimeoutExpired:
-            raise Failed(f"{self.called()} did not end within {seconds} s; {self.said()}") from None
+            raise AssertionError(f"{self.called()} did not end within {seconds} s; {self.said()}") from None
+        self._read_to_end()
+        return status
+
+    def _read_to_end(self) -> None:
+        for lines in filter(None, (self.out, self.errors)):
+            lines._thread.join(END_SECONDS)
 
     def said(self) -> str:
-        # The last output may still be in the pipe.
-        for lines in (self.out, self.errors):
-            if lines and self.process.poll() is not None:
-                lines._thread.join(END_SECONDS)
+        if self.process.poll() is not None:
+            self._read_to_end()
         return f"its output: {self.out.last() if self.out else ''}\n{self.errors.last()}"
 
     def called(self) -> str:
@@ -143,7 +131,7 @@ class Process:
     def first_line(self, seconds: float = START_SECONDS) -> dict:
         found = self.out.wait(lambda _: True, seconds)
         if found is None:
-            raise Failed(f"{self.called()} did not start; {self.said()}")
+            raise AssertionError(f"{self.called()} did not start; {self.said()}")
         return json.loads(found[1])
 
     def kill(self) -> None:
@@ -186,7 +174,7 @@ class PublicNetwork(Process):
             both = [index for index in range(count) if index % step != step - 1]
             for index, beside in zip(both, lab.public_v6([public[index] for index in both])):
                 addresses[index] += f",[{beside}]:{PORT}"
-        super().__init__(lab.internet, example("public_network"), "--network", NETWORK, *options, *addresses)
+        super().__init__(lab.internet, program("public_network"), "--network", NETWORK, *options, *addresses)
         self.bootstrap: list[str] = self.first_line()["bootstrap"]
 
 
@@ -196,7 +184,7 @@ class Daemon(Process):
     def __init__(self, where: Namespace, bootstrap: list[str], *options: str, listen: str = "0.0.0.0:0") -> None:
         known = [word for peer in bootstrap for word in ("--bootstrap", peer)]
         command = ["run", "--network", NETWORK, "--listen", listen, "--json", *known, *options]
-        super().__init__(where, kad_node(), *command, log="info")
+        super().__init__(where, program("kad-node"), *command, log="info")
         started = self.first_line()
         self.id: str = started["id"]
         self.address: str = started["addresses"][0]
@@ -221,15 +209,14 @@ class Daemon(Process):
 def ask(where: Namespace, bootstrap: list[str], *arguments: str, stdin: bytes = b"", seconds: float = 60) -> dict:
     """Runs a client command. Returns its JSON, with the exit status as `status`."""
     known = [word for peer in bootstrap for word in ("--bootstrap", peer)]
-    with Process(where, kad_node(), *arguments, "--network", NETWORK, "--json", *known) as process:
+    with Process(where, program("kad-node"), *arguments, "--network", NETWORK, "--json", *known) as process:
         try:
             process.process.stdin.write(stdin)
         except BrokenPipeError:  # it has ended, and has printed the reason
             pass
         process.process.stdin.close()
         status = process.wait(seconds)
-        process.out._thread.join(END_SECONDS)
         lines = process.out.all()
         if not lines:
-            raise Failed(f"{process.called()} ended with {status}; {process.said()}")
+            raise AssertionError(f"{process.called()} ended with {status}; {process.said()}")
         return json.loads(lines[-1][1]) | {"status": status}

@@ -12,10 +12,10 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from .lab import Client
 from .namespace import Namespace
-from .nodes import END_SECONDS, NETWORK, Process, kad_node
-from .tests import Failed, expect
+from .nodes import END_SECONDS, NETWORK, Process
+from .requirements import program
+from .topology import Client
 
 # Size of the first part, and of all data.
 FIRST_BYTES = 1024
@@ -24,8 +24,14 @@ MEGABYTE = 1 << 20
 # Limit on the time until a listener has published its addresses, even over slow links.
 READY_SECONDS = 30
 
+# The deadline for an outcome in the tests of the gate. It covers a busy machine and several rounds of hole punching,
+# which are 30 s apart.
+GENEROUS_SECONDS = 120
+
 # `kad-node connect` prints this to standard error when the path becomes direct, unless it prints JSON.
 DIRECT = "direct now"
+# A direct path, which may also be the first path: its remote address, and the description of its kind.
+DIRECT_PATH = re.compile(r"(?:direct now|connected): (?P<remote>\S+), (?P<kind>[^,]+)")
 
 # The log filter of listeners, and the message when they have published addresses at which they can be reached.
 LOG = os.environ.get("NATLAB_LOG", "info,kad_node::connectivity::peer_record=debug")
@@ -56,27 +62,36 @@ class Keys:
         with self._lock:
             self._made += 1
             path = str(Path(self._directory.name) / f"{self._made}.key")
-        said = json.loads(where.output(kad_node(), "key", "new", "--out", path, "--json"))
+        said = json.loads(where.output(program("kad-node"), "key", "new", "--out", path, "--json"))
         return path, said["id"]
 
 
 class Listener(Process):
     """`kad-node listen`, which sends all data back until `hang_up`."""
 
-    def __init__(self, client: Client, bootstrap: list[str], keys: Keys, *options: str) -> None:
+    def __init__(self, client: Client, bootstrap: list[str], keys: Keys, *options: str, network: str = NETWORK) -> None:
         key, self.id = keys.new(client.namespace)
         super().__init__(
             client.namespace,
-            *(kad_node(), "listen", *_network(bootstrap), "--key", key, "--from", "anyone", *options),
+            *(
+                program("kad-node"),
+                "listen",
+                *_network(network, bootstrap),
+                "--identity",
+                key,
+                "--from",
+                "anyone",
+                *options,
+            ),
             log=LOG,
             raw=True,
         )
         threading.Thread(target=self._send_back, daemon=True).start()
 
-    def ready(self) -> Listener:
+    def ready(self, seconds: float = READY_SECONDS) -> Listener:
         """Waits until it has published addresses at which it can be reached."""
-        if not self.errors.wait(PEER_RECORD.search, READY_SECONDS):
-            raise Failed(f"the listener cannot be reached: {self.said()}")
+        if not self.errors.wait(PEER_RECORD.search, seconds):
+            raise AssertionError(f"the listener cannot be reached: {self.said()}")
         return self
 
     def hang_up(self) -> None:
@@ -120,15 +135,17 @@ class Outcome:
 class Connector(Process):
     """`kad-node connect` to an id. With `json`, it prints a report at the end; otherwise it prints each path."""
 
-    def __init__(self, client: Client, bootstrap: list[str], to: str, *options: str, json: bool = True) -> None:
+    def __init__(
+        self, client: Client, bootstrap: list[str], to: str, *options: str, json: bool = True, network: str = NETWORK
+    ) -> None:
         how = ["--json"] if json else []
-        command = [kad_node(), "connect", to, *_network(bootstrap), *how, *options]
+        command = [program("kad-node"), "connect", to, *_network(network, bootstrap), *how, *options]
         super().__init__(client.namespace, *command, log=CONNECTOR_LOG, raw=True)
         os.set_blocking(self.process.stdin.fileno(), False)
 
     def exchange(self, data: bytes, seconds: float) -> int:
-        """Sends data, and compares the echo. Returns the number of bytes that came back, which is less if the process or
-        the time has ended."""
+        """Sends data, and compares the echo. Returns the number of bytes that came back, which is less if the process
+        or the time has ended."""
         sent, back, until = 0, 0, time.monotonic() + seconds
         out, into = self.process.stdin.fileno(), self.process.stdout.fileno()
         while back < len(data) and (left := until - time.monotonic()) > 0:
@@ -140,13 +157,18 @@ class Connector(Process):
                     got = os.read(into, 1 << 16)
                     if not got:
                         break
-                    expect(got == data[back : back + len(got)], f"the echo differs after byte {back}")
+                    assert got == data[back : back + len(got)], f"the echo differs after byte {back}"
                     back += len(got)
             except BlockingIOError:
                 pass
             except BrokenPipeError:
                 break
         return back
+
+    def direct_path(self, seconds: float) -> re.Match | None:
+        """Waits for a direct path, and returns the match of `DIRECT_PATH`. Needs `json=False`."""
+        found = self.errors.wait(DIRECT_PATH.search, seconds)
+        return found and DIRECT_PATH.search(found[1])
 
     def finish(self, listener: Listener, seconds: float = END_SECONDS) -> tuple[int, dict]:
         """Ends the connection at both ends. Returns the exit status and the report."""
@@ -159,7 +181,6 @@ class Connector(Process):
                 break
             rest += data
         status = self.wait(seconds)
-        self.errors._thread.join(END_SECONDS)
         lines = rest.decode(errors="replace").splitlines() + [text for _, text in self.errors.all()]
         reports = [line for line in lines if line.startswith("{")]
         return status, json.loads(reports[-1]) if reports else {}
@@ -178,8 +199,8 @@ def converse(
     return Outcome(back, status, report)
 
 
-def _network(bootstrap: list[str]) -> list[str]:
-    return ["--network", NETWORK, *(word for peer in bootstrap for word in ("--bootstrap", peer))]
+def _network(name: str, bootstrap: list[str]) -> list[str]:
+    return ["--network", name, *(word for peer in bootstrap for word in ("--bootstrap", peer))]
 
 
 def _write(fd: int, data: bytes) -> None:

@@ -32,6 +32,7 @@ import time
 from pathlib import Path
 
 from .namespace import LabError, Namespace
+from .requirements import program
 
 KINDS = ("full", "addr", "cone", "leaky", "sym", "fw", "open", "block", "upnp", "none")
 
@@ -134,7 +135,7 @@ table ip6 lab {{
             f"uuid=00000000-0000-4000-8000-{self.namespace.name.encode().hex()[:12]:0>12}\n"
             f"allow 1024-65535 {self.lan} 1024-65535\ndeny 0-65535 0.0.0.0/0 0-65535\n"
         )
-        command = ["miniupnpd", "-d", "-f", str(config), "-P", str(Path(self.directory.name) / "pid")]
+        command = [program("miniupnpd"), "-d", "-f", str(config), "-P", str(Path(self.directory.name) / "pid")]
         with (Path(self.directory.name) / "log").open("wb") as log:
             self.daemon = self.namespace.start(*command, stdout=log, stderr=log)
         until = time.monotonic() + 5

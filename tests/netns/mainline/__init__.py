@@ -1,4 +1,4 @@
-"""A Mainline DHT in the laboratory, for tests/root/mainline.
+"""A Mainline DHT in the laboratory, for test_mainline.py.
 
 swarm.py    nodes of libtorrent
 liars.py    malicious nodes, and victim hosts that record the packets they receive

@@ -9,8 +9,9 @@ import socket
 import threading
 
 from libtorrent import bdecode, bencode
-from natlab.lab import Lab
-from natlab.namespace import Namespace
+
+from lab.namespace import Namespace
+from lab.topology import Lab
 
 from .swarm import PORT
 
@@ -72,7 +73,10 @@ class Liars:
     def _answer(self, one: socket.socket, query: dict, source: Address) -> None:
         own, arguments = one.getsockname(), query[b"a"]
         target = arguments.get(b"target") or arguments.get(b"info_hash") or arguments[b"id"]
-        distance = lambda host: int.from_bytes(self._ids[host], "big") ^ int.from_bytes(target, "big")
+
+        def distance(host: Address) -> int:
+            return int.from_bytes(self._ids[host], "big") ^ int.from_bytes(target, "big")
+
         nodes = [self._ids[host] + compact(host) for host in sorted(self._ids, key=distance)[:8]]
         nodes += [target[:19] + bytes([index]) + compact(address) for index, address in enumerate(PRIVATE)]
         values = [compact(address) for address in PRIVATE + random.sample(self.victims, 50)]

@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable
 
 import libtorrent
-from natlab.lab import Lab
-from natlab.namespace import Namespace
-from natlab.tests import Failed
+
+from lab.namespace import Namespace
+from lab.topology import Lab
 
 PORT = 6881
 
@@ -31,7 +31,7 @@ USUAL_RATE, ANY_RATE = 5, 100_000
 
 
 class Swarm:
-    """Nodes that know each other, in both address families."""
+    """Nodes that know each other, in both address families. A context manager."""
 
     def __init__(self, lab: Lab, count: int) -> None:
         self.addresses = [f"11.{101 + number}.0.1" for number in range(count)]
@@ -43,7 +43,10 @@ class Swarm:
         lab.internet.ip("addr add 11.100.0.1/24 dev swarm", "addr add 2a00:100::1/64 dev swarm nodad")
         self.namespace.ip("addr add 11.100.0.2/24 dev eth0", "addr add 2a00:100::2/64 dev eth0 nodad")
         self.namespace.ip("route add default via 11.100.0.1", "route add ::/0 via 2a00:100::1")
-        for addresses, gateway, flags in ((self.addresses, "11.100.0.2", ""), (self.addresses_v6, "2a00:100::2", "nodad")):
+        for addresses, gateway, flags in (
+            (self.addresses, "11.100.0.2", ""),
+            (self.addresses_v6, "2a00:100::2", "nodad"),
+        ):
             self.namespace.ip(*(f"addr add {address} dev eth0 {flags}" for address in addresses))
             lab.internet.ip(*(f"route add {address} via {gateway}" for address in addresses))
         self.entry, self.entry_v6 = f"{self.addresses[0]}:{PORT}", f"[{self.addresses_v6[0]}]:{PORT}"
@@ -58,6 +61,13 @@ class Swarm:
                 session.dht_get_peers(libtorrent.sha1_hash(os.urandom(20)))
             time.sleep(1)
 
+    def __enter__(self) -> Swarm:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        # Ends the threads of libtorrent.
+        self.sessions.clear()
+
     def limit_rate(self, rate: int) -> None:
         for session in self.sessions:
             session.apply_settings({"dht_block_ratelimit": rate})
@@ -70,20 +80,27 @@ class Swarm:
     def peers(self, info_hash: bytes) -> list[str]:
         """The peers in the first answer that has any."""
         wanted = libtorrent.sha1_hash(info_hash)
-        has_peers = lambda alert: alert.info_hash == wanted and alert.peers()
-        reply = self._ask(lambda session: session.dht_get_peers(wanted), libtorrent.dht_get_peers_reply_alert, has_peers)
+        reply = self._ask(
+            lambda session: session.dht_get_peers(wanted),
+            libtorrent.dht_get_peers_reply_alert,
+            lambda alert: alert.info_hash == wanted and alert.peers(),
+        )
         return [f"{host}:{port}" for host, port in reply.peers()]
 
     def put(self, salt: bytes, value: bytes) -> str:
         """Stores a signed item, and returns its public key."""
-        put = lambda session: session.dht_put_mutable_item(PRIVATE_KEY, PUBLIC_KEY, value, salt)
-        self._ask(put, libtorrent.dht_put_alert)
+        self._ask(
+            lambda session: session.dht_put_mutable_item(PRIVATE_KEY, PUBLIC_KEY, value, salt), libtorrent.dht_put_alert
+        )
         return PUBLIC_KEY.hex()
 
     def get(self, key: str, salt: bytes) -> str:
         """The description of a signed item, which has its value."""
-        get = lambda session: session.dht_get_mutable_item(bytes.fromhex(key), salt)
-        return self._ask(get, libtorrent.dht_mutable_item_alert, lambda alert: alert.seq > 0).message()
+        return self._ask(
+            lambda session: session.dht_get_mutable_item(bytes.fromhex(key), salt),
+            libtorrent.dht_mutable_item_alert,
+            lambda alert: alert.seq > 0,
+        ).message()
 
     def _ask(self, start: Callable, kind: type, fits: Callable = lambda _: True):
         session, until = self.sessions[2], time.monotonic() + OPERATION_SECONDS
@@ -94,7 +111,7 @@ class Swarm:
             for alert in session.pop_alerts():
                 if isinstance(alert, kind) and fits(alert):
                     return alert
-        raise Failed(f"libtorrent has no {kind.__name__} after {OPERATION_SECONDS} s")
+        raise AssertionError(f"libtorrent has no {kind.__name__} after {OPERATION_SECONDS} s")
 
 
 def _session(address: str, address_v6: str) -> libtorrent.session:

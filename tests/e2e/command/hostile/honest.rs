@@ -16,7 +16,8 @@ use super::attackers::{answer_honestly, find_node, member, ping};
 
 /// A 99th percentile up to this always passes: half of the 2 s after which a contact counts as down. The test shares the
 /// machine with others, so a multiple of the latency at rest would measure the scheduler. The daemon is not optimised
-/// here, and needs up to 400 ms for a full queue of handshakes; `tests/root/hostile` holds the released one to 250 ms.
+/// here, and needs up to 400 ms for a full queue of handshakes; `tests/netns/test_attacks.py` allows an
+/// optimised build 250 ms.
 pub(crate) const FLOOR: Duration = Duration::from_secs(1);
 
 /// Between two requests. The rate does not depend on answers, so that a slow one does not hide the latency of others.

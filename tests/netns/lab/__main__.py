@@ -1,42 +1,38 @@
-#!/usr/bin/env python3
 """A laboratory for nodes behind NATs.
 
-    natlab up HOME=KIND[+KIND][,delay=MS][,loss=PERCENT][,clients=N][,v6=KIND]...
-                                  build a lab with these homes, and keep it until Ctrl-C or the end of standard input
-    natlab exec PLACE COMMAND...  run a command in it: pub, HOME-c1 (a client), HOME-r1 (a router)
-    natlab show HOME-r1           the router's rules, mappings and connections
-    natlab down                   remove the remains of a lab
-    natlab kinds                  the kinds of routers
+    up HOME=KIND[+KIND][,delay=MS][,loss=PERCENT][,clients=N][,v6=KIND]...
+                           build a lab with these homes, and keep it until Ctrl-C or the end of standard input
+    exec PLACE COMMAND...  run a command in it: pub, HOME-c1 (a client), HOME-r1 (a router)
+    show HOME-r1           the router's rules, mappings and connections
+    down                   remove the remains of a lab
+    kinds                  the kinds of routers
 
 KIND is the kind of the router; two kinds with a plus are two routers in a row, that of the home first. DELAY is the
 one-way delay of the home's link to the internet; v6 is `firewall` or `open`, and disabled by default. All commands but
-`kinds` take --lab NAME to select another lab. An example, in two terminals:
+`kinds` take --lab NAME to select another lab. An example, in two terminals in tests/netns:
 
-    tests/e2e/natlab/natlab up ada=cone,delay=20 ben=sym,delay=20,loss=5
-    tests/e2e/natlab/natlab exec ada-c1 kad-node connect ...
+    python3 -m lab up ada=cone,delay=20 ben=sym,delay=20,loss=5
+    python3 -m lab exec ada-c1 kad-node connect ...
 """
 
 import argparse
 import os
 import sys
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-
-from natlab import router
-from natlab.lab import Lab
-from natlab.namespace import NAMESPACES, LabError
-from natlab.tests import need
+from . import router
+from .namespace import NAMESPACES, LabError
+from .requirements import check_machine
+from .topology import Lab
 
 # Public addresses of a lab for interactive use.
 PUBLIC = 120
 
 
 def up(name: str, homes: list[str]) -> None:
-    need()
+    check_machine()
     with Lab(name, v6=any(",v6=" in text for text in homes)) as lab:
         addresses = lab.public(PUBLIC)
-        print(f"public addresses {addresses[0]} to {addresses[-1]}: natlab exec pub ...")
+        print(f"public addresses {addresses[0]} to {addresses[-1]}: python3 -m lab exec pub ...")
         if lab.v6:
             beside = lab.public_v6(addresses)
             print(f"and with IPv6 {beside[0]} to {beside[-1]}")
@@ -46,7 +42,7 @@ def up(name: str, homes: list[str]) -> None:
             options = dict(part.partition("=")[::2] for part in rest)
             unknown = set(options) - {"delay", "loss", "clients", "v6"}
             if not found or unknown:
-                raise LabError(f"{text} is not a home; write HOME=KIND, then optionally ,delay=MS ,loss=PERCENT ,clients=N ,v6=KIND")
+                raise LabError(f"{text} is not a home; write HOME=KIND[,delay=MS][,loss=PERCENT][,clients=N][,v6=KIND]")
             try:
                 delay, loss = float(options.get("delay", 0)), float(options.get("loss", 0))
                 clients = int(options.get("clients", 1))
@@ -66,14 +62,16 @@ def up(name: str, homes: list[str]) -> None:
 def place(lab: str, name: str) -> str:
     namespace = f"nl-{lab}-{name}"
     if not (NAMESPACES / namespace).exists():
-        raise LabError(f"there is no {name} in the lab {lab}; `natlab up` builds one, and lists its namespaces")
+        raise LabError(f"there is no {name} in the lab {lab}; `up` builds one, and lists its namespaces")
     return namespace
 
 
 def main() -> None:
     lab = argparse.ArgumentParser(add_help=False)
     lab.add_argument("--lab", default="lab", metavar="NAME")
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        "python3 -m lab", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     commands.add_parser("up", parents=[lab]).add_argument("homes", nargs="+", metavar="HOME=KIND")
     execute = commands.add_parser("exec", parents=[lab])
@@ -103,5 +101,5 @@ if __name__ == "__main__":
     try:
         main()
     except LabError as error:
-        print(f"natlab: {error}", file=sys.stderr)
+        print(f"error: {error}", file=sys.stderr)
         sys.exit(2)

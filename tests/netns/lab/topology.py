@@ -21,7 +21,10 @@ MAX_HOMES = 250
 # Routers in series: the home's and the ISP's.
 MAX_ROUTERS = 2
 
-CABLE_SECONDS = 10
+CABLE_SECONDS = 60
+
+# A link without delay, loss or rate limit.
+IDEAL = Line(0, 0)
 
 # The rules of a router with an interrupted line.
 CUT = """
@@ -112,7 +115,7 @@ class Lab:
             home.add_client()
         return home
 
-    def link(self, a: Namespace, dev_a: str, b: Namespace, dev_b: str, line: Line = Line(0, 0)) -> None:
+    def link(self, a: Namespace, dev_a: str, b: Namespace, dev_b: str, line: Line = IDEAL) -> None:
         """Connects two namespaces with a veth pair, or with cable.py if the line has delay or loss."""
         if line.round_trip == line.jitter == line.loss == 0:
             a.ip(f"link add {dev_a} type veth peer name {dev_b} netns {b.name}")
@@ -172,7 +175,9 @@ class Home:
         router.namespace.with_v6()
         self.lab.internet.ip(f"addr add {net}::1/64 dev w{self.number} nodad", f"route add {net}:1::/64 via {net}::2")
         router.namespace.ip(
-            f"addr add {net}::2/64 dev wan nodad", f"addr add {net}:1::1/64 dev lan nodad", f"route add ::/0 via {net}::1"
+            f"addr add {net}::2/64 dev wan nodad",
+            f"addr add {net}:1::1/64 dev lan nodad",
+            f"route add ::/0 via {net}::1",
         )
         router.begin_v6(kind)
 
@@ -270,4 +275,4 @@ def _inside(kind: str, number: int, is_last: bool) -> str:
 
 def _check_name(name: str) -> None:
     if not (name.isalnum() and name.islower() and len(name) <= MAX_NAME):
-        raise LabError(f"{name!r} is not a valid name: use at most {MAX_NAME} lower case letters and digits, not digits alone")
+        raise LabError(f"{name!r} is not a valid name: use up to {MAX_NAME} lower case letters, with or without digits")

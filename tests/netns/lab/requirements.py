@@ -1,0 +1,33 @@
+"""What the laboratory needs of this machine. A missing requirement is an error, never a skipped test."""
+
+import os
+import shutil
+from pathlib import Path
+
+from .namespace import LabError
+
+EXAMPLES = "run `cargo build --workspace --examples`, and add target/debug/examples to PATH"
+
+REMEDIES = {
+    "kad-node": "run `cargo build --release`, and add target/release to PATH",
+    **dict.fromkeys(("public_network", "response_times", "lookups_during_put", "mainline"), EXAMPLES),
+    **dict.fromkeys(("ip", "tc", "nft"), "run `.ci/setup`"),
+    **dict.fromkeys(("miniupnpd", "aria2c", "node"), "run `.ci/setup long`"),
+}
+
+
+def program(name: str) -> str:
+    """The path of a program on PATH."""
+    remedy, found = REMEDIES[name], shutil.which(name)
+    if found is None:
+        raise LabError(f"{name} is not on PATH; {remedy}")
+    return found
+
+
+def check_machine() -> None:
+    if os.geteuid() != 0:
+        raise LabError("network namespaces need root; run this as root")
+    for name in ("ip", "tc", "nft"):
+        program(name)
+    if not Path("/dev/net/tun").exists():
+        raise LabError("/dev/net/tun is missing; links with delay are made of TAP devices")
