@@ -23,7 +23,11 @@ pub enum Existing {
 /// # Errors
 /// If the file system fails or is full. The target then has its old content, or all of the new one.
 pub fn commit(temporary: &Path, target: &Path, existing: Existing) -> io::Result<()> {
-    let file = File::open(temporary)?;
+    // Windows flushes only files that are open for writing.
+    let file = OpenOptions::new()
+        .read(true)
+        .write(cfg!(windows))
+        .open(temporary)?;
     // Before the permissions change: an interrupted download has to stay writable.
     file.sync_all()?;
     if let (Existing::ReplaceContent, Ok(replaced)) = (existing, fs::metadata(target)) {
@@ -40,7 +44,7 @@ pub fn commit(temporary: &Path, target: &Path, existing: Existing) -> io::Result
     }
     match File::open(directory_of(target)) {
         Ok(directory) => directory.sync_all(),
-        // A directory may allow writing without reading.
+        // A directory may allow writing without reading. Windows refuses to open any directory in this way.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         Err(error) => Err(error),
     }

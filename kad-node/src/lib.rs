@@ -73,6 +73,7 @@ mod builder;
 mod clock;
 mod connectivity;
 pub mod crawl;
+mod disk;
 mod engine;
 mod error;
 pub mod files;
@@ -89,6 +90,7 @@ pub use self::builder::{Builder, DEFAULT_NETWORK, Mdns};
 pub use self::connectivity::mode::{Mode, ModePolicy};
 pub use self::crawl::full_table::{FullTable, TableMode};
 pub use self::crawl::{CrawlOptions, CrawlReport};
+pub use self::disk::DiskSpace;
 pub use self::engine::membership::JoinState;
 pub use self::error::{JoinError, NodeError, SpawnError};
 pub use self::node::{

@@ -2,11 +2,11 @@
 
 use std::fs::Metadata;
 use std::io;
-use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
+use kad_node::DiskSpace;
 use kad_node::atomic_file::{self, Existing};
 use tempfile::NamedTempFile;
 use tokio::fs::File;
@@ -164,12 +164,11 @@ impl Sink {
         self.temporary.as_ref().and(self.path.as_deref())
     }
 
-    /// Free space on the disk, if the sink is standard output and that is redirected to a file.
+    /// Free space on the disk, if the sink is standard output and that is redirected to a file. Linux only.
     pub(crate) fn free_space(&self) -> Option<u64> {
-        let file = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned().ok()?);
-        let disk = nix::sys::statvfs::fstatvfs(&file).ok()?;
-        let is_on_disk = self.path.is_none() && file.metadata().ok()?.is_file() && disk.blocks() > 0;
-        is_on_disk.then(|| disk.blocks_available().saturating_mul(disk.fragment_size()))
+        let stdout = Path::new("/proc/self/fd/1");
+        let disk = DiskSpace::of(stdout)?;
+        (self.path.is_none() && stdout.is_file()).then_some(disk.free)
     }
 
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {

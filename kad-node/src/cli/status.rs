@@ -1,12 +1,12 @@
 //! `status` and `peers`: the health of a running node, and the contacts in its routing table.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use indicatif::DecimalBytes;
 use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
-use kad_node::{JoinError, JoinState, Mode, ModePolicy, Node, NodeError, PeerRecord};
+use kad_node::{DiskSpace, JoinError, JoinState, Mode, ModePolicy, Node, NodeError, PeerRecord};
 use serde_json::json;
 
 use super::format::{addresses, contact_list};
@@ -40,7 +40,7 @@ impl RunningNode {
         let stats = node.stats().await?;
         let (core, transport, storage) = (&stats.core, &stats.transport, &stats.storage);
         let reachability = node.reachability().unwrap_or_default();
-        let disk = self.data.as_deref().and_then(Disk::of);
+        let disk = self.data.as_deref().and_then(DiskSpace::of);
         let problems = problems(node, core.contacts, disk);
         let is_healthy = problems.is_empty();
         let health = if is_healthy { "healthy" } else { "unhealthy" };
@@ -128,36 +128,18 @@ impl RunningNode {
     }
 }
 
-/// Size and free space of a disk in bytes.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Disk {
-    pub(crate) size: u64,
-    pub(crate) free: u64,
-}
-
-impl Disk {
-    pub(crate) fn of(data: &Path) -> Option<Self> {
-        let disk = nix::sys::statvfs::statvfs(data).ok()?;
-        let block = disk.fragment_size();
-        Some(Self {
-            size: disk.blocks().saturating_mul(block),
-            free: disk.blocks_available().saturating_mul(block),
-        })
-    }
-
-    fn is_nearly_full(self) -> bool {
-        self.free < MIN_FREE_BYTES.min(self.size / 20)
-    }
+fn is_nearly_full(disk: &DiskSpace) -> bool {
+    disk.free < MIN_FREE_BYTES.min(disk.size / 20)
 }
 
 /// The reasons why a node is unhealthy, each with a hint.
-pub(crate) fn problems(node: &Node, contacts: usize, disk: Option<Disk>) -> Vec<String> {
+pub(crate) fn problems(node: &Node, contacts: usize, disk: Option<DiskSpace>) -> Vec<String> {
     let mut problems = Vec::new();
     if let Some(error) = node.store_error() {
         problems.push(format!(
             "the store refuses records: {error}; make space on its disk, or replace the disk"
         ));
-    } else if let Some(disk) = disk.filter(|disk| disk.is_nearly_full()) {
+    } else if let Some(disk) = disk.filter(is_nearly_full) {
         let free = DecimalBytes(disk.free);
         problems.push(format!(
             "the disk is nearly full, {free} are free; make space, or lower limits.bytes in the config file"

@@ -15,6 +15,7 @@ use super::encryption::Cipher;
 use super::tree::{Position, Shape};
 use super::{GetFileError, Reference, Secret};
 use crate::atomic_file::{self, Existing, directory_of};
+use crate::disk::DiskSpace;
 use crate::private;
 
 /// The longest target name, in bytes, that the name of its partial file repeats. File systems allow names of 255 bytes.
@@ -74,11 +75,8 @@ impl PartialFile {
     /// The size that the file can grow to: its length plus the free space of its disk. `None` if that is unknown.
     pub(super) async fn max_size(&self) -> Option<u64> {
         let length = self.file.metadata().await.ok()?.len();
-        let disk = nix::sys::statvfs::statvfs(directory_of(&self.target)).ok()?;
-        // Some file systems without a disk have no blocks at all.
-        let free =
-            (disk.blocks() > 0).then(|| disk.blocks_available().saturating_mul(disk.fragment_size()))?;
-        Some(length.saturating_add(free))
+        let disk = DiskSpace::of(directory_of(&self.target))?;
+        Some(length.saturating_add(disk.free))
     }
 
     /// The content that an earlier attempt has written, or `None` if there is none.
@@ -186,7 +184,7 @@ fn lock(path: &Path, is_private: bool) -> io::Result<fs::File> {
     options.read(true).write(true).create(true).truncate(false);
     // A symbolic link with this name could lead anywhere.
     #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::custom_flags(&mut options, nix::fcntl::OFlag::O_NOFOLLOW.bits());
+    std::os::unix::fs::OpenOptionsExt::custom_flags(&mut options, libc::O_NOFOLLOW);
     loop {
         let file = match is_private {
             true => private::open(&mut options, path)?,

@@ -10,7 +10,7 @@ use hyper::header::CONTENT_TYPE;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use kad_node::NodeError;
+use kad_node::{DiskSpace, NodeError};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
 use tokio::net::TcpListener;
@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::cli::output::Failure;
-use crate::cli::status::{Disk, RunningNode, problems};
+use crate::cli::status::{RunningNode, problems};
 
 /// Requests that are answered at a time; further connections wait.
 const MAX_REQUESTS: usize = 8;
@@ -85,7 +85,7 @@ async fn text(running: &RunningNode) -> Result<String, NodeError> {
     let node = &running.node;
     let stats = node.stats().await?;
     let (core, transport, storage) = (&stats.core, &stats.transport, &stats.storage);
-    let disk = running.data.as_deref().and_then(Disk::of);
+    let disk = running.data.as_deref().and_then(DiskSpace::of);
     let is_healthy = problems(node, core.contacts, disk).is_empty();
     let flag = |is_set: bool| Some(f64::from(is_set));
     let number = |number: u64| Some(number as f64);
