@@ -17,6 +17,8 @@
 //! To read the source, begin with `kademlia.rs`. `lookup.rs` explains how a lookup ends, `kademlia/admission.rs` where a
 //! STORE is refused, and `replication.rs` how records stay alive.
 //!
+//! Paths such as `docs/protocol.md` name documents in the source repository of Nautilus KAD, the project of this crate.
+//!
 //! # Terms
 //!
 //! | term | meaning |

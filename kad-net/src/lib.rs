@@ -14,7 +14,9 @@
 //!
 //! `kad-core` chooses which peers to ask, how long to wait and what to store. This crate retries only a request on a
 //! dead pooled connection, and has no request timeout. Without default features it has all modules except QUIC.
-//! `docs/protocol.md` describes the wire format.
+//!
+//! `docs/protocol.md` describes the wire format. Such paths name files in the source repository of Nautilus KAD, the
+//! project of this crate.
 #![forbid(unsafe_code)]
 
 pub mod conformance;

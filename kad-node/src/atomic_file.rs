@@ -85,7 +85,7 @@ pub(crate) fn directory_of(file: &Path) -> &Path {
     parent.unwrap_or_else(|| Path::new("."))
 }
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 

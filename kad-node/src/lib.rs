@@ -8,6 +8,8 @@
 //! the default features the library has about half of the dependencies: `cli` builds the command, `mdns` finds nodes in
 //! the local network, and `port-mapping` asks the router for a port.
 //!
+//! Paths such as `docs/security.md` name documents in the source repository of Nautilus KAD, the project of this crate.
+//!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use std::net::SocketAddr;
@@ -119,11 +121,13 @@ pub use kad_net::wire::Scope;
 pub use kad_net::{Answer, Transport, TransportStats, WireAddress};
 pub use kad_store::{Backend, Limits, StoreError};
 
-/// The code of the README and of the guide for embedding, compiled and run.
+/// The code of the READMEs and of the guide for embedding, compiled and run.
 #[cfg(doctest)]
 mod documents {
     #[doc = include_str!("../../README.md")]
     struct Readme;
+    #[doc = include_str!("../README.md")]
+    struct CrateReadme;
     #[doc = include_str!("../../docs/embedding.md")]
     struct Embedding;
 }

@@ -42,7 +42,8 @@ impl<A: WireAddress> Files<'_, A> {
     /// Until then it is `NAME.KEY.part` in the same directory, with the first 16 digits of its key. If an attempt fails
     /// or is interrupted, that file remains and the next attempt with the same key and path resumes it: it verifies
     /// chunks that are there instead of fetching them again. A file that replaces another also removes the partial
-    /// files that interrupted attempts left for the same path under other keys.
+    /// files that interrupted attempts left for the same path under other keys. On Windows the next attempt fetches all
+    /// chunks again, because the lock on the partial file also excludes readers.
     ///
     /// # Errors
     /// As for [`get`](Self::get), and [`GetFileError::Target`], if possible before anything is fetched. After

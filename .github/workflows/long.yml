@@ -1,0 +1,43 @@
+name: Long tests
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  # Each suite has a machine of its own, because some suites assert latencies.
+  suite:
+    strategy:
+      fail-fast: false
+      matrix:
+        suite:
+          - slow
+          - churn
+          - simulations
+          - nat
+          - roaming
+          - slow-links
+          - attacks
+          - mainline
+          - connections
+          - fuzz
+          - portability
+          - packaging
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm # Debian 12
+      # The tests create network namespaces with firewalls and IPv6 addresses, and leave killed processes to init.
+      options: --privileged --init --sysctl net.ipv6.conf.all.disable_ipv6=0
+    steps:
+      - uses: actions/checkout@v5
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - if: matrix.suite == 'portability' || matrix.suite == 'packaging'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: .ci/long ${{ matrix.suite }}
