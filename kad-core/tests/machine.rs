@@ -2,6 +2,7 @@
 
 mod driver;
 
+use std::mem::discriminant;
 use std::sync::Arc;
 
 use kad_core::contract::Checked;
@@ -10,7 +11,7 @@ use kad_core::{
     Output, Read, Rejection, ReplyId, Request, Response, StoreReply, UnixTime,
 };
 
-use self::driver::{Driven, RECORDS, run};
+use self::driver::{Driven, Kinds, RECORDS, run, run_and_record};
 
 const CASES: u64 = 10_000;
 
@@ -31,6 +32,22 @@ fn no_sequence_of_inputs_breaks_the_contract() {
     assert!(
         most > Some(20),
         "these runs have too few outputs to prove anything"
+    );
+}
+
+#[test]
+fn every_kind_of_message_is_generated() {
+    let mut kinds = Kinds::default();
+    for seed in 0..1_000 {
+        run_and_record(&bytes(seed), &mut kinds);
+    }
+    assert_eq!((kinds.requests.len(), kinds.responses.len()), (7, 7));
+    // The machine sends an OFFER only after a complete lookup, so this shows that the runs get that far.
+    let offer = Request::Offer { entries: Vec::new() };
+    assert!(
+        kinds.answered.contains(&discriminant(&offer)),
+        "{:?}",
+        kinds.answered
     );
 }
 

@@ -2,14 +2,16 @@
 //! kinds of answers, jumps of both clocks. [`Checked`] checks the outputs; this file only makes the inputs. The fuzzer
 //! includes this file.
 
+use std::collections::{BTreeMap, HashSet};
+use std::mem::{Discriminant, discriminant};
 use std::sync::{Arc, LazyLock};
 
 use kad_core::contract::Checked;
 use kad_core::{
     Announcement, Command, Config, Contact, Difference, DueRecord, Duration, Failure, FindValue, Fingerprint,
-    Found, Input, Instant, Key, Keypair, Kind, MutableVersion, NetworkId, NodeId, Now, Outbox, Output,
-    Parameters, Prefix, QueryId, Read, Record, RecordError, Rejection, ReplicaClass, ReplyId, Request,
-    RequestId, Response, Rules, Segment, StoreEntry, StoreId, StoreReply, UnixTime, Verdict, Want,
+    Found, Input, Instant, Key, Keypair, Kind, MutableVersion, NetworkId, NodeId, Now, Offered, Outbox,
+    Output, Parameters, Prefix, QueryId, Read, Record, RecordError, Rejection, ReplicaClass, ReplyId,
+    Request, RequestId, Response, Rules, Segment, StoreEntry, StoreId, StoreReply, UnixTime, Verdict, Want,
 };
 
 const STEPS: usize = 120;
@@ -42,8 +44,25 @@ pub(crate) static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
         payload: Some(b"here"),
     };
     records.push(Record::provider(&owner, &announcement, &rules, now).unwrap());
+    // Large enough to be sent with OFFER instead of STORE.
+    records.push(Record::immutable(&[7; 4096], expiry, &rules, now).unwrap());
     records
 });
+
+/// Generates one variant of an enum. The patterns form an exhaustive `match`, so a new variant does not compile until
+/// it has a generator here.
+macro_rules! any_variant {
+    ($choices:expr, { $($pattern:pat => $generator:expr,)+ }) => {{
+        let patterns = [$(stringify!($pattern)),+];
+        let chosen = patterns[$choices.below(patterns.len())];
+        let value = $(if chosen == stringify!($pattern) { $generator } else)+ { unreachable!() };
+        let generated = match &value {
+            $($pattern => stringify!($pattern),)+
+        };
+        assert_eq!(generated, chosen);
+        value
+    }};
+}
 
 /// Choices read from bytes; zeros when there are no more.
 struct Choices<'a>(&'a [u8]);
@@ -109,11 +128,21 @@ impl Choices<'_> {
         (0..many).map(|_| entry(self)).collect()
     }
 
+    fn offered(&mut self) -> Vec<Offered> {
+        let many = [0, 1, 1, 2, 64, 65][self.below(6)];
+        let offered = |choices: &mut Self| Offered {
+            key: choices.key(),
+            expiry: UnixTime::from_secs([0, 1_086_400, u64::MAX][choices.below(3)]),
+            holders: (0..choices.below(6)).map(|_| choices.id()).collect(),
+        };
+        (0..many).map(|_| offered(self)).collect()
+    }
+
     fn command(&mut self) -> Command<u32> {
-        match self.below(10) {
-            0 => Command::FindNode { target: self.key() },
-            8 => Command::Locate { id: self.id() },
-            1 | 2 => Command::FindValue {
+        any_variant!(self, {
+            Command::FindNode { .. } => Command::FindNode { target: self.key() },
+            Command::Locate { .. } => Command::Locate { id: self.id() },
+            Command::FindValue { .. } => Command::FindValue {
                 key: self.key(),
                 kind: self.kind(),
                 read: [
@@ -124,49 +153,42 @@ impl Choices<'_> {
                     Read::Quorum(0),
                 ][self.below(5)],
             },
-            3 => Command::Store {
+            Command::Store { .. } => Command::Store {
                 record: self.record(),
                 expected: [None, Some(0)][self.below(2)],
                 pin: self.below(2) == 0,
                 quorum: [1, 15, usize::MAX][self.below(3)],
             },
-            4 => Command::Bootstrap {
-                contacts: self.contacts(),
+            Command::StoreMany { .. } => Command::StoreMany {
+                records: (0..[0, 1, 3, 300][self.below(4)]).map(|_| self.record()).collect(),
+                pin: self.below(2) == 0,
             },
-            5 => Command::QueryPeer {
+            Command::Bootstrap { .. } => Command::Bootstrap { contacts: self.contacts() },
+            Command::Ping { .. } => Command::Ping { contact: self.contact() },
+            Command::QueryPeer { .. } => Command::QueryPeer {
                 contact: self.contact(),
                 target: self.key(),
             },
-            6 => Command::HandOff,
-            7 => Command::StoreMany {
-                records: (0..[0, 1, 3, 300][self.below(4)])
-                    .map(|_| self.record())
-                    .collect(),
-                pin: self.below(2) == 0,
-            },
-            _ => Command::Ping {
-                contact: self.contact(),
-            },
-        }
+            Command::HandOff => Command::HandOff,
+        })
     }
 
     fn request(&mut self) -> Request {
-        match self.below(6) {
-            0 => Request::Ping,
-            1 => Request::FindNode {
+        any_variant!(self, {
+            Request::Ping => Request::Ping,
+            Request::FindNode { .. } => Request::FindNode {
                 target: self.key(),
                 peer_record: self.below(2) == 0,
             },
-            2 => Request::FindValue(self.ask()),
-            3 => Request::Compare { parts: self.parts() },
-            4 => Request::Fetch {
+            Request::FindValue(_) => Request::FindValue(self.ask()),
+            Request::Store { .. } => Request::Store { entries: self.entries() },
+            Request::Offer { .. } => Request::Offer { entries: self.offered() },
+            Request::Compare { .. } => Request::Compare { parts: self.parts() },
+            Request::Fetch { .. } => Request::Fetch {
                 segment: self.segment(),
                 marks: (0..[0, 1, 64, 65][self.below(4)]).collect(),
             },
-            _ => Request::Store {
-                entries: self.entries(),
-            },
-        }
+        })
     }
 
     fn segment(&mut self) -> Segment {
@@ -198,15 +220,17 @@ impl Choices<'_> {
             .collect()
     }
 
+    fn difference(&mut self) -> Difference {
+        any_variant!(self, {
+            Difference::Same => Difference::Same,
+            Difference::Parts(_) => Difference::Parts(Box::new([(); 16].map(|()| self.fingerprint()))),
+            Difference::Listed(_) => Difference::Listed((0..self.below(100) as u128).collect()),
+        })
+    }
+
     fn differences(&mut self) -> Vec<Difference> {
         let many = [0, 1, 2, 17, 64][self.below(5)];
-        (0..many)
-            .map(|_| match self.below(3) {
-                0 => Difference::Same,
-                1 => Difference::Parts(Box::new([(); 16].map(|()| self.fingerprint()))),
-                _ => Difference::Listed((0..self.below(100) as u128).collect()),
-            })
-            .collect()
+        (0..many).map(|_| self.difference()).collect()
     }
 
     fn records(&mut self) -> Vec<Record> {
@@ -225,86 +249,129 @@ impl Choices<'_> {
         (0..many).map(|_| found(self)).collect()
     }
 
-    fn verdicts(&mut self) -> Vec<Verdict> {
+    fn verdict(&mut self) -> Verdict {
         let all = [
             Verdict::Stored,
             Verdict::Unchanged,
             Verdict::Stale { current: 9 },
+            Verdict::Conflict { current: 9 },
             Verdict::Full,
+            Verdict::Wanted,
             Verdict::Failed,
             Verdict::Refused(RecordError::Expired),
             Verdict::NotNear,
             Verdict::RateLimited,
             Verdict::StoresNothing,
         ];
-        let many = [1, 1, 1, 0, 2, 100][self.below(6)];
-        (0..many).map(|_| all[self.below(all.len())]).collect()
+        all[self.below(all.len())]
     }
 
+    fn verdicts(&mut self) -> Vec<Verdict> {
+        let many = [1, 1, 1, 0, 2, 100][self.below(6)];
+        (0..many).map(|_| self.verdict()).collect()
+    }
+
+    fn rejection(&mut self) -> Rejection {
+        let all = [
+            Rejection::Busy,
+            Rejection::ClientMode,
+            Rejection::Malformed,
+            Rejection::StoresNothing,
+            Rejection::Unsupported,
+        ];
+        all[self.below(all.len())]
+    }
+
+    fn pong(&mut self) -> Response<u32> {
+        Response::Pong {
+            unix: UnixTime::from_secs([5, 1_000_000, u64::MAX][self.below(3)]),
+            observed: 3,
+        }
+    }
+
+    fn nodes(&mut self) -> Response<u32> {
+        Response::Nodes {
+            closer: self.contacts(),
+            peer_record: self.records().pop(),
+        }
+    }
+
+    fn values(&mut self) -> Response<u32> {
+        Response::Values {
+            found: self.found(),
+            next: [None, Some(self.id())][self.below(2)],
+            closer: self.contacts(),
+        }
+    }
+
+    fn stored(&mut self, entries: usize) -> Response<u32> {
+        Response::Stored {
+            verdicts: (0..entries).map(|_| self.verdict()).collect(),
+            closer: self.contacts(),
+        }
+    }
+
+    /// A response of any kind, whatever the request was.
     fn response(&mut self) -> Response<u32> {
-        match self.below(9) {
-            0 => Response::Pong {
-                unix: UnixTime::from_secs(5),
-                observed: 3,
-            },
-            1 | 2 => Response::Nodes {
-                closer: self.contacts(),
-                peer_record: self.records().pop(),
-            },
-            3 => Response::Values {
-                found: self.found(),
-                next: [None, Some(self.id())][self.below(2)],
-                closer: self.contacts(),
-            },
-            4 => Response::Stored {
+        any_variant!(self, {
+            Response::Pong { .. } => self.pong(),
+            Response::Nodes { .. } => self.nodes(),
+            Response::Values { .. } => self.values(),
+            Response::Stored { .. } => Response::Stored {
                 verdicts: self.verdicts(),
                 closer: self.contacts(),
             },
-            5 | 6 => Response::Compared {
-                differences: self.differences(),
+            Response::Compared { .. } => Response::Compared { differences: self.differences() },
+            Response::Fetched { .. } => Response::Fetched { records: self.records() },
+            Response::Rejected(_) => Response::Rejected(self.rejection()),
+        })
+    }
+
+    /// A response of the kind and length that the request expects, so that queries reach their later stages.
+    fn response_to(&mut self, request: &Request) -> Response<u32> {
+        match request {
+            Request::Ping => self.pong(),
+            Request::FindNode { .. } => self.nodes(),
+            Request::FindValue(_) => self.values(),
+            Request::Store { entries } => self.stored(entries.len()),
+            Request::Offer { entries } => self.stored(entries.len()),
+            Request::Compare { parts } => Response::Compared {
+                differences: parts.iter().map(|_| self.difference()).collect(),
             },
-            7 => Response::Fetched {
+            Request::Fetch { .. } => Response::Fetched {
                 records: self.records(),
             },
-            _ => Response::Rejected(
-                [
-                    Rejection::Busy,
-                    Rejection::ClientMode,
-                    Rejection::Malformed,
-                    Rejection::Unsupported,
-                ][self.below(4)],
-            ),
+        }
+    }
+
+    fn due_record(&mut self) -> DueRecord {
+        DueRecord {
+            record: self.record(),
+            due: UnixTime::from_secs(self.below(9) as u64),
+            own: self.below(2) == 0,
         }
     }
 
     fn store_reply(&mut self) -> StoreReply {
-        match self.below(9) {
-            0 => StoreReply::Found {
+        any_variant!(self, {
+            StoreReply::Found { .. } => StoreReply::Found {
                 found: self.found(),
                 next: [None, Some(self.id())][self.below(2)],
             },
-            1 => StoreReply::Put(self.verdicts()),
-            2 => {
-                let many = self.below(6);
-                let due = |choices: &mut Self| DueRecord {
-                    record: choices.record(),
-                    due: UnixTime::from_secs(choices.below(9) as u64),
-                    own: choices.below(2) == 0,
-                };
-                StoreReply::Due((0..many).map(|_| due(self)).collect())
-            }
-            3 => StoreReply::Expired {
-                more: self.below(2) == 0,
+            StoreReply::Put(_) => StoreReply::Put(self.verdicts()),
+            StoreReply::Due(_) => StoreReply::Due((0..self.below(6)).map(|_| self.due_record()).collect()),
+            StoreReply::Expired { .. } => StoreReply::Expired { more: self.below(2) == 0 },
+            StoreReply::Summaries(_) => {
+                StoreReply::Summaries((0..self.below(70)).map(|_| self.fingerprint()).collect())
             },
-            4 => StoreReply::Summaries((0..self.below(70)).map(|_| self.fingerprint()).collect()),
-            5 => StoreReply::Compared(self.differences()),
-            6 => StoreReply::Missing((0..self.below(100) as u128).collect()),
-            7 => StoreReply::Fetched {
+            StoreReply::Compared(_) => StoreReply::Compared(self.differences()),
+            StoreReply::Missing(_) => StoreReply::Missing((0..self.below(100) as u128).collect()),
+            StoreReply::Fetched { .. } => StoreReply::Fetched {
                 records: self.records(),
                 more: self.below(2) == 0,
             },
-            _ => StoreReply::Failed,
-        }
+            StoreReply::Failed => StoreReply::Failed,
+        })
     }
 
     fn failure(&mut self) -> Failure {
@@ -366,12 +433,15 @@ impl Driven {
         self.ids
     }
 
-    fn step(&mut self, choices: &mut Choices<'_>) {
+    /// Makes one input. `sent` has the requests that the machine has sent so far.
+    fn step(
+        &mut self,
+        choices: &mut Choices<'_>,
+        sent: &BTreeMap<RequestId, Request>,
+        kinds: &mut Kinds,
+    ) -> Vec<Output<u32>> {
         let input = match choices.below(13) {
-            0 | 1 => {
-                self.query(choices.command());
-                return;
-            }
+            0 | 1 => return self.query(choices.command()),
             2 => {
                 let running: Vec<_> = self.machine.running_queries().iter().copied().collect();
                 let query = running.get(choices.below(running.len() + 1)).copied();
@@ -414,7 +484,10 @@ impl Driven {
                     },
                     _ => Input::Response {
                         id,
-                        response: choices.response(),
+                        response: match sent.get(&id).filter(|_| choices.below(3) > 0) {
+                            Some(request) => choices.response_to(request),
+                            None => choices.response(),
+                        },
                         rtt: rtt[choices.below(4)],
                     },
                 }
@@ -434,7 +507,7 @@ impl Driven {
             10 => {
                 let far = [0, 2_000_000_000, u64::MAX][choices.below(3)];
                 self.now.unix = UnixTime::from_secs(far);
-                return;
+                return Vec::new();
             }
             11 => Input::SetMode {
                 client_mode: choices.below(2) == 0,
@@ -445,7 +518,15 @@ impl Driven {
                 Input::Timeout
             }
         };
-        self.feed(input);
+        match &input {
+            Input::Request { request, .. } => kinds.requests.extend([discriminant(request)]),
+            Input::Response { id, response, .. } => {
+                kinds.responses.insert(discriminant(response));
+                kinds.answered.extend(sent.get(id).map(discriminant));
+            }
+            _ => {}
+        }
+        self.feed(input)
     }
 
     /// No peer answers any more: everything must time out.
@@ -476,8 +557,22 @@ impl Driven {
     }
 }
 
+/// The kinds of messages that machines have received.
+#[derive(Default)]
+pub(crate) struct Kinds {
+    pub(crate) requests: HashSet<Discriminant<Request>>,
+    pub(crate) responses: HashSet<Discriminant<Response<u32>>>,
+    /// Requests that a machine has sent, and that were answered.
+    pub(crate) answered: HashSet<Discriminant<Request>>,
+}
+
 /// Runs a machine. Returns its trace, and the most outputs that one input had.
 pub(crate) fn run(bytes: &[u8]) -> (u64, usize) {
+    run_and_record(bytes, &mut Kinds::default())
+}
+
+/// Like [`run`], and adds the messages that the machine has received to `kinds`.
+pub(crate) fn run_and_record(bytes: &[u8], kinds: &mut Kinds) -> (u64, usize) {
     let mut choices = Choices(bytes);
     let now = Now {
         monotonic: Instant::from_micros(1_000_000),
@@ -489,8 +584,13 @@ pub(crate) fn run(bytes: &[u8]) -> (u64, usize) {
         now,
         ids: 0,
     };
+    let mut sent = BTreeMap::new();
     for _ in 0..STEPS {
-        driven.step(&mut choices);
+        for output in driven.step(&mut choices, &sent, kinds) {
+            if let Output::Request { id, request, .. } = output {
+                sent.insert(id, request);
+            }
+        }
     }
     driven.rest();
     (driven.machine.trace(), driven.machine.max_outputs())
