@@ -9,7 +9,7 @@ use crate::private;
 /// A directory, locked for one node until this value is dropped.
 pub(crate) struct DataDirectory {
     path: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 impl DataDirectory {
@@ -31,7 +31,7 @@ impl DataDirectory {
         match lock.try_lock() {
             Ok(()) => Ok(Self {
                 path: path.to_owned(),
-                _lock: lock,
+                lock,
             }),
             Err(TryLockError::WouldBlock) => Err(SpawnError::InUse {
                 path: path.to_owned(),
@@ -42,5 +42,31 @@ impl DataDirectory {
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.path.join(name)
+    }
+}
+
+impl Drop for DataDirectory {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process that another thread is starting shares the lock until it calls exec.
+        // After a failure, the lock ends with the last descriptor.
+        let _ = self.lock.unlock();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_released_although_a_child_process_has_inherited_the_lock() {
+        let path = tempfile::tempdir().unwrap();
+        let directory = DataDirectory::open(path.path()).unwrap();
+        let _inherited = directory.lock.try_clone().unwrap();
+        assert!(matches!(
+            DataDirectory::open(path.path()),
+            Err(SpawnError::InUse { .. })
+        ));
+        drop(directory);
+        DataDirectory::open(path.path()).unwrap();
     }
 }
