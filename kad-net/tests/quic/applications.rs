@@ -315,7 +315,19 @@ async fn a_peer_that_was_restarted_does_not_know_the_connection() {
 }
 
 #[tokio::test]
-async fn a_transport_that_closes_ends_its_connections_without_waiting() {
+async fn a_transport_that_closes_ends_its_connections() {
+    close_a_transport_with_a_connection().await;
+}
+
+#[tokio::test]
+#[ignore = "timing: .ci/long slow"]
+async fn a_transport_that_closes_does_not_wait_for_its_connections() {
+    let took = close_a_transport_with_a_connection().await;
+    assert!(took.as_millis() < 1900, "tasks were left: {took:?}");
+}
+
+/// Checks the errors at both ends, and returns the duration of `close`.
+async fn close_a_transport_with_a_connection() -> std::time::Duration {
     let (a, b) = (node(1), node(2));
     let (ours, theirs) = connected(&a, &b).await;
     let mut one = ours.open().await.unwrap();
@@ -323,10 +335,7 @@ async fn a_transport_that_closes_ends_its_connections_without_waiting() {
     let mut other = soon(theirs.accept()).await.unwrap();
     let before = tokio::time::Instant::now();
     soon(a.close()).await;
-    assert!(
-        before.elapsed() < std::time::Duration::from_millis(1900),
-        "tasks were left"
-    );
+    let took = before.elapsed();
     assert_eq!(ours.closed().await, ConnectionError::TransportClosed);
     assert_eq!(
         one.write(b"x").await.unwrap_err().kind(),
@@ -340,6 +349,7 @@ async fn a_transport_that_closes_ends_its_connections_without_waiting() {
     assert!(matches!(a.listen(protocol("test/2")), Err(ListenError::Closed)));
     let error = soon(other.read_to_end(&mut Vec::new())).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+    took
 }
 
 #[test]

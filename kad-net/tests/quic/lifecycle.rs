@@ -86,18 +86,18 @@ async fn peer_that_left_is_unreachable() {
 
 #[tokio::test]
 async fn addresses_are_raced() {
-    let (a, b) = (node(1), echo(2));
+    // A dial that waited for the dead address would outlast the deadline of the test.
+    let limits = QuicLimits {
+        handshake_timeout: Duration::from_secs(3600),
+        ..QuicLimits::default()
+    };
+    let (a, b) = (bind(QuicConfig { limits, ..config(1) }), echo(2));
     let dead = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut sockets = b.local().address.sockets().to_vec();
     sockets.push(dead.local_addr().unwrap());
     sockets.push("[::1]:9".parse().unwrap());
     let address = kad_net::quic::QuicAddress::new(&sockets).unwrap();
-    let start = std::time::Instant::now();
     assert_eq!(soon(a.identify(&address)).await.unwrap(), b.local());
-    assert!(
-        start.elapsed() < Duration::from_secs(4),
-        "it did not wait for the dead one"
-    );
 }
 
 #[tokio::test]

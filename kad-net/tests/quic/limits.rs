@@ -136,6 +136,7 @@ async fn incomplete_requests_block_neither_other_callers_nor_dials() {
 
 /// A reader that ends in the middle of an answer acknowledges nothing more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "timing: .ci/long slow"]
 async fn a_closed_reader_does_not_delay_answers_to_others() {
     let a = small_pool();
     let serving = a.clone();

@@ -286,7 +286,7 @@ impl MutableRecord {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "thirty daemons want the machine for themselves: cargo test -p kad-node --test e2e churn -- --ignored"]
+#[ignore = "needs the whole machine: .ci/long churn"]
 async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
     let seconds =
         std::env::var("KAD_CHURN").map_or(60, |seconds| seconds.parse().expect("KAD_CHURN is in seconds"));

@@ -476,6 +476,18 @@ async fn a_peer_that_is_gone_for_good_fails_its_connections_in_time() {
 
 #[tokio::test]
 async fn closing_the_transport_ends_its_searches() {
+    close_during_a_search().await;
+}
+
+#[tokio::test]
+#[ignore = "timing: .ci/long slow"]
+async fn closing_the_transport_does_not_wait_for_its_searches() {
+    let took = close_during_a_search().await;
+    assert!(took.as_secs() < 5, "{took:?}");
+}
+
+/// Checks that the search fails and is removed, and returns the time until it has failed.
+async fn close_during_a_search() -> std::time::Duration {
     let topology = Topology::new(149, generous_relay()).await;
     topology.other.blackhole();
     let peer_record = topology.peer_record();
@@ -491,9 +503,10 @@ async fn closing_the_transport_ends_its_searches() {
     let begun = tokio::time::Instant::now();
     let (connected, ()) = soon(async { tokio::join!(connecting, closing) }).await;
     assert!(connected.is_err());
-    assert!(begun.elapsed() < std::time::Duration::from_secs(5));
+    let took = begun.elapsed();
     eventually("no search is left", || {
         topology.one.peers.connector.searches.lock().is_empty()
     })
     .await;
+    took
 }

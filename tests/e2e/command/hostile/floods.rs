@@ -34,6 +34,7 @@ async fn flood(attacker: &QuicTransport, to: &Contact<QuicAddress>, questions: u
 const HANDSHAKE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 #[tokio::test]
+#[ignore = "timing: .ci/long slow"]
 async fn ten_thousand_requests_at_once_from_one_peer() {
     let mut measurement = Measurement::begin().await;
     let (attacker, to) = (member(1), target(&measurement.daemon));
@@ -53,6 +54,7 @@ async fn ten_thousand_requests_at_once_from_one_peer() {
 }
 
 #[tokio::test]
+#[ignore = "timing: .ci/long slow"]
 async fn a_hundred_peers_with_all_the_requests_they_may_have() {
     let mut measurement = Measurement::begin().await;
     let (clients, to) = (
@@ -95,6 +97,7 @@ async fn a_hundred_peers_with_all_the_requests_they_may_have() {
 }
 
 #[tokio::test]
+#[ignore = "timing: .ci/long slow"]
 async fn two_thousand_connections_of_as_many_identities() {
     const IDENTITIES: u64 = 2_000;
     /// The size of the pool, and as many connections that are closing.
@@ -181,6 +184,7 @@ async fn knows(stranger: &QuicTransport, daemon: &Contact<QuicAddress>, id: Node
 }
 
 #[tokio::test]
+#[ignore = "timing: .ci/long slow"]
 async fn a_thousand_identities_do_not_displace_live_contacts() {
     let mut measurement = Measurement::begin().await;
     let (to, friend, stranger) = (target(&measurement.daemon), Arc::new(member(3)), member(4));

@@ -15,6 +15,7 @@ const STREAMS: usize = 64;
 const TOO_SLOW: u64 = 4;
 
 #[tokio::test]
+#[ignore = "timing: .ci/long slow"]
 async fn silent_and_slow_streams_are_closed() {
     let mut measurement = Measurement::begin().await;
     let (clients, to) = (
@@ -69,6 +70,7 @@ async fn silent_and_slow_streams_are_closed() {
 }
 
 #[tokio::test]
+#[ignore = "timing: .ci/long slow"]
 async fn peers_that_do_not_read_their_answers_delay_no_other() {
     let mut measurement = Measurement::begin().await;
     // The daemon cannot send them a single byte.

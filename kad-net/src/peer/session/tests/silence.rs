@@ -80,6 +80,7 @@ async fn a_suspect_path_is_replaced_by_any_newer_one_until_a_packet_arrives_on_i
 }
 
 #[tokio::test]
+#[ignore = "timing: .ci/long slow"]
 async fn a_reader_detects_a_silent_path_as_soon_as_a_writer() {
     let pair = Pair::new();
     let proxy = Proxy::before(pair.b.local().address.sockets()[0]).await;
@@ -126,6 +127,7 @@ async fn a_silent_path_is_suspect_before_quic_closes_it_and_used_again_once_it_r
 
 /// As after an outage of a minute: QUIC has waited twice as long after each try, and would for as long again.
 #[tokio::test]
+#[ignore = "timing: .ci/long slow"]
 async fn both_directions_continue_at_once_after_an_outage() {
     let pair = Pair::new();
     let proxy = Proxy::before(pair.b.local().address.sockets()[0]).await;
