@@ -65,7 +65,7 @@ async def held_connections(sources: list[str], family: str, nodes: int, deadline
         targets = [getattr(daemon, family) for daemon in internet.daemons]
         attacks = [hold(target, source) for target in targets for source in sources for _ in range(PER_ADDRESS)]
         async with Flood(attacks) as flood:
-            await flood.settle(len(attacks), 10)
+            await flood.settle(len(attacks), deadline)
             assert flood.held, "the attackers hold no connection"
             joining = [asyncio.ensure_future(seconds_to_join(home, internet.bootstrap, deadline)) for home in homes[1:]]
             done = []
@@ -335,6 +335,8 @@ async def test_peers_cannot_inject_text_into_terminals_or_logs() -> None:
         two = internet.file(f"one\n{stored['key']}  .bashrc", b"two")
         shown["put"] = await internet.shown(home, "put", two, internet.file("other", b"other"), "--bootstrap", honest)
         daemon = await asyncio.to_thread(Daemon, home.client.namespace, [at], "--no-mdns", "--no-port-mapping")
+        warned = await asyncio.to_thread(daemon.errors.wait, lambda line: "WARN" in line, GENEROUS_SECONDS)
+        assert warned, f"the daemon did not log the refusal; {daemon.said()}"
         await asyncio.sleep(2)
         shown["log"] = "\n".join(text for _, text in daemon.errors.all())
     forged = ("\x1b", "\u009b", "\n2026-01-01T00:00:00Z", "\n" + stored["key"] + "  .bashrc")

@@ -66,7 +66,7 @@ KINDS = {
     "relayed": Kind(RELAYED, SYM, SYM),
     "ipv6": Kind("punched", ("sym", "firewall"), ("sym", "firewall")),
     "dual-stack-relay": Kind(RELAYED, ("none", "firewall"), CONE),
-    "mainline": Kind("", CONE, CONE, mainline=True),
+    "mainline": Kind("direct over IPv4", CONE, CONE, mainline=True),
 }
 
 

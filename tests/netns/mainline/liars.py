@@ -8,7 +8,7 @@ import selectors
 import socket
 import threading
 
-from libtorrent import bdecode, bencode
+import libtorrent
 
 from lab.namespace import Namespace
 from lab.topology import Lab
@@ -19,6 +19,17 @@ from .swarm import PORT
 PRIVATE = [("10.9.9.9", PORT), ("172.16.9.9", PORT), ("169.254.9.9", PORT)]
 
 Address = tuple[str, int]
+
+
+def bencode(message: dict) -> bytes:
+    """Encodes a message whose strings may be text; libtorrent wants bytes."""
+
+    def raw(value: object) -> object:
+        if isinstance(value, dict):
+            return {raw(key): raw(item) for key, item in value.items()}
+        return value.encode() if isinstance(value, str) else value
+
+    return libtorrent.bencode(raw(message))
 
 
 def compact(address: Address) -> bytes:
@@ -67,7 +78,7 @@ class Liars:
                 own = key.fileobj.getsockname()
                 if own in self.victims:
                     self.dialled.add((source, own))
-                elif (query := bdecode(datagram)) and query.get(b"y") == b"q":
+                elif (query := libtorrent.bdecode(datagram)) and query.get(b"y") == b"q":
                     self._answer(key.fileobj, query, source)
 
     def _answer(self, one: socket.socket, query: dict, source: Address) -> None:
@@ -90,7 +101,7 @@ def _query(one: socket.socket, host: str, method: str, **arguments: object) -> d
     one.settimeout(5)
     query = {"t": b"aa", "y": "q", "q": method, "ro": 1, "a": {"id": b"x" * 20} | arguments}
     one.sendto(bencode(query), (host, PORT))
-    while (answer := bdecode(one.recv(2048)))[b"y"] == b"q":
+    while (answer := libtorrent.bdecode(one.recv(2048)))[b"y"] == b"q":
         pass
     return answer.get(b"r", {})
 
