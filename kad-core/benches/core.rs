@@ -43,7 +43,6 @@ fn full(rng: &mut Rng) -> Kademlia<u32> {
         let (reply_to, request) = (ReplyId(n.into()), Request::Ping);
         let asked = Input::Request {
             from,
-            authenticated: true,
             client_mode: false,
             reply_to,
             request,
@@ -158,7 +157,6 @@ fn serve(c: &mut Criterion) {
             );
             let asked = Input::Request {
                 from,
-                authenticated: true,
                 client_mode: false,
                 reply_to,
                 request,

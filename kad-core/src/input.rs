@@ -18,11 +18,8 @@ pub enum Input<A> {
     },
     /// A request of a peer. The core answers it with exactly one [`Output::Response`](crate::Output::Response).
     Request {
-        /// The sender.
+        /// The sender. The transport must have proven its id.
         from: Contact<A>,
-        /// Whether the transport has proven the id of the sender. Without that, the core answers PING, FIND_NODE and
-        /// FIND_VALUE only, and changes nothing that it knows about this id.
-        authenticated: bool,
         /// Whether the sender is in client mode, in which it must not enter routing tables.
         client_mode: bool,
         /// Identifies this request in the response. The driver never reuses it.

@@ -153,13 +153,12 @@ impl<A: Address> Kademlia<A> {
             Input::Cancel { query } => self.on_cancel(query),
             Input::Request {
                 from,
-                authenticated,
                 client_mode,
                 reply_to,
                 request,
             } => {
-                self.on_sender(&from, authenticated, client_mode);
-                self.on_request(from, authenticated, client_mode, reply_to, request);
+                self.on_sender(&from, client_mode);
+                self.on_request(from, client_mode, reply_to, request);
             }
             Input::AddressVerified { id, address } => {
                 self.on_address_verified(Handle::from_u64(id.0), address);

@@ -49,8 +49,8 @@
 //! | [`Kademlia::query`] | the [`Event`] that the [`Command`] names, unless [`Input::Cancel`] comes first |
 //!
 //! Late and repeated responses have no effect. The core has a timeout for each request, so a transport needs none. The
-//! transport checks that a response comes from the peer that was asked, and says whether it has proven the id of the
-//! sender of a request. [`contract::Checked`] checks a driver in tests.
+//! transport checks that a response comes from the peer that was asked, and proves the id of the sender of each request.
+//! [`contract::Checked`] checks a driver in tests.
 //!
 //! # Messages
 //!
@@ -85,7 +85,7 @@
 //!             Output::Request { id, to, request } => {
 //!                 requests.push((node, id));
 //!                 let (from, reply_to) = (contact(node), ReplyId(requests.len() as u64 - 1));
-//!                 let input = Input::Request { from, authenticated: true, client_mode: false, reply_to, request };
+//!                 let input = Input::Request { from, client_mode: false, reply_to, request };
 //!                 link.push_back((to.address, input));
 //!             }
 //!             Output::Response { reply_to, response } => {

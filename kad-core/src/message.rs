@@ -65,13 +65,6 @@ pub enum Request {
     },
 }
 
-impl Request {
-    /// Whether the response is the same for every sender, and nothing is stored.
-    pub(crate) const fn is_lookup(&self) -> bool {
-        matches!(self, Self::Ping | Self::FindNode { .. } | Self::FindValue(_))
-    }
-}
-
 /// The fields of FIND_VALUE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FindValue {

@@ -117,7 +117,6 @@ fn send_request(driven: &mut Driven, from: Contact<u32>) -> Vec<Output<u32>> {
     let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
     driven.feed(Input::Request {
         from,
-        authenticated: true,
         client_mode: false,
         reply_to,
         request,
@@ -266,7 +265,6 @@ fn a_client_with_the_key_of_a_contact_removes_nothing_from_the_table() {
         let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
         let mut outputs_left = driven.feed(Input::Request {
             from: copy,
-            authenticated: true,
             client_mode: true,
             reply_to,
             request,
@@ -304,7 +302,6 @@ fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
     let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
     let _ = driven.feed(Input::Request {
         from: Contact::new(contact.id, 9007),
-        authenticated: true,
         client_mode: true,
         reply_to,
         request,
@@ -401,7 +398,6 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
         let reply_to = ReplyId(driven.next_id());
         let mut outputs_left = driven.feed(Input::Request {
             from,
-            authenticated: true,
             client_mode: false,
             reply_to,
             request,

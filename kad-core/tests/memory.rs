@@ -66,7 +66,6 @@ fn full(outbox: &mut Outbox<u32>, config: &Arc<Config>) -> Kademlia<u32> {
         let from = Contact::new(id(), n);
         let request = Input::Request {
             from,
-            authenticated: true,
             client_mode: false,
             reply_to: ReplyId(n.into()),
             request: Request::Ping,
@@ -184,7 +183,6 @@ fn closest_allocates_nothing_and_an_answer_one_list() {
             now(2_000_000),
             Input::Request {
                 from,
-                authenticated: true,
                 client_mode,
                 reply_to,
                 request,

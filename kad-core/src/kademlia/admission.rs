@@ -51,10 +51,9 @@ const MAX_OFFERS_PER_PEER: usize = 8;
 
 impl<A: Address> Kademlia<A> {
     /// Why a request is refused as a whole, if it is.
-    pub(super) fn rejection(&self, request: &Request, authenticated: bool) -> Option<Rejection> {
+    pub(super) fn rejection(&self, request: &Request) -> Option<Rejection> {
         let malformed_unless = |is_valid: bool| (!is_valid).then_some(Rejection::Malformed);
         match request {
-            _ if !authenticated && !request.is_lookup() => Some(Rejection::Unsupported),
             // Also a PING, as a PONG is a sign of server mode. The peer removes this node from its table.
             _ if self.client_mode => Some(Rejection::ClientMode),
             Request::Ping | Request::FindNode { .. } => None,

@@ -13,13 +13,7 @@ use crate::{Address, Contact, Duration, Event, Instant, NodeId, Request};
 
 impl<A: Address> Kademlia<A> {
     /// Updates the routing table for the sender of a request. An unknown server enters it after it has answered a PING.
-    pub(super) fn on_sender(&mut self, from: &Contact<A>, authenticated: bool, client_mode: bool) {
-        if !authenticated {
-            if !client_mode && self.is_unverified(from) {
-                self.probe(from.clone());
-            }
-            return;
-        }
+    pub(super) fn on_sender(&mut self, from: &Contact<A>, client_mode: bool) {
         self.liveness.mark_alive(from, self.now.monotonic);
         if client_mode {
             self.on_client_request(from);

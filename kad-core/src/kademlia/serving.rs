@@ -19,7 +19,6 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn on_request(
         &mut self,
         from: Contact<A>,
-        authenticated: bool,
         client_mode: bool,
         reply_to: ReplyId,
         request: Request,
@@ -28,7 +27,7 @@ impl<A: Address> Kademlia<A> {
         if client_mode && matches!(request, Request::FindNode { .. } | Request::FindValue(_)) {
             self.verify_small_table();
         }
-        if let Some(reason) = self.rejection(&request, authenticated) {
+        if let Some(reason) = self.rejection(&request) {
             let response = self.reject(reason);
             return self.respond(reply_to, response);
         }

@@ -114,7 +114,6 @@ impl<A: EncodeAddress> Datagrams<A> {
         self.replies.insert(reply_to, (from.clone(), nonce));
         Ok(Input::Request {
             from,
-            authenticated: true,
             client_mode: message.client_mode,
             reply_to,
             request: message.request,

@@ -451,7 +451,6 @@ impl Driven {
             }
             3 | 4 => Input::Request {
                 from: choices.contact(),
-                authenticated: true,
                 client_mode: choices.below(5) == 0,
                 reply_to: ReplyId(self.next_id()),
                 request: choices.request(),

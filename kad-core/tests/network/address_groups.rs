@@ -41,7 +41,6 @@ impl Node {
         let reply_to = ReplyId(self.replies);
         self.handle(Input::Request {
             from,
-            authenticated: true,
             client_mode,
             reply_to,
             request,
@@ -222,29 +221,4 @@ fn a_peer_that_sends_a_record_every_few_seconds_does_not_hold_up_the_next_repair
     }
     let stats = node.core.stats();
     assert!(stats.repairs == 2 && stats.records_pulled > 1000, "{stats:?}");
-}
-
-#[test]
-fn requests_with_a_forged_id_neither_remove_nor_move_its_contact_and_store_nothing() {
-    let (mut node, victim) = (Node::new(), peer(1, 1));
-    node.receive(victim, false, Request::Ping);
-    let Output::Request { id, .. } = node.outputs()[0] else {
-        panic!("no PING")
-    };
-    node.pong(id);
-    node.outputs();
-    let store = Request::Store { entries: Vec::new() };
-    for (reply, (from, client_mode, request)) in
-        (100..).zip([(victim, true, Request::Ping), (peer(1, 2), false, store)])
-    {
-        node.handle(Input::Request {
-            from,
-            authenticated: false,
-            client_mode,
-            reply_to: ReplyId(reply),
-            request,
-        });
-        assert!(matches!(node.outputs()[..], [Output::Response { .. }]));
-        assert_eq!(node.core.table().get(victim.id).unwrap().contact, &victim);
-    }
 }

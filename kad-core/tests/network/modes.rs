@@ -285,7 +285,6 @@ impl SingleNode {
         let (from, reply_to, request) = (Self::peer(), ReplyId(self.replies), Request::Ping);
         self.feed(Input::Request {
             from,
-            authenticated: true,
             client_mode,
             reply_to,
             request,
@@ -347,7 +346,6 @@ fn setting_the_same_mode_again_changes_nothing() {
     let target = Key::default();
     alone.feed(Input::Request {
         from: SingleNode::peer(),
-        authenticated: true,
         client_mode: true,
         reply_to: ReplyId(1),
         request: Request::FindNode {

@@ -398,7 +398,6 @@ impl Simulation {
                 self.nodes[index as usize].replies.insert(reply_to, asked);
                 Input::Request {
                     from,
-                    authenticated: true,
                     client_mode,
                     reply_to,
                     request,
@@ -456,7 +455,6 @@ impl Simulation {
             index,
             Input::Request {
                 from,
-                authenticated: true,
                 client_mode: true,
                 reply_to,
                 request,
@@ -471,7 +469,6 @@ impl Simulation {
         let unknown = Contact::new(NodeId::from_limbs([1, 2, 3, 4]), u32::MAX);
         let mut inputs = vec![Input::Request {
             from: unknown,
-            authenticated: true,
             client_mode: true,
             reply_to,
             request,

@@ -258,7 +258,6 @@ impl<T: Transport> Driver<T> {
         self.replies.insert(reply_to, requester);
         self.feed(Input::Request {
             from,
-            authenticated: true,
             client_mode,
             reply_to,
             request,

@@ -90,7 +90,6 @@ extern "C" fn main() -> i32 {
         now,
         Input::Request {
             from,
-            authenticated: true,
             client_mode,
             reply_to,
             request,

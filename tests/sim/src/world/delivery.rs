@@ -49,7 +49,6 @@ impl World {
                     number as u32,
                     Input::Request {
                         from,
-                        authenticated: true,
                         client_mode,
                         reply_to,
                         request,
