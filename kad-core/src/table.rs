@@ -21,7 +21,7 @@ mod responsibility;
 
 use self::buckets::Buckets;
 pub use self::closest::ClosestScratch;
-pub use self::config::{DEFAULT_FULL_CONTACTS, GroupLimits, MAX_FULL_CONTACTS, TableConfig};
+pub use self::config::{GroupLimits, TableConfig};
 pub use self::entry::Entry;
 use self::entry::{FAILURES_MASK, TableEntry};
 use crate::{Address, AddressGroups, Contact, Distance, Duration, ID_BITS, Instant, NodeId};
@@ -147,16 +147,16 @@ impl<A: Address> RoutingTable<A> {
         self.live.bucket(bucket).len()
     }
 
-    /// The capacity of a bucket.
+    /// The capacity of each bucket.
     #[must_use]
-    pub fn bucket_capacity(&self, bucket: u32) -> usize {
-        self.config.bucket_size(bucket)
+    pub const fn bucket_capacity(&self) -> usize {
+        self.config.bucket_size
     }
 
     /// Whether a bucket is below its capacity.
     #[must_use]
     pub fn has_capacity(&self, bucket: u32) -> bool {
-        self.bucket_len(bucket) < self.bucket_capacity(bucket) && !self.live.is_full()
+        self.bucket_len(bucket) < self.bucket_capacity() && !self.live.is_full()
     }
 
     /// The index of the nearest bucket that has a contact.

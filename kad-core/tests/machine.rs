@@ -88,10 +88,10 @@ fn the_clock_may_stand_at_the_end_of_time() {
     assert!(driven.machine.pending_requests().is_empty());
 }
 
-/// A machine that knows the contacts at the addresses 0 to `contacts`, half of them in each of two wide buckets.
+/// A machine that knows the contacts at the addresses 0 to `contacts`, half of them in each of two buckets.
 fn with_contacts(contacts: u32) -> Driven {
     let mut config = Config::default();
-    config.table = config.table.with_wide(&[200, 200]);
+    config.table.bucket_size = 200;
     let now = Now {
         monotonic: Instant::from_micros(1),
         unix: UnixTime::from_secs(1_000_000),
@@ -151,7 +151,7 @@ fn pings(outputs: &[Output<u32>]) -> usize {
 }
 
 #[test]
-fn no_contact_is_silent_for_a_refresh_however_wide_the_buckets_are() {
+fn no_contact_is_silent_for_a_refresh_however_large_the_table_is() {
     let refresh = Config::default().refresh_interval;
     // All contacts were seen at almost the same time, and no other requests go to them.
     let mut driven = with_contacts(400);

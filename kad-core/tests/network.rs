@@ -3,11 +3,11 @@
 
 mod address_groups;
 mod background;
+mod bucket_size;
 mod bulk;
 mod churn;
 mod clocks;
 mod forged_contacts;
-mod full_table;
 mod idle_contacts;
 mod lookups;
 mod modes;
@@ -25,4 +25,3 @@ mod simulation;
 mod single_requests;
 mod store;
 mod sybils;
-mod wide;

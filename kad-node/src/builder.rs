@@ -31,7 +31,7 @@ use crate::connectivity::mode::Reachability;
 use crate::connectivity::saved_contacts;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::OptionalValidator;
-use crate::{DenyList, ModePolicy, Node, Peer, SpawnError, TableMode, Validator, identity};
+use crate::{DenyList, ModePolicy, Node, Peer, SpawnError, Validator, identity};
 
 /// The name of the default network.
 pub const DEFAULT_NETWORK: &str = "nautilus";
@@ -76,7 +76,6 @@ pub struct Builder {
     put_rule: Opaque<PutRule>,
     quic: QuicLimits,
     config: Option<Config>,
-    table: TableMode,
     port_mapping: bool,
     mdns: Mdns,
     mainline: MainlineSettings,
@@ -108,7 +107,6 @@ impl Default for Builder {
             put_rule: Opaque(None),
             quic: QuicLimits::default(),
             config: None,
-            table: TableMode::default(),
             port_mapping: true,
             mdns: Mdns::default(),
             mainline: MainlineSettings::default(),
@@ -290,14 +288,6 @@ impl Builder {
     #[must_use]
     pub fn config(mut self, config: Config) -> Self {
         self.config = Some(config);
-        self
-    }
-
-    /// The kind of routing table. Default [`TableMode::Kademlia`]. A full table raises the limits for buckets and
-    /// address groups in [`config`](Self::config).
-    #[must_use]
-    pub fn table(mut self, table: TableMode) -> Self {
-        self.table = table;
         self
     }
 

@@ -11,7 +11,6 @@
 
 mod bucket_counts;
 mod crawler;
-pub(crate) mod full_table;
 mod report;
 mod table_dump;
 #[cfg(test)]
@@ -20,11 +19,11 @@ mod tests;
 use std::time::Instant;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::{Contact, Key, QueryError};
+use kad_core::QueryError;
 
-pub(crate) use self::crawler::Crawler;
+use self::crawler::Crawler;
 pub use self::report::{AddressGroupStats, BucketStats, CrawlReport, GroupSizes, Latency, MAX_GROUPS};
-use crate::{Node, NodeError, PeerContacts};
+use crate::{Node, NodeError};
 
 /// The default of [`CrawlOptions::max_nodes`]: more nodes than any public network has, which take about 200 MB.
 pub const DEFAULT_MAX_NODES: usize = 1_000_000;
@@ -117,48 +116,43 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
         let contacts = contacts.into_iter().map(|(_, contact)| contact);
         let mut crawler = Crawler::new(self.id(), options.max_nodes, contacts);
-        let ask = |contact, target| self.ask_closest(contact, target);
         let stopped = tokio::select! {
             biased;
             () = stop => true,
-            ended = run_crawler(&mut crawler, options.parallel, ask, progress) => {
+            ended = self.run_crawler(&mut crawler, options.parallel, progress) => {
                 ended?;
                 false
             }
         };
         Ok(crawler.report(!self.is_client(), stopped, started.elapsed()))
     }
-}
 
-/// Sends the requests of a crawl, `parallel` at a time, until it is complete. If the future is dropped, `crawler` has
-/// the partial result.
-pub(crate) async fn run_crawler<A, F>(
-    crawler: &mut Crawler<A>,
-    parallel: usize,
-    mut ask: impl FnMut(Contact<A>, Key) -> F,
-    mut progress: impl FnMut(CrawlProgress),
-) -> Result<(), NodeError>
-where
-    A: Clone + PartialEq,
-    F: Future<Output = Result<PeerContacts<A>, NodeError>>,
-{
-    let parallel = parallel.clamp(1, MAX_PARALLEL);
-    let mut in_flight = FuturesUnordered::new();
-    loop {
-        while in_flight.len() < parallel
-            && let Some(dump) = crawler.next()
-        {
-            let request = ask(dump.contact.clone(), dump.target());
-            in_flight.push(async move { (dump, request.await) });
+    /// Sends the requests of a crawl, `parallel` at a time, until it is complete. If the future is dropped, `crawler`
+    /// has the partial result.
+    async fn run_crawler(
+        &self,
+        crawler: &mut Crawler<A>,
+        parallel: usize,
+        mut progress: impl FnMut(CrawlProgress),
+    ) -> Result<(), NodeError> {
+        let parallel = parallel.clamp(1, MAX_PARALLEL);
+        let mut in_flight = FuturesUnordered::new();
+        loop {
+            while in_flight.len() < parallel
+                && let Some(dump) = crawler.next()
+            {
+                let request = self.ask_closest(dump.contact.clone(), dump.target());
+                in_flight.push(async move { (dump, request.await) });
+            }
+            let Some((dump, ended)) = in_flight.next().await else {
+                return Ok(());
+            };
+            match ended {
+                Ok(answer) => crawler.on_contacts(dump, answer.contacts, answer.rtt),
+                Err(NodeError::Query(error)) => crawler.on_failed(dump, error),
+                Err(stopped) => return Err(stopped),
+            }
+            progress(crawler.progress());
         }
-        let Some((dump, ended)) = in_flight.next().await else {
-            return Ok(());
-        };
-        match ended {
-            Ok(answer) => crawler.on_contacts(dump, answer.contacts, answer.rtt),
-            Err(NodeError::Query(error)) => crawler.on_failed(dump, error),
-            Err(stopped) => return Err(stopped),
-        }
-        progress(crawler.progress());
     }
 }

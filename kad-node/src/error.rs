@@ -61,9 +61,6 @@ pub enum SpawnError {
     /// The parameters of the network are invalid.
     #[error("invalid network parameters: {0}")]
     Parameters(&'static str),
-    /// The settings of the routing table are invalid.
-    #[error("invalid routing table: {0}")]
-    Table(String),
     /// The operating system provides no random bytes or no thread.
     #[error("the operating system refused: {0}")]
     System(std::io::Error),

@@ -53,7 +53,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `builder` | configures a node, starts its tasks, and stops them |
-//! | [`files`], [`crawl`] | files of any size; crawls of the network, and the full routing table |
+//! | [`files`], [`crawl`] | files of any size; crawls of the network |
 //! | `node` | the handle [`Node`] |
 //! | `connectivity` | joining, server or client mode, the peer record, port mapping, mDNS, saved contacts |
 //! | `engine` | the driver of the state machine in `kad-core`, and its handle |
@@ -90,7 +90,6 @@ mod storage;
 
 pub use self::builder::{Builder, DEFAULT_NETWORK, Mdns};
 pub use self::connectivity::mode::{Mode, ModePolicy};
-pub use self::crawl::full_table::{FullTable, TableMode};
 pub use self::crawl::{CrawlOptions, CrawlReport};
 pub use self::disk::DiskSpace;
 pub use self::engine::membership::JoinState;

@@ -6,7 +6,6 @@ mod damage;
 mod docs;
 mod examples;
 mod files;
-mod full_table;
 mod imports;
 mod joining;
 mod many;

@@ -17,8 +17,8 @@ pub(crate) struct Bootstrap {
     pub(crate) is_announced: bool,
 }
 
-/// A joining node looks up random points of a wide bucket until it is full, or 4 in a row brought few contacts: points
-/// fall near to each other by chance, and a third of the bucket may be known.
+/// A joining node looks up random points of a bucket larger than k until it is full, or 4 in a row brought few contacts:
+/// points fall near to each other by chance, and a third of the bucket may be known.
 const UNPRODUCTIVE_LOOKUPS: usize = 4;
 
 impl Bootstrap {
@@ -33,8 +33,7 @@ impl Bootstrap {
         let first = self.bucket.map_or(0, |bucket| {
             let added = table.bucket_len(bucket).saturating_sub(self.contacts_before);
             self.unproductive = if added > k / 4 { 0 } else { self.unproductive + 1 };
-            bucket
-                + u32::from(table.bucket_capacity(bucket) <= k || self.unproductive >= UNPRODUCTIVE_LOOKUPS)
+            bucket + u32::from(table.bucket_capacity() <= k || self.unproductive >= UNPRODUCTIVE_LOOKUPS)
         });
         let bucket = (first..sparse).find(|&bucket| table.has_capacity(bucket))?;
         if self.bucket.replace(bucket) != Some(bucket) {

@@ -22,7 +22,7 @@
 use super::{RoutingTable, TableEntry};
 use crate::{Address, Distance, NodeId};
 
-/// A bucket has at most 2^6 regions: wide buckets of more than 64 contacts gain little from more.
+/// A bucket has at most 2^6 regions: buckets of more than 64 contacts gain little from more.
 const MAX_REGION_BITS: u32 = 6;
 
 impl<A: Address> RoutingTable<A> {
@@ -64,7 +64,7 @@ impl<A: Address> RoutingTable<A> {
     }
 
     fn region(&self, index: u32, id: NodeId) -> usize {
-        let capacity = self.config.bucket_size(index).max(1);
+        let capacity = self.config.bucket_size.max(1);
         bits(
             self.distance(id),
             index + 1,

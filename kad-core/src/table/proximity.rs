@@ -59,7 +59,7 @@ impl<A: Address> RoutingTable<A> {
         // Before the first replacement no contact is protected, and then all are.
         let begun = protected > 0;
         let would_have = if begun { protected } else { self.bucket_len(index) };
-        let spare = would_have > self.config.min_protected(index);
+        let spare = would_have > self.config.min_protected();
         move |entry| spare || begun && !entry.is_protected()
     }
 
@@ -74,7 +74,7 @@ impl<A: Address> RoutingTable<A> {
 
     /// Whether a contact that enters a bucket is protected.
     pub(super) fn protects_newcomers(&self, index: u32) -> bool {
-        (1..self.config.min_protected(index)).contains(&self.protected(index))
+        (1..self.config.min_protected()).contains(&self.protected(index))
     }
 
     fn protected(&self, index: u32) -> usize {

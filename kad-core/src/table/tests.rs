@@ -228,24 +228,6 @@ fn an_id_that_does_not_solve_the_puzzle_is_refused() {
 }
 
 #[test]
-fn wide_buckets_take_more() {
-    let mut table = RoutingTable::new(LOCAL, TableConfig::new(2, 0).with_wide(&[5, 3]));
-    for n in 0..10 {
-        for bucket in 0..3 {
-            let contact = Contact::new(NodeId::from_limbs([1 << (63 - bucket), 0, 0, n]), TestAddress(1));
-            let has_capacity = table.bucket_len(bucket) < [5, 3, 2][bucket as usize];
-            assert_eq!(table.has_capacity(bucket), has_capacity);
-            assert_eq!(
-                table.on_response(at(n), &contact, None) == InsertResult::Added,
-                has_capacity
-            );
-        }
-    }
-    let lens = [0, 1, 2].map(|bucket| (table.bucket_len(bucket), table.bucket_capacity(bucket)));
-    assert_eq!(lens, [(5, 5), (3, 3), (2, 2)]);
-}
-
-#[test]
 fn a_table_takes_65535_contacts_and_no_more_whatever_its_buckets_would() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(300, 0));
     let mut full = None;

@@ -83,7 +83,7 @@ fn refresh_fills_the_buckets_of_the_earliest_nodes() {
             let there = world
                 .living()
                 .filter(|&other| world.id(other).distance(own).leading_zeros() == bucket);
-            let full = there.count().min(table.bucket_capacity(bucket));
+            let full = there.count().min(table.bucket_capacity());
             let holds = table.bucket_len(bucket);
             // A bucket with more candidates than slots is full; one with few holds nearly all of them.
             assert!(

@@ -22,7 +22,6 @@ use crate::connectivity::mainline::{Dht, Rendezvous, Search};
 use crate::connectivity::mode::{Reachability, initial_mode, update_mode};
 use crate::connectivity::peer_record::{MIN_WRITE_INTERVAL, PeerRecordPublisher};
 use crate::connectivity::saved_contacts;
-use crate::crawl::full_table::TableCrawler;
 use crate::engine::driver::{Driver, DriverParts};
 use crate::engine::handle::{DriverHandle, Startup};
 use crate::engine::membership::{JoinState, RecentContacts, TableState};
@@ -31,7 +30,7 @@ use crate::node::{Inner, PeerConnector, WithdrawRecord};
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::Policy;
 use crate::storage::{self, Storage};
-use crate::{Mode, ModePolicy, Node, SpawnError, TableMode, private};
+use crate::{Mode, ModePolicy, Node, SpawnError, private};
 
 /// Commands that wait for the driver; further callers wait until there is space.
 const MAX_COMMANDS: usize = 256;
@@ -125,16 +124,6 @@ impl Builder {
             }
             _ => None,
         };
-        if let TableMode::Full(full) = self.table {
-            let crawler = TableCrawler {
-                own: id,
-                full,
-                engine: engine.downgrade(),
-                table_state: table_state.clone(),
-                join: join.clone(),
-            };
-            tokio::spawn(crawler.run());
-        }
         // Only a client that may become a server has to check its reachability before it joins.
         let needs_check = self.mode == ModePolicy::Auto && initial_mode == Mode::Client;
         let check = reachability.clone().filter(|_| needs_check);
@@ -223,10 +212,6 @@ impl Builder {
             return Err(SpawnError::Parameters(
                 "k of the core's config is not k of the network, or is not 1 to 32",
             ));
-        }
-        if let TableMode::Full(full) = self.table {
-            full.check()?;
-            config.table = config.table.full(full.contacts);
         }
         Ok(config)
     }

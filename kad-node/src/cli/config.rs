@@ -9,10 +9,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use kad_core::table::MAX_FULL_CONTACTS;
 use kad_core::{Config, MAX_CLOSER, MAX_VALUE, Parameters};
 use kad_net::quic::{NetworkSecret, QuicLimits};
-use kad_node::{Builder, DEFAULT_NETWORK, FullTable, Mdns, ModePolicy, Node, Peer, TableMode};
+use kad_node::{Builder, DEFAULT_NETWORK, Mdns, ModePolicy, Node, Peer};
 use kad_store::Limits;
 use serde::{Deserialize, Deserializer, de};
 
@@ -49,7 +48,6 @@ pub(crate) struct Settings {
     pub(crate) deny: Option<PathBuf>,
     pub(crate) log: String,
     pub(crate) metrics: Option<SocketAddr>,
-    pub(crate) table: Table,
     #[serde(deserialize_with = "parsed_list")]
     pub(crate) allow_forward: Vec<Target>,
     #[serde(deserialize_with = "parsed_list")]
@@ -80,7 +78,6 @@ impl Default for Settings {
             deny: None,
             log: "info".to_owned(),
             metrics: None,
-            table: Table::Kademlia,
             allow_forward: Vec::new(),
             from: Vec::new(),
             parameters: Parameters::default(),
@@ -111,15 +108,6 @@ impl From<ModeSetting> for ModePolicy {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Table {
-    /// Up to k contacts in each bucket
-    Kademlia,
-    /// All nodes, found by regular crawls
-    Full,
-}
-
 /// The fields of [`Parameters`], which all nodes of a network share.
 #[derive(Deserialize)]
 #[serde(remote = "Parameters", deny_unknown_fields, default = "Parameters::default")]
@@ -144,7 +132,6 @@ struct LimitsTable {
     providers_per_key: u32,
     connections: usize,
     queries: usize,
-    table_contacts: usize,
 }
 
 impl Default for LimitsTable {
@@ -160,7 +147,6 @@ impl Default for LimitsTable {
             providers_per_key: store.max_providers_per_key,
             connections: QuicLimits::default().connections,
             queries: core.max_queries,
-            table_contacts: FullTable::default().contacts,
         }
     }
 }
@@ -176,8 +162,6 @@ struct IntervalsTable {
     hand_off: Duration,
     #[serde(deserialize_with = "duration")]
     republish: Duration,
-    #[serde(deserialize_with = "duration")]
-    crawl: Duration,
 }
 
 impl Default for IntervalsTable {
@@ -189,7 +173,6 @@ impl Default for IntervalsTable {
             // Service managers wait longer than this before they kill a process.
             hand_off: Duration::from_secs(5),
             republish: core.republish_interval,
-            crawl: FullTable::default().crawl_interval,
         }
     }
 }
@@ -237,9 +220,6 @@ impl Settings {
         }
         if !(1..=MAX_VALUE).contains(&(parameters.max_value as usize)) {
             return Err("parameters.max_value must be 1 to 65536");
-        }
-        if !(1..=MAX_FULL_CONTACTS).contains(&limits.table_contacts) {
-            return Err("limits.table_contacts must be 1 to 49152");
         }
         let positive = [
             limits.records,
@@ -291,16 +271,6 @@ impl Settings {
             };
         }
         Ok(builder)
-    }
-
-    pub(crate) fn table(&self) -> TableMode {
-        let full = FullTable::default()
-            .contacts(self.limits.table_contacts)
-            .crawl_interval(self.intervals.crawl);
-        match self.table {
-            Table::Kademlia => TableMode::Kademlia,
-            Table::Full => TableMode::Full(full),
-        }
     }
 
     pub(crate) fn limits(&self) -> Limits {
@@ -392,7 +362,6 @@ mod tests {
                 format!("{:?}", file.intervals),
                 format!("{:?}", default.intervals),
             ),
-            (format!("{:?}", file.table()), format!("{:?}", default.table())),
             (
                 format!(
                     "{:?}",
@@ -461,17 +430,6 @@ mod tests {
             "{duration}"
         );
         assert!(error("bootstrap = [\"host\"]").contains("port is missing"));
-        assert!(error("table = \"one-hop\"").contains("`kademlia` or `full`"));
-    }
-
-    #[test]
-    fn a_full_table_has_the_size_and_interval_of_the_file() {
-        let text = "table = \"full\"\n[limits]\ntable_contacts = 500\n[intervals]\ncrawl = \"10m\"";
-        let file: Settings = toml::from_str(text).unwrap();
-        let full = FullTable::default()
-            .contacts(500)
-            .crawl_interval(Duration::from_secs(600));
-        assert_eq!(file.table(), TableMode::Full(full));
     }
 
     #[test]
@@ -481,8 +439,6 @@ mod tests {
             "[parameters]\nk = 0",
             "[parameters]\nmax_value = 65537",
             "[limits]\nrecords = 0",
-            "[limits]\ntable_contacts = 0",
-            "[limits]\ntable_contacts = 49153",
         ] {
             assert!(
                 toml::from_str::<Settings>(text).unwrap().check().is_err(),

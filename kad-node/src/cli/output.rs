@@ -299,7 +299,6 @@ impl From<SpawnError> for Failure {
             ) => io_hint(source),
             // The error has its own hint.
             SpawnError::Key(KeyFileError::Empty { .. }) => "",
-            SpawnError::Table(_) => "; change limits.table_contacts in the config file",
             SpawnError::Key(_) => "; make a key file with 'kad-node key new'",
             _ => "",
         };

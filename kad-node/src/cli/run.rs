@@ -20,7 +20,7 @@ use tokio::time::MissedTickBehavior;
 
 use self::control::Control;
 use super::arguments::JoinArgs;
-use super::config::{ModeSetting, Settings, Table, given_or};
+use super::config::{ModeSetting, Settings, given_or};
 use super::control::given_directory;
 use super::forward::serve::ForwardPolicy;
 use super::key::read_key;
@@ -56,10 +56,6 @@ pub(crate) struct Args {
     /// file, or auto]
     #[arg(long, alias = "role", value_enum, value_name = "MODE")]
     mode: Option<ModeSetting>,
-    /// Routing table size: `kademlia`, or `full` to know every node and look up in one hop [default: that of the config
-    /// file, or kademlia]
-    #[arg(long, value_enum, value_name = "MODE")]
-    table: Option<Table>,
     /// Do not store records for other nodes; routing continues
     #[arg(long, alias = "store-nothing")]
     no_store: bool,
@@ -101,7 +97,7 @@ impl Args {
             self.no_store || self.no_peer_record || self.no_relay || self.no_port_mapping || self.mdns;
         let has_file = self.key.is_some() || self.deny.is_some();
         let has_address = !self.listen.is_empty() || self.metrics.is_some();
-        let has_mode = self.mode.is_some() || self.table.is_some() || self.report.is_some();
+        let has_mode = self.mode.is_some() || self.report.is_some();
         has_switch || has_file || has_address || has_mode || self.forward.is_given()
     }
 
@@ -114,7 +110,6 @@ impl Args {
         settings.deny = self.deny.clone().or(settings.deny);
         settings.metrics = self.metrics.or(settings.metrics);
         settings.mode = self.mode.unwrap_or(settings.mode);
-        settings.table = self.table.unwrap_or(settings.table);
         settings.peer_record &= !self.no_peer_record;
         settings.relay &= !self.no_relay;
         settings.port_mapping &= !self.no_port_mapping;
@@ -125,7 +120,6 @@ impl Args {
         let mut builder = settings
             .builder(if self.mdns { Mdns::Always } else { Mdns::Auto })?
             .mode(settings.mode.into())
-            .table(settings.table())
             .stores(!self.no_store)
             .peer_record(settings.peer_record)
             .relay(settings.relay)

@@ -105,7 +105,7 @@ impl State {
 
 /// A running crawl. All queues contain known nodes, so [`max_nodes`](Self::new) limits them.
 #[derive(Debug)]
-pub(crate) struct Crawler<A> {
+pub(super) struct Crawler<A> {
     own: NodeId,
     max_nodes: usize,
     pub(super) nodes: HashMap<NodeId, KnownNode<A>>,
@@ -130,7 +130,7 @@ pub(crate) struct Crawler<A> {
 
 impl<A: Clone + PartialEq> Crawler<A> {
     /// A crawl by the node `own` that begins with these contacts. Nodes beyond `max_nodes` are only counted.
-    pub(crate) fn new(own: NodeId, max_nodes: usize, contacts: impl IntoIterator<Item = Contact<A>>) -> Self {
+    pub(super) fn new(own: NodeId, max_nodes: usize, contacts: impl IntoIterator<Item = Contact<A>>) -> Self {
         let mut crawler = Self {
             own,
             max_nodes,
@@ -155,7 +155,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
 
     /// The table dump whose request is next, to be passed back with the result. `None` if there is none until another
     /// request ends. The crawl is complete if none is in flight.
-    pub(crate) fn next(&mut self) -> Option<TableDump<A>> {
+    pub(super) fn next(&mut self) -> Option<TableDump<A>> {
         let mut next = self.continued.pop_front();
         next = next.or_else(|| self.next_unasked().map(TableDump::new));
         next = next.or_else(|| self.retries.pop_front());
@@ -202,7 +202,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
     }
 
     /// Handles an answer.
-    pub(crate) fn on_contacts(&mut self, mut dump: TableDump<A>, closer: Vec<Contact<A>>, rtt: Duration) {
+    pub(super) fn on_contacts(&mut self, mut dump: TableDump<A>, closer: Vec<Contact<A>>, rtt: Duration) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.requests += 1;
         let id = dump.contact.id;
@@ -226,7 +226,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
     }
 
     /// Handles a failed request.
-    pub(crate) fn on_failed(&mut self, mut dump: TableDump<A>, error: QueryError) {
+    pub(super) fn on_failed(&mut self, mut dump: TableDump<A>, error: QueryError) {
         self.in_flight = self.in_flight.saturating_sub(1);
         let id = dump.contact.id;
         match error {
@@ -262,7 +262,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
     }
 
     /// The progress so far.
-    pub(crate) fn progress(&self) -> CrawlProgress {
+    pub(super) fn progress(&self) -> CrawlProgress {
         CrawlProgress {
             discovered: self.nodes.len(),
             resolved: self.resolved,

@@ -194,7 +194,7 @@ fn prefix(ip: IpAddr, v4: u32, v6: u32) -> String {
 
 impl<A: WireAddress> Crawler<A> {
     /// The result so far. `is_server` is the mode of the crawling node.
-    pub(crate) fn report(&self, is_server: bool, stopped: bool, elapsed: Duration) -> CrawlReport {
+    pub(super) fn report(&self, is_server: bool, stopped: bool, elapsed: Duration) -> CrawlReport {
         let count = |state| self.nodes.values().filter(|node| node.state == state).count();
         let (answered, refused) = (count(State::Answered), count(State::Refused));
         let reachable = answered + refused;

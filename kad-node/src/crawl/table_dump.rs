@@ -11,13 +11,13 @@ use kad_core::{Contact, Key, NodeId};
 
 /// The most requests to one node. With random ids, the last bucket of a routing table is about log2(nodes / k), which
 /// is 16 in a network of a million; a node with many more contacts has invented them.
-pub(crate) const MAX_REQUESTS: u32 = 40;
+pub(super) const MAX_REQUESTS: u32 = 40;
 
 /// The known part of the routing table of one node.
 #[derive(Debug)]
 #[must_use]
-pub(crate) struct TableDump<A> {
-    pub(crate) contact: Contact<A>,
+pub(super) struct TableDump<A> {
+    pub(super) contact: Contact<A>,
     /// The bucket for the next request.
     bucket: u32,
     /// Ids in its answers, at most those of [`MAX_REQUESTS`] answers.
@@ -31,7 +31,7 @@ pub(crate) struct TableDump<A> {
 }
 
 impl<A> TableDump<A> {
-    pub(crate) const fn new(contact: Contact<A>) -> Self {
+    pub(super) const fn new(contact: Contact<A>) -> Self {
         Self {
             contact,
             bucket: 0,
@@ -43,7 +43,7 @@ impl<A> TableDump<A> {
     }
 
     /// The target of the next request: the node's id with one bit flipped.
-    pub(crate) fn target(&self) -> Key {
+    pub(super) fn target(&self) -> Key {
         let mut limbs = self.contact.id.to_limbs();
         limbs[(self.bucket / 64) as usize] ^= 1 << (63 - self.bucket % 64);
         Key::from_limbs(limbs)
@@ -51,7 +51,7 @@ impl<A> TableDump<A> {
 
     /// Handles an answer with at most [`MAX_CLOSER`](kad_core::MAX_CLOSER) contacts. Returns those that were in no
     /// earlier answer, each with its bucket in the node's table.
-    pub(crate) fn on_contacts(&mut self, closer: Vec<Contact<A>>) -> Vec<(u8, Contact<A>)> {
+    pub(super) fn on_contacts(&mut self, closer: Vec<Contact<A>>) -> Vec<(u8, Contact<A>)> {
         self.unanswered = 0;
         // An empty answer means that the routing table is empty.
         self.is_complete = closer.is_empty();

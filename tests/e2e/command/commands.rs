@@ -436,22 +436,3 @@ fn help_and_completions_are_printed() {
     assert!(run(&["put", "--help"]).text().contains("Example"));
     assert!(run(&["--version"]).text().starts_with("kad-node "));
 }
-
-#[test]
-fn a_daemon_with_a_full_table_crawls_its_network() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = dir.path().join("node.toml");
-    fs::write(&config, "table = \"full\"\n[limits]\ntable_contacts = 64\n").unwrap();
-    let daemons = Daemon::network(3);
-    for arguments in [["--table", "full"], ["--config", path(&config)]] {
-        let entry_point = ["--bootstrap", daemons[0].address.as_str()];
-        let mut full = Daemon::start(&[arguments, entry_point].concat());
-        full.wait_for_log("crawled the network");
-    }
-    let sentence = run(&["run", "--table", "everybody"]);
-    assert_eq!(sentence.status.code(), Some(2), "{sentence:?}");
-    assert!(
-        sentence.stderr.contains("kademlia") && sentence.stderr.contains("full"),
-        "{sentence:?}"
-    );
-}

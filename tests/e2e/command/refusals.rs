@@ -236,11 +236,6 @@ fn a_config_file_with_mistakes() {
         ("[intervals]\nrefresh = \"soon\"\n", ["line 2", "24h"]),
         ("[parameters]\nk = 0\n", ["parameters.k", "1 to 32"]),
         ("mode = \"king\"\n", ["line 1", "`auto`, `server`, `client`"]),
-        ("table = \"one-hop\"\n", ["line 1", "`kademlia` or `full`"]),
-        (
-            "[limits]\ntable_contacts = 0\n",
-            ["limits.table_contacts", "1 to 49152"],
-        ),
         ("listen = [\n", ["line", "node.toml"]),
     ] {
         fs::write(&config, text).unwrap();

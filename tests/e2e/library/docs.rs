@@ -10,7 +10,7 @@ use kad_core::{Config, Parameters};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{NatConfig, QuicLimits};
 use kad_node::files::{GetFileOptions, PutFileOptions, RepairOptions};
-use kad_node::{CrawlOptions, FullTable, MutableOptions, Node, PutOptions};
+use kad_node::{CrawlOptions, MutableOptions, Node, PutOptions};
 use kad_store::{Limits, RedbConfig};
 
 #[test]
@@ -39,7 +39,6 @@ fn every_default_has_the_value_that_the_table_says() {
     flatten(&mut settings, &GetFileOptions::default(), &[]);
     flatten(&mut settings, &RepairOptions::default(), &["put"]);
     flatten(&mut settings, &CrawlOptions::default(), &[]);
-    flatten(&mut settings, &FullTable::default(), &[]);
     assert!(settings.len() > 50, "the settings could not be read");
     for row in rows("docs/defaults.md") {
         let (setting, documented) = (&row[0], &row[1]);

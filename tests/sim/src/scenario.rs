@@ -197,10 +197,9 @@ impl Subject for Scenario {
             Churn::Still | Churn::Sessions(_) => 0,
         };
         let nodes = (nodes.max(traced) + self.sybils()) as u64;
-        let wide: u64 = self.config.table.wide.iter().map(|&size| u64::from(size)).sum();
         let pools = self.links.connections.unwrap_or_default() as u64 * 16;
         let size = self.config.table.bucket_size.max(self.config.k);
-        let node = node_bytes(nodes as usize, size) + wide * 62 + pools;
+        let node = node_bytes(nodes as usize, size) + pools;
         let seconds = (self.load.warm_up + self.load.duration).as_secs_f64();
         let values = self.load.values as u64 + (self.load.puts * nodes as f64 * seconds) as u64;
         let copies = values * (self.config.k as u64 + 1);

@@ -95,8 +95,8 @@ impl Model {
     }
 
     /// Contacts that a faster one must not replace.
-    fn floor(config: &TableConfig, index: u32) -> usize {
-        let size = config.bucket_size(index);
+    fn floor(config: &TableConfig) -> usize {
+        let size = config.bucket_size;
         size - size * usize::from(config.proximity_share) / 100
     }
 
@@ -107,16 +107,16 @@ impl Model {
             return Vec::new();
         }
         let protected = self.protected(index);
-        let spare = protected == 0 || protected > Self::floor(config, index);
+        let spare = protected == 0 || protected > Self::floor(config);
         let bucket = &self.live[&index];
-        let spare = spare && (protected > 0 || bucket.len() > Self::floor(config, index));
+        let spare = spare && (protected > 0 || bucket.len() > Self::floor(config));
         let open = |&position: &usize| spare || !bucket[position].protected && protected > 0;
         (0..bucket.len()).filter(open).collect()
     }
 
     /// The region of a contact in its bucket: the id is the distance here, as the local one is zero.
     fn region(config: &TableConfig, index: u32, id: NodeId) -> u64 {
-        let bits = match config.bucket_size(index) {
+        let bits = match config.bucket_size {
             0 | 1 => return 0,
             2 | 3 => 1,
             4..8 => 2,
@@ -182,7 +182,7 @@ impl Model {
         let live = self.live.entry(index).or_default();
         let out = out.map(|position| live.remove(position));
         let protected = self.protected(index);
-        let protected = !open && protected > 0 && protected < Self::floor(config, index);
+        let protected = !open && protected > 0 && protected < Self::floor(config);
         self.live
             .entry(index)
             .or_default()
@@ -229,7 +229,7 @@ impl Model {
             return;
         }
         waiting.retain(|held| held.contact.id != contact.id);
-        if live.len() < config.bucket_size(index) {
+        if live.len() < config.bucket_size {
             return self.enter(config, index, new, None, false);
         }
         let neighbours = self.neighbours(config, contact.id);
@@ -272,7 +272,7 @@ impl Model {
         if live.len() == before {
             return;
         }
-        let has_capacity = live.len() < config.bucket_size(index);
+        let has_capacity = live.len() < config.bucket_size;
         let waiting = self.waiting[&index].clone();
         let replacements: Vec<usize> = (0..waiting.len())
             .filter(|&position| !self.refusal(config, index, &waiting[position].contact))
@@ -318,7 +318,7 @@ fn check(table: &RoutingTable<TestAddress>, model: &Model) -> Result<(), TestCas
         }
     }
     for index in 0..ID_BITS {
-        let most = table.bucket_capacity(index).max(table.config.neighbourhood);
+        let most = table.bucket_capacity().max(table.config.neighbourhood);
         prop_assert!(
             table.bucket_len(index) <= most,
             "bucket {} outgrew its bound",
@@ -369,11 +369,10 @@ pub(super) fn actions() -> impl Strategy<Value = Vec<Action>> {
 }
 
 pub(super) fn configs() -> impl Strategy<Value = TableConfig> {
-    let wide = prop::collection::vec(1..6u16, 0..3);
-    let sizes = (1..4usize, wide, 0..4usize, 0..8usize, 0..=100u8, any::<bool>());
-    sizes.prop_map(|(k, wide, replacements, neighbourhood, share, fill_gaps)| {
+    let sizes = (1..6usize, 0..4usize, 0..8usize, 0..=100u8, any::<bool>());
+    sizes.prop_map(|(k, replacements, neighbourhood, share, fill_gaps)| {
         let mut config = TableConfig::new(k, 0);
-        (config.wide, config.replacements, config.neighbourhood) = (wide, replacements, neighbourhood);
+        (config.replacements, config.neighbourhood) = (replacements, neighbourhood);
         (config.proximity_share, config.fill_gaps) = (share, fill_gaps);
         config.groups = GroupLimits {
             narrow_per_bucket: 1,

@@ -166,7 +166,7 @@ impl Sample {
                 .count();
             self.missed.push(missed as f64);
             for bucket in 0..ids.len().ilog2() + 1 {
-                let capacity = table.bucket_capacity(bucket);
+                let capacity = table.bucket_capacity();
                 if network_size(&ids, prefix(me.id.to_key()), bucket) >= capacity {
                     self.slots += capacity;
                     self.filled += table.bucket_len(bucket).min(capacity);

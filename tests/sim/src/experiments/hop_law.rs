@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use kad_core::table::ClosestScratch;
-use kad_core::{Command, Config, Duration, Key, Parameters};
+use kad_core::{Config, Duration, Key, Parameters};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::{drive, random_lookup};
@@ -34,8 +34,6 @@ const LARGE: usize = 300_000;
 const ROUTES: usize = 20_000;
 /// Lookups per second.
 const PER_SECOND: f64 = 200.0;
-/// Smaller networks have too few nodes to fill wide buckets.
-const MIN_NODES_FOR_WIDE_BUCKETS: usize = 2_000;
 
 /// Theoretical results for a bucket size: bits of a hop, and the mean and the p99 of hops in networks of 10^3, 10^4,
 /// 10^5, 10^6.
@@ -137,9 +135,6 @@ fn run(setup: &Setup<'_>) -> Report {
             points,
         });
     }
-    if setup.nodes >= MIN_NODES_FOR_WIDE_BUCKETS {
-        wide(setup, &mut report);
-    }
     report.charts.push(chart);
     report
 }
@@ -201,49 +196,4 @@ fn lookups(world: &mut World, count: usize) -> Samples {
         hops.push(f64::from(done.query_stats.hops));
     });
     hops
-}
-
-/// Measures the benefit and the cost of wider far buckets.
-fn wide(setup: &Setup<'_>, report: &mut Report) {
-    let nodes = setup.nodes.min(10_000);
-    for (name, sizes) in [
-        ("none", &[][..]),
-        ("40 x 3", &[40; 3]),
-        ("80 x 4", &[80; 4]),
-        ("160 x 5", &[160; 5]),
-    ] {
-        let mut config = Config::default();
-        config.table = config.table.with_wide(sizes);
-        let mut world = join(setup, nodes, config);
-        let mut requests = Samples::default();
-        drive(
-            &mut world,
-            (nodes / 4).min(2_000),
-            PER_SECOND,
-            |world| {
-                (
-                    world.random_server(),
-                    Command::FindNode {
-                        target: world.rng().key(),
-                    },
-                    (),
-                )
-            },
-            |_, done| requests.push(f64::from(done.query_stats.requests)),
-        );
-        let contacts = (0..nodes)
-            .filter_map(|node| world.kademlia(node))
-            .map(|machine| machine.table().len());
-        let contacts = contacts.sum::<usize>() as f64 / nodes as f64;
-        let named = |what: &str| format!("wide buckets, {name}: {what}");
-        report.push(Row::new(
-            named("mean hops"),
-            "hops",
-            greedy(&mut world, ROUTES.min(4 * nodes)).mean(),
-        ));
-        report.push(Row::new(named("requests of a lookup"), "RPCs", requests.mean()));
-        report.push(Row::new(named("contacts of a node"), "", contacts));
-        report.push(Row::new(named("bytes of the contacts"), "bytes", 56.0 * contacts));
-        report.close(&world);
-    }
 }

@@ -30,10 +30,6 @@ const DEAD: f64 = 0.15;
 const LOSS: f64 = 0.01;
 /// Connections of a node with cold links: those of the QUIC transport.
 const CONNECTIONS: usize = 128;
-/// Contacts in the first buckets of a node that has wide ones.
-const WIDE: [u16; 5] = [160, 120, 80, 60, 40];
-/// Warm links, and nodes with these buckets.
-const WARM_AND_WIDE: &str = "warm, wide buckets";
 /// Operations of each kind; with fewer, a 99th percentile is the one slowest.
 const MIN_OPERATIONS: usize = 400;
 const MAX_OPERATIONS: usize = 2_000;
@@ -50,7 +46,7 @@ fn run(setup: &Setup<'_>) -> Report {
         curves: Vec::new(),
     };
     for (links, connections) in [("warm", None), ("cold", Some(CONNECTIONS))] {
-        let mut world = joined(setup, links, connections, Config::default());
+        let mut world = joined(setup, links, connections);
         let each = operations(setup.nodes);
         setup.progress.stage(&format!("reading, {links} links"), 4);
         let keys = put(&mut world, each);
@@ -69,33 +65,12 @@ fn run(setup: &Setup<'_>) -> Report {
         of_lookups(&mut report, &mut healthy, &mut dead, links);
         report.close(&world);
     }
-    let mut wide = Config::default();
-    wide.table = wide.table.with_wide(&WIDE);
-    let mut world = joined(setup, WARM_AND_WIDE, None, wide);
-    let each = operations(setup.nodes);
-    setup
-        .progress
-        .stage(&format!("reading, {WARM_AND_WIDE} links"), 2);
-    let keys = put(&mut world, each);
-    kill(&mut world, setup.nodes);
-    setup.progress.done(1);
-    let mut reads = read(&mut world, &keys);
-    chart.curves.push(Curve {
-        name: format!("{WARM_AND_WIDE} links"),
-        points: reads.took.distribution(),
-    });
-    of_reads(&mut report, &mut reads, WARM_AND_WIDE, false);
-    report.notes.push(format!(
-        "Wide: the first buckets hold {WIDE:?} contacts, for nodes that read often; the targets are those of the \
-         default settings."
-    ));
-    report.close(&world);
     report.charts.push(chart);
     report
 }
 
 /// A network that has joined and settled.
-fn joined(setup: &Setup<'_>, links: &str, connections: Option<usize>, config: Config) -> World {
+fn joined(setup: &Setup<'_>, links: &str, connections: Option<usize>) -> World {
     let links_of = Links {
         loss: LOSS,
         connections,
@@ -108,7 +83,7 @@ fn joined(setup: &Setup<'_>, links: &str, connections: Option<usize>, config: Co
     world.grow_with_progress(
         setup.nodes,
         Site::Private,
-        &Arc::new(config),
+        &Arc::new(Config::default()),
         Growth::default(),
         |n| setup.progress.done(n as u64),
     );

@@ -71,7 +71,6 @@ pub(super) struct ConfigTable {
 #[serde(deny_unknown_fields, default)]
 pub(super) struct TableTable {
     pub(super) bucket_size: Option<Between<1, 1024>>,
-    pub(super) wide: Vec<Between<1, 1024>>,
     pub(super) neighbourhood: Option<Between<0, 1024>>,
     pub(super) proximity_share: Option<Between<0, 100>>,
     pub(super) fill_gaps: Option<bool>,

@@ -129,7 +129,6 @@ fn config(table: &ConfigTable) -> Config {
         &mut config.table.bucket_size,
         table.table.bucket_size.map(Between::get),
     );
-    config.table.wide = table.table.wide.iter().map(|size| size.get() as u16).collect();
     set(
         &mut config.table.neighbourhood,
         table.table.neighbourhood.map(Between::get),

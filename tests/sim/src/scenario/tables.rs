@@ -47,8 +47,8 @@ pub(super) fn report(world: &World, k: usize, report: &mut Report) {
         known += knows;
         let mut expected = world.serving().len() as f64 / 2.0;
         let mut bucket = 0;
-        while expected > FAR_BUCKET_FACTOR * table.bucket_capacity(bucket) as f64 {
-            slots += table.bucket_capacity(bucket);
+        while expected > FAR_BUCKET_FACTOR * table.bucket_capacity() as f64 {
+            slots += table.bucket_capacity();
             filled += table.bucket_len(bucket);
             expected /= 2.0;
             bucket += 1;

@@ -135,9 +135,9 @@ fn errors_name_the_file_line_and_field() {
         ("[links]\ndelay = { far = 1 }", 2, "links.delay", "internet"),
         ("[config]\nk = 33", 2, "config.k", "from 1 to 32"),
         (
-            "[config.table]\nwide = [40, 0]",
+            "[config.table]\nbucket_size = 0",
             2,
-            "config.table.wide",
+            "config.table.bucket_size",
             "from 1 to 1024",
         ),
         (

@@ -13,8 +13,6 @@ pub(super) struct Setting {
     pub(super) alpha: usize,
     /// Contacts of a bucket, and of the neighbourhood.
     pub(super) bucket: usize,
-    /// Sizes of the first buckets.
-    pub(super) wide: &'static [u16],
     /// The refresh interval of idle buckets in minutes.
     pub(super) refresh: u64,
 }
@@ -26,7 +24,6 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting::new(4, 2, 16),
     Setting::new(5, 2, 16),
     Setting::new(4, 3, 24),
-    Setting::new(5, 3, 20).wide(&[32, 24]),
     Setting::new(8, 3, 20),
     Setting::new(8, 3, 20).refresh(15),
     Setting::new(20, 3, 20),
@@ -38,13 +35,8 @@ impl Setting {
             k,
             alpha,
             bucket,
-            wide: &[],
             refresh: 60,
         }
-    }
-
-    const fn wide(self, wide: &'static [u16]) -> Self {
-        Self { wide, ..self }
     }
 
     const fn refresh(self, refresh: u64) -> Self {
@@ -56,7 +48,6 @@ impl Setting {
         (config.k, config.alpha) = (self.k, self.alpha);
         config.table.bucket_size = self.bucket;
         config.table.neighbourhood = self.bucket;
-        config.table.wide = self.wide.to_vec();
         config.refresh_interval = Duration::from_secs(60 * self.refresh);
         config
     }
@@ -64,12 +55,16 @@ impl Setting {
 
 impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { k, alpha, bucket, .. } = self;
-        write!(f, "k {k}, alpha {alpha}, buckets of {bucket}")?;
-        if !self.wide.is_empty() {
-            write!(f, " (first {:?})", self.wide)?;
-        }
-        write!(f, ", refresh {} min", self.refresh)
+        let Self {
+            k,
+            alpha,
+            bucket,
+            refresh,
+        } = self;
+        write!(
+            f,
+            "k {k}, alpha {alpha}, buckets of {bucket}, refresh {refresh} min"
+        )
     }
 }
 
