@@ -49,11 +49,9 @@ pub struct Config {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Tuning {
-    /// Disjoint paths of a lookup from its start (S/Kademlia, section 4.2). Default 1: the number of requests
-    /// grows in proportion.
-    pub paths: usize,
-    /// Most paths of a lookup whose results lie implausibly far apart, which suggests that peers hide nodes. Default 8,
-    /// the most that S/Kademlia measured. Honest networks need none of them, and each costs some five requests.
+    /// Most disjoint paths of a lookup (S/Kademlia, section 4.2). A lookup starts with one path, and adds more if its
+    /// results lie implausibly far apart, which suggests that peers hide nodes. Each path costs about five requests.
+    /// Default and maximum 8, the most that S/Kademlia measured.
     pub max_paths: usize,
     /// Sybil defence: whether writes and reads ask more than the k nearest nodes if these lie closer together than
     /// chance explains, as do ids that were generated to hide a key. Default true: among honest nodes it affects one
@@ -105,7 +103,6 @@ impl Config {
             republish_interval: 24 * hour,
             max_queries: 256,
             tuning: Tuning {
-                paths: 1,
                 max_paths: crate::lookup::MAX_PATHS,
                 sybil_defence: true,
                 timeouts: RequestTimeouts::default(),

@@ -146,7 +146,7 @@ mod density;
 mod id;
 mod input;
 mod kademlia;
-pub mod lookup;
+mod lookup;
 #[cfg(feature = "mainline")]
 pub mod mainline;
 mod maintenance;

@@ -37,42 +37,37 @@ use crate::{Address, Contact, Distance, Duration, Key, NodeId};
 
 /// The parameters of a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct LookupConfig {
+pub(crate) struct LookupConfig {
     /// The number of results, all of which must have answered: k.
-    pub results: usize,
+    pub(crate) results: usize,
     /// Requests in flight while the lookup makes progress: alpha.
-    pub parallelism: usize,
-    /// Disjoint paths from the start (S/Kademlia, section 4.2); 1 is plain Kademlia.
-    pub paths: usize,
-    /// The most paths, if the result is implausible.
-    pub max_paths: usize,
+    pub(crate) parallelism: usize,
+    /// The most disjoint paths (S/Kademlia, section 4.2), if the result is implausible.
+    pub(crate) max_paths: usize,
     /// A node within this distance of the target is likely one of the results. [`Distance::ZERO`] if the size of the
     /// network is not known.
-    pub result_radius: Distance,
+    pub(crate) result_radius: Distance,
     /// Results that are much farther than this are implausible: peers may hide nearer nodes. [`Distance::ZERO`] if
     /// that is not known.
-    pub plausible_radius: Distance,
+    pub(crate) plausible_radius: Distance,
     /// Requests in flight while the next one goes to a node within the radius.
-    pub parallelism_near: usize,
+    pub(crate) parallelism_near: usize,
     /// Requests in flight on the way there, at most alpha. One is enough if late requests are hedged and the number of
     /// requests matters more than the last milliseconds.
-    pub parallelism_far: usize,
+    pub(crate) parallelism_far: usize,
     /// Whether replacements for peers that are likely dead are asked in advance, which saves time and costs requests.
-    pub eager: bool,
+    pub(crate) eager: bool,
     /// The median response time. It weighs a hop against a faster contact.
-    pub median_rtt: Duration,
+    pub(crate) median_rtt: Duration,
 }
 
 impl LookupConfig {
     /// Parameters for a network of unknown size and round trips.
-    #[must_use]
-    pub const fn new(results: usize, parallelism: usize, paths: usize) -> Self {
+    pub(crate) const fn new(results: usize, parallelism: usize) -> Self {
         Self {
             results,
             parallelism,
-            paths,
-            max_paths: paths,
+            max_paths: 1,
             result_radius: Distance::ZERO,
             plausible_radius: Distance::ZERO,
             parallelism_near: parallelism,
@@ -85,11 +80,11 @@ impl LookupConfig {
 
 /// A contact from which a lookup starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seed<A> {
+pub(crate) struct Seed<A> {
     /// The contact.
-    pub contact: Contact<A>,
+    pub(crate) contact: Contact<A>,
     /// Its round trip, if it was measured.
-    pub rtt: Option<Duration>,
+    pub(crate) rtt: Option<Duration>,
 }
 
 impl<A> From<Contact<A>> for Seed<A> {
@@ -101,7 +96,7 @@ impl<A> From<Contact<A>> for Seed<A> {
 /// The next step of a lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
-pub enum Step<A> {
+pub(crate) enum Step<A> {
     /// Ask this contact, then report its response or failure.
     Ask(Contact<A>),
     /// Nothing until the next response or failure.
@@ -112,7 +107,7 @@ pub enum Step<A> {
 
 /// A lookup of the nodes nearest to a key.
 #[derive(Debug, Clone)]
-pub struct Lookup<A> {
+pub(crate) struct Lookup<A> {
     config: LookupConfig,
     shortlist: Shortlist<A>,
     /// The progress of each path.
@@ -130,26 +125,25 @@ struct PathState {
 }
 
 impl<A: Address> Lookup<A> {
-    /// A lookup of `target` by `local`. The `seeds`, nearest first, are assigned to the paths in turn.
-    pub fn new(
+    /// A lookup of `target` by `local`. The first path starts from the `seeds`, nearest first.
+    pub(crate) fn new(
         local: NodeId,
         target: Key,
         config: LookupConfig,
         seeds: impl Iterator<Item = Seed<A>>,
     ) -> Self {
-        let paths = config.paths.clamp(1, MAX_PATHS);
         let capacity = config.results.saturating_mul(SHORTLIST_PER_RESULT);
         let mut lookup = Self {
-            config: LookupConfig { paths, ..config },
+            config,
             shortlist: Shortlist::new(local, target, capacity.max(MIN_SHORTLIST)),
-            paths: alloc::vec![PathState::default(); paths],
+            paths: alloc::vec![PathState::default()],
             check: PathCheck::new(),
         };
-        for (i, seed) in seeds.enumerate() {
-            if config.max_paths > paths {
+        for seed in seeds {
+            if config.max_paths > 1 {
                 lookup.check.seeds.push(seed.clone());
             }
-            lookup.add_seed(seed, (i % paths) as u8);
+            lookup.add_seed(seed, 0);
         }
         lookup
     }
@@ -162,32 +156,27 @@ impl<A: Address> Lookup<A> {
     }
 
     /// The key that is looked up.
-    #[must_use]
-    pub const fn target(&self) -> Key {
+    pub(crate) const fn target(&self) -> Key {
         self.shortlist.target
     }
 
     /// Whether responses return no nearer nodes any more, so that the nearest known ones are likely the nearest of all.
-    #[must_use]
-    pub fn has_converged(&self) -> bool {
+    pub(crate) fn has_converged(&self) -> bool {
         self.paths.iter().all(|path| path.idle >= self.config.parallelism)
     }
 
     /// Whether a node with this id is likely one of the results, by the estimated size of the network.
-    #[must_use]
-    pub fn is_within_result_radius(&self, id: NodeId) -> bool {
+    pub(crate) fn is_within_result_radius(&self, id: NodeId) -> bool {
         id.distance(self.target()) <= self.config.result_radius
     }
 
     /// Whether a peer is one of the k nearest that are known and have not failed.
-    #[must_use]
-    pub fn is_among_nearest(&self, id: NodeId) -> bool {
+    pub(crate) fn is_among_nearest(&self, id: NodeId) -> bool {
         self.nearer(id).count() < self.config.results
     }
 
     /// The same, not counting peers whose responses are late.
-    #[must_use]
-    pub fn is_among_nearest_in_time(&self, id: NodeId) -> bool {
+    pub(crate) fn is_among_nearest_in_time(&self, id: NodeId) -> bool {
         let in_time = self.nearer(id).filter(|candidate| candidate.state != State::Late);
         in_time.count() < self.config.results
     }
@@ -201,17 +190,12 @@ impl<A: Address> Lookup<A> {
     }
 
     /// How many hops away a candidate is: 1 for a seed, one more than the peer that returned it for the others.
-    #[must_use]
-    pub fn depth(&self, id: NodeId) -> Option<u8> {
+    pub(crate) fn depth(&self, id: NodeId) -> Option<u8> {
         Some(self.shortlist.get(id)?.hint.depth)
     }
 
     /// The next step. Call it again until it returns something other than [`Step::Ask`].
-    #[expect(
-        clippy::should_implement_trait,
-        reason = "not an iterator: the next step depends on the responses"
-    )]
-    pub fn next(&mut self) -> Step<A> {
+    pub(crate) fn next(&mut self) -> Step<A> {
         loop {
             match self.step() {
                 // The new path has candidates to ask.
@@ -247,10 +231,9 @@ impl<A: Address> Lookup<A> {
     /// show whether it leads to other nodes.
     fn share(&self, path: usize) -> usize {
         let alpha = self.config.parallelism;
-        if path < self.config.paths {
-            self.config.results.div_ceil(self.config.paths).max(alpha)
-        } else {
-            alpha
+        match path {
+            0 => self.config.results.max(alpha),
+            _ => alpha,
         }
     }
 
@@ -293,7 +276,7 @@ impl<A: Address> Lookup<A> {
     }
 
     /// A peer has answered with contacts nearer to the target. Unknown and repeated responses change nothing.
-    pub fn on_response(&mut self, from: &Contact<A>, closer: impl Iterator<Item = Contact<A>>) {
+    pub(crate) fn on_response(&mut self, from: &Contact<A>, closer: impl Iterator<Item = Contact<A>>) {
         let Some((path, referrer_hint)) = self.end_request(from.id, State::Answered) else {
             return;
         };
@@ -315,7 +298,7 @@ impl<A: Address> Lookup<A> {
     }
 
     /// A request has failed. If the shortlist has another address of the peer, that one is tried next.
-    pub fn on_failure(&mut self, id: NodeId) {
+    pub(crate) fn on_failure(&mut self, id: NodeId) {
         if self.end_request(id, State::Failed).is_some()
             && let Some(candidate) = self.shortlist.get_mut(id)
             && candidate.next_address()
@@ -353,7 +336,7 @@ impl<A: Address> Lookup<A> {
     }
 
     /// The peer must not be among the results, even if it answered before: it refused the record.
-    pub fn exclude(&mut self, id: NodeId) {
+    pub(crate) fn exclude(&mut self, id: NodeId) {
         self.end_request(id, State::Failed);
         if let Some(candidate) = self.shortlist.get_mut(id) {
             candidate.state = State::Failed;
@@ -361,14 +344,12 @@ impl<A: Address> Lookup<A> {
     }
 
     /// Whether the peer has answered.
-    #[must_use]
-    pub fn has_answered(&self, id: NodeId) -> bool {
+    pub(crate) fn has_answered(&self, id: NodeId) -> bool {
         self.shortlist.get(id).map(|candidate| candidate.state) == Some(State::Answered)
     }
 
     /// Whether the response of one of the nearest is overdue and may still come.
-    #[must_use]
-    pub fn is_response_overdue(&self) -> bool {
+    pub(crate) fn is_response_overdue(&self) -> bool {
         let alive = |candidate: &&Candidate<A>| candidate.state != State::Failed;
         let mut nearest = self.shortlist.iter().filter(alive).take(self.config.results);
         nearest.any(|candidate| candidate.state == State::Abandoned)
@@ -381,7 +362,7 @@ impl<A: Address> Lookup<A> {
     }
 
     /// The response is late: another peer is asked as well, but the response still counts.
-    pub fn on_late(&mut self, id: NodeId) {
+    pub(crate) fn on_late(&mut self, id: NodeId) {
         if let Some(candidate) = self.shortlist.get_mut(id)
             && candidate.state == State::Waiting
         {
@@ -393,18 +374,17 @@ impl<A: Address> Lookup<A> {
 
     /// Whether a peer has answered and all missing responses are late: further results could only come from peers that
     /// are slow or dead.
-    #[must_use]
-    pub fn waits_only_for_late_peers(&self) -> bool {
+    pub(crate) fn waits_only_for_late_peers(&self) -> bool {
         self.paths.iter().all(|path| path.pending == 0) && self.results().next().is_some()
     }
 
     /// The lookup continues as if the peer were dead. A response still counts.
-    pub fn on_abandoned(&mut self, id: NodeId) {
+    pub(crate) fn on_abandoned(&mut self, id: NodeId) {
         self.end_request(id, State::Abandoned);
     }
 
     /// The nearest peers that have answered, nearest first, at most [`LookupConfig::results`].
-    pub fn results(&self) -> impl Iterator<Item = Contact<A>> + '_ {
+    pub(crate) fn results(&self) -> impl Iterator<Item = Contact<A>> + '_ {
         self.answered()
             .filter_map(|candidate| self.shortlist.contact(candidate))
     }
@@ -420,12 +400,6 @@ impl<A: Address> Lookup<A> {
     /// The distances of all known peers that have not failed, nearest first, whether they were asked or not.
     pub(crate) fn nearest(&self) -> impl Iterator<Item = Distance> + '_ {
         self.shortlist.live().map(|candidate| candidate.distance)
-    }
-
-    /// The number of peers that were asked or may be.
-    #[must_use]
-    pub fn known(&self) -> usize {
-        self.shortlist.iter().len()
     }
 
     fn ask(&mut self, contact: Contact<A>) -> Step<A> {
@@ -493,7 +467,7 @@ const BITS_PER_HOP: u64 = 5;
 pub(crate) const MIN_LATE_PEERS: usize = 4;
 
 /// The most disjoint paths: d = 8 is the largest number that S/Kademlia measured.
-pub const MAX_PATHS: usize = 8;
+pub(crate) const MAX_PATHS: usize = 8;
 
 /// Shortlist entries per result. With five, malicious peers that return made-up ids next to the target push honest
 /// candidates out: where they are 30 % of the nodes, 2.6 % of the lookups miss their target, and none with ten

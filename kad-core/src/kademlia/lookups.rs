@@ -61,7 +61,7 @@ impl<A: Address> Kademlia<A> {
             parallelism_far: parallelism,
             eager: parallelism == alpha,
             median_rtt: self.timeouts.median_rtt(&tuning.timeouts),
-            ..LookupConfig::new(results, alpha, tuning.paths)
+            ..LookupConfig::new(results, alpha)
         }
     }
 

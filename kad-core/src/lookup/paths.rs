@@ -38,9 +38,8 @@ impl<A> PathCheck<A> {
 
 impl<A: Address> Lookup<A> {
     /// The same lookup without further paths, for upkeep of the routing table.
-    #[must_use]
-    pub fn without_path_check(mut self) -> Self {
-        self.config.max_paths = self.config.paths;
+    pub(crate) fn without_path_check(mut self) -> Self {
+        self.config.max_paths = 1;
         self.check = PathCheck::new();
         self
     }

@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::net::SocketAddr;
 
 use proptest::prelude::*;
 
@@ -20,11 +21,11 @@ fn nodes(range: core::ops::Range<u64>) -> impl Iterator<Item = Contact<u32>> {
     range.map(node)
 }
 
-fn lookup(results: usize, paths: usize, seeds: impl Iterator<Item = Contact<u32>>) -> Lookup<u32> {
+fn lookup(results: usize, seeds: impl Iterator<Item = Contact<u32>>) -> Lookup<u32> {
     Lookup::new(
         LOCAL,
         TARGET,
-        LookupConfig::new(results, 3, paths),
+        LookupConfig::new(results, 3),
         seeds.map(Seed::from),
     )
 }
@@ -44,7 +45,7 @@ fn answer(lookup: &mut Lookup<u32>, from: u64, closer: core::ops::Range<u64>) {
 
 #[test]
 fn a_failed_peer_is_asked_again_at_a_new_address_only() {
-    let mut lookup = lookup(4, 1, nodes(1..4));
+    let mut lookup = lookup(4, nodes(1..4));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     lookup.on_failure(node(1).id);
     answer(&mut lookup, 2, 1..2);
@@ -56,7 +57,7 @@ fn a_failed_peer_is_asked_again_at_a_new_address_only() {
 
 #[test]
 fn no_id_is_asked_at_more_than_three_addresses() {
-    let mut lookup = lookup(4, 1, nodes(1..2).chain(nodes(50..70)));
+    let mut lookup = lookup(4, nodes(1..2).chain(nodes(50..70)));
     let mut tries = 0;
     for liar in 50..70 {
         let mut waiting = asked(&mut lookup);
@@ -75,8 +76,30 @@ fn no_id_is_asked_at_more_than_three_addresses() {
 }
 
 #[test]
+fn wrong_addresses_from_one_host_do_not_displace_the_right_one() {
+    // Each host is in an address group of its own.
+    let peer = |id: u16, host: u8| {
+        Contact::new(
+            node(id.into()).id,
+            SocketAddr::from(([66, host, 0, 1], 2000 + id)),
+        )
+    };
+    let (liars, honest, target) = ([peer(11, 1), peer(12, 1), peer(13, 1)], peer(14, 2), peer(1, 3));
+    let seeds = liars.into_iter().chain([honest]).map(Seed::from);
+    let mut lookup = Lookup::new(LOCAL, TARGET, LookupConfig::new(20, 4), seeds);
+    while let Step::Ask(_) = lookup.next() {}
+    for (host, liar) in (50..).zip(liars) {
+        lookup.on_response(&liar, [peer(1, host)].into_iter());
+    }
+    lookup.on_response(&honest, [target].into_iter());
+    assert_eq!(lookup.next(), Step::Ask(peer(1, 50)));
+    lookup.on_failure(target.id);
+    assert_eq!(lookup.next(), Step::Ask(target));
+}
+
+#[test]
 fn with_a_small_k_the_last_living_seed_is_found() {
-    let mut lookup = lookup(2, 1, nodes(1..65));
+    let mut lookup = lookup(2, nodes(1..65));
     loop {
         let waiting = asked(&mut lookup);
         if waiting.is_empty() {
@@ -94,14 +117,14 @@ fn with_a_small_k_the_last_living_seed_is_found() {
 
 #[test]
 fn alpha_are_asked_at_once_nearest_first() {
-    let mut lookup = lookup(20, 1, nodes(1..30));
+    let mut lookup = lookup(20, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     assert_eq!(lookup.next(), Step::Wait);
 }
 
 #[test]
 fn alpha_answers_without_progress_widen_to_k() {
-    let mut lookup = lookup(8, 1, nodes(1..30));
+    let mut lookup = lookup(8, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     answer(&mut lookup, 1, 0..0);
     answer(&mut lookup, 2, 0..0);
@@ -114,7 +137,7 @@ fn alpha_answers_without_progress_widen_to_k() {
 
 #[test]
 fn progress_narrows_to_alpha_again() {
-    let mut lookup = lookup(8, 1, nodes(10..30));
+    let mut lookup = lookup(8, nodes(10..30));
     for id in asked(&mut lookup) {
         answer(&mut lookup, id, 0..0);
     }
@@ -126,7 +149,7 @@ fn progress_narrows_to_alpha_again() {
 
 #[test]
 fn a_slow_request_is_hedged_and_its_response_still_counts() {
-    let mut lookup = lookup(3, 1, nodes(1..30));
+    let mut lookup = lookup(3, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     lookup.on_late(node(2).id);
     lookup.on_late(node(2).id);
@@ -143,7 +166,7 @@ fn a_slow_request_is_hedged_and_its_response_still_counts() {
 
 #[test]
 fn a_slow_peer_counts_among_the_nearest_but_not_among_those_in_time() {
-    let mut lookup = lookup(3, 1, nodes(1..30));
+    let mut lookup = lookup(3, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     lookup.on_late(node(2).id);
     let nearest = |lookup: &Lookup<u32>, n| {
@@ -166,7 +189,7 @@ fn among_the_nearest_the_fastest_are_asked_first() {
         rtt: rtt(contact.id.to_limbs()[3]),
         contact,
     });
-    let mut lookup = Lookup::new(LOCAL, TARGET, LookupConfig::new(5, 3, 1), seeds);
+    let mut lookup = Lookup::new(LOCAL, TARGET, LookupConfig::new(5, 3), seeds);
     // Of the five nearest; 6 to 8 are faster still, but not among the nearest.
     assert_eq!(asked(&mut lookup), [5, 4, 3]);
 }
@@ -179,7 +202,7 @@ fn a_hop_less_outweighs_a_faster_contact() {
     };
     let config = LookupConfig {
         median_rtt: Duration::from_millis(100),
-        ..LookupConfig::new(4, 1, 1)
+        ..LookupConfig::new(4, 1)
     };
     // Ten bits are two hops of 100 ms.
     let mut lookup = Lookup::new(
@@ -204,7 +227,7 @@ fn into_the_region_all_are_asked_at_once() {
     let config = LookupConfig {
         result_radius: radius,
         parallelism_near: 8,
-        ..LookupConfig::new(8, 3, 1)
+        ..LookupConfig::new(8, 3)
     };
     let mut lookup = Lookup::new(LOCAL, TARGET, config, nodes(5..30).map(Seed::from));
     assert_eq!(asked(&mut lookup), [5, 6, 7]);
@@ -215,7 +238,7 @@ fn into_the_region_all_are_asked_at_once() {
 
 #[test]
 fn another_peer_is_asked_when_one_is_slow() {
-    let mut lookup = lookup(20, 1, nodes(1..30));
+    let mut lookup = lookup(20, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     lookup.on_late(node(1).id);
     assert_eq!(asked(&mut lookup), [4]);
@@ -224,7 +247,7 @@ fn another_peer_is_asked_when_one_is_slow() {
 #[test]
 fn a_failed_contact_is_asked_at_the_next_address_it_has() {
     let other = Contact::new(node(1).id, 99);
-    let mut lookup = lookup(2, 1, [node(1), other, node(2)].into_iter());
+    let mut lookup = lookup(2, [node(1), other, node(2)].into_iter());
     assert_eq!(asked(&mut lookup), [1, 2]);
     lookup.on_failure(node(1).id);
     assert_eq!(lookup.next(), Step::Ask(other));
@@ -234,31 +257,6 @@ fn a_failed_contact_is_asked_at_the_next_address_it_has() {
     assert_eq!(lookup.results().collect::<Vec<_>>(), [other, node(2)]);
 }
 
-#[test]
-fn disjoint_paths_share_no_node() {
-    let mut lookup = lookup(4, 2, nodes(10..12));
-    let mut all = asked(&mut lookup);
-    assert_eq!(all, [10, 11]);
-    // Both return the same nodes: each of those is asked once, on the path that found it first.
-    answer(&mut lookup, 10, 1..5);
-    answer(&mut lookup, 11, 1..9);
-    loop {
-        let now = asked(&mut lookup);
-        if now.is_empty() {
-            break;
-        }
-        now.iter().for_each(|&id| answer(&mut lookup, id, 1..9));
-        all.extend(now);
-    }
-    assert_eq!(lookup.next(), Step::Done);
-    let once: BTreeSet<u64> = all.iter().copied().collect();
-    assert_eq!(once.len(), all.len());
-    assert_eq!(
-        lookup.results().collect::<Vec<_>>(),
-        nodes(1..5).collect::<Vec<_>>()
-    );
-}
-
 /// The node at distance n from the target in units of which the region has 64.
 fn far(n: u64) -> Contact<u32> {
     Contact::new(NodeId::from_limbs([n << 32, 0, 0, n]), n as u32)
@@ -266,7 +264,7 @@ fn far(n: u64) -> Contact<u32> {
 
 /// A lookup of 4 nodes that are likely within 64, from ten contacts at 1000 to 1009.
 fn with_path_check(max_paths: usize) -> Lookup<u32> {
-    let mut config = LookupConfig::new(4, 3, 1);
+    let mut config = LookupConfig::new(4, 3);
     config.max_paths = max_paths;
     config.result_radius = Distance::from_limbs([64 << 32, 0, 0, 0]);
     config.plausible_radius = config.result_radius;
@@ -357,7 +355,7 @@ fn dead_nodes_explain_a_sparse_result_only_up_to_half_of_k() {
 
 #[test]
 fn an_excluded_peer_is_not_a_result() {
-    let mut lookup = lookup(2, 1, nodes(1..4));
+    let mut lookup = lookup(2, nodes(1..4));
     for id in asked(&mut lookup) {
         answer(&mut lookup, id, 0..0);
     }
@@ -370,11 +368,11 @@ fn an_excluded_peer_is_not_a_result() {
 
 #[test]
 fn unsolicited_responses_change_nothing() {
-    let mut lookup = lookup(2, 1, nodes(1..4));
+    let mut lookup = lookup(2, nodes(1..4));
     answer(&mut lookup, 3, 0..50);
     lookup.on_failure(node(2).id);
     lookup.on_late(node(1).id);
-    assert_eq!(lookup.known(), 3);
+    assert_eq!(lookup.shortlist.iter().len(), 3);
     assert_eq!(asked(&mut lookup), [1, 2]);
 }
 
@@ -386,7 +384,6 @@ struct World {
     fates: Vec<u8>,
     target: Key,
     k: usize,
-    paths: usize,
     seeds: usize,
     rolls: Vec<u16>,
 }
@@ -408,11 +405,10 @@ fn worlds(fates: core::ops::Range<u8>) -> impl Strategy<Value = World> {
         prop::collection::vec(fates, 50),
         target,
         1..8usize,
-        1..4usize,
         1..6usize,
         rolls,
     )
-        .prop_map(|(mut ids, fates, target, k, paths, seeds, rolls)| {
+        .prop_map(|(mut ids, fates, target, k, seeds, rolls)| {
             ids.sort();
             ids.dedup();
             World {
@@ -420,7 +416,6 @@ fn worlds(fates: core::ops::Range<u8>) -> impl Strategy<Value = World> {
                 fates,
                 target,
                 k,
-                paths,
                 seeds,
                 rolls,
             }
@@ -457,7 +452,7 @@ impl World {
 
     /// Runs the lookup to its end, answering in any order. The bound on requests depends only on the shortlist.
     fn run(&self) -> Result<Vec<NodeId>, TestCaseError> {
-        let mut config = LookupConfig::new(self.k, 3, self.paths);
+        let mut config = LookupConfig::new(self.k, 3);
         // In most networks the result is implausible, in some far too sparse.
         config.max_paths = MAX_PATHS;
         config.result_radius = Distance::from_limbs([u64::from(self.rolls[0]) << 47, 0, 0, 0]);

@@ -99,7 +99,7 @@ impl World {
     }
 
     fn lookup(&mut self, target: Key) -> Lookup<u32> {
-        let mut config = LookupConfig::new(K, 3, 1);
+        let mut config = LookupConfig::new(K, 3);
         config.result_radius = Self::network_size().radius(K as u64);
         config.plausible_radius = config.result_radius;
         config.parallelism_near = K;

@@ -391,7 +391,7 @@ impl Choices<'_> {
             k,
             ..Parameters::default()
         });
-        config.tuning.paths = 1 + self.below(3);
+        config.tuning.max_paths = 1 + self.below(3);
         config.client_mode = self.below(4) == 0;
         config.max_queries = [1, 4, 256][self.below(3)];
         config.tuning.max_pending_requests = [0, 2, 1024][self.below(3)];

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use kad_core::lookup::{Lookup, LookupConfig, Step};
 use kad_core::*;
 
 type Peer = Contact<SocketAddr>;
@@ -123,26 +122,6 @@ fn a_peer_fetches_records_only_after_it_has_answered_as_a_server() {
     node.outputs();
     node.receive(peer(1, 1), false, fetch);
     assert!(matches!(node.outputs()[..], [Output::Store { .. }]));
-}
-
-#[test]
-fn wrong_addresses_from_one_host_do_not_displace_the_right_one() {
-    let (liars, honest, target) = ([peer(11, 1), peer(12, 1), peer(13, 1)], peer(14, 2), peer(1, 3));
-    let seeds = liars.into_iter().chain([honest]).map(Into::into);
-    let mut lookup = Lookup::new(
-        peer(999, 0).id,
-        Key::default(),
-        LookupConfig::new(20, 4, 1),
-        seeds,
-    );
-    while let Step::Ask(_) = lookup.next() {}
-    for (host, liar) in (50..).zip(liars) {
-        lookup.on_response(&liar, [peer(1, host)].into_iter());
-    }
-    lookup.on_response(&honest, [target].into_iter());
-    assert_eq!(lookup.next(), Step::Ask(peer(1, 50)));
-    lookup.on_failure(target.id);
-    assert_eq!(lookup.next(), Step::Ask(target));
 }
 
 #[test]

@@ -81,14 +81,6 @@ fn every_lookup_is_exact_in_a_small_keyspace() {
 }
 
 #[test]
-fn disjoint_paths_find_the_same_nodes() {
-    let mut config = Config::default();
-    config.tuning.paths = 4;
-    let mut world = Simulation::joined(31, 100, &config);
-    all_lookups_are_exact(&mut world, 60);
-}
-
-#[test]
 fn one_contact_is_enough_to_join() {
     let mut world = Simulation::joined(41, 60, &Config::default());
     let id = world.rng.key().to_node_id();

@@ -91,7 +91,7 @@ fn read(
         let mut lookup = Lookup::new(
             NodeId::default(),
             key,
-            LookupConfig::new(20, 3, 1),
+            LookupConfig::new(20, 3),
             core::iter::empty(),
         );
         assert!(
@@ -226,7 +226,7 @@ fn a_quorum_counts_holders_among_the_nearest_and_no_others() {
     };
     let contact = |n: u64| Contact::new(NodeId::from_limbs([n, 0, 0, 0]), n as u32);
     let seeds = (1..=10).map(|n| contact(n).into());
-    let config = LookupConfig::new(4, 3, 1);
+    let config = LookupConfig::new(4, 3);
     // This node is farther from the key than four others.
     let holder_id = contact(7).id;
     let lookup = Lookup::new(holder_id, key, config, seeds);
@@ -261,7 +261,7 @@ fn one_holder_cannot_choose_all_providers() {
     };
     let holder = |n: u64| Contact::new(NodeId::from_limbs([n, 0, 0, 0]), n as u32);
     let seeds = (1..=10).map(|n| holder(n).into());
-    let lookup = Lookup::new(NodeId::default(), key, LookupConfig::new(20, 3, 1), seeds);
+    let lookup = Lookup::new(NodeId::default(), key, LookupConfig::new(20, 3), seeds);
     let mut task = FindValueTask::new(request, Read::Providers(10), Region::new(key, 20, None));
     for (n, own) in (1..).zip(records.chunks(10)) {
         assert!(!task.has_enough_holders(&lookup), "before holder {n}");

@@ -204,7 +204,7 @@ fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is
     let id = |top: u64| NodeId::from_limbs([top << 56, 0, 0, 1]);
     let known = |tops: &[u64], length| {
         let seeds = tops.iter().map(|&top| Contact::new(id(top), top as u32).into());
-        let config = LookupConfig::new(2 * K, 3, 1);
+        let config = LookupConfig::new(2 * K, 3);
         let mut lookup = Lookup::new(NodeId::default(), Key::from_limbs([0, 0, 0, 2]), config, seeds);
         while let Step::Ask(contact) = lookup.next() {
             lookup.on_response(&contact, core::iter::empty());
@@ -272,7 +272,7 @@ fn a_limited_number_of_failed_nodes_get_no_records_of_further_regions() {
         let mut lookup = Lookup::new(
             NodeId::default(),
             Key::default(),
-            LookupConfig::new(2 * K, 8, 1),
+            LookupConfig::new(2 * K, 8),
             seeds,
         );
         while let Step::Ask(contact) = lookup.next() {

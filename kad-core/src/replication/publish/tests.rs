@@ -42,7 +42,7 @@ fn node(n: u32) -> Contact<u32> {
 /// A lookup in which these nodes answer.
 fn lookup_among(target: Key, nodes: u32) -> Lookup<u32> {
     let seeds = (1..=nodes).map(|n| node(n).into());
-    let mut lookup = Lookup::new(NodeId::default(), target, LookupConfig::new(2 * K, 3, 1), seeds);
+    let mut lookup = Lookup::new(NodeId::default(), target, LookupConfig::new(2 * K, 3), seeds);
     while let Step::Ask(contact) = lookup.next() {
         lookup.on_response(&contact, core::iter::empty());
     }

@@ -1,7 +1,7 @@
 //! Experiment 3: lookup success when a share of the nodes are adversaries (S/Kademlia, figures 4 and 5).
 //!
 //! The paper's model, greedy routing on disjoint paths, runs first, over tables built by the join protocol. The
-//! production lookup then runs with 1, 4, 8 and the default number of paths. *Lying* adversaries respond at once and
+//! production lookup then runs limited to 1 path, and with the default limit. *Lying* adversaries respond at once and
 //! only with each other; *framing* ones also return forged ids at the addresses of the honest nodes nearest to the
 //! target; *silent* ones never respond. All join as honest nodes, so they are in routing tables when the attack starts.
 //! A lookup targets a random honest node and succeeds if the result contains it.
@@ -44,7 +44,7 @@ const PUBLISHED: [(usize, Option<[f64; 5]>); 4] = [
 ];
 /// Model lookups per number of paths and share, spread over 20 sets of adversaries.
 const MODEL_LOOKUPS: usize = 10_000;
-/// Lookups for each share with the default number of paths; a quarter of it with others. Fewer in networks of fewer
+/// Lookups for each share with the default number of paths; a quarter of it with 1 path. Fewer in networks of fewer
 /// nodes.
 const LOOKUPS: usize = 5_000;
 /// Time between the last join and the first lookup, in which initial refreshes finish.
@@ -136,23 +136,19 @@ impl Behaviour {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Paths {
     One,
-    Four,
-    Eight,
     Default,
 }
 
-/// Three of every 16 consecutive nodes use a non-default number of paths.
+/// One of every 16 consecutive nodes is limited to 1 path.
 const CLASSES: usize = 16;
 
 impl Paths {
-    const ALL: [Self; 4] = [Self::One, Self::Four, Self::Eight, Self::Default];
+    const ALL: [Self; 2] = [Self::One, Self::Default];
 
     /// How a node is configured: a few differ from the rest, so that requesters of all kinds are everywhere.
     const fn of(node: usize) -> Self {
         match node % CLASSES {
             1 => Self::One,
-            6 => Self::Four,
-            11 => Self::Eight,
             _ => Self::Default,
         }
     }
@@ -160,8 +156,6 @@ impl Paths {
     const fn name(self) -> &'static str {
         match self {
             Self::One => "1 path",
-            Self::Four => "4 paths",
-            Self::Eight => "8 paths",
             Self::Default => "default",
         }
     }
@@ -172,14 +166,8 @@ impl Paths {
             ..Parameters::default()
         };
         let mut config = Config::for_network(&parameters);
-        let fixed = match self {
-            Self::One => Some(1),
-            Self::Four => Some(4),
-            Self::Eight => Some(8),
-            Self::Default => None,
-        };
-        if let Some(paths) = fixed {
-            (config.tuning.paths, config.tuning.max_paths) = (paths, paths);
+        if self == Self::One {
+            config.tuning.max_paths = 1;
         }
         Arc::new(config)
     }
@@ -235,7 +223,7 @@ struct Round {
 fn look_up(world: &mut World, paths: Paths, share: f64, nodes: usize) -> Round {
     let count = match paths {
         Paths::Default => LOOKUPS.min(nodes),
-        Paths::One | Paths::Four | Paths::Eight => LOOKUPS.min(nodes) / 4,
+        Paths::One => LOOKUPS.min(nodes) / 4,
     };
     let mut round = Round {
         paths,
@@ -309,18 +297,6 @@ fn of_lookups(report: &mut Report, behaviour: Behaviour, rounds: &[Round]) {
                 "RPCs",
                 round.requests.mean(),
             ));
-        }
-        if let (Some(ours), Some(eight)) = (of(Paths::Default, share), of(Paths::Eight, share)) {
-            let row = Row::new(
-                format!("{name} {percent:.0} %: requests, default to 8 paths"),
-                "times",
-                ours.requests.mean() / eight.requests.mean(),
-            );
-            report.push(if share <= 0.3 {
-                row.target(Target::AtMost(0.6))
-            } else {
-                row
-            });
         }
     }
 }

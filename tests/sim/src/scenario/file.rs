@@ -53,8 +53,7 @@ pub(super) enum SiteName {
 pub(super) struct ConfigTable {
     pub(super) k: Option<Between<1, { MAX_CLOSER as i64 }>>,
     pub(super) alpha: Option<Count>,
-    pub(super) paths: Option<Between<1, { kad_core::lookup::MAX_PATHS as i64 }>>,
-    pub(super) max_paths: Option<Between<1, { kad_core::lookup::MAX_PATHS as i64 }>>,
+    pub(super) max_paths: Option<Between<1, 8>>,
     pub(super) sybil_defence: Option<bool>,
     pub(super) refresh_interval: Option<HumanDuration>,
     pub(super) repair_interval: Option<HumanDuration>,

@@ -109,7 +109,6 @@ fn config(table: &ConfigTable) -> Config {
     set(&mut parameters.k, table.k.map(|k| k.get() as u16));
     let mut config = Config::for_network(&parameters);
     set(&mut config.alpha, count(table.alpha));
-    set(&mut config.tuning.paths, table.paths.map(Between::get));
     set(&mut config.tuning.max_paths, table.max_paths.map(Between::get));
     set(&mut config.tuning.sybil_defence, table.sybil_defence);
     set(&mut config.refresh_interval, span(table.refresh_interval));
