@@ -71,7 +71,7 @@ fn full(rng: &mut Rng) -> Kademlia<u32> {
 
 fn closest(c: &mut Criterion) {
     let mut rng = Rng(1);
-    let mut table = RoutingTable::new(NodeId::default(), TableConfig::new(20, 0));
+    let mut table = RoutingTable::new(NodeId::default(), TableConfig::new(20));
     while table.len() < 266 {
         let _ = table.on_response(Instant::ZERO, &Contact::new(rng.key().to_node_id(), 0u32), None);
     }

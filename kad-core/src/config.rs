@@ -97,7 +97,7 @@ impl Config {
             alpha: 3,
             client_mode: false,
             stores: true,
-            table: TableConfig::new(k, u32::from(parameters.puzzle_bits)),
+            table: TableConfig::new(k),
             refresh_interval: hour,
             repair_interval: hour,
             republish_interval: 24 * hour,

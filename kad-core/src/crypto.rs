@@ -22,8 +22,6 @@ pub const SIGNATURE_BYTES: usize = 64;
 pub enum Domain {
     /// An id from a public key.
     NodeId,
-    /// The proof of work of an id.
-    Puzzle,
     /// A network from its name and parameters.
     Network,
     /// The key of an immutable value.
@@ -52,7 +50,6 @@ impl Domain {
     pub const fn context(self) -> &'static str {
         match self {
             Self::NodeId => "nautilus-kad 2026-11 node id",
-            Self::Puzzle => "nautilus-kad 2026-11 puzzle",
             Self::Network => "nautilus-kad 2026-11 network",
             Self::ImmutableValue => "nautilus-kad 2026-11 immutable value",
             Self::MutableKey => "nautilus-kad 2026-11 mutable key",

@@ -138,16 +138,6 @@ impl NodeId {
     pub const fn distance(self, to: Key) -> Distance {
         self.to_key().distance(to)
     }
-
-    /// Leading zero bits of the puzzle hash of this id: the proof of work in its key pair.
-    ///
-    /// A network can require a minimum of its servers ([`Parameters::puzzle_bits`](crate::Parameters::puzzle_bits)), so
-    /// that Sybil nodes cost work (S/Kademlia, section 4.1, the static puzzle).
-    #[must_use]
-    pub fn puzzle_bits(self) -> u32 {
-        let digest = crypto::hash(crypto::Domain::Puzzle, &[&self.to_bytes()]);
-        Distance::from_bytes(digest).leading_zeros()
-    }
 }
 
 impl Key {

@@ -9,8 +9,6 @@ use crate::{Duration, Key, crypto};
 pub struct Parameters {
     /// Contacts of a bucket and replicas of a record. Default 20 (Kademlia paper, section 2.2).
     pub k: u16,
-    /// Leading zero bits that the puzzle hash of the id of a server needs. Default 0.
-    pub puzzle_bits: u8,
     /// The longest lifetime of a record, `expiry - issued`. Default 7 days.
     pub max_lifetime: Duration,
     /// The largest value in bytes. Default 64 KiB; never more than [`MAX_VALUE`](crate::MAX_VALUE).
@@ -21,7 +19,6 @@ impl Default for Parameters {
     fn default() -> Self {
         Self {
             k: 20,
-            puzzle_bits: 0,
             max_lifetime: Duration::from_secs(7 * 24 * 3600),
             max_value: crate::MAX_VALUE as u32,
         }
@@ -40,7 +37,6 @@ impl NetworkId {
             crypto::Domain::Network,
             &[
                 &parameters.k.to_be_bytes(),
-                &[parameters.puzzle_bits],
                 &parameters.max_lifetime.as_secs().to_be_bytes(),
                 &parameters.max_value.to_be_bytes(),
                 name.as_bytes(),
@@ -85,13 +81,6 @@ mod tests {
             NetworkId::new("a", &default),
             NetworkId::new("b", &default),
             NetworkId::new("a", &Parameters { k: 8, ..default }),
-            NetworkId::new(
-                "a",
-                &Parameters {
-                    puzzle_bits: 16,
-                    ..default
-                },
-            ),
             NetworkId::new(
                 "a",
                 &Parameters {

@@ -77,8 +77,6 @@ pub enum ReplaceReason {
 pub enum RejectReason {
     /// It is this node itself.
     Own,
-    /// Its id does not solve the puzzle of the network.
-    Puzzle,
     /// The table has too many contacts of its address group.
     Diversity,
 }
@@ -173,14 +171,14 @@ impl<A: Address> RoutingTable<A> {
             return false;
         };
         if let Some(entry) = self.get(contact.id) {
-            return entry.contact.address != contact.address && self.reject_reason(index, contact).is_none();
+            return entry.contact.address != contact.address && self.is_within_group_limits(index, contact);
         }
         let is_cache_full = self.replacements.bucket(index).len() >= self.config.replacements;
         let fits = self.has_capacity(index)
             || self.is_neighbour(index, contact.id)
             || self.replaced_by_gap_filler(index, contact.id).is_some()
             || (!is_cache_full && self.replacements.get(index, contact.id).is_none());
-        fits && self.reject_reason(index, contact).is_none()
+        fits && self.is_within_group_limits(index, contact)
     }
 
     /// A contact has answered at this address, which replaces the known one unless the limit of its address group is
@@ -198,9 +196,9 @@ impl<A: Address> RoutingTable<A> {
         let position = self.live.position(index, contact.id);
         // A new address is checked too. Otherwise contacts could enter from many groups and then move to one.
         if position.is_none_or(|position| bucket[position].contact.address != contact.address)
-            && let Some(reason) = self.reject_reason(index, contact)
+            && !self.is_within_group_limits(index, contact)
         {
-            return InsertResult::Refused(reason);
+            return InsertResult::Refused(RejectReason::Diversity);
         }
         if let Some(position) = position {
             let bucket = self.live.bucket_mut(index);
@@ -301,7 +299,7 @@ impl<A: Address> RoutingTable<A> {
         let cache = self.replacements.bucket(index);
         let eligible = || {
             let may_enter = |entry: &&TableEntry<A>| {
-                entry.last_seen >= min_last_seen && self.reject_reason(index, &entry.contact).is_none()
+                entry.last_seen >= min_last_seen && self.is_within_group_limits(index, &entry.contact)
             };
             cache.iter().filter(may_enter)
         };
@@ -354,22 +352,21 @@ impl<A: Address> RoutingTable<A> {
         }
     }
 
-    fn reject_reason(&self, index: u32, contact: &Contact<A>) -> Option<RejectReason> {
-        if self.config.puzzle_bits > 0 && contact.id.puzzle_bits() < self.config.puzzle_bits {
-            return Some(RejectReason::Puzzle);
-        }
-        let groups = contact.address.groups()?;
+    /// Whether the limits of its address groups allow a contact in this bucket.
+    fn is_within_group_limits(&self, index: u32, contact: &Contact<A>) -> bool {
+        let Some(groups) = contact.address.groups() else {
+            return true;
+        };
         let count = |entries: &[TableEntry<A>], group: fn(&AddressGroups) -> u64| {
             let others = entries.iter().filter(|entry| entry.contact.id != contact.id);
             let others = others.filter_map(|entry| entry.contact.address.groups());
             others.filter(|other| group(other) == group(&groups)).count()
         };
         let (bucket, table, limits) = (self.live.bucket(index), self.live.all(), &self.config.groups);
-        let full = count(bucket, |groups| groups.narrow) >= limits.narrow_per_bucket
-            || count(table, |groups| groups.narrow) >= limits.narrow_per_table
-            || count(bucket, |groups| groups.wide) >= limits.wide_per_bucket
-            || count(table, |groups| groups.wide) >= limits.wide_per_table;
-        full.then_some(RejectReason::Diversity)
+        count(bucket, |groups| groups.narrow) < limits.narrow_per_bucket
+            && count(table, |groups| groups.narrow) < limits.narrow_per_table
+            && count(bucket, |groups| groups.wide) < limits.wide_per_bucket
+            && count(table, |groups| groups.wide) < limits.wide_per_table
     }
 
     fn index(&self, id: NodeId) -> Option<u32> {

@@ -355,11 +355,10 @@ impl Builder {
 
     async fn spawn_quic(mut self) -> Result<Node, SpawnError> {
         let files = self.data.as_deref().map(DataDirectory::open).transpose()?;
-        let bits = u32::from(self.parameters.puzzle_bits);
         let keypair = match (self.keypair.take(), &files) {
             (Some(keypair), _) => keypair,
-            (None, Some(files)) => identity::read_or_create(&files.path("key"), bits)?,
-            (None, None) => identity::generate(bits)?,
+            (None, Some(files)) => identity::read_or_create(&files.path("key"))?,
+            (None, None) => identity::generate()?,
         };
         if let Some(socket) = &self.socket {
             self.listen = vec![socket.local_addr()];

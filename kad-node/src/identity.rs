@@ -58,19 +58,12 @@ pub enum KeyFileError {
 
 /// Generates a key pair from the operating system's entropy.
 ///
-/// With `puzzle_bits`, it generates key pairs until the id solves the puzzle: about 2^bits attempts of 12 µs each.
-///
 /// # Errors
 /// [`KeyFileError::Entropy`].
-pub fn generate(puzzle_bits: u32) -> Result<Keypair, KeyFileError> {
-    loop {
-        let mut secret = Zeroizing::new([0; 32]);
-        getrandom::fill(secret.as_mut()).map_err(|error| KeyFileError::Entropy(io::Error::other(error)))?;
-        let keypair = Keypair::from_secret(&secret);
-        if keypair.node_id().puzzle_bits() >= puzzle_bits {
-            return Ok(keypair);
-        }
-    }
+pub fn generate() -> Result<Keypair, KeyFileError> {
+    let mut secret = Zeroizing::new([0; 32]);
+    getrandom::fill(secret.as_mut()).map_err(|error| KeyFileError::Entropy(io::Error::other(error)))?;
+    Ok(Keypair::from_secret(&secret))
 }
 
 /// A warning for the user, if other users of this machine can read or write the key file.
@@ -137,11 +130,11 @@ pub fn write_new(path: &Path, keypair: &Keypair) -> Result<(), KeyFileError> {
 ///
 /// # Errors
 /// As for [`read`] and [`write_new`].
-pub fn read_or_create(path: &Path, puzzle_bits: u32) -> Result<Keypair, KeyFileError> {
+pub fn read_or_create(path: &Path) -> Result<Keypair, KeyFileError> {
     if path.try_exists().unwrap_or(true) {
         return read(path);
     }
-    let keypair = generate(puzzle_bits)?;
+    let keypair = generate()?;
     write_new(path, &keypair)?;
     Ok(keypair)
 }
@@ -154,10 +147,10 @@ mod tests {
     fn a_key_file_is_read_back_and_is_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
-        let made = read_or_create(&path, 0).unwrap();
-        assert_eq!(read_or_create(&path, 0).unwrap().public(), made.public());
+        let made = read_or_create(&path).unwrap();
+        assert_eq!(read_or_create(&path).unwrap().public(), made.public());
         assert!(matches!(
-            write_new(&path, &generate(0).unwrap()),
+            write_new(&path, &generate().unwrap()),
             Err(KeyFileError::Exists { .. })
         ));
         assert_eq!(read(&path).unwrap().public(), made.public());
@@ -183,7 +176,7 @@ mod tests {
     fn an_invalid_key_file_is_refused_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("empty"), "").unwrap();
-        let empty = read_or_create(&dir.path().join("empty"), 0).unwrap_err();
+        let empty = read_or_create(&dir.path().join("empty")).unwrap_err();
         assert!(matches!(empty, KeyFileError::Empty { .. }) && empty.to_string().contains("delete"));
         for (name, content) in [
             ("short", b"abc".as_slice()),
@@ -202,10 +195,5 @@ mod tests {
             read(&dir.path().join("none")),
             Err(KeyFileError::Unreadable { .. })
         ));
-    }
-
-    #[test]
-    fn a_puzzle_is_solved_when_asked_for() {
-        assert!(generate(6).unwrap().node_id().puzzle_bits() >= 6);
     }
 }

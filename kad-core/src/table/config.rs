@@ -24,8 +24,6 @@ pub struct TableConfig {
     pub failures: u8,
     /// Limits for the contacts of one address group, in global scope.
     pub groups: GroupLimits,
-    /// Leading zero bits that the puzzle hash of an id must have. Default 0.
-    pub puzzle_bits: u32,
 }
 
 /// Limits for contacts of one address group. Small networks whose nodes share a provider need [`GroupLimits::NONE`];
@@ -69,7 +67,7 @@ impl Default for GroupLimits {
 impl TableConfig {
     /// The defaults for buckets of k.
     #[must_use]
-    pub const fn new(k: usize, puzzle_bits: u32) -> Self {
+    pub const fn new(k: usize) -> Self {
         Self {
             bucket_size: k,
             neighbourhood: k,
@@ -78,7 +76,6 @@ impl TableConfig {
             replacements: 4,
             failures: 2,
             groups: GroupLimits::DEFAULT,
-            puzzle_bits,
         }
     }
 

@@ -16,7 +16,7 @@
 //!
 //! While no node leaves, the table has exactly the nearest of all nodes that ever answered. When a neighbour leaves,
 //! the next nearest node may be unknown until it sends a request or a refresh finds it; a neighbourhood larger than k
-//! has it already. The limits of address groups and the puzzle apply to neighbours too.
+//! has it already. The limits of address groups apply to neighbours too.
 
 use super::RoutingTable;
 use crate::{Address, Distance, NodeId};

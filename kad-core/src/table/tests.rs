@@ -36,7 +36,7 @@ fn at(micros: u64) -> Instant {
 }
 
 fn table_of(k: usize) -> RoutingTable<TestAddress> {
-    RoutingTable::new(LOCAL, TableConfig::new(k, 0))
+    RoutingTable::new(LOCAL, TableConfig::new(k))
 }
 
 /// A table whose bucket 0 holds the contacts 0..k, seen in that order.
@@ -217,19 +217,8 @@ fn the_own_id_is_refused() {
 }
 
 #[test]
-fn an_id_that_does_not_solve_the_puzzle_is_refused() {
-    let mut table = RoutingTable::new(LOCAL, TableConfig::new(20, 4));
-    for n in 0..100 {
-        let worked = far(n).id.puzzle_bits() >= 4;
-        let admitted = table.on_response(at(n), &far(n), None);
-        assert_eq!(admitted == InsertResult::Refused(RejectReason::Puzzle), !worked);
-    }
-    assert!(!table.is_empty() && table.len() < 30);
-}
-
-#[test]
 fn a_table_takes_65535_contacts_and_no_more_whatever_its_buckets_would() {
-    let mut table = RoutingTable::new(LOCAL, TableConfig::new(300, 0));
+    let mut table = RoutingTable::new(LOCAL, TableConfig::new(300));
     let mut full = None;
     for n in 0..230 * 300 {
         let (bucket, low) = (n / 300, n % 300);

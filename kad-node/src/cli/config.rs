@@ -113,7 +113,6 @@ impl From<ModeSetting> for ModePolicy {
 #[serde(remote = "Parameters", deny_unknown_fields, default = "Parameters::default")]
 struct ParametersTable {
     k: u16,
-    puzzle_bits: u8,
     #[serde(deserialize_with = "duration")]
     max_lifetime: Duration,
     max_value: u32,

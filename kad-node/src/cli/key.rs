@@ -11,24 +11,14 @@ use super::output::{CommandResult, Failure, Output, eprint_line};
 
 const DEFAULT_FILE: &str = "kad.key";
 
-/// Limit on `--puzzle-bits`: 2^32 tries of 12 µs take more than half a day.
-const MAX_PUZZLE_BITS: i64 = 32;
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Make a key file (Ed25519); existing files are never overwritten
-    #[command(
-        after_help = "Examples:\n  kad-node key new\n  kad-node key new --out owner.key\n  \
-                            kad-node key new --out server.key --puzzle-bits 16"
-    )]
+    #[command(after_help = "Examples:\n  kad-node key new\n  kad-node key new --out owner.key")]
     New {
         /// File to write; only its owner can read it
         #[arg(long, value_name = "FILE", default_value = DEFAULT_FILE)]
         out: PathBuf,
-        /// Solve the puzzle that a network requires of servers: 2^N tries of about 12 microseconds
-        #[arg(long, value_name = "N", default_value_t = 0,
-              value_parser = clap::value_parser!(u32).range(0..=MAX_PUZZLE_BITS))]
-        puzzle_bits: u32,
     },
     /// Show the node id and the public key of a key file
     #[command(after_help = "Example:\n  kad-node key show owner.key")]
@@ -41,12 +31,8 @@ pub(crate) enum Command {
 
 pub(crate) fn execute(command: Command) -> CommandResult {
     match command {
-        Command::New { out, puzzle_bits } => {
-            // Checked before the puzzle, which may take hours.
-            if out.symlink_metadata().is_ok() {
-                return Err(write_failure(identity::KeyFileError::Exists { path: out }));
-            }
-            let keypair = identity::generate(puzzle_bits).map_err(write_failure)?;
+        Command::New { out } => {
+            let keypair = identity::generate().map_err(write_failure)?;
             identity::write_new(&out, &keypair).map_err(write_failure)?;
             Ok(describe(&out, &keypair))
         }
@@ -66,17 +52,16 @@ fn describe(file: &Path, keypair: &Keypair) -> Output {
             "file": file,
             "id": id.to_string(),
             "public_key": public.to_string(),
-            "puzzle_bits": id.puzzle_bits(),
         }),
         format!("file        {file}\nnode id     {id}\npublic key  {public}"),
     )
 }
 
-/// The identity of a client: the given key, or a new one. Only servers need to solve the puzzle of the network.
+/// The identity of a client: the given key, or a new one.
 pub(crate) fn client_key(file: Option<&Path>) -> Result<Keypair, Failure> {
     match file {
         Some(path) => read_key(path),
-        None => identity::generate(0).map_err(Failure::usage),
+        None => identity::generate().map_err(Failure::usage),
     }
 }
 

@@ -109,7 +109,7 @@ mod tests {
             shift in 0..8u32,
             k in 1..24usize,
         ) {
-            let mut table = RoutingTable::new(NodeId::from_bytes(local), TableConfig::new(k, 0));
+            let mut table = RoutingTable::new(NodeId::from_bytes(local), TableConfig::new(k));
             for id in ids {
                 let mut limbs = NodeId::from_bytes(id).to_limbs();
                 limbs[0] = table.local().to_limbs()[0] ^ limbs[0] & (limbs[1] >> shift) & (limbs[2] >> shift);

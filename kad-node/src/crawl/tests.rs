@@ -46,7 +46,7 @@ impl World {
         let ids: Vec<NodeId> = (0..members).map(|_| rng.id()).collect();
         let mut tables = Vec::new();
         for &id in &ids {
-            let mut table = RoutingTable::new(id, TableConfig::new(k, 0));
+            let mut table = RoutingTable::new(id, TableConfig::new(k));
             let first = rng.below(members);
             for step in 0..members {
                 let index = (first + 7 * step) % members;

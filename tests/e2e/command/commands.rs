@@ -20,8 +20,7 @@ fn new_key(file: &Path) -> (String, String) {
 fn a_key_file_is_never_overwritten_and_its_secret_never_printed() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("my.key");
-    let made = run(&["key", "new", "--json", "--puzzle-bits", "4", "--out", path(&file)]).json();
-    assert!(made["puzzle_bits"].as_u64().unwrap() >= 4);
+    let made = run(&["key", "new", "--json", "--out", path(&file)]).json();
     assert_eq!(made["file"], path(&file));
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let secret = fs::read_to_string(&file).unwrap();

@@ -130,7 +130,7 @@ async fn a_peer_learns_at_once_that_a_node_has_shut_down_with_a_connection() {
 async fn a_peer_that_restarted_at_another_address_is_found_by_its_new_peer_record() {
     let (first, peer) = first().await;
     let dialler = joined(&peer, true).await;
-    let key = kad_node::identity::generate(0).unwrap();
+    let key = kad_node::identity::generate().unwrap();
     let start_target = || async {
         let node = Node::builder()
             .keypair(key.clone())
@@ -175,7 +175,7 @@ async fn impossible_connections_are_explained_in_a_sentence() {
     let (first, peer) = first().await;
     let node = joined(&peer, true).await;
     let name = protocol("echo/1");
-    let unknown = kad_node::identity::generate(0).unwrap().node_id();
+    let unknown = kad_node::identity::generate().unwrap().node_id();
     let error = node.connect(unknown, name.clone()).await.unwrap_err();
     assert!(matches!(error, ConnectError::NotFound { .. }), "{error}");
     assert!(error.to_string().contains("check the id"));

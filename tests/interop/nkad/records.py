@@ -43,11 +43,10 @@ def distance(left: bytes, right: bytes) -> int:
 
 @dataclass(frozen=True)
 class Network:
-    """The name and the four parameters that all nodes of a network share."""
+    """The name and the three parameters that all nodes of a network share."""
 
     name: str = "nautilus"
     k: int = 20
-    puzzle_bits: int = 0
     max_lifetime: int = 604800
     max_value: int = MAX_VALUE
 
@@ -56,7 +55,6 @@ class Network:
         return derive(
             "network",
             self.k.to_bytes(2, "big")
-            + self.puzzle_bits.to_bytes(1, "big")
             + self.max_lifetime.to_bytes(8, "big")
             + self.max_value.to_bytes(4, "big")
             + self.name.encode(),
@@ -64,7 +62,7 @@ class Network:
 
     @property
     def alpn(self) -> str:
-        return "nkad/3/" + self.digest[:8].hex()
+        return "nkad/4/" + self.digest[:8].hex()
 
 
 class Identity:

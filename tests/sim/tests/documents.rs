@@ -67,13 +67,12 @@ fn the_scenario_with_every_field_is_one_and_has_every_field() {
 
 #[test]
 fn every_knob_of_the_core_can_be_turned_in_a_scenario() {
-    /// Clients alone form no network, and nodes without stores hold nothing; simulated ids need no proof of work;
-    /// limits are enabled or disabled together.
-    const OTHERS: [&str; 8] = [
+    /// Clients alone form no network, and nodes without stores hold nothing; limits are enabled or disabled
+    /// together.
+    const OTHERS: [&str; 7] = [
         "tuning",
         "client_mode",
         "stores",
-        "puzzle_bits",
         "narrow_per_bucket",
         "narrow_per_table",
         "wide_per_bucket",

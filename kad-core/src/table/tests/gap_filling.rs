@@ -64,7 +64,7 @@ fn a_contact_evicted_for_another_region_waits_and_returns() {
 
 #[test]
 fn frequent_activity_does_not_protect_a_contact() {
-    let mut table = RoutingTable::new(LOCAL, TableConfig::new(K as usize, 0));
+    let mut table = RoutingTable::new(LOCAL, TableConfig::new(K as usize));
     for (bucket, n) in (0..4).flat_map(|bucket| (0..K).map(move |n| (bucket, n))) {
         let _ = table.on_response(at(n), &of_bucket(bucket, n), None);
     }
@@ -77,7 +77,7 @@ fn frequent_activity_does_not_protect_a_contact() {
 
 #[test]
 fn among_dense_regions_a_failed_contact_is_evicted_first_then_one_of_the_densest() {
-    let mut table = RoutingTable::new(LOCAL, TableConfig::new(8, 0));
+    let mut table = RoutingTable::new(LOCAL, TableConfig::new(8));
     let region = |region: u64, n: u64| from(region, 0, n);
     for bucket in 1..4 {
         for n in 0..8 {
@@ -145,7 +145,7 @@ fn buckets_in_and_near_the_neighbourhood_do_not_fill_gaps() {
 
 #[test]
 fn a_bucket_of_one_has_one_region() {
-    let mut table = RoutingTable::new(LOCAL, TableConfig::new(1, 0));
+    let mut table = RoutingTable::new(LOCAL, TableConfig::new(1));
     for bucket in 0..4 {
         assert_eq!(
             table.on_response(at(1), &of_bucket(bucket, 0), None),

@@ -371,7 +371,7 @@ pub(super) fn actions() -> impl Strategy<Value = Vec<Action>> {
 pub(super) fn configs() -> impl Strategy<Value = TableConfig> {
     let sizes = (1..6usize, 0..4usize, 0..8usize, 0..=100u8, any::<bool>());
     sizes.prop_map(|(k, replacements, neighbourhood, share, fill_gaps)| {
-        let mut config = TableConfig::new(k, 0);
+        let mut config = TableConfig::new(k);
         (config.replacements, config.neighbourhood) = (replacements, neighbourhood);
         (config.proximity_share, config.fill_gaps) = (share, fill_gaps);
         config.groups = GroupLimits {
@@ -435,7 +435,7 @@ proptest! {
             NodeId::from_limbs([a, b, c, d ^ u64::from(low)])
         });
         let all: Vec<NodeId> = ids.into_iter().map(NodeId::from_bytes).chain(near).collect();
-        let mut table = RoutingTable::new(local, TableConfig::new(4, 0));
+        let mut table = RoutingTable::new(local, TableConfig::new(4));
         for &id in &all {
             let _ = table.on_response(at(1), &Contact::new(id, TestAddress(1)), None);
         }

@@ -173,7 +173,7 @@ proptest! {
         k in 1..9usize,
         neighbourhood in 0..30usize,
     ) {
-        let mut config = TableConfig::new(k, 0);
+        let mut config = TableConfig::new(k);
         config.neighbourhood = neighbourhood;
         let (mut table, mut rng) = (RoutingTable::new(LOCAL, config), crate::rng::Rng::new(seed));
         let mut ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::from_limbs([rng.next_u64(), 0, 0, 0])).collect();

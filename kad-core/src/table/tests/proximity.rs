@@ -23,7 +23,7 @@ pub(super) fn of_bucket(bucket: u32, n: u64) -> Contact<TestAddress> {
 
 /// A table whose buckets 0 to 3 are full; those of bucket 0 took 100 ms, 110 ms, 120 ms and 130 ms to answer.
 pub(super) fn settled() -> RoutingTable<TestAddress> {
-    let mut table = RoutingTable::new(LOCAL, TableConfig::new(K as usize, 0));
+    let mut table = RoutingTable::new(LOCAL, TableConfig::new(K as usize));
     for bucket in 0..4 {
         for n in 0..K {
             let admission = table.on_response(at(n), &of_bucket(bucket, n), ms(100 + 10 * n));

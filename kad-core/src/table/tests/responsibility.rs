@@ -13,7 +13,7 @@ use crate::{Contact, Instant, Key, NodeId};
 fn table(seed: u64, nodes: usize, k: usize) -> (RoutingTable<u32>, Vec<NodeId>, Rng) {
     let mut rng = Rng::new(seed);
     let mut id = || NodeId::from_limbs([0; 4].map(|_: u64| rng.next_u64()));
-    let mut table = RoutingTable::new(id(), TableConfig::new(k, 0));
+    let mut table = RoutingTable::new(id(), TableConfig::new(k));
     let ids: Vec<_> = (0..nodes).map(|_| id()).collect();
     for &id in &ids {
         let _ = table.on_response(Instant::ZERO, &Contact::new(id, 1), None);
@@ -81,7 +81,7 @@ fn the_nodes_near_a_segment_know_which_peers_are_responsible_for_it() {
     let mut peers = ids.clone();
     peers.push(asker.local());
     let table_of = |id| {
-        let mut table = RoutingTable::new(id, TableConfig::new(K, 0));
+        let mut table = RoutingTable::new(id, TableConfig::new(K));
         for &other in peers.iter().filter(|&&other| other != id) {
             let _ = table.on_response(Instant::ZERO, &Contact::new(other, 1), None);
         }
