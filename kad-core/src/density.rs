@@ -4,15 +4,15 @@
 //! distort, but up to a day old. The *local* one comes from the k contacts nearest to this node. It is current, but
 //! Sybil nodes can distort it. [`Density`] combines them for each decision that depends on the size of the network.
 //!
-//! Results that are implausibly *dense* are a Sybil cluster (`region.rs`). Results that are implausibly *sparse* make a
-//! lookup open further paths (`lookup/paths.rs`).
+//! Results that are implausibly *dense* are a Sybil cluster (`sybil_defence.rs`). Results that are implausibly *sparse*
+//! make a lookup open further paths (`lookup/paths.rs`).
 
 mod network_size;
-mod region;
+mod sybil_defence;
 
 pub use self::network_size::NetworkSize;
 pub(crate) use self::network_size::Samples;
-pub(crate) use self::region::Region;
+pub(crate) use self::sybil_defence::SybilDefence;
 use crate::summary::MAX_PREFIX_BITS;
 use crate::table::{ClosestScratch, RoutingTable};
 use crate::{Address, Config, Distance, Key, Prefix};

@@ -14,7 +14,7 @@
 //! Its query may end sooner: with enough records (`query/find_value.rs`), once a peer is located
 //! (`query/find_node.rs`), or on a timeout (`kademlia/queries.rs`). It may also end later: a read without a result and
 //! a search for the exact k nearest wait for overdue responses, and a Sybil cluster causes further lookups
-//! (`density/region.rs`).
+//! (`density/sybil_defence.rs`).
 //!
 //! ```text
 //!             ┌────────────── on_response(id, closer) ◄────────────┐
@@ -270,8 +270,8 @@ impl<A: Address> Lookup<A> {
             return rtt;
         }
         let median_rtt = u64::from(micros(self.config.median_rtt));
-        let region = self.config.result_radius.leading_zeros();
-        let bits = region.saturating_sub(candidate.distance.leading_zeros());
+        let radius_bits = self.config.result_radius.leading_zeros();
+        let bits = radius_bits.saturating_sub(candidate.distance.leading_zeros());
         rtt + median_rtt + u64::from(bits) * median_rtt / BITS_PER_HOP
     }
 

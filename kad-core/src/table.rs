@@ -68,7 +68,7 @@ pub enum ReplaceReason {
     Closer,
     /// It answers clearly faster.
     Faster,
-    /// It comes from a region of the bucket without contacts.
+    /// It comes from a subrange of the bucket without contacts.
     FillsGap,
 }
 

@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use crate::density::Region;
+use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::{
     Address, Contact, DueRecord, Duration, Event, FindValue, Finished, Found, Key, Kind, NodeId, QueryError,
@@ -72,8 +72,8 @@ pub(crate) enum QueryAction<A> {
     AnnounceJoined,
     /// Start the lookup of the next bucket that is not full; end the query if there is none.
     NextBucket,
-    /// Start the lookup of a random key in the current part of this region.
-    ProbeRegion(Region),
+    /// Start the lookup of a random key in the current part of the result radius, for the Sybil defence.
+    ProbePart(SybilDefence),
     /// Start the lookup of the region of this key.
     FindRegion(Key),
     /// Nothing until the next response, failure or reply of the store.
@@ -89,10 +89,10 @@ impl<A: Address> QueryAction<A> {
         Self::Ask(contact, Request::FindNode { target, peer_record })
     }
 
-    /// Continues the Sybil defence with the next part of the region, or ends the query after the last one.
-    pub(crate) fn probe_next_part(region: &mut Region) -> Self {
-        match region.next_part() {
-            true => Self::ProbeRegion(*region),
+    /// Continues the Sybil defence with the next part of the result radius, or ends the query after the last one.
+    pub(crate) fn probe_next_part(defence: &mut SybilDefence) -> Self {
+        match defence.next_part() {
+            true => Self::ProbePart(*defence),
             false => Self::Finish,
         }
     }

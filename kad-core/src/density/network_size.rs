@@ -6,7 +6,7 @@
 //! # Which lookups count
 //!
 //! Only lookups of keys that this node chose at random count: those of joining, and refreshes. An attacker could
-//! otherwise fill the region around a popular key with made-up nodes. Each bucket gets as many lookups as any other
+//! otherwise surround a popular key with made-up nodes. Each bucket gets as many lookups as any other
 //! one, so most keys are near this node's id, where an attacker of this node has its nodes. So of the lookups in bucket
 //! b one in 2^b is a sample, chosen by bits of the random key, and samples are evenly distributed over the key space.
 //!

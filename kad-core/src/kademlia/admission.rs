@@ -145,7 +145,7 @@ impl<A: Address> Kademlia<A> {
     ///
     /// - In the smallest likely network (`size`), 8 k nodes are expected to be nearer. So a network of fewer nodes
     ///   refuses nothing, and neither does a node without samples of the size. A writer that defends a key against
-    ///   Sybil nodes (`density/region.rs`) is refused only if its own estimate is an eighth of `size`.
+    ///   Sybil nodes (`density/sybil_defence.rs`) is refused only if its own estimate is an eighth of `size`.
     /// - This node knows k live contacts that are nearer. So a network that has shrunk keeps its holders.
     fn is_far_from(&mut self, key: Key, size: NetworkSize) -> bool {
         let (own, k) = (self.local_id().distance(key), self.config.k);

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use super::dial_limits::Dial;
 use super::store::Purpose;
-use crate::density::Region;
+use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::maintenance::first_sparse_bucket;
 use crate::query::{Bootstrap, FindNode, FindValueTask, Query, SingleRequest, StoreReason, StoreTask, Task};
@@ -92,8 +92,8 @@ impl<A: Address> Kademlia<A> {
             // A value from several holders at once wastes bandwidth, but one more request finds a fast holder.
             _ => config.parallelism_near = self.config.alpha + 1,
         }
-        let region = Region::new(key, self.config.k, self.density().for_sybil_defence());
-        let task = FindValueTask::new(request, read, region).with_holder_id(self.holder_id());
+        let defence = SybilDefence::new(key, self.config.k, self.density().for_sybil_defence());
+        let task = FindValueTask::new(request, read, defence).with_holder_id(self.holder_id());
         (task, self.lookup_with(key, config, Vec::new()))
     }
 
@@ -130,9 +130,9 @@ impl<A: Address> Kademlia<A> {
                     }
                     None => return self.finish(handle),
                 },
-                QueryAction::ProbeRegion(region) => {
-                    self.stats.sybil_defences += u64::from(region.is_first_part());
-                    let target = region.random_target(&mut self.rng);
+                QueryAction::ProbePart(defence) => {
+                    self.stats.sybil_defences += u64::from(defence.is_first_part());
+                    let target = defence.random_target(&mut self.rng);
                     self.queries[handle].lookup = Some(self.write_lookup(target, self.config.k));
                 }
                 QueryAction::FindRegion(key) => {

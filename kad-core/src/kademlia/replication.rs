@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use super::lookups::MAINTENANCE_PARALLELISM;
 use super::store::Purpose;
-use crate::density::Region;
+use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::query::{FindValueTask, Query, StoreReason, StoreTask, Task};
 use crate::replication::{
@@ -153,8 +153,8 @@ impl<A: Address> Kademlia<A> {
     /// old version would return once the newer one has expired.
     fn refetch(&mut self, key: Key) {
         let read = Read::Quorum(self.config.read_quorum());
-        let region = Region::new(key, self.config.k, self.density().for_sybil_defence());
-        let task = FindValueTask::new(record_query(key, Kind::Mutable), read, region);
+        let defence = SybilDefence::new(key, self.config.k, self.density().for_sybil_defence());
+        let task = FindValueTask::new(record_query(key, Kind::Mutable), read, defence);
         let lookup = self.maintenance_lookup(key, self.config.k);
         self.start(None, Task::FindValue(task), Some(lookup));
     }

@@ -7,7 +7,7 @@
 //! found no nearer node: then many nodes are dead, or the network has shrunk.
 //!
 //! A lookup with a plausible result costs nothing more. This does not detect malicious nodes that are as dense near the
-//! target as the honest ones: `density/region.rs` does.
+//! target as the honest ones: `density/sybil_defence.rs` does.
 
 use alloc::vec::Vec;
 

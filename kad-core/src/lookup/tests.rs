@@ -222,7 +222,7 @@ fn a_hop_less_outweighs_a_faster_contact() {
 }
 
 #[test]
-fn into_the_region_all_are_asked_at_once() {
+fn within_the_result_radius_all_are_asked_at_once() {
     let radius = Distance::from_limbs([0, 0, 0, 7]);
     let config = LookupConfig {
         result_radius: radius,
@@ -257,7 +257,7 @@ fn a_failed_contact_is_asked_at_the_next_address_it_has() {
     assert_eq!(lookup.results().collect::<Vec<_>>(), [other, node(2)]);
 }
 
-/// The node at distance n from the target in units of which the region has 64.
+/// The node at distance n from the target in units of which the result radius has 64.
 fn far(n: u64) -> Contact<u32> {
     Contact::new(NodeId::from_limbs([n << 32, 0, 0, n]), n as u32)
 }

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::density::Region;
+use crate::density::SybilDefence;
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
 use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask};
@@ -18,8 +18,8 @@ const MAX_HOLDERS: usize = 128;
 /// The most further pages of providers that one holder is asked for.
 const MAX_PAGES: usize = 16;
 
-/// Nodes of a region that are asked for a record at once if the key is attacked: the first is likely to have it.
-const REGION_PARALLELISM: usize = 3;
+/// Nodes that the Sybil defence asks for a record at once: the first is likely to have it.
+const DEFENCE_PARALLELISM: usize = 3;
 
 /// The most providers that a read collects. The first pages of [`PROVIDER_SOURCES`] holders may come on top.
 const MAX_PROVIDERS: usize = MAX_PAGES * MAX_RECORDS;
@@ -40,9 +40,9 @@ pub(crate) struct FindValueTask<A> {
     pages: Vec<(Contact<A>, Page)>,
     /// Holders that were asked for a further page.
     reading: Vec<(NodeId, Page)>,
-    region: Region,
+    defence: SybilDefence,
     /// Nodes that were asked since the nearest were found to be a Sybil cluster, including the cluster: at most k for
-    /// the key and for each part of the region.
+    /// the key and for each part of the result radius.
     asked: Vec<NodeId>,
 }
 
@@ -56,7 +56,7 @@ struct Page {
 }
 
 impl<A: Address> FindValueTask<A> {
-    pub(crate) const fn new(request: FindValue, read: Read, region: Region) -> Self {
+    pub(crate) const fn new(request: FindValue, read: Read, defence: SybilDefence) -> Self {
         Self {
             request,
             read,
@@ -66,7 +66,7 @@ impl<A: Address> FindValueTask<A> {
             holders: Vec::new(),
             pages: Vec::new(),
             reading: Vec::new(),
-            region,
+            defence,
             asked: Vec::new(),
         }
     }
@@ -76,17 +76,17 @@ impl<A: Address> FindValueTask<A> {
         Self { holder_id, ..self }
     }
 
-    /// A part of the region is known: the nodes in it are asked too, a few at a time.
+    /// A part of the result radius is known: the nodes in it are asked too, a few at a time.
     fn ask_part(&mut self, lookup: &Lookup<A>, idle: bool) -> QueryAction<A> {
         let wanted = |contact: &Contact<A>| {
-            self.region.is_extra_holder(contact.id) && !self.asked.contains(&contact.id)
+            self.defence.is_extra_holder(contact.id) && !self.asked.contains(&contact.id)
         };
         match lookup.results().find(wanted) {
-            Some(contact) if idle || !self.asked.len().is_multiple_of(REGION_PARALLELISM) => {
+            Some(contact) if idle || !self.asked.len().is_multiple_of(DEFENCE_PARALLELISM) => {
                 self.asked.push(contact.id);
                 QueryAction::Ask(contact, Request::FindValue(self.request))
             }
-            None if idle => QueryAction::probe_next_part(&mut self.region),
+            None if idle => QueryAction::probe_next_part(&mut self.defence),
             Some(_) | None => QueryAction::Wait,
         }
     }
@@ -270,16 +270,16 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             return QueryAction::Ask(holder, Request::FindValue(request));
         }
         match lookup.next() {
-            Step::Ask(contact) if self.region.is_probing() => QueryAction::find_node(contact, lookup),
+            Step::Ask(contact) if self.defence.is_probing() => QueryAction::find_node(contact, lookup),
             Step::Ask(contact) => QueryAction::Ask(contact, Request::FindValue(self.request)),
             // No other peer is left to ask, so that late answers are worth waiting for.
             Step::Done if self.wants_late_answers() && self.is_response_overdue(lookup) => QueryAction::Wait,
-            Step::Done if self.region.is_probing() => self.ask_part(lookup, idle),
+            Step::Done if self.defence.is_probing() => self.ask_part(lookup, idle),
             Step::Done
-                if idle && self.read != Read::CountReplicas && self.region.has_clustered_results(lookup) =>
+                if idle && self.read != Read::CountReplicas && self.defence.has_clustered_results(lookup) =>
             {
                 self.asked.extend(lookup.results().map(|contact| contact.id));
-                QueryAction::probe_next_part(&mut self.region)
+                QueryAction::probe_next_part(&mut self.defence)
             }
             Step::Done => QueryAction::finish_if(idle),
             Step::Wait => QueryAction::Wait,
@@ -296,7 +296,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
                 self.on_values(Some(from), found, next)?;
                 Ok(closer.into())
             }
-            // The lookup of a part of the region sends FIND_NODE.
+            // The lookup of a part of the result radius sends FIND_NODE.
             other => LookupUpdate::from_nodes(other),
         }
     }

@@ -1,6 +1,7 @@
 //! Writing one record: find the nodes nearest to its key, and store it at the k nearest.
 //!
-//! If these are a Sybil cluster, the rest of the region stores the record as well (`density/region.rs`).
+//! If these are a Sybil cluster, the other nodes within the result radius store the record as well
+//! (`density/sybil_defence.rs`).
 //!
 //! While the lookup makes progress it sends FIND_NODE. Near the key it sends STORE at once: the response to a STORE
 //! names nearer contacts too, so most holders cost one request and not two.
@@ -8,7 +9,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::density::Region;
+use crate::density::SybilDefence;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, Step};
 use crate::record::{Kind, Record};
 use crate::replication::PlacementPolicy;
@@ -32,7 +33,7 @@ pub(crate) struct StoreTask<A> {
     recipients: Vec<Contact<A>>,
     /// Acknowledgements of the k nearest after which the application need not wait.
     quorum: usize,
-    region: Region,
+    defence: SybilDefence,
 }
 
 /// Why a record is stored.
@@ -59,7 +60,7 @@ impl<A: Address> StoreTask<A> {
         let wanted = record.replicas().of(policy.k);
         Self {
             replicas: Replicas::new(&record, offer_threshold),
-            region: Region::new(record.key(), wanted, policy.network_size),
+            defence: SybilDefence::new(record.key(), wanted, policy.network_size),
             record,
             expected,
             reason,
@@ -95,7 +96,7 @@ impl<A: Address> StoreTask<A> {
     }
 
     /// Whether enough of the k nearest hold the record. If these are a Sybil cluster, the application has to wait for
-    /// the region.
+    /// the result radius.
     pub(super) fn has_quorum(&self, lookup: &Lookup<A>) -> bool {
         if self.replicas.len() < self.quorum || self.suspects_cluster(lookup) {
             return false;
@@ -110,7 +111,7 @@ impl<A: Address> StoreTask<A> {
     }
 
     fn suspects_cluster(&self, lookup: &Lookup<A>) -> bool {
-        self.region.is_probing() || self.region.has_clustered_candidates(lookup)
+        self.defence.is_probing() || self.defence.has_clustered_candidates(lookup)
     }
 
     /// Whether a contact that has not answered yet gets the record at once. Near a Sybil cluster it gets a FIND_NODE
@@ -142,20 +143,20 @@ impl<A: Address> StoreTask<A> {
             self.local = LocalOp::Done;
         }
         let is_done = idle && self.local == LocalOp::Done;
-        match is_done && self.region.has_clustered_results(lookup) {
-            true => QueryAction::probe_next_part(&mut self.region),
+        match is_done && self.defence.has_clustered_results(lookup) {
+            true => QueryAction::probe_next_part(&mut self.defence),
             false => QueryAction::finish_if(is_done),
         }
     }
 
-    /// A part of the region is known: the nodes in it store the record too.
+    /// A part of the result radius is known: the nodes in it store the record too.
     fn complete_part(&mut self, lookup: &Lookup<A>, idle: bool) -> QueryAction<A> {
         let is_missing = |contact: &Contact<A>| {
-            self.region.is_extra_holder(contact.id) && !self.replicas.contains(contact.id)
+            self.defence.is_extra_holder(contact.id) && !self.replicas.contains(contact.id)
         };
         match lookup.results().find(is_missing) {
-            Some(contact) if self.replicas.len() < self.region.max_holders() => self.add_replica(contact),
-            None if idle => QueryAction::probe_next_part(&mut self.region),
+            Some(contact) if self.replicas.len() < self.defence.max_holders() => self.add_replica(contact),
+            None if idle => QueryAction::probe_next_part(&mut self.defence),
             _ => QueryAction::finish_if(idle),
         }
     }
@@ -190,7 +191,7 @@ impl<A: Address> StoreTask<A> {
         self.replicas.add(contact.clone());
         let next = match self.replicas.next_for(id) {
             // Sybil nodes may claim to hold the value, so that other nodes could not fetch it there.
-            _ if self.region.is_probing() => Next::Store,
+            _ if self.defence.is_probing() => Next::Store,
             // It is asked again when others have answered.
             Next::Wait => Next::Offer(Vec::new()),
             next => next,
@@ -236,7 +237,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
             Step::Ask(contact) if self.may_store(lookup, contact.id) => self.add_replica(contact),
             Step::Ask(contact) => QueryAction::find_node(contact, lookup),
             Step::Wait => QueryAction::Wait,
-            Step::Done if self.region.is_probing() => self.complete_part(lookup, idle),
+            Step::Done if self.defence.is_probing() => self.complete_part(lookup, idle),
             Step::Done => self.complete(lookup, idle),
         }
     }

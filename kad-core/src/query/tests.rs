@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::density::Region;
+use crate::density::SybilDefence;
 use crate::lookup::{LookupConfig, Seed};
 use crate::replication::PlacementPolicy;
 use crate::rng::Rng;
@@ -125,9 +125,9 @@ impl World {
                     found: Vec::new(),
                     next: None,
                 }),
-                QueryAction::ProbeRegion(region) => {
+                QueryAction::ProbePart(defence) => {
                     activity.parts += 1;
-                    let target = region.random_target(&mut self.rng);
+                    let target = defence.random_target(&mut self.rng);
                     query.lookup = Some(self.lookup(target));
                 }
                 QueryAction::Wait => {
@@ -212,8 +212,8 @@ impl World {
             after: None,
             want: Want::Record,
         };
-        let region = Region::new(self.key(), K, network_size);
-        let task = FindValueTask::new(ask, read, region);
+        let defence = SybilDefence::new(self.key(), K, network_size);
+        let task = FindValueTask::new(ask, read, defence);
         match self.run(Task::FindValue(task)) {
             (activity, Ok(outcome::Found { records, .. })) => (activity, records.len()),
             (activity, _) => (activity, 0),
@@ -240,8 +240,8 @@ proptest! {
         prop_assert!(put.stores.iter().all(|id| !world.made_up.contains(id)), "a made-up contact was sent it");
         prop_assert!(put.stores.len() <= K * 5 / 2, "{} stores", put.stores.len());
         let radius = World::network_size().radius(K as u64);
-        let region = world.honest.iter().filter(|id| id.distance(world.key()) <= radius).count();
-        prop_assert!(world.holders.len() * 2 >= region, "{} honest holders of {region}", world.holders.len());
+        let in_radius = world.honest.iter().filter(|id| id.distance(world.key()) <= radius).count();
+        prop_assert!(world.holders.len() * 2 >= in_radius, "{} honest holders of {in_radius}", world.holders.len());
         let (read, found) = world.get(Read::First, Some(World::network_size()));
         prop_assert_eq!(found, 1);
         prop_assert!(read.requests <= 12 * K, "{} requests", read.requests);

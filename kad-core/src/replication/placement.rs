@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 
 use super::replicas::{self, Next, Replicas};
-use crate::density::Region;
+use crate::density::SybilDefence;
 use crate::lookup::{Lookup, MIN_LATE_PEERS};
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::task::NextRepublish;
@@ -265,7 +265,7 @@ impl<A: Address> RegionPlacement<A> {
         let distance = |&node: &usize| self.nodes[node].contact.id.distance(key);
         let mut nearest = self.candidates(&self.records[index]);
         let distances = nearest.iter().take(policy.k).map(distance);
-        if Region::new(key, policy.k, policy.network_size).is_clustered(distances) {
+        if SybilDefence::new(key, policy.k, policy.network_size).is_clustered(distances) {
             self.records[index].progress = Progress::NeedsLookup;
             return;
         }

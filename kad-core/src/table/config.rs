@@ -10,11 +10,11 @@ pub struct TableConfig {
     /// `table/neighbourhood.rs`. Default k, so that a node knows the holders of keys near its id; 0 turns it off.
     /// Buckets grow up to this number.
     pub neighbourhood: usize,
-    /// Percentage of a far bucket that is open to faster contacts and to those from regions without contacts: see
+    /// Percentage of a far bucket that is open to faster contacts and to those from subranges without contacts: see
     /// `table/proximity.rs` and `table/gap_filling.rs`. Default 50, so that an attacker with fast machines or chosen
     /// ids gets at most half of a bucket; 0 turns both off.
     pub proximity_share: u8,
-    /// Whether contacts from regions of a far bucket without contacts replace others: see `table/gap_filling.rs`.
+    /// Whether contacts from subranges of a far bucket without contacts replace others: see `table/gap_filling.rs`.
     /// Default true: it saves a fifth of the hops.
     pub fill_gaps: bool,
     /// Size of the replacement cache of a bucket (paper, section 4.1).

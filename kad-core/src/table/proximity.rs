@@ -19,8 +19,8 @@
 //! - **Address groups.** Their limits apply before this rule.
 //! - **The neighbourhood**, and as many contacts beyond it, are not changed: there the nearest nodes count, and the
 //!   result must not depend on the position of this node in the network.
-//! - **Gaps.** The only contact of a region of the bucket is not replaced by one of another region (`gap_filling.rs`),
-//!   and that rule uses the same share.
+//! - **Gaps.** The only contact of a subrange of the bucket is not replaced by one of another subrange
+//!   (`gap_filling.rs`), and that rule uses the same share.
 //! - **Measurements.** Contacts without a round trip neither replace nor are replaced, and replacements keep their
 //!   smoothed round trip, so that one fast response does not swap the same two contacts again and again.
 
@@ -53,7 +53,7 @@ impl<A: Address> RoutingTable<A> {
         slower.max().map(|(_, position)| position)
     }
 
-    /// Whether a contact of this bucket may be replaced by a faster one, or by one of another region.
+    /// Whether a contact of this bucket may be replaced by a faster one, or by one of another subrange.
     pub(super) fn is_replaceable(&self, index: u32) -> impl Fn(&TableEntry<A>) -> bool {
         let protected = self.protected(index);
         // Before the first replacement no contact is protected, and then all are.
@@ -63,8 +63,8 @@ impl<A: Address> RoutingTable<A> {
         move |entry| spare || begun && !entry.is_protected()
     }
 
-    /// A contact of this bucket is replaced by one that is faster or of another region. At the first time all contacts
-    /// there become protected.
+    /// A contact of this bucket is replaced by one that is faster or of another subrange. At the first time all
+    /// contacts there become protected.
     pub(super) fn begin_protection(&mut self, index: u32) {
         if self.protected(index) == 0 {
             let bucket = self.live.bucket_mut(index);

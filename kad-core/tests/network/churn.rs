@@ -7,7 +7,7 @@ use kad_core::{Command, Config, Duration, Event, outcome};
 use crate::network::simulation::Simulation;
 
 /// Which of the true k nearest were found. The ten nearest must all be there. Responses also list dead nodes, which
-/// displace nodes at the edge of the region, so a few of the other ten may be missing.
+/// displace nodes at the edge of the result, so a few of the other ten may be missing.
 fn found_of_nearest(world: &mut Simulation, requester: u32) -> (usize, Duration) {
     let target = world.rng.key();
     let nearest = world.nearest(target).into_iter();

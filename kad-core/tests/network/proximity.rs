@@ -14,7 +14,7 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
         ..Parameters::default()
     });
     config.table.proximity_share = share;
-    config.table.fill_gaps = false; // Gap filling competes for the slots and protects the only contact of a region.
+    config.table.fill_gaps = false; // Gap filling competes for the slots and protects the only contact of a subrange.
     let config = Arc::new(config);
     let mut world = Simulation::new(301);
     for node in 0..200 {

@@ -166,7 +166,7 @@ fn fetched_records_count_against_no_quota_and_pushed_ones_against_the_senders() 
 }
 
 #[test]
-fn when_most_holders_die_the_region_is_filled_again_and_each_value_moves_once() {
+fn when_most_holders_die_the_replicas_are_restored_and_each_value_moves_once() {
     let (mut world, records) = filled(503, 80, 40);
     (1..40).for_each(|node| world.kill(node));
     world.run_for(4 * HOUR);

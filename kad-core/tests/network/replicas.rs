@@ -48,7 +48,7 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
         for number in 0..20 {
             let record = record(&world, class, number);
             put(&mut world, 7, &record, false);
-            // The record is sent to nodes of the region before the nearest of them are known.
+            // The record is sent to nodes within the result radius before the nearest of them are known.
             let (ranks, replicas) = (ranks(&world, &record), class.of(20));
             let nearest = ranks.iter().filter(|&&rank| rank < replicas).count();
             assert!(

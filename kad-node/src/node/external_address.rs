@@ -20,7 +20,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// ones. `None` if there are none.
     pub(super) async fn external_address(&self) -> Option<A> {
         let contacts = self.contacts().await.unwrap_or_default();
-        // Choose them from the whole table, so that no single region of the id space decides.
+        // Choose them from the whole table, so that no single part of the id space decides.
         let step = contacts.len().div_ceil(OBSERVERS).max(1);
         let asked = contacts.into_iter().step_by(step);
         let pongs = join_all(asked.map(|(_, contact)| timeout(PING_TIMEOUT, self.ping(contact)))).await;

@@ -370,7 +370,7 @@ fn ranks_and_radii_of_simple_numbers() {
 fn any_distance() -> impl Strategy<Value = Distance> {
     let limbs = prop_oneof![
         any::<[u64; 4]>(),
-        // Near to nothing, as distances in small regions are.
+        // Near to nothing, as distances between close ids are.
         any::<u64>().prop_map(|low| [0, 0, low, low]),
     ];
     limbs.prop_map(Distance::from_limbs)

@@ -19,8 +19,11 @@ fn a_count_of_replicas_accepts_no_records() {
         after: None,
         want: Want::Digest,
     };
-    let mut task =
-        FindValueTask::<u32>::new(request, Read::CountReplicas, Region::new(request.key, 20, None));
+    let mut task = FindValueTask::<u32>::new(
+        request,
+        Read::CountReplicas,
+        SybilDefence::new(request.key, 20, None),
+    );
     let contact = Contact::new(NodeId::default(), 0);
     assert_eq!(
         task.on_values(Some(&contact), vec![Found::Record(record.clone())], None),
@@ -31,7 +34,7 @@ fn a_count_of_replicas_accepts_no_records() {
         want: Want::Record,
         ..request
     };
-    let mut task = FindValueTask::<u32>::new(other, Read::First, Region::new(other.key, 20, None));
+    let mut task = FindValueTask::<u32>::new(other, Read::First, SybilDefence::new(other.key, 20, None));
     assert_eq!(
         task.on_values(Some(&contact), vec![Found::Record(record)], None),
         Err(InvalidResponse)
@@ -76,7 +79,8 @@ fn read(
         after: Some(after),
         want: Want::Record,
     };
-    let mut task = FindValueTask::<u32>::new(request, Read::Providers(10_000), Region::new(key, 20, None));
+    let mut task =
+        FindValueTask::<u32>::new(request, Read::Providers(10_000), SybilDefence::new(key, 20, None));
     task.on_store_reply(StoreReply::Failed);
     let holder = Contact::new(NodeId::from_limbs([9; 4]), 0);
     let (mut asked, mut pages) = (request, 0);
@@ -197,7 +201,8 @@ fn a_holder_whose_pages_never_end_does_not_use_up_those_of_the_others() {
         after: None,
         want: Want::Record,
     };
-    let mut task = FindValueTask::<u32>::new(request, Read::Providers(10_000), Region::new(key, 20, None));
+    let mut task =
+        FindValueTask::<u32>::new(request, Read::Providers(10_000), SybilDefence::new(key, 20, None));
     let [liar, holder] = [8, 9].map(|n| Contact::new(NodeId::from_limbs([n; 4]), 0));
     let next = |n: usize| Some(NodeId::from_limbs([n as u64, 0, 0, 0]));
     task.on_values(Some(&liar), Vec::new(), next(1)).unwrap();
@@ -230,9 +235,9 @@ fn a_quorum_counts_holders_among_the_nearest_and_no_others() {
     // This node is farther from the key than four others.
     let holder_id = contact(7).id;
     let lookup = Lookup::new(holder_id, key, config, seeds);
-    let region = Region::new(key, 4, None);
+    let defence = SybilDefence::new(key, 4, None);
     let mut task =
-        FindValueTask::<u32>::new(request, Read::Quorum(2), region).with_holder_id(Some(holder_id));
+        FindValueTask::<u32>::new(request, Read::Quorum(2), defence).with_holder_id(Some(holder_id));
     let hold = |task: &mut FindValueTask<u32>, from: Option<u64>| {
         let digest = Found::Digest {
             seq: 1,
@@ -262,7 +267,7 @@ fn one_holder_cannot_choose_all_providers() {
     let holder = |n: u64| Contact::new(NodeId::from_limbs([n, 0, 0, 0]), n as u32);
     let seeds = (1..=10).map(|n| holder(n).into());
     let lookup = Lookup::new(NodeId::default(), key, LookupConfig::new(20, 3), seeds);
-    let mut task = FindValueTask::new(request, Read::Providers(10), Region::new(key, 20, None));
+    let mut task = FindValueTask::new(request, Read::Providers(10), SybilDefence::new(key, 20, None));
     for (n, own) in (1..).zip(records.chunks(10)) {
         assert!(!task.has_enough_holders(&lookup), "before holder {n}");
         task.on_values(Some(&holder(n)), honest(own, &request, 10).0, None)

@@ -1,4 +1,4 @@
-//! Tests of when a contact from another region replaces an existing one, and of what an attacker gains from that.
+//! Tests of when a contact from another subrange replaces an existing one, and of what an attacker gains from that.
 
 use proptest::prelude::*;
 
@@ -6,10 +6,10 @@ use super::proximity::{K, honest, moves, ms, of_bucket, play, settled, waits};
 use super::{LOCAL, TestAddress, at};
 use crate::table::*;
 
-/// The nth contact of a region of a bucket; buckets of 4 have four regions.
-fn from(region: u64, bucket: u32, n: u64) -> Contact<TestAddress> {
+/// The nth contact of a subrange of a bucket; buckets of 4 have four subranges.
+fn from(subrange: u64, bucket: u32, n: u64) -> Contact<TestAddress> {
     let [top, _, _, low] = of_bucket(bucket, n).id.to_limbs();
-    let id = NodeId::from_limbs([top | region << (61 - bucket), 0, 0, low]);
+    let id = NodeId::from_limbs([top | subrange << (61 - bucket), 0, 0, low]);
     Contact::new(id, TestAddress(n as u32))
 }
 
@@ -18,8 +18,8 @@ fn apart(out: &Contact<TestAddress>) -> InsertResult<TestAddress> {
     InsertResult::Replaced { out, reason }
 }
 
-/// How many contacts each region of a bucket has.
-fn region_sizes(table: &RoutingTable<TestAddress>, bucket: u32) -> [usize; 4] {
+/// How many contacts each subrange of a bucket has.
+fn subrange_sizes(table: &RoutingTable<TestAddress>, bucket: u32) -> [usize; 4] {
     let mut counts = [0; 4];
     for known in table.live.bucket(bucket) {
         counts[(known.contact.id.to_limbs()[0] << (bucket + 1) >> 62) as usize] += 1;
@@ -28,10 +28,10 @@ fn region_sizes(table: &RoutingTable<TestAddress>, bucket: u32) -> [usize; 4] {
 }
 
 #[test]
-fn a_contact_from_an_empty_region_replaces_one_from_a_dense_region() {
+fn a_contact_from_an_empty_subrange_replaces_one_from_a_dense_subrange() {
     let mut table = settled();
-    assert_eq!(region_sizes(&table, 0), [4, 0, 0, 0]);
-    // Once the replacement cache is full, an unknown peer of an occupied region is not worth a PING.
+    assert_eq!(subrange_sizes(&table, 0), [4, 0, 0, 0]);
+    // Once the replacement cache is full, an unknown peer of an occupied subrange is not worth a PING.
     for n in 20..24 {
         assert!(waits(&table.on_response(at(n), &from(0, 0, n), None)));
     }
@@ -40,7 +40,7 @@ fn a_contact_from_an_empty_region_replaces_one_from_a_dense_region() {
         table.on_response(at(31), &from(2, 0, 31), None),
         apart(&from(0, 0, 3))
     );
-    assert_eq!(region_sizes(&table, 0), [3, 0, 1, 0]);
+    assert_eq!(subrange_sizes(&table, 0), [3, 0, 1, 0]);
     // Of 100, 110 and 120 ms.
     assert_eq!(
         table.on_response(at(33), &from(3, 0, 33), None),
@@ -49,7 +49,7 @@ fn a_contact_from_an_empty_region_replaces_one_from_a_dense_region() {
 }
 
 #[test]
-fn a_contact_evicted_for_another_region_waits_and_returns() {
+fn a_contact_evicted_for_another_subrange_waits_and_returns() {
     let mut table = settled();
     assert_eq!(
         table.on_response(at(31), &from(2, 0, 31), None),
@@ -76,40 +76,46 @@ fn frequent_activity_does_not_protect_a_contact() {
 }
 
 #[test]
-fn among_dense_regions_a_failed_contact_is_evicted_first_then_one_of_the_densest() {
+fn among_dense_subranges_a_failed_contact_is_evicted_first_then_one_of_the_densest() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(8));
-    let region = |region: u64, n: u64| from(region, 0, n);
+    let subrange = |subrange: u64, n: u64| from(subrange, 0, n);
     for bucket in 1..4 {
         for n in 0..8 {
             let _ = table.on_response(at(n), &of_bucket(bucket, n), None);
         }
     }
-    // Buckets of eight have eight regions; these are 0, 2 and 4.
+    // Buckets of eight have eight subranges; these are 0, 2 and 4.
     for (n, of) in [0, 0, 0, 0, 1, 1, 1, 2].into_iter().enumerate() {
         assert_eq!(
-            table.on_response(at(n as u64), &region(of, n as u64), None),
+            table.on_response(at(n as u64), &subrange(of, n as u64), None),
             InsertResult::Added
         );
     }
-    assert_eq!(table.on_failure(Instant::ZERO, &region(1, 5)), RemoveResult::Kept);
-    assert_eq!(table.on_failure(Instant::ZERO, &region(2, 7)), RemoveResult::Kept);
     assert_eq!(
-        table.on_response(at(20), &region(3, 20), None),
-        apart(&region(1, 5))
+        table.on_failure(Instant::ZERO, &subrange(1, 5)),
+        RemoveResult::Kept
+    );
+    assert_eq!(
+        table.on_failure(Instant::ZERO, &subrange(2, 7)),
+        RemoveResult::Kept
+    );
+    assert_eq!(
+        table.on_response(at(20), &subrange(3, 20), None),
+        apart(&subrange(1, 5))
     );
     let odd = |n| Contact::new(NodeId::from_limbs([0b1001 << 60, 0, 0, n]), TestAddress(1));
-    assert_eq!(table.on_response(at(21), &odd(21), None), apart(&region(0, 3)));
+    assert_eq!(table.on_response(at(21), &odd(21), None), apart(&subrange(0, 3)));
     assert!(waits(&table.on_response(at(22), &odd(22), None)));
 }
 
 #[test]
-fn the_only_contact_of_a_region_is_not_replaced_by_a_faster_one() {
+fn the_only_contact_of_a_subrange_is_not_replaced_by_a_faster_one() {
     let mut table = settled();
     assert_eq!(
         table.on_response(at(10), &from(1, 0, 10), ms(500)),
         apart(&from(0, 0, 3))
     );
-    // The slowest one is safe from others, but not from one of its own region.
+    // The slowest one is safe from others, but not from one of its own subrange.
     let reason = ReplaceReason::Faster;
     let out = from(0, 0, 2).id;
     assert_eq!(
@@ -144,7 +150,7 @@ fn buckets_in_and_near_the_neighbourhood_do_not_fill_gaps() {
 }
 
 #[test]
-fn a_bucket_of_one_has_one_region() {
+fn a_bucket_of_one_has_one_subrange() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(1));
     for bucket in 0..4 {
         assert_eq!(
@@ -160,7 +166,7 @@ proptest! {
 
     #[test]
     fn an_attacker_that_chooses_ids_and_is_fast_gets_its_share_of_a_far_bucket_and_no_more(
-        moves in moves((0..4u64, 0..2u32, 100..160u64).prop_map(|(region, bucket, n)| from(region, bucket, n))),
+        moves in moves((0..4u64, 0..2u32, 100..160u64).prop_map(|(subrange, bucket, n)| from(subrange, bucket, n))),
         share in 0..=100u8,
     ) {
         let mut table = settled();
@@ -174,15 +180,15 @@ proptest! {
     }
 
     #[test]
-    fn an_occupied_region_stays_occupied_while_no_contact_leaves(
+    fn an_occupied_subrange_stays_occupied_while_no_contact_leaves(
         answers in prop::collection::vec((0..4u64, 0..2u32, 0..40u64, 1..50_000u64), 0..200),
     ) {
         let mut table = settled();
         let mut before = [[0; 4]; 2];
-        for (step, (region, bucket, n, rtt)) in answers.into_iter().enumerate() {
+        for (step, (subrange, bucket, n, rtt)) in answers.into_iter().enumerate() {
             let rtt = Duration::from_micros(rtt);
-            let _ = table.on_response(at(100 + step as u64), &from(region, bucket, n), Some(rtt));
-            let now = [0, 1].map(|bucket| region_sizes(&table, bucket));
+            let _ = table.on_response(at(100 + step as u64), &from(subrange, bucket, n), Some(rtt));
+            let now = [0, 1].map(|bucket| subrange_sizes(&table, bucket));
             for (before, now) in before.iter().flatten().zip(now.iter().flatten()) {
                 prop_assert!(*before == 0 || *now > 0);
             }

@@ -114,8 +114,8 @@ impl Model {
         (0..bucket.len()).filter(open).collect()
     }
 
-    /// The region of a contact in its bucket: the id is the distance here, as the local one is zero.
-    fn region(config: &TableConfig, index: u32, id: NodeId) -> u64 {
+    /// The subrange of a contact in its bucket: the id is the distance here, as the local one is zero.
+    fn subrange(config: &TableConfig, index: u32, id: NodeId) -> u64 {
         let bits = match config.bucket_size {
             0 | 1 => return 0,
             2 | 3 => 1,
@@ -125,28 +125,28 @@ impl Model {
         id.to_limbs()[0].checked_shl(index + 1).unwrap_or(0) >> (64 - bits)
     }
 
-    fn in_region(&self, config: &TableConfig, index: u32, region: u64) -> usize {
-        let same = |held: &&ModelEntry| Self::region(config, index, held.contact.id) == region;
+    fn in_subrange(&self, config: &TableConfig, index: u32, subrange: u64) -> usize {
+        let same = |held: &&ModelEntry| Self::subrange(config, index, held.contact.id) == subrange;
         self.live[&index].iter().filter(same).count()
     }
 
-    /// The contact of a full bucket that may be evicted for one from an empty region.
+    /// The contact of a full bucket that may be evicted for one from an empty subrange.
     fn gap_victim(&self, config: &TableConfig, index: u32, id: NodeId) -> Option<usize> {
-        if !config.fill_gaps || self.in_region(config, index, Self::region(config, index, id)) > 0 {
+        if !config.fill_gaps || self.in_subrange(config, index, Self::subrange(config, index, id)) > 0 {
             return None;
         }
         let bucket = &self.live[&index];
-        let region_size = |position: usize| {
-            let region = Self::region(config, index, bucket[position].contact.id);
-            self.in_region(config, index, region)
+        let subrange_size = |position: usize| {
+            let subrange = Self::subrange(config, index, bucket[position].contact.id);
+            self.in_subrange(config, index, subrange)
         };
         let open = self.open(config, index).into_iter();
-        open.filter(|&position| region_size(position) > 1)
+        open.filter(|&position| subrange_size(position) > 1)
             .max_by_key(|&position| {
                 (
                     bucket[position].failures > 0,
                     bucket[position].rtt,
-                    region_size(position),
+                    subrange_size(position),
                     position,
                 )
             })
@@ -155,11 +155,11 @@ impl Model {
     /// The slowest contact of a full bucket that may be replaced by a faster one.
     fn slowest(&self, config: &TableConfig, index: u32, new: &ModelEntry) -> Option<usize> {
         let (rtt, bucket) = (new.rtt?, &self.live[&index]);
-        let region = |held: &ModelEntry| Self::region(config, index, held.contact.id);
+        let subrange = |held: &ModelEntry| Self::subrange(config, index, held.contact.id);
         let alone = |held: &ModelEntry| {
             config.fill_gaps
-                && region(held) != region(new)
-                && self.in_region(config, index, region(held)) == 1
+                && subrange(held) != subrange(new)
+                && self.in_subrange(config, index, subrange(held)) == 1
         };
         let open = self.open(config, index).into_iter();
         let slower = open.filter(|&position| {
@@ -343,7 +343,7 @@ fn contacts() -> impl Strategy<Value = Contact<TestAddress>> {
     let id = (0..5u32, 0..8u64, 0..2u64).prop_map(|(bucket, high, low)| {
         let top = match bucket {
             4 => 0,
-            // Four regions, each of which may be halved once more.
+            // Four subranges, each of which may be halved once more.
             _ => 1 << (63 - bucket) | high >> 1 << (61 - bucket),
         };
         NodeId::from_limbs([top, 0, 0, (high & 1) << 1 | low])

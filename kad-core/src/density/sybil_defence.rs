@@ -5,40 +5,40 @@
 //! But honest ids are evenly distributed, and the estimated size of the network says how dense. Nodes that lie much
 //! closer together than chance explains are a *Sybil cluster*, and the k nearest cannot be relied on.
 //!
-//! Then the *region* counts: the part of the key space around the key in which k nodes are expected. A lookup of the
-//! key cannot find it, because honest peers name the nearest nodes, which are the cluster. So the query looks up random
-//! points of the region, which the attacker cannot predict: one in its far half, one in the far half of the rest, and
-//! so on. The record is stored at the nodes found there, or read from them, as well.
+//! The query then covers the whole *result radius*: the distance from the key within which k nodes are expected. A
+//! lookup of the key cannot find these nodes, because honest peers name the nearest nodes, which are the cluster. So the
+//! query looks up random points within the radius, which the attacker cannot predict: one in the far half, one in the
+//! far half of the rest, and so on. The record is stored at the nodes found there, or read from them, as well.
 //!
 //! ```text
 //!   distance from the key   0 ▏cluster▏ 4th ▏ 3rd part  ▏      2nd part      ▏          1st part          ▏ radius
 //! ```
 //!
 //! A cluster that is wide enough to look like chance leaves honest nodes among the k nearest. One that fills the whole
-//! region takes several times the nodes that the network has there.
+//! radius takes several times the nodes that the network has there.
 
 use crate::lookup::Lookup;
 use crate::rng::Rng;
 use crate::{Address, Distance, Key, NetworkSize, NodeId};
 
-/// Parts of a region that are looked up. One to three of its twenty nodes lie in the rest, and most of them are found
+/// Parts of the radius that are looked up. One to three of its twenty nodes lie in the rest, and most of them are found
 /// nevertheless.
 const MAX_PARTS: u32 = 4;
 
-/// The most nodes that store a record with an attacked key, for every two of k: the k nearest, k of the region, and
-/// some for nodes of the cluster that are found there.
+/// The most nodes that store a record with an attacked key, for every two of k: the k nearest, k within the radius,
+/// and some for nodes of the cluster that are found there.
 const MAX_HOLDERS_PER_TWO_RESULTS: usize = 5;
 
-/// Up to this number, nodes are never a cluster by the test of [`Region::is_cluster`].
+/// Up to this number, nodes are never a cluster by the test of [`SybilDefence::is_cluster`].
 const CLUSTER_THRESHOLD: usize = 6;
 
-/// Random keys that are tried to find one in the first part, which may reach beyond the region. At least half of them
+/// Random keys that are tried to find one in the first part, which may reach beyond the radius. At least half of them
 /// are in it.
 const TARGET_ATTEMPTS: usize = 16;
 
-/// The region of a key, and how many parts of it were looked up.
+/// The Sybil defence of one key: the test for a cluster, and the parts of the result radius that were looked up.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Region {
+pub(crate) struct SybilDefence {
     key: Key,
     k: usize,
     network_size: Option<NetworkSize>,
@@ -46,8 +46,8 @@ pub(crate) struct Region {
     parts: u32,
 }
 
-impl Region {
-    /// The region of a key in a network of this size. Without a size no nodes are a cluster.
+impl SybilDefence {
+    /// The defence of a key in a network of this size. Without a size no nodes are a cluster.
     pub(crate) const fn new(key: Key, k: usize, network_size: Option<NetworkSize>) -> Self {
         Self {
             key,
@@ -129,7 +129,7 @@ impl Region {
         self.key.at(distance)
     }
 
-    /// Whether a node holds the record besides the k nearest: it is in the region and not within the cluster.
+    /// Whether a node holds the record besides the k nearest: it is within the radius and not in the cluster.
     pub(crate) fn is_extra_holder(&self, id: NodeId) -> bool {
         let distance = id.distance(self.key);
         let expected = self

@@ -51,14 +51,14 @@ fn clusters(rng: &mut Rng, nodes: u64, lookups: usize, keys: usize, sybils: usiz
     let (mut clusters, mut suspects) = (0, 0);
     for _ in 0..keys {
         let network_size = estimate(rng, nodes, lookups);
-        let region = Region::new(Key::default(), K, Some(network_size));
+        let defence = SybilDefence::new(Key::default(), K, Some(network_size));
         let mut found = nearest(rng, nodes - 1, 2 * K);
         let first = found[0];
         found.extend((0..sybils).map(|_| first * uniform(rng)));
         found.sort_unstable_by(f64::total_cmp);
         let found: Vec<Distance> = found.into_iter().map(distance).collect();
-        clusters += usize::from(region.is_cluster(K as u64, found[K - 1]));
-        suspects += usize::from(region.is_clustered(found.into_iter()));
+        clusters += usize::from(defence.is_cluster(K as u64, found[K - 1]));
+        suspects += usize::from(defence.is_clustered(found.into_iter()));
     }
     (clusters, suspects)
 }
