@@ -56,7 +56,7 @@ class Kind:
     mainline: bool = False
 
 
-CONE, SYM = ("cone", None), ("sym", None)
+CONE, SYM, ONLY_V6 = ("cone", None), ("sym", None), ("none", "firewall")
 
 KINDS = {
     "local-network": Kind("in the same network", CONE, None),
@@ -64,8 +64,8 @@ KINDS = {
     "mapped-port": Kind("through a mapped port", SYM, ("upnp", None), candidate="mapped"),
     "hole-punched": Kind("punched", CONE, CONE),
     "relayed": Kind(RELAYED, SYM, SYM),
-    "ipv6": Kind("punched", ("sym", "firewall"), ("sym", "firewall")),
-    "dual-stack-relay": Kind(RELAYED, ("none", "firewall"), CONE),
+    "ipv6": Kind("punched", ONLY_V6, ONLY_V6),
+    "dual-stack-relay": Kind(RELAYED, ONLY_V6, CONE),
     "mainline": Kind("direct over IPv4", CONE, CONE, mainline=True),
 }
 

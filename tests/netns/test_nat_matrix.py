@@ -39,7 +39,7 @@ AT_ONCE = 4
     [
         pytest.param("cone", None, "22.", id="hole-punched"),
         pytest.param("sym", None, None, id="relayed"),
-        pytest.param("sym", "firewall", "[2a02:", id="ipv6"),
+        pytest.param("none", "firewall", "[2a02:", id="ipv6"),
     ],
 )
 def test_two_homes_exchange_data(keys: Keys, kind: str, v6: str | None, remote: str | None) -> None:

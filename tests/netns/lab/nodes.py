@@ -165,6 +165,9 @@ class PublicNetwork(Process):
     """Public nodes in one process, which know each other, each on its own address. In a lab with IPv6, all except
     `v4_only` of them are dual-stack."""
 
+    # Networks start one after another, or their handshakes would time out for lack of processor time.
+    _starting = threading.Lock()
+
     def __init__(self, lab: Lab, count: int, *options: str, v4_only: int = 0) -> None:
         public = lab.public(count)
         addresses = [f"{address}:{PORT}" for address in public]
@@ -174,8 +177,9 @@ class PublicNetwork(Process):
             both = [index for index in range(count) if index % step != step - 1]
             for index, beside in zip(both, lab.public_v6([public[index] for index in both])):
                 addresses[index] += f",[{beside}]:{PORT}"
-        super().__init__(lab.internet, program("public_network"), "--network", NETWORK, *options, *addresses)
-        self.bootstrap: list[str] = self.first_line()["bootstrap"]
+        with self._starting:
+            super().__init__(lab.internet, program("public_network"), "--network", NETWORK, *options, *addresses)
+            self.bootstrap: list[str] = self.first_line()["bootstrap"]
 
 
 class Daemon(Process):
