@@ -103,33 +103,21 @@ enum Command {
     #[command(subcommand)]
     Key(key::Command),
     /// Run a node until a signal stops it
-    #[command(alias = "daemon")]
     Run(Box<run::Args>),
     /// Show the status of a running node; fails if it is unhealthy
-    #[command(aliases = ["stats", "info", "health"], after_help = status::STATUS_HELP)]
+    #[command(after_help = status::STATUS_HELP)]
     Status(control::NodeArgs),
     /// List the peers in the routing table of a running node
-    #[command(alias = "contacts", after_help = status::PEERS_HELP)]
+    #[command(after_help = status::PEERS_HELP)]
     Peers(control::NodeArgs),
     /// Pin files: store a full copy, and renew it in the network
     #[command(subcommand)]
     Pin(pin::Command),
-    /// The same as 'pin add'
-    #[command(hide = true)]
-    Keep(Box<pin::AddArgs>),
-    /// The same as 'pin ls'
-    #[command(hide = true)]
-    List(pin::list::ListArgs),
-    /// The same as 'pin rm'
-    #[command(hide = true)]
-    Forget(pin::RemoveArgs),
     /// Test a network on this machine: store a file, kill a quarter of the nodes, and read the file back
     Testnet(testnet::Args),
     /// Store files; prints the key of each
-    #[command(aliases = ["add", "store", "upload"])]
     Put(put::PutArgs),
     /// Fetch a file by its key
-    #[command(aliases = ["cat", "fetch", "download"])]
     Get(get::GetArgs),
     /// Restore missing replicas of a file
     Repair(repair::RepairArgs),
@@ -142,10 +130,8 @@ enum Command {
     /// Delete a mutable record
     DeleteMutable(mutable::DeleteArgs),
     /// Announce that you can provide the content of a key
-    #[command(alias = "announce")]
     Provide(provide::ProvideArgs),
     /// List the providers of a key
-    #[command(alias = "find-providers")]
     Providers(provide::ProvidersArgs),
     /// Find the addresses of a node by its id
     FindNode(inspect::FindNodeArgs),
@@ -205,7 +191,7 @@ impl Command {
     fn execute(self) -> CommandResult {
         // Daemons start their own log.
         let _log = match &self {
-            Self::Run(_) | Self::Keep(_) | Self::Pin(pin::Command::Add(_)) => None,
+            Self::Run(_) | Self::Pin(pin::Command::Add(_)) => None,
             _ => Log::for_client()?,
         };
         match self {
@@ -214,9 +200,9 @@ impl Command {
             Self::Run(args) => block_on(run::execute(*args, Vec::new())),
             Self::Status(args) => interruptible(args.request(Request::Status)),
             Self::Peers(args) => interruptible(args.request(Request::Peers)),
-            Self::Pin(pin::Command::Add(args)) | Self::Keep(args) => block_on(pin::add(*args)),
-            Self::Pin(pin::Command::Ls(args)) | Self::List(args) => interruptible(pin::list::list(args)),
-            Self::Pin(pin::Command::Rm(args)) | Self::Forget(args) => interruptible(pin::remove(args)),
+            Self::Pin(pin::Command::Add(args)) => block_on(pin::add(*args)),
+            Self::Pin(pin::Command::Ls(args)) => interruptible(pin::list::list(args)),
+            Self::Pin(pin::Command::Rm(args)) => interruptible(pin::remove(args)),
             Self::Testnet(args) => block_on(testnet::execute(args)),
             Self::Put(args) => interruptible(put::put(args)),
             Self::Get(args) => interruptible(get::get(args)),
@@ -314,10 +300,7 @@ mod tests {
             .iter()
             .flat_map(|(_, names)| names.iter().copied())
             .collect();
-        for command in Cli::command()
-            .get_subcommands()
-            .filter(|command| !command.is_hide_set())
-        {
+        for command in Cli::command().get_subcommands() {
             assert!(
                 listed.contains(&command.get_name()),
                 "{} is missing",

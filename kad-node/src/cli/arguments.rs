@@ -78,7 +78,7 @@ pub(crate) struct PeerArgs {
     #[command(flatten)]
     pub(crate) client: ClientArgs,
     /// Key file to use as this node's identity; no other running node may use it [default: a new key]
-    #[arg(long, alias = "key", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     pub(crate) identity: Option<PathBuf>,
 }
 
@@ -86,7 +86,7 @@ pub(crate) struct PeerArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SignerArgs {
     /// Key file of the owner, which signs the record; make one with 'kad-node key new'
-    #[arg(long, alias = "key", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     sign_with: Option<PathBuf>,
 }
 

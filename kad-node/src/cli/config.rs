@@ -38,7 +38,6 @@ pub(crate) struct Settings {
     pub(crate) key: Option<PathBuf>,
     pub(crate) network: String,
     pub(crate) network_secret_file: Option<PathBuf>,
-    #[serde(alias = "role")]
     pub(crate) mode: ModeSetting,
     pub(crate) peer_record: bool,
     pub(crate) stores: bool,
@@ -402,17 +401,10 @@ mod tests {
             } else {
                 shown[table].as_table().unwrap()
             };
-            // `role` is the former name of `mode`.
-            for key in known.split('`').skip(1).step_by(2).filter(|key| *key != "role") {
+            for key in known.split('`').skip(1).step_by(2) {
                 assert!(shown.contains_key(key), "the example lacks {key}");
             }
         }
-    }
-
-    #[test]
-    fn role_is_the_former_name_of_mode() {
-        let settings: Settings = toml::from_str("role = 'client'").unwrap();
-        assert_eq!(settings.mode, ModeSetting::Client);
     }
 
     #[test]

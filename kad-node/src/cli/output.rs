@@ -181,7 +181,6 @@ fn exit_status(signal: SignalKind) -> u8 {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
-    #[serde(rename = "sentence")]
     pub(crate) message: String,
 }
 

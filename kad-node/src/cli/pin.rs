@@ -21,10 +21,8 @@ pub(crate) enum Command {
     /// Pin files: store a full copy, and renew its records and replicas while the node runs
     Add(Box<AddArgs>),
     /// List pinned files and records, and how many replicas exist
-    #[command(alias = "list")]
     Ls(list::ListArgs),
     /// Unpin a file or record
-    #[command(alias = "remove")]
     Rm(RemoveArgs),
 }
 

@@ -43,24 +43,11 @@ const FAILURES: [Failure; 5] = [
 /// `Request` and `Cancel` go to the node, the others to the command.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Header {
-    Request {
-        to: [u8; 32],
-        at: Vec<SocketAddr>,
-    },
+    Request { to: [u8; 32], at: Vec<SocketAddr> },
     Cancel,
-    Progress {
-        sent: bool,
-    },
-    Answer {
-        #[serde(rename = "warm")]
-        reused: bool,
-        #[serde(rename = "took")]
-        rtt: Duration,
-    },
-    Failed {
-        failure: usize,
-        reason: String,
-    },
+    Progress { sent: bool },
+    Answer { reused: bool, rtt: Duration },
+    Failed { failure: usize, reason: String },
 }
 
 #[derive(Debug, Clone)]

@@ -50,14 +50,14 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
     /// Key file to use as this node's identity [default: the one in the data directory, or a new one]
-    #[arg(long = "identity", alias = "key", value_name = "FILE")]
+    #[arg(long = "identity", value_name = "FILE")]
     key: Option<PathBuf>,
     /// Server or client mode; `auto` becomes a server once other nodes can reach this one [default: that of the config
     /// file, or auto]
-    #[arg(long, alias = "role", value_enum, value_name = "MODE")]
+    #[arg(long, value_enum, value_name = "MODE")]
     mode: Option<ModeSetting>,
     /// Do not store records for other nodes; routing continues
-    #[arg(long, alias = "store-nothing")]
+    #[arg(long)]
     no_store: bool,
     /// Deny list: a file of keys and publishers that this node does not serve; reloaded on SIGHUP
     #[arg(long, value_name = "FILE")]
@@ -73,7 +73,7 @@ pub(crate) struct Args {
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     log_format: LogFormat,
     /// Do not publish this node's addresses; it can then be found only in server mode
-    #[arg(long, alias = "no-card")]
+    #[arg(long)]
     no_peer_record: bool,
     /// Do not relay traffic for nodes behind NATs
     #[arg(long)]

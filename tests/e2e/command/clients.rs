@@ -132,7 +132,7 @@ fn a_daemon_reads_its_config_file() {
     assert_eq!(run_with_input(&plain, &[7; 1001]).json()["chunks"], 2);
     let key = dir.path().join("key");
     run(&["key", "new", "--out", path(&key)]).text();
-    let mutable = ["put-mutable", "--key", path(&key), "--salt", "a"];
+    let mutable = ["put-mutable", "--sign-with", path(&key), "--salt", "a"];
     let sentence = run_with_input(&[mutable.as_slice(), &client].concat(), &[0; 1001]).failure(2);
     assert!(sentence.contains("1000 bytes"), "{sentence}");
 }

@@ -192,7 +192,7 @@ fn a_mutable_record_is_written_read_and_deleted_if_the_version_matches() {
     let (id, owner) = new_key(&key_file);
     let daemons = Daemon::network(2);
     let at = format!("--bootstrap={}", daemons[1].address);
-    let sign = ["--key", path(&key_file), "--salt", "status", &at, "--json"];
+    let sign = ["--sign-with", path(&key_file), "--salt", "status", &at, "--json"];
     let put = |more: &[&str], value: &[u8]| {
         run_with_input(&[&["put-mutable"], sign.as_slice(), more, &["-"]].concat(), value)
     };
@@ -223,7 +223,14 @@ fn a_mutable_record_is_written_read_and_deleted_if_the_version_matches() {
     assert!(run(&read).failure(1).contains("no record"));
     assert_eq!(put(&[], b"again").json()["seq"], 4);
     assert_eq!(run(&read).text(), "again");
-    let mistyped = run(&["delete-mutable", "--key", path(&key_file), "--salt", "staus", &at]);
+    let mistyped = run(&[
+        "delete-mutable",
+        "--sign-with",
+        path(&key_file),
+        "--salt",
+        "staus",
+        &at,
+    ]);
     assert!(mistyped.stderr.contains("no such record"), "{mistyped:?}");
 }
 
@@ -234,7 +241,7 @@ fn watch_prints_each_version_up_to_the_given_count() {
     let (_, owner) = new_key(&key_file);
     let daemons = Daemon::network(2);
     let at = format!("--bootstrap={}", daemons[1].address);
-    let sign = ["--key", path(&key_file), "--salt", "news", &at, "--json"];
+    let sign = ["--sign-with", path(&key_file), "--salt", "news", &at, "--json"];
     let put = |value: &[u8]| {
         run_with_input(&[&["put-mutable"], sign.as_slice(), &["-"]].concat(), value).json();
     };
@@ -286,7 +293,7 @@ fn providers_are_announced_and_withdrawn_and_their_payload_is_escaped() {
     let daemons = Daemon::network(2);
     let at = format!("--bootstrap={}", daemons[0].address);
     let what = "cd".repeat(32);
-    let provide = ["provide", &what, "--key", path(&key_file), &at, "--json"];
+    let provide = ["provide", &what, "--sign-with", path(&key_file), &at, "--json"];
 
     assert!(run(&["providers", &what, &at]).failure(1).contains("no provider"));
     let payload = "here \u{1b}[31m";
@@ -331,7 +338,7 @@ fn live_providers_are_found_after_half_of_the_nodes_were_killed() {
         // The first announcement fails until another node can store it.
         let (key, at) = (data.join("key"), format!("--bootstrap={}", daemon.address));
         until("the announcement is stored", || {
-            run(&["provide", &what, "--key", path(&key), &at])
+            run(&["provide", &what, "--sign-with", path(&key), &at])
                 .status
                 .success()
         });

@@ -68,7 +68,7 @@ fn get_and_provide_read_the_output_of_put() {
 
     let key = dir.path().join("key");
     run(&["key", "new", "--out", path(&key)]).text();
-    let provide = ["provide", &at, "--key", path(&key), "--list", "-"];
+    let provide = ["provide", &at, "--sign-with", path(&key), "--list", "-"];
     let report = run_with_input(&provide, printed.as_bytes()).text();
     let first = printed.lines().next().unwrap().split_once("  ").unwrap().0;
     assert!(report.lines().count() == 6 && report.lines().any(|line| line == first));
@@ -187,7 +187,7 @@ fn an_invalid_line_of_a_list_is_named_and_nothing_is_done() {
     let key = "ab".repeat(32);
     let out = dir.path().join("out");
     let get = ["get", at, "--list", "-", "-o", path(&out)];
-    let provide = ["provide", at, "--key", path(&key_file), "--list", "-"];
+    let provide = ["provide", at, "--sign-with", path(&key_file), "--list", "-"];
     for (arguments, list, expected_text) in [
         (
             &["put", at, "--list", "-"][..],
@@ -231,7 +231,7 @@ fn provide_with_stay_renews_announcements_and_withdraws_them_at_the_end() {
             &keys[0],
             &keys[1],
             &at,
-            "--key",
+            "--sign-with",
             path(&key_file),
             "--ttl",
             "6s",

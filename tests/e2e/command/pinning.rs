@@ -268,7 +268,7 @@ fn a_running_node_pins_further_files_and_refuses_malformed_requests() {
         stream.read_to_string(&mut report).unwrap();
         let report: Value = serde_json::from_str(&report).unwrap();
         assert!(
-            text(&report["Err"]["sentence"]).contains("another version"),
+            text(&report["Err"]["message"]).contains("another version"),
             "{report}"
         );
     }
@@ -277,7 +277,7 @@ fn a_running_node_pins_further_files_and_refuses_malformed_requests() {
     assert_eq!(run(&pin).json(), json!({ "running": true, "added": 1 }));
     assert_eq!(daemon.next_json()["pinned"], key.as_str());
     assert_eq!(run(&pin).json()["added"], 0);
-    let with_mode = run(&["pin", "add", &key, "--data", path(&data), "--role", "client"]);
+    let with_mode = run(&["pin", "add", &key, "--data", path(&data), "--mode", "client"]);
     assert!(
         with_mode.status.success() && with_mode.stderr.contains("keeps its options"),
         "{with_mode:?}"

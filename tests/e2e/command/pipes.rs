@@ -204,7 +204,7 @@ fn a_listener_with_keep_serves_several_peers_and_refuses_strangers() {
     let mut listening = Listening::start(&daemon, &["chat/1", "--keep", "--from", &friend]);
     let id = listening.id.clone();
     let at = format!("--bootstrap={}", daemon.address);
-    let connect = ["connect", &id, "chat/1", &at, "--key", path(&key)];
+    let connect = ["connect", &id, "chat/1", &at, "--identity", path(&key)];
     drop(listening.stdin.take());
     for word in ["one", "two"] {
         let connected = run_with_input(&connect, word.as_bytes());
@@ -217,7 +217,7 @@ fn a_listener_with_keep_serves_several_peers_and_refuses_strangers() {
     let error = text(&object(&stranger.stderr)["error"]);
     assert!(error.contains("--from"), "{error}");
     // For another protocol, there is an error at once.
-    let wrong = run_with_input(&["connect", &id, "other/1", &at, "--key", path(&key)], b"");
+    let wrong = run_with_input(&["connect", &id, "other/1", &at, "--identity", path(&key)], b"");
     assert_eq!(wrong.status.code(), Some(1));
     assert!(wrong.stderr.contains("listens for other/1"), "{}", wrong.stderr);
 }
@@ -349,7 +349,7 @@ fn a_refused_peer_gets_the_reason_and_a_public_key_in_place_of_an_id_is_explaine
     let arguments = ["--from", &public_key, "--allow-forward", &port];
     let mut listening = Listening::start(&first, &arguments);
     for to in [&[][..], &["--to", &port]] {
-        let refused = [&["connect", &listening.id, &at, "--key", path(&key)], to].concat();
+        let refused = [&["connect", &listening.id, &at, "--identity", path(&key)], to].concat();
         let refused = piped(&refused, b"let me in".to_vec());
         assert_eq!(refused.status.code(), Some(1), "{}", refused.stderr);
         let why = format!("the peer does not admit this id, {id}");
@@ -430,7 +430,7 @@ fn failed_connections_are_explained_with_a_remedy() {
         "{}",
         unknown.stderr
     );
-    let itself = run_with_input(&["connect", &own, &at, "--key", path(&key)], b"");
+    let itself = run_with_input(&["connect", &own, &at, "--identity", path(&key)], b"");
     assert_eq!(itself.status.code(), Some(2), "{}", itself.stderr);
     let not_listening = run_with_input(&["connect", &daemon.id, &at], b"");
     assert_eq!(not_listening.status.code(), Some(1));

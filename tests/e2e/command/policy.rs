@@ -47,7 +47,7 @@ fn denied_records_are_removed_refused_and_not_served() {
         let arguments = [
             "put-mutable",
             "-",
-            "--key",
+            "--sign-with",
             key,
             "--salt",
             "s",

@@ -160,7 +160,7 @@ fn values_and_lifetimes_above_the_limits_of_the_network() {
     let own = [
         "put-mutable",
         "-",
-        "--key",
+        "--sign-with",
         path(&key),
         "--salt",
         "a",
@@ -311,13 +311,13 @@ fn damaged_key_files_are_not_changed() {
             &[path(&key), why],
         );
         refused(
-            &["run", "--listen", "127.0.0.1:0", "--key", path(&key)],
+            &["run", "--listen", "127.0.0.1:0", "--identity", path(&key)],
             &[path(&key), why],
         );
         refused(&["key", "show", path(&key)], &[why]);
         let own = [
             "delete-mutable",
-            "--key",
+            "--sign-with",
             path(&key),
             "--salt",
             "a",
