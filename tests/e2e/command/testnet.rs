@@ -1,75 +1,72 @@
 //! `testnet` with few nodes.
 
+use std::fs;
 use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::Child;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
 
-use crate::command::process::{finish, kad_node, run};
+use crate::command::process::{finish, kad_node, outcome, run, until};
 
 #[test]
 fn a_small_test_network_reads_its_file_back() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(file.path(), vec![7; 300_000]).unwrap();
+    let (file, temporary) = (
+        tempfile::NamedTempFile::new().unwrap(),
+        tempfile::tempdir().unwrap(),
+    );
+    fs::write(file.path(), vec![7; 300_000]).unwrap();
     let mut command = kad_node();
-    command.args([
-        "testnet",
-        "--nodes",
-        "8",
-        "--store",
-        "redb",
-        "--lookups",
-        "30",
-        "--values",
-        "30",
-        "--json",
-        "--file",
-    ]);
-    let report = finish(command.arg(file.path())).json();
-    assert_eq!((&report["ok"], &report["error"]), (&json!(true), &json!(null)));
+    command.args(["testnet", "--nodes", "8", "--json", "--file"]);
+    let report = finish(command.arg(file.path()).env("TMPDIR", temporary.path())).json();
     assert_eq!((&report["nodes"], &report["killed"]), (&json!(8), &json!(2)));
     assert_eq!(
         (&report["bytes"], &report["chunks"]),
         (&json!(300_000), &json!(5))
     );
-    for operations in ["lookups", "puts", "gets", "puts_after_kill", "gets_after_kill"] {
-        let summary = &report[operations];
-        assert_eq!((&summary["count"], &summary["failed"]), (&json!(30), &json!(0)));
-    }
-    // Five nodes hold each chunk, and perhaps the node that stored it, which does not wait for the last one.
-    assert!((4..=6).contains(&report["copies"].as_u64().unwrap()), "{report}");
+    // Five nodes hold each chunk, and perhaps the node that uploaded it.
+    assert!((5..=6).contains(&report["copies"].as_u64().unwrap()), "{report}");
+    assert_eq!(count_entries(temporary.path()), 0);
 }
 
 #[test]
 fn a_test_network_with_keep_serves_other_commands() {
+    let temporary = tempfile::tempdir().unwrap();
     let mut command = kad_node();
-    let mut child = command
-        .args([
-            "testnet",
-            "--nodes",
-            "5",
-            "--lookups",
-            "1",
-            "--values",
-            "1",
-            "--keep",
-        ])
-        .spawn()
-        .unwrap();
+    command.args(["testnet", "--nodes", "5", "--keep"]);
+    let mut child = command.env("TMPDIR", temporary.path()).spawn().unwrap();
     let _report = child.stdout.take();
     let mut usage = BufReader::new(child.stderr.take().unwrap())
         .lines()
         .map(Result::unwrap);
     let get = usage.find(|line| line.contains("kad-node get")).unwrap();
-    let words: Vec<&str> = get.split_whitespace().collect();
-    // Without "kad-node" and the output file.
-    let found = run(&words[1..words.len() - 2]);
+    let (_, arguments) = get.rsplit_once("kad-node ").unwrap();
+    let arguments: Vec<&str> = arguments.strip_suffix(" -o copy").unwrap().split(' ').collect();
+    let found = run(&arguments);
     assert_eq!(found.status.code(), Some(0), "{}", found.stderr);
     assert_eq!(found.stdout.len(), 5_000_000);
-    let pid = Pid::from_raw(child.id().try_into().unwrap());
-    kill(pid, Signal::SIGINT).unwrap();
+    interrupt(&child);
     assert_eq!(child.wait().unwrap().code(), Some(0));
+    assert_eq!(count_entries(temporary.path()), 0);
+}
+
+#[test]
+fn an_interrupted_test_network_removes_its_stores() {
+    let temporary = tempfile::tempdir().unwrap();
+    let mut command = kad_node();
+    // Too many nodes to finish before the signal arrives.
+    command.args(["testnet", "--nodes", "200"]);
+    let child = command.env("TMPDIR", temporary.path()).spawn().unwrap();
+    until("several stores exist", || {
+        let directory = fs::read_dir(temporary.path()).unwrap().next();
+        directory.is_some_and(|directory| count_entries(&directory.unwrap().path()) >= 3)
+    });
+    interrupt(&child);
+    let interrupted = outcome(child);
+    assert_eq!(interrupted.status.code(), Some(130), "{}", interrupted.stderr);
+    assert_eq!(count_entries(temporary.path()), 0);
 }
 
 #[test]
@@ -84,4 +81,12 @@ fn invalid_arguments_are_refused() {
         assert_eq!(refused.status.code(), Some(2), "{arguments:?}");
         assert!(refused.stderr.contains(arguments[0]), "{}", refused.stderr);
     }
+}
+
+fn interrupt(child: &Child) {
+    kill(Pid::from_raw(child.id().try_into().unwrap()), Signal::SIGINT).unwrap();
+}
+
+fn count_entries(directory: &Path) -> usize {
+    fs::read_dir(directory).unwrap().count()
 }
