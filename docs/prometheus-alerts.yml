@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. Load the file with `rule_files` in prometheus.yml, and scrape nodes that run with
+# Alert rules for Prometheus. Load the file with `rule_files` in prometheus.yml, and scrape nodes started with
 # `--metrics ADDRESS` as the job `kad-node`.
 groups:
   - name: kad-node
@@ -10,7 +10,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} does not answer"
-          description: "Check that the node runs: 'systemctl status kad-node', or its log."
+          description: "Check that the node is running: 'systemctl status kad-node', or its log."
       - alert: KadNodeUnhealthy
         expr: kad_healthy == 0
         for: 10m

@@ -77,7 +77,7 @@ pub enum NodeError {
     #[error(transparent)]
     Record(#[from] RecordError),
     /// Too few nodes acknowledged the record. Those that did store it until it expires.
-    #[error("only {acknowledged} of the {quorum} nodes that were needed acknowledged")]
+    #[error("quorum not met: {acknowledged} of {quorum} acknowledgements")]
     QuorumNotMet {
         /// Number of acknowledgements.
         acknowledged: usize,
@@ -162,7 +162,7 @@ pub enum JoinError {
     MainlineUnreachable(String),
     /// The Mainline DHT has answered, but no member was reached within 30 seconds.
     #[error(
-        "no member was reached through the Mainline DHT; check that one runs with --mainline and the same network name \
+        "no member was reached through the Mainline DHT; check that a member is running with --mainline and the same network name \
          and secret, or give one with --bootstrap HOST:PORT"
     )]
     NoMemberFound,

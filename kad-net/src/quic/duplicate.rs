@@ -51,7 +51,7 @@ impl Duplicates {
                 tracing::warn!(
                     id = %local,
                     %address,
-                    "another node runs with the key of this one; if its data directory is a copy, stop the copy, delete the \
+                    "another node is using this node's key; if its data directory is a copy, stop the copy, delete the \
                      file 'key' there and start it again: it then gets an identity of its own"
                 );
             }

@@ -25,7 +25,7 @@ const MAX_CONTACTS: usize = 8;
 #[derive(Debug, Clone, Default, PartialEq, Args, Serialize, Deserialize)]
 #[command(next_help_heading = "Network")]
 pub(crate) struct NetworkArgs {
-    /// Name of the network [default: that of the config file, or nautilus]
+    /// Name of the network [default: nautilus]
     #[arg(long, value_name = "NAME", env = "KAD_NETWORK", hide_env_values = true)]
     network: Option<String>,
     /// Secret of a closed network, which only nodes with the same file can join; make one with 'kad-node key new'
@@ -40,16 +40,16 @@ pub(crate) struct NetworkArgs {
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Network")]
 pub(crate) struct JoinArgs {
-    /// Bootstrap node, or mainline:PUBLIC_KEY of a node that runs with --mainline; repeat the flag for more than one
-    /// [default: KAD_BOOTSTRAP, or those of the config file]
+    /// Bootstrap node, or mainline:PUBLIC_KEY of a node started with --mainline; repeat the flag for more than one
+    /// [default: KAD_BOOTSTRAP]
     #[arg(long, value_name = "[ID@]HOST:PORT", value_delimiter = ',')]
     bootstrap: Vec<Bootstrap>,
-    /// Find members through BitTorrent's Mainline DHT, without bootstrap nodes. Office firewalls take this for file
-    /// sharing, and the name of a network without a secret is enough to find and join it
+    /// Find members through BitTorrent's Mainline DHT, without bootstrap nodes. Corporate firewalls may flag this as
+    /// BitTorrent traffic, and the name of a network without a secret is enough to find and join it
     #[arg(long)]
     mainline: bool,
-    /// Node of the Mainline DHT to ask first; repeat the flag for more than one [default: those of the config file, or
-    /// dht.libtorrent.org and other public ones]
+    /// Node of the Mainline DHT to ask first; repeat the flag for more than one [default: dht.libtorrent.org and other
+    /// public nodes]
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     mainline_entry: Vec<Peer>,
     /// Disable mDNS discovery on the local network
@@ -65,8 +65,8 @@ pub(crate) struct JoinArgs {
 pub(crate) struct ClientArgs {
     #[command(flatten)]
     pub(crate) join: JoinArgs,
-    /// Use the node that runs with this data directory [default: KAD_DATA, or the only node that this user
-    /// runs here, unless bootstrap nodes are given]
+    /// Use the node running in this data directory [default: KAD_DATA, or this user's only running node,
+    /// unless bootstrap nodes are given]
     #[arg(long, value_name = "DIR", conflicts_with = "bootstrap")]
     data: Option<PathBuf>,
 }
@@ -153,7 +153,7 @@ impl ClientArgs {
         let (named, joined) = (&self.join.network.network, &membership.network.network);
         if named.is_some() && named != joined {
             return Err(Failure::usage(format!(
-                "the node that runs with {} belongs to the network {}; leave out --network, or give --bootstrap",
+                "the node running in {} belongs to the network {}; leave out --network, or give --bootstrap",
                 node.data.display(),
                 joined.as_deref().unwrap_or_default()
             )));
@@ -170,7 +170,7 @@ impl ClientArgs {
         let mut node = ControlClient::connect(&data).await?;
         let membership = self.membership(&mut node, Request::Join).await?;
         let data = data.display();
-        notice(&format!("joining through the node that runs with {data}"));
+        notice(&format!("joining through the node running in {data}"));
         // The addresses of the contacts also show whether the network is private.
         let peers = membership
             .contacts()

@@ -104,7 +104,7 @@ async fn spawn_proxied(
         .membership(&mut control, Request::Proxy(id.to_bytes()))
         .await?;
     let data = data.display();
-    notice(&format!("using the node that runs with {data}"));
+    notice(&format!("using the node running in {data}"));
     let (proxy, connection) = Proxy::start(id, control.stream);
     let scope = match membership.is_global {
         true => Scope::Global,
@@ -123,11 +123,11 @@ async fn spawn_proxied(
     // The regions of bulk writes and the Sybil defence need the size of the network, which this lookup estimates.
     if !has_contact || node.closest(id.to_key()).await.is_err() {
         return Err(Failure::usage(format!(
-            "the node that runs with {data} reaches no peer; 'kad-node status --data {data}' says why"
+            "the node running in {data} reaches no peer; 'kad-node status --data {data}' says why"
         )));
     }
     let stopped = Failure::new(format!(
-        "the node that runs with {data} has stopped; start it, and run the command again"
+        "the node in {data} has stopped; start it, and run the command again"
     ));
     Ok((node, connection.map(|_| stopped).boxed()))
 }

@@ -55,8 +55,8 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
                   tar c photos | kad-node connect INVITATION\n  \
                   ssh -o ProxyCommand='kad-node connect ID --to 22' user@home\n\n\
                   Run 'kad-node listen' at the peer first, or for --to 'kad-node run --allow-forward'. The command ends when \
-                  both inputs have ended; a terminal ends with the input of the peer. Exit status 0 means that both outputs \
-                  have taken all data. Standard error shows which path is in use, and with --json a report at the end."
+                  both sides have closed their input; on a terminal, it ends when the peer closes. Exit status 0: all data \
+                  was delivered. Standard error shows which path is in use, and with --json a report at the end."
 )]
 pub(crate) struct ConnectArgs {
     /// The invitation that the peer prints, or its id
@@ -176,8 +176,8 @@ async fn open(connection: &Connection, to: Option<&Target>) -> io::Result<Pipe> 
                   kad-node listen --identity me.key --keep --allow-forward 22 --from ID\n\n\
                   The command prints an invitation on standard error. It admits one peer until the command ends; run \
                   'kad-node connect INVITATION' or 'kad-node forward INVITATION' there. With --from, only these ids are \
-                  admitted; give --identity too, so that the id of this node stays the same. The command ends when both inputs have \
-                  ended; a terminal ends with the input of the peer. Exit status 0 means that both outputs have taken all data. \
+                  admitted; give --identity too, so that the id of this node stays the same. The command ends when both sides \
+                  have closed their input; on a terminal, it ends when the peer closes. Exit status 0: all data was delivered. \
                   With --json, standard error has an object with id, protocol and invitation, and one for each peer.")]
 pub(crate) struct ListenArgs {
     /// Protocol to listen for, at most 64 bytes

@@ -46,7 +46,7 @@ pub(crate) enum Request {
 /// Selects a running node.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct NodeArgs {
-    /// Data directory of the node [default: KAD_DATA, or that of the only node that this user runs here]
+    /// Data directory of the node [default: KAD_DATA, or this user's only running node]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
 }
@@ -118,7 +118,7 @@ pub(crate) struct ControlClient<'a> {
 }
 
 impl<'a> ControlClient<'a> {
-    /// Fails if no node runs with this data directory.
+    /// Fails if no node is running in this data directory.
     pub(crate) async fn connect(data: &'a Path) -> Result<Self, Failure> {
         if let Ok(stream) = UnixStream::connect(data.join(SOCKET)).await {
             return Ok(Self { data, stream });
@@ -130,7 +130,7 @@ impl<'a> ControlClient<'a> {
             ))
         } else {
             Failure::new(format!(
-                "no node runs with {name}; start it with 'kad-node run --data {name}'"
+                "no node is running in {name}; start it with 'kad-node run --data {name}'"
             ))
         })
     }
@@ -148,7 +148,7 @@ impl<'a> ControlClient<'a> {
         };
         let data = self.data.display();
         Err(Failure::usage(format!(
-            "the node that runs with {data} does not answer ({reason}); restart it"
+            "the node running in {data} does not answer ({reason}); restart it"
         )))
     }
 

@@ -137,14 +137,14 @@ pub(crate) async fn ping(args: PingArgs) -> CommandResult {
     client::run(&node, std::future::pending(), async |node| {
         // The handshake comes first, so that the ping takes one round trip.
         let identified = node.identify(&peer).await.map_err(Failure::from);
-        let hint = "check the address, that the node runs there, and that --network and its secret are the same";
+        let hint = "check the address, that the node is running, and that --network and its secret are the same";
         let contact = identified.map_err(|failure| failure.with_hint(hint))?;
         let pong = node.ping(contact.clone()).await?;
         let (stores, reason) = match node.store_rejection(contact.clone()).await? {
             None => (Some(true), "yes"),
             Some(Rejection::StoresNothing | Rejection::ClientMode) => (Some(false), "no, by its configuration"),
             Some(Rejection::Busy) => (Some(false), "no: its disk is full or fails, or it is overloaded; see its log"),
-            // Nodes of an earlier version do not know the request.
+            // Other rejections say nothing about the store.
             Some(_) => (None, "unknown"),
         };
         let ahead = i128::from(pong.unix.as_secs()) - i128::from(UnixTime::system().as_secs());

@@ -231,7 +231,7 @@ impl From<ConnectError> for Failure {
             ConnectError::Node(error) => error.into(),
             ConnectError::Listen(_) => Self::usage(error),
             ConnectError::Transport(quic::ConnectError::SelfDial) => Self::usage(
-                "this is the id of this node itself; give that of the peer, which 'kad-node listen' prints there",
+                "this is the node's own id; give the peer's id, which 'kad-node listen' prints there",
             ),
             error @ ConnectError::Transport(quic::ConnectError::NotListening { .. }) => {
                 let hint = "run 'kad-node listen' there, or 'kad-node run --allow-forward PORT --from ID' for its ports";
@@ -254,8 +254,8 @@ impl From<NodeError> for Failure {
                 Self::new("no node acknowledged the record; try again")
             }
             NodeError::QuorumNotMet { acknowledged, quorum } => Self::new(format!(
-                "{acknowledged} of the {quorum} nodes of the quorum acknowledged the record, and store it until it \
-                 expires; try again, or lower --quorum"
+                "quorum not met: {acknowledged} of {quorum} acknowledgements; the stored copies remain until they expire; \
+                 try again, or lower --quorum"
             )),
             NodeError::HoldersFailed { .. } => Self::new(error).with_hint("try again later, or add nodes"),
             NodeError::Denied(refusal) => Self::usage(format!("this node refuses the record: {refusal}")),
@@ -275,11 +275,11 @@ impl From<JoinError> for Failure {
         match &error {
             JoinError::NoBootstrapNodes => Self::usage(
                 "no bootstrap node is known; give one with --bootstrap HOST:PORT, in KAD_BOOTSTRAP or in the file of --config, \
-                 name the directory of a node that runs here with --data DIR, or find members through BitTorrent's DHT with \
+                 name the directory of a running node with --data DIR, or find members through BitTorrent's DHT with \
                  --mainline",
             ),
             JoinError::Unreachable(_) => Self::usage(format!(
-                "no bootstrap node can be used ({error}); check that it runs there, that it belongs to the same network, \
+                "no bootstrap node can be used ({error}); check that it is running, that it belongs to the same network, \
                  and that no firewall blocks UDP"
             )),
             other => Self::usage(other),

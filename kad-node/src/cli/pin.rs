@@ -29,7 +29,7 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kad-node pin add KEY --data /var/lib/kad-node\n  \
                   kad-node pin add --list keys --data /var/lib/kad-node --bootstrap 192.0.2.7:4000\n\n\
-                  If a node runs with this data directory, it pins the files, and the command ends. Otherwise the command \
+                  If a node is running in this data directory, it pins the files, and the command ends. Otherwise the command \
                   starts a node, as 'kad-node run' does, and takes the same options. Encrypted files are pinned without \
                   their secret.")]
 pub(crate) struct AddArgs {

@@ -155,7 +155,7 @@ pub(crate) struct ProvidersArgs {
     /// Key of the content
     #[arg(value_name = "KEY", value_parser = parse_key)]
     key: Key,
-    /// Number of providers that is enough
+    /// Stop after N providers
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
     count: u16,
     #[command(flatten)]

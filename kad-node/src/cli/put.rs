@@ -120,7 +120,7 @@ pub(crate) async fn put(args: PutArgs) -> CommandResult {
                 output::notice(UNENCRYPTED_NOTICE);
             }
             output::notice(&format!(
-                "the files expire {expires}; 'kad-node pin add --list' has a node renew them"
+                "the files expire {expires}; pin them with 'kad-node pin add --list' to keep them"
             ));
         }
         Ok(summary)

@@ -24,7 +24,7 @@ pub(crate) struct RepairArgs {
     /// Key of the file
     #[arg(value_name = "KEY", value_parser = parse_key)]
     file: Key,
-    /// Number of replicas of each chunk that is enough
+    /// Repair chunks that have fewer than N of 20 replicas; N is scaled down for files stored with fewer replicas
     #[arg(long, value_name = "N", default_value_t = DEFAULT_MIN_REPLICAS as u16,
           value_parser = clap::value_parser!(u16).range(1..=32))]
     copies: u16,

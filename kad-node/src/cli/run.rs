@@ -45,15 +45,14 @@ pub(crate) struct Args {
     /// Address to listen on, at most one IPv4 and one IPv6; port 0 is any free port [default: 0.0.0.0:0 and [::]:0]
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     listen: Vec<SocketAddr>,
-    /// Directory for identity, records and contacts; created if it does not exist [default: KAD_DATA, or that of the
-    /// config file; without one, nothing is saved]
+    /// Directory for identity, records and contacts; created if it does not exist [default: KAD_DATA; without a
+    /// directory, nothing is saved]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
     /// Key file to use as this node's identity [default: the one in the data directory, or a new one]
     #[arg(long = "identity", value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Server or client mode; `auto` becomes a server once other nodes can reach this one [default: that of the config
-    /// file, or auto]
+    /// Server or client mode; `auto` becomes a server once other nodes can reach this one [default: auto]
     #[arg(long, value_enum, value_name = "MODE")]
     mode: Option<ModeSetting>,
     /// Do not store records for other nodes; routing continues
@@ -65,8 +64,7 @@ pub(crate) struct Args {
     /// Print the status at this interval, for example 60s
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     report: Option<Duration>,
-    /// Serve metrics for Prometheus at http://ADDR/metrics; anyone who reaches the address can read them [default: that
-    /// of the config file]
+    /// Serve metrics for Prometheus at http://ADDR/metrics; anyone who reaches the address can read them
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     metrics: Option<SocketAddr>,
     /// Format of the log on standard error

@@ -19,7 +19,7 @@ const MIN_FREE_BYTES: u64 = 1_000_000_000;
 const CLOCK_WARNING_SECS: u64 = 60;
 
 pub(crate) const STATUS_HELP: &str = "Examples:\n  kad-node status\n  kad-node status --data /var/lib/kad-node --json\n\n\
-    Exit status 0: the node is healthy. Exit status 1: it does not run, has no peers, cannot store records, or its disk is \
+    Exit status 0: the node is healthy. Exit status 1: it is not running, has no peers, cannot store records, or its disk is \
     nearly full.";
 
 pub(crate) const PEERS_HELP: &str = "Example:\n  kad-node peers --data /var/lib/kad-node";
@@ -48,7 +48,7 @@ impl RunningNode {
             .clock_offset
             .filter(|offset| offset.unsigned_abs() > CLOCK_WARNING_SECS);
         let warning = skew.map(|offset| {
-            format!("the clocks of the peers differ by {offset:+} s from that of this machine; set it, for instance with NTP")
+            format!("the peers' clocks differ from the local clock by {offset:+} s; set the clock, for instance with NTP")
         });
         let (candidates, relays) = (reachability.candidates.iter(), reachability.relays.iter());
         let mut at = addresses(&node.local().address);
@@ -87,7 +87,7 @@ impl RunningNode {
         let [sent, received] = [transport.bytes_sent, transport.bytes_received].map(DecimalBytes);
         row("traffic", format!("{sent} sent, {received} received"));
         if let Some(offset) = core.clock_offset {
-            row("clock", format!("that of the peers {offset:+} s"));
+            row("clock", format!("offset {offset:+} s"));
         }
         let duration = humantime::format_duration(uptime);
         row("uptime", format!("{duration}, version {version}"));

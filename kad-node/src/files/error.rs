@@ -122,7 +122,9 @@ pub enum GetFileError {
     #[error("this file is encrypted; give its whole key, KEY#SECRET, as 'kad-node put' printed it")]
     Encrypted,
     /// The file is encrypted with another secret.
-    #[error("the secret after the # is not that of this file; give the name as 'kad-node put' printed it")]
+    #[error(
+        "the secret after the # does not belong to this file; give the name as 'kad-node put' printed it"
+    )]
     WrongSecret,
     /// A secret was given, but the file is not encrypted.
     #[error("this file is not encrypted; give its key alone, without the # and what follows")]

@@ -57,7 +57,7 @@ pub enum PinListError {
         source: io::Error,
     },
     /// The file is not a valid list for this network.
-    #[error("{path} is no list of pinned files: {reason}; move it away and pin the files again with 'kad-node pin add'", path = .path.display())]
+    #[error("{path} is not a valid pin list: {reason}; move it away and pin the files again with 'kad-node pin add'", path = .path.display())]
     Invalid {
         /// Path of the list.
         path: PathBuf,
@@ -66,7 +66,7 @@ pub enum PinListError {
     },
     /// The list would have more than [`MAX_PINNED`] files.
     #[error(
-        "{MAX_PINNED} files are the most that a node can pin, so none was added; remove some with 'kad-node pin rm', \
+        "pin limit reached ({MAX_PINNED} files), so no file was added; remove pins with 'kad-node pin rm', \
          or use another node"
     )]
     Full,

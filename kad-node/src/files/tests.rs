@@ -236,8 +236,7 @@ async fn a_put_retries_a_chunk_and_then_fails_with_its_number() {
     assert_eq!(
         error.to_string(),
         format!(
-            "chunk 7 (at byte 56, key {key}) could not be stored: only 1 of the 1 nodes that were needed \
-             acknowledged"
+            "chunk 7 (at byte 56, key {key}) could not be stored: quorum not met: 1 of 1 acknowledgements"
         )
     );
     assert_eq!(

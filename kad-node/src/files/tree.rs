@@ -104,7 +104,7 @@ pub enum IndexError {
     #[error("the largest value of this network is too small for its erasure code or encryption")]
     MaxValueTooSmall,
     /// It has another format than the root.
-    #[error("its format differs from that of the root")]
+    #[error("its format differs from the root's format")]
     OtherFormat,
     /// The level is out of range.
     #[error("level {0} is not between 1 and {MAX_LEVEL}")]

@@ -42,7 +42,7 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 pub enum ConnectError {
     /// No node knows the peer.
     #[error(
-        "the node {id} was not found: check the id, that it runs, and that it has joined the same network"
+        "the node {id} was not found: check the id, that the node is running, and that it has joined the same network"
     )]
     NotFound {
         /// The peer that was looked up.

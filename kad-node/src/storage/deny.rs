@@ -148,7 +148,7 @@ impl DenyList {
             (Some(word), Some(name), None) => (word, name),
             _ => return Err("has too many words".to_owned()),
         };
-        let wrong = |_: ParseIdError| format!("is no {word}");
+        let wrong = |_: ParseIdError| format!("is not a valid {word}");
         match word {
             "key" => self.deny_key(name.parse().map_err(wrong)?),
             "node" => self.deny_publisher(name.parse().map_err(wrong)?),
@@ -210,11 +210,11 @@ mod tests {
     fn a_bad_line_is_reported_with_its_number() {
         let error = |text: &str| text.parse::<DenyList>().unwrap_err().to_string();
         for (text, expected) in [
-            ("# fine\n12", "line 2 is no key"),
-            ("key\n", "line 1 is no key"),
+            ("# fine\n12", "line 2 is not a valid key"),
+            ("key\n", "line 1 is not a valid key"),
             ("\n\nowner 1a", "line 3 begins with 'owner'"),
             ("key 1a 2b", "line 1 has too many words"),
-            ("node zz", "line 1 is no node"),
+            ("node zz", "line 1 is not a valid node"),
         ] {
             let error = error(text);
             assert!(

@@ -53,7 +53,7 @@ async fn a_daemon_with_a_wrong_clock_reports_it_in_its_log_and_final_output() {
         members.push(member);
     }
     // Clocks are exchanged in full seconds, so the offset may differ by one.
-    daemon.wait_for_log("this machine's clock is wrong: those of its contacts are ");
+    daemon.wait_for_log("this machine's clock is wrong: its contacts' clocks are ");
     let (code, last) = daemon.stop(Signal::SIGTERM);
     let offset = last["clock_offset"].as_i64();
     assert_eq!(code, Some(0));

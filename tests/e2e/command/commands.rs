@@ -180,7 +180,7 @@ fn too_few_replicas_give_exit_status_1() {
     ];
     let sentence = run_with_input(&arguments, b"x").failure(1);
     assert!(
-        sentence.contains("1 of the 2") && sentence.contains("--quorum"),
+        sentence.contains("quorum not met: 1 of 2") && sentence.contains("--quorum"),
         "{sentence}"
     );
 }

@@ -171,6 +171,6 @@ fn two_nodes_with_one_key_both_warn() {
     let mut copy = Daemon::with_data(&copied, Some(&neighbour));
     assert_eq!(copy.id, original.id);
     for daemon in [&mut original, &mut copy] {
-        daemon.wait_for_log("another node runs with the key of this one");
+        daemon.wait_for_log("another node is using this node's key");
     }
 }

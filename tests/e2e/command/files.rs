@@ -67,7 +67,7 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
     let plain = text(&run(&["put", "--json", &at, path(&input)]).json()["key"]);
     for (name, expected_text) in [
         (key.to_owned(), "encrypted; give its whole key, KEY#SECRET"),
-        (format!("{key}#{other}"), "not that of this file"),
+        (format!("{key}#{other}"), "does not belong to this file"),
         (format!("{plain}#{other}"), "not encrypted; give its key alone"),
         (format!("{key}#{}", &secret[1..]), "after the #"),
     ] {

@@ -173,7 +173,7 @@ fn one_failed_file_is_named_and_stops_no_other() {
     assert_eq!(run_with_input(&get, missing.as_bytes()).status.code(), Some(1));
     assert!(!dir.path().join("a").exists());
     let too_few = run(&["put", &at, "--quorum", "2", &names[0], &names[1]]);
-    assert!(too_few.stderr.contains("1 of the 2 nodes") && too_few.stderr.contains("2 of 2 files"));
+    assert!(too_few.stderr.contains("quorum not met: 1 of 2") && too_few.stderr.contains("2 of 2 files"));
     assert_eq!((too_few.status.code(), too_few.stdout.len()), (Some(1), 0));
 }
 

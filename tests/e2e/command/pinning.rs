@@ -348,7 +348,7 @@ fn wrong_use_of_pin_is_explained_in_one_sentence() {
         let sentence = run(command).failure(2);
         assert!(sentence.contains("--data"), "{sentence}");
         let sentence = run(&[command, &["--data", path(dir.path())]].concat()).failure(2);
-        assert!(sentence.contains("no data directory of a node"), "{sentence}");
+        assert!(sentence.contains("is not a data directory"), "{sentence}");
     }
     let lists = tempfile::tempdir().unwrap();
     let list = lists.path().join("list");
@@ -365,7 +365,7 @@ fn wrong_use_of_pin_is_explained_in_one_sentence() {
     ])
     .failure(2);
     assert!(
-        sentence.contains("4096 files are the most") && sentence.contains("none was added"),
+        sentence.contains("pin limit reached (4096 files)") && sentence.contains("no file was added"),
         "{sentence}"
     );
     assert_eq!(
@@ -391,7 +391,7 @@ fn wrong_use_of_pin_is_explained_in_one_sentence() {
     assert_eq!(other["pinned"], json!([]));
     fs::write(dir.path().join("kept.json"), "{}").unwrap();
     let broken = run(&["pin", "add", &key, at, "--data", path(dir.path())]);
-    assert!(broken.stderr.contains("no list of pinned files") && broken.status.code() == Some(2));
+    assert!(broken.stderr.contains("is not a valid pin list") && broken.status.code() == Some(2));
     let mut daemon = Daemon::with_data(dir.path(), None);
     daemon.wait_for_log("pinned files are not checked");
 }

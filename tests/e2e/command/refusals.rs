@@ -117,7 +117,7 @@ fn a_bootstrap_node_that_does_not_answer() {
     let at = silent.local_addr().unwrap().to_string();
     refused(
         &["closest", KEY, "--bootstrap", &at],
-        &[&at, "no answer", "check that it runs"],
+        &[&at, "no answer", "check that it is running"],
     );
 }
 
@@ -269,7 +269,7 @@ fn a_deny_list_with_mistakes() {
 ",
                 &KEY[1..]
             ),
-            "line 3 is no key",
+            "line 3 is not a valid key",
         ),
         (format!("owner {KEY}\n"), "line 1 begins with 'owner'"),
         ("1".repeat((16 << 20) + 1), "fewer than 16777216"),

@@ -68,11 +68,7 @@ fn commands_use_a_running_node_in_either_mode() {
         let key = text(&put.json()["key"]);
         let got = finish(kad_node().env("KAD_DATA", &data).args(["get", &key]));
         assert_eq!(got.stdout, mode.as_bytes());
-        assert!(
-            got.stderr.contains("using the node that runs with"),
-            "{}",
-            got.stderr
-        );
+        assert!(got.stderr.contains("using the node running in"), "{}", got.stderr);
         let elsewhere = finish(
             kad_node()
                 .env("KAD_DATA", &data)
@@ -87,7 +83,7 @@ fn commands_use_a_running_node_in_either_mode() {
         got.status.code() == Some(2) && got.stderr.contains("reaches no peer; 'kad-node status --data")
     });
     let none = run(&["get", &"ab".repeat(32), "--data", path(dir.path())]).failure(1);
-    assert!(none.contains("no node runs with"), "{none}");
+    assert!(none.contains("no node is running in"), "{none}");
 }
 
 #[test]

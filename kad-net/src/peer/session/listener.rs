@@ -60,6 +60,6 @@ pub enum ListenError {
         protocol: Protocol,
     },
     /// There are too many listeners.
-    #[error("this node listens for too many protocols: end some")]
+    #[error("too many listeners")]
     TooMany,
 }

@@ -34,11 +34,9 @@ const LOGGED_REFUSALS: u64 = 100;
 #[command(next_help_heading = "Forwarding")]
 pub(crate) struct ForwardPolicy {
     /// Allow peers to forward TCP connections to this port, here or at another host; repeat the flag for more than one
-    /// [default: those of the config file]
     #[arg(long, value_name = "[HOST:]PORT")]
     allow_forward: Vec<Target>,
     /// Admit the peer with this id, or any node of the network with 'anyone'; repeat the flag for more than one
-    /// [default: those of the config file]
     #[arg(long, value_name = "ID|anyone")]
     from: Vec<AllowedPeer>,
 }

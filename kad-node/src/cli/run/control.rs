@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use crate::cli::arguments::{Membership, NetworkArgs};
 use crate::cli::control::{NEW_SOCKET, Request, SOCKET, read_line, write_line};
+use crate::cli::format::counted;
 use crate::cli::output::{CommandResult, Failure, Output};
 use crate::cli::parse::parse_key;
 use crate::cli::pin::list::{PinReport, unpinned};
@@ -110,9 +111,13 @@ impl Control {
             Request::Pin(keys) => {
                 let keys: Vec<Key> = keys.iter().map(key).collect::<Result<_, _>>()?;
                 let added = pinner()?.add(keys)?;
-                let text = format!(
-                    "newly pinned: {added}; the running node looks for the files now, and 'kad-node pin ls' shows whether it has them"
-                );
+                let text = match added {
+                    0 => "already pinned".to_owned(),
+                    _ => format!(
+                        "pinned {}; downloading in the background, see 'kad-node pin ls'",
+                        counted(added as u64, "file")
+                    ),
+                };
                 Ok(Output::new(json!({ "running": true, "added": added }), text))
             }
             Request::Unpin(text) => {

@@ -99,7 +99,7 @@ async fn text(running: &RunningNode) -> Result<String, NodeError> {
         ("kad_server_mode", "Whether the node is in server mode", flag(!node.is_client())),
         ("kad_contacts", "Contacts in the routing table", Some(core.contacts as f64)),
         ("kad_network_nodes", "Estimated number of nodes in the network", size),
-        ("kad_clock_offset_seconds", "Clocks of the peers minus that of this machine", clock),
+        ("kad_clock_offset_seconds", "Offset of the peers' clocks from the local clock", clock),
         ("kad_connections", "Open connections", number(transport.connections)),
         ("kad_connections_opened_total", "Connections opened by this node", number(transport.dialled)),
         ("kad_connections_accepted_total", "Connections opened by peers", number(transport.accepted)),

@@ -244,12 +244,12 @@ impl<T: Transport> Driver<T> {
             Event::ClockSkewed { offset } => {
                 let (seconds, side) = (offset.unsigned_abs(), if offset > 0 { "ahead" } else { "behind" });
                 tracing::warn!(
-                    "this machine's clock is wrong: those of its contacts are {seconds} seconds {side}; set it, or records \
+                    "this machine's clock is wrong: its contacts' clocks are {seconds} seconds {side}; set it, or records \
                      are refused, and expire too early or too late"
                 );
             }
             Event::ClockRecovered => {
-                tracing::info!("this machine's clock agrees with those of its contacts again");
+                tracing::info!("this machine's clock agrees with its contacts' clocks again");
             }
             Event::ContactRemoved(id) => tracing::debug!(%id, "contact removed"),
             Event::ContactMoved { ref from, ref to } => {

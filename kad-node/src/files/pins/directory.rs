@@ -46,13 +46,13 @@ impl Unpinned {
 #[non_exhaustive]
 pub enum OfflinePinsError {
     /// The directory has no records.
-    #[error("{path} is no data directory of a node: it has no records", path = .path.display())]
+    #[error("{path} is not a data directory: it has no records", path = .path.display())]
     NoRecords {
         /// Path of the directory.
         path: PathBuf,
     },
     /// A running node uses the directory.
-    #[error("a node runs with {path}; stop it and try again", path = .path.display())]
+    #[error("a node is running in {path}; stop it and try again", path = .path.display())]
     Running {
         /// Path of the directory.
         path: PathBuf,

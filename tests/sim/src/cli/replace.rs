@@ -35,7 +35,7 @@ fn resolve(path: &Path) -> io::Result<PathBuf> {
         return Ok(path.to_owned());
     };
     if !found.is_file() {
-        return Err(io::Error::other("there is something that is no regular file"));
+        return Err(io::Error::other("it is not a regular file"));
     }
     fs::canonicalize(path)
 }

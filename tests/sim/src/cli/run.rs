@@ -35,7 +35,7 @@ pub(crate) struct Args {
     /// An experiment from 'kad-sim list', or a scenario file ending in .toml
     #[arg(value_name = "EXPERIMENT")]
     subject: String,
-    /// Number of nodes [default: that of the full experiment]
+    /// Number of nodes [default: the experiment's full size]
     #[arg(long, value_name = "N", conflicts_with = "small")]
     nodes: Option<u64>,
     /// Use the small network size of continuous integration

@@ -81,7 +81,7 @@ fn run(setup: &Setup<'_>) -> Report {
     report.charts.extend(envelope::charts(&points));
     envelope::notes(&mut report, &points);
     report.notes.push(format!(
-        "OneHop took 160 ms at 10 B/s. Bytes are those of the cost model of Li et al., 20 for a message and 4 for \
+        "OneHop took 160 ms at 10 B/s. Bytes follow the cost model of Li et al., 20 for a message and 4 for \
          each node or key in it, except where QUIC is named. Connections stay open, as in that paper; cold links are \
          the {CONNECTIONS} connections of a real node, whose handshakes cost a round trip and bytes. Latency is the \
          time until the closest node has answered."

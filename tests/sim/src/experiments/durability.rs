@@ -93,8 +93,8 @@ fn run(setup: &Setup<'_>) -> Report {
     report.charts.push(chart);
     report.notes.push(format!(
         "{keys} values of 1 KiB among {} nodes that are up most of the time, {hours} h. The oracle sends a value \
-         once to each node that is among the 20 closest at the end of an hour and lacks it. Bytes of repair are \
-         those of COMPARE, FETCH and STORE with their answers.",
+         once to each node that is among the 20 closest at the end of an hour and lacks it. Repair bytes count \
+         COMPARE, FETCH and STORE with their answers.",
         setup.nodes,
     ));
     report
