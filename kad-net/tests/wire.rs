@@ -4,9 +4,11 @@
 mod hostile;
 mod messages;
 mod nat;
+mod nat_messages;
 mod network;
 mod oracle;
 mod reading;
 mod refusals;
 mod round_trip;
+mod variants;
 mod vectors;

@@ -1,13 +1,37 @@
 //! Arbitrary bytes and damaged messages: never a panic, never more memory than the frame justifies, and what is
 //! accepted is unchanged by a round trip through the encoder.
 
+use std::collections::HashSet;
+use std::mem::discriminant;
+
 use bytes::Bytes;
+use kad_core::Response;
 use kad_net::MAX_FRAME;
-use proptest::strategy::{Strategy, ValueTree};
-use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use super::messages::{Family, NOW, codec, exchange, request};
 use super::reading::{questions, try_answer, try_request};
+use super::variants::sample;
+
+#[test]
+fn every_kind_of_message_is_generated() {
+    let (request, exchange) = (request(), exchange(Family::Both));
+    let requests: HashSet<_> = (0..100)
+        .map(|seed| discriminant(&sample(&request, seed)))
+        .collect();
+    let (mut answered, mut responses) = (HashSet::new(), HashSet::new());
+    for (asked, response) in (0..100).map(|seed| sample(&exchange, seed)) {
+        responses.insert(discriminant(&response));
+        if !matches!(response, Response::Rejected(_)) {
+            answered.insert(discriminant(&asked));
+        }
+    }
+    assert_eq!((requests.len(), responses.len()), (7, 7));
+    assert_eq!(answered, requests);
+    assert_eq!(
+        questions().iter().map(discriminant).collect::<HashSet<_>>(),
+        requests
+    );
+}
 
 #[test]
 fn arbitrary_bytes_are_read_or_refused() {
@@ -29,7 +53,9 @@ fn arbitrary_bytes_are_read_or_refused() {
             framed.extend(bytes);
             for frame in [Bytes::copy_from_slice(bytes), framed.into()] {
                 try_request(&frame);
-                questions().iter().for_each(|asked| try_answer(&frame, asked));
+                for asked in questions() {
+                    try_answer(&frame, &asked);
+                }
             }
         });
 }
@@ -68,14 +94,6 @@ impl Damage {
             }
         }
     }
-}
-
-fn sample<S: Strategy>(strategy: &S, seed: u64) -> S::Value {
-    let mut bytes = [0; 32];
-    bytes[..8].copy_from_slice(&seed.to_le_bytes());
-    let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
-    let mut runner = TestRunner::new_with_rng(Config::default(), rng);
-    strategy.new_tree(&mut runner).expect("a message").current()
 }
 
 #[test]

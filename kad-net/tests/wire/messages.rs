@@ -1,4 +1,4 @@
-//! Arbitrary messages within the bounds of the core.
+//! Arbitrary messages within the bounds of the core. The fuzzer includes this file.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -16,6 +16,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 pub(crate) use super::network::{NOW, Sockets, codec, rules};
+use super::variants::any_variant;
 
 /// The longest life of a record in the default network.
 pub(crate) const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -187,16 +188,19 @@ fn offered() -> impl Strategy<Value = Offered> {
 }
 
 pub(crate) fn request() -> impl Strategy<Value = Request> {
-    prop_oneof![
-        Just(Request::Ping),
-        (key(), any::<bool>()).prop_map(|(target, peer_record)| Request::FindNode { target, peer_record }),
-        find_value().prop_map(Request::FindValue),
-        entries().prop_map(|entries| Request::Store { entries }),
-        vec(offered(), 0..=MAX_RECORDS).prop_map(|entries| Request::Offer { entries }),
-        parts().prop_map(|parts| Request::Compare { parts }),
-        (segment(), vec(mark(), 0..=MAX_RECORDS))
-            .prop_map(|(segment, marks)| Request::Fetch { segment, marks }),
-    ]
+    any_variant! {
+        Request::Ping => Just(Request::Ping),
+        Request::FindNode { .. } => {
+            (key(), any::<bool>()).prop_map(|(target, peer_record)| Request::FindNode { target, peer_record })
+        },
+        Request::FindValue(_) => find_value().prop_map(Request::FindValue),
+        Request::Store { .. } => entries().prop_map(|entries| Request::Store { entries }),
+        Request::Offer { .. } => vec(offered(), 0..=MAX_RECORDS).prop_map(|entries| Request::Offer { entries }),
+        Request::Compare { .. } => parts().prop_map(|parts| Request::Compare { parts }),
+        Request::Fetch { .. } => {
+            (segment(), vec(mark(), 0..=MAX_RECORDS)).prop_map(|(segment, marks)| Request::Fetch { segment, marks })
+        },
+    }
 }
 
 fn record_error() -> impl Strategy<Value = RecordError> {
@@ -369,5 +373,14 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
         Just(Rejection::StoresNothing),
     ];
     let rejected = (request(), rejection).prop_map(|(asked, reason)| (asked, Response::Rejected(reason)));
-    prop_oneof![pong, nodes, values, stored, compared, fetched, rejected].boxed()
+    let exchange = any_variant! {
+        (_, Response::Pong { .. }) => pong,
+        (_, Response::Nodes { .. }) => nodes,
+        (_, Response::Values { .. }) => values,
+        (_, Response::Stored { .. }) => stored,
+        (_, Response::Compared { .. }) => compared,
+        (_, Response::Fetched { .. }) => fetched,
+        (_, Response::Rejected(_)) => rejected,
+    };
+    exchange.boxed()
 }

@@ -1,7 +1,7 @@
 //! Frames of streams of kind 0x02: round trips, refusals, hostile bytes, and what the document prints of them.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::collections::{BTreeMap, HashSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,141 +12,32 @@ use kad_net::nat::observation::NatMapping;
 use kad_net::nat::relay::{CircuitId, RelayConfig};
 use kad_net::wire::nat::{CircuitLimits, LONGEST_WAIT, MAX_NAT_FRAME, NatRefusal, NatRequest, NatResponse};
 use kad_net::wire::{DecodeError, MAX_EXTENSION_BYTES, Scope};
-use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::messages::{Family, id, keypair, socket};
+use super::messages::keypair;
+use super::nat_messages::{exchange, request};
+use super::reading::{try_nat_answer, try_nat_request};
+use super::variants::sample;
 use super::vectors::{hex, printed, unhex};
 
-fn host() -> impl Strategy<Value = IpAddr> {
-    socket(Family::Both).prop_map(|socket| socket.ip())
-}
-
-fn circuit() -> impl Strategy<Value = CircuitId> {
-    any::<u64>().prop_map(CircuitId)
-}
-
-fn limits() -> impl Strategy<Value = CircuitLimits> {
-    (any::<u64>(), any::<u64>(), any::<u64>()).prop_map(|(bytes, seconds, rate)| CircuitLimits {
-        bytes,
-        seconds,
-        rate,
-    })
-}
-
-fn wait() -> impl Strategy<Value = Duration> {
-    any::<u16>().prop_map(|millis| Duration::from_millis(millis.into()))
-}
-
-fn mapping() -> impl Strategy<Value = NatMapping> {
-    prop_oneof![
-        Just(NatMapping::Unknown),
-        Just(NatMapping::EndpointIndependent),
-        Just(NatMapping::EndpointDependent)
-    ]
-}
-
-fn candidates() -> impl Strategy<Value = Vec<Candidate>> {
-    let kind = prop_oneof![
-        Just(CandidateKind::Lan),
-        Just(CandidateKind::Verified),
-        Just(CandidateKind::Mapped),
-        Just(CandidateKind::Observed)
-    ];
-    let sane =
-        socket(Family::Both).prop_filter("one that can be sent to", |socket| Scope::Any.admits(*socket));
-    let candidate = (kind, sane).prop_map(|(kind, address)| Candidate { address, kind });
-    vec(candidate, 0..=MAX_CANDIDATES)
-}
-
-fn request() -> impl Strategy<Value = NatRequest> {
-    let both = Family::Both;
-    prop_oneof![
-        Just(NatRequest::Hello),
-        (socket(both), any::<[u8; 16]>()).prop_map(|(address, nonce)| NatRequest::Check { address, nonce }),
-        (socket(both), any::<[u8; 16]>())
-            .prop_map(|(address, nonce)| NatRequest::DialBack { address, nonce }),
-        Just(NatRequest::Reserve),
-        Just(NatRequest::Refresh),
-        Just(NatRequest::Release),
-        id().prop_map(|to| NatRequest::Open { to }),
-        (circuit(), id(), host(), socket(both), limits()).prop_map(
-            |(circuit, from, from_host, observed, limits)| {
-                NatRequest::Incoming {
-                    circuit,
-                    from,
-                    from_host,
-                    observed,
-                    limits,
-                }
-            }
-        ),
-        circuit().prop_map(|circuit| NatRequest::Close { circuit }),
-        circuit().prop_map(|circuit| NatRequest::SyncRequest { circuit }),
-        (circuit(), wait()).prop_map(|(circuit, wait)| NatRequest::Sync { circuit, wait }),
-        (mapping(), candidates())
-            .prop_map(|(mapping, candidates)| NatRequest::Candidates { mapping, candidates }),
-    ]
-}
-
-const REFUSALS: [NatRefusal; 12] = [
-    NatRefusal::Unsupported,
-    NatRefusal::Malformed,
-    NatRefusal::Busy,
-    NatRefusal::TooSmall,
-    NatRefusal::BadAddress,
-    NatRefusal::NoTarget,
-    NatRefusal::Full,
-    NatRefusal::Relayed,
-    NatRefusal::NoReservation,
-    NatRefusal::Same,
-    NatRefusal::NoCircuit,
-    NatRefusal::AddressChanged,
-];
-
-/// A request, and an answer that may be given to it.
-fn exchange() -> impl Strategy<Value = (NatRequest, NatResponse)> {
-    let parts = (
-        socket(Family::Both),
-        any::<[bool; 4]>(),
-        circuit(),
-        (host(), host()),
-        limits(),
-        (any::<u64>(), wait()),
-        (mapping(), candidates()),
-        0..REFUSALS.len(),
-    );
-    (request(), parts).prop_map(
-        |(
-            asked,
-            (observed, flags, circuit, hosts, limits, (seconds, wait), (mapping, candidates), refusal),
-        )| {
-            let answer = match asked {
-                _ if flags[2] => NatResponse::Refused(REFUSALS[refusal]),
-                NatRequest::Hello => NatResponse::Hello {
-                    observed,
-                    is_server: flags[0],
-                    relays: flags[1],
-                    other_address: flags[3].then_some(observed),
-                },
-                NatRequest::Reserve => NatResponse::Reserved {
-                    lifetime: Duration::from_secs(seconds),
-                    limits,
-                },
-                NatRequest::Refresh => NatResponse::Refreshed { observed },
-                NatRequest::Open { .. } => NatResponse::Opened {
-                    circuit,
-                    peer_host: hosts.0,
-                    observed,
-                    limits,
-                },
-                NatRequest::SyncRequest { .. } => NatResponse::Sync { wait },
-                NatRequest::Candidates { .. } => NatResponse::Candidates { mapping, candidates },
-                _ => NatResponse::Done,
-            };
-            (asked, answer)
-        },
-    )
+#[test]
+fn every_kind_of_message_is_generated() {
+    let exchange = exchange();
+    let (mut requests, mut answers) = (HashSet::new(), [false; 8]);
+    for (asked, answer) in (0..300).map(|seed| sample(&exchange, seed)) {
+        requests.insert(std::mem::discriminant(&asked));
+        answers[match answer {
+            NatResponse::Hello { .. } => 0,
+            NatResponse::Done => 1,
+            NatResponse::Reserved { .. } => 2,
+            NatResponse::Refreshed { .. } => 3,
+            NatResponse::Opened { .. } => 4,
+            NatResponse::Sync { .. } => 5,
+            NatResponse::Candidates { .. } => 6,
+            NatResponse::Refused(_) => 7,
+        }] = true;
+    }
+    assert_eq!((requests.len(), answers), (12, [true; 8]));
 }
 
 proptest! {
@@ -194,15 +85,9 @@ fn arbitrary_bytes_are_read_or_refused() {
             let kind = bytes.first().copied().unwrap_or_default();
             let framed = [&[1, 0x20 | kind & 0x8f, 0], bytes].concat();
             for frame in [Bytes::copy_from_slice(bytes), framed.into()] {
-                if let Ok(request) = NatRequest::decode(&frame, Scope::Any) {
-                    let again = request.encode().unwrap();
-                    assert_eq!(NatRequest::decode(&again, Scope::Any), Ok(request));
-                }
+                try_nat_request(&frame);
                 for (_, asked) in requests() {
-                    if let Ok(answer) = NatResponse::decode(&frame, &asked, Scope::Any) {
-                        let again = answer.encode(&asked).unwrap();
-                        assert_eq!(NatResponse::decode(&again, &asked, Scope::Any), Ok(answer));
-                    }
+                    try_nat_answer(&frame, &asked);
                 }
             }
         });

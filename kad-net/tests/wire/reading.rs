@@ -5,6 +5,8 @@ use kad_core::{
     Contact, Difference, FindValue, Fingerprint, Found, Key, Kind, Prefix, Record, Request, Response,
     StoreEntry, Verdict, Want,
 };
+use kad_net::wire::Scope;
+use kad_net::wire::nat::{NatRequest, NatResponse};
 
 use super::network::{NOW, Sockets, codec};
 
@@ -12,10 +14,8 @@ use super::network::{NOW, Sockets, codec};
 const MEMORY_PER_BYTE: usize = 48;
 
 /// Decodes a frame as a request, and checks that a valid one is unchanged by a round trip through the encoder.
-pub(crate) fn try_request(frame: &Bytes) {
-    let Ok(incoming) = codec().decode_request(NOW, frame.clone()) else {
-        return;
-    };
+pub(crate) fn try_request(frame: &Bytes) -> Option<Request> {
+    let incoming = codec().decode_request(NOW, frame.clone()).ok()?;
     if let Request::Store { entries } = &incoming.request {
         let memory = entries.capacity() * size_of::<StoreEntry>();
         assert!(
@@ -24,20 +24,19 @@ pub(crate) fn try_request(frame: &Bytes) {
             frame.len()
         );
         if entries.iter().any(|entry| entry.record.is_err()) {
-            return;
+            return Some(incoming.request);
         }
     }
     let again = codec()
         .encode_request(NOW, incoming.client_mode, &incoming.request)
         .unwrap();
-    assert_eq!(codec().decode_request(NOW, again), Ok(incoming));
+    assert_eq!(codec().decode_request(NOW, again).as_ref(), Ok(&incoming));
+    Some(incoming.request)
 }
 
 /// Reads a frame as the answer to a request, in the same way.
-pub(crate) fn try_answer(frame: &Bytes, asked: &Request) {
-    let Ok(response) = codec().decode_response::<Sockets>(NOW, frame.clone(), asked) else {
-        return;
-    };
+pub(crate) fn try_answer(frame: &Bytes, asked: &Request) -> Option<Response<Sockets>> {
+    let response = codec().decode_response(NOW, frame.clone(), asked).ok()?;
     let memory = match &response {
         Response::Pong { .. } | Response::Rejected(_) => 0,
         Response::Nodes { closer, .. } => closer.capacity() * size_of::<Contact<Sockets>>(),
@@ -62,11 +61,31 @@ pub(crate) fn try_answer(frame: &Bytes, asked: &Request) {
         frame.len()
     );
     let again = codec().encode_response(NOW, &response).unwrap();
-    assert_eq!(codec().decode_response(NOW, again, asked), Ok(response));
+    assert_eq!(codec().decode_response(NOW, again, asked).as_ref(), Ok(&response));
+    Some(response)
+}
+
+/// Decodes a frame as a NAT traversal request, and checks that a valid request is unchanged by a round trip.
+pub(crate) fn try_nat_request(frame: &Bytes) -> Option<NatRequest> {
+    let request = NatRequest::decode(frame, Scope::Any).ok()?;
+    let again = request.encode().unwrap();
+    assert_eq!(NatRequest::decode(&again, Scope::Any).as_ref(), Ok(&request));
+    Some(request)
+}
+
+/// Decodes a frame as the response to a NAT traversal request, and checks its round trip.
+pub(crate) fn try_nat_answer(frame: &Bytes, asked: &NatRequest) -> Option<NatResponse> {
+    let answer = NatResponse::decode(frame, asked, Scope::Any).ok()?;
+    let again = answer.encode(asked).unwrap();
+    assert_eq!(
+        NatResponse::decode(&again, asked, Scope::Any).as_ref(),
+        Ok(&answer)
+    );
+    Some(answer)
 }
 
 /// One request of each kind, as what was asked.
-pub(crate) fn questions() -> [Request; 7] {
+pub(crate) fn questions() -> [Request; 8] {
     let find = FindValue {
         key: Key::default(),
         kind: Kind::Provider,
@@ -87,6 +106,7 @@ pub(crate) fn questions() -> [Request; 7] {
         Request::FindValue(find),
         Request::FindValue(digests),
         Request::Store { entries: Vec::new() },
+        Request::Offer { entries: Vec::new() },
         Request::Compare {
             parts: vec![(Prefix::ALL.into(), Fingerprint::default())],
         },
