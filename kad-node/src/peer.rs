@@ -93,6 +93,9 @@ impl FromStr for Peer {
         if host.is_empty() || bare.is_none() && host.contains(':') {
             return Err(invalid("an IPv6 address needs brackets, as in [::1]:4000"));
         }
+        if bare.is_some_and(|host| !host.contains(':')) {
+            return Err(invalid("brackets must contain an IPv6 address"));
+        }
         let host = bare.unwrap_or(host).to_owned();
         if host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
             return Err(invalid(
@@ -176,6 +179,7 @@ mod tests {
             ("host:70000", "1 to 65535"),
             ("::1:4000", "brackets"),
             (":4000", "brackets"),
+            ("[]:4000", "must contain an IPv6 address"),
             ("xyz@host:1", "64 hexadecimal"),
             ("http://host:4000", "leave out 'http://'"),
             ("0.0.0.0:4000", "127.0.0.1 for this machine"),

@@ -148,8 +148,7 @@ pub(crate) fn is_virtual(ip: IpAddr) -> bool {
 }
 
 fn usable(socket: &SocketAddr) -> bool {
-    let ip: IpAddr = socket.ip().to_canonical();
-    socket.port() != 0 && !ip.is_unspecified() && !ip.is_multicast()
+    Scope::Any.admits(*socket)
 }
 
 #[cfg(test)]
@@ -176,6 +175,7 @@ mod tests {
             "0.0.0.0:1",
             "[::]:1",
             "224.0.0.1:5",
+            "255.255.255.255:5",
             "1.1.1.1:1,",
             "localhost:1",
         ] {
