@@ -20,6 +20,8 @@
 #![forbid(unsafe_code)]
 
 pub mod conformance;
+#[cfg(all(fuzzing, feature = "quic"))]
+pub mod fuzzing;
 pub mod line;
 pub mod memory;
 mod mutex;

@@ -61,6 +61,8 @@ mod download;
 mod encryption;
 mod error;
 mod fetcher;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod get;
 mod local_tree;
 mod maintenance;

@@ -89,6 +89,8 @@ mod private;
 mod storage;
 
 pub use self::builder::{Builder, DEFAULT_NETWORK, Mdns};
+#[cfg(all(fuzzing, feature = "mdns"))]
+pub use self::connectivity::mdns::fuzzing as mdns_fuzzing;
 pub use self::connectivity::mode::{Mode, ModePolicy};
 pub use self::crawl::{CrawlOptions, CrawlReport};
 pub use self::disk::DiskSpace;

@@ -19,7 +19,7 @@
 mod demux;
 pub(crate) mod inboxes;
 mod krpc;
-mod packet;
+pub(crate) mod packet;
 mod punches;
 pub(crate) mod routes;
 #[cfg(test)]

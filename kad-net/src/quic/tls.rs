@@ -140,7 +140,7 @@ pub(crate) fn is_peer_protocol(connection: &quinn::Connection) -> bool {
 }
 
 /// The Ed25519 key of a certificate.
-fn public_key(certificate: &CertificateDer<'_>) -> Result<PublicKey, Error> {
+pub(crate) fn public_key(certificate: &CertificateDer<'_>) -> Result<PublicKey, Error> {
     let spki = ParsedCertificate::try_from(certificate)?.subject_public_key_info();
     let key = spki
         .as_ref()
@@ -163,11 +163,11 @@ fn provider() -> CryptoProvider {
     }
 }
 
-fn pkcs8(keypair: &Keypair) -> PrivatePkcs8KeyDer<'static> {
+pub(crate) fn pkcs8(keypair: &Keypair) -> PrivatePkcs8KeyDer<'static> {
     PrivatePkcs8KeyDer::from([PKCS8_PREFIX.as_slice(), &keypair.secret()].concat())
 }
 
-fn certificate(pkcs8: &PrivatePkcs8KeyDer<'_>) -> Result<CertificateDer<'static>, rcgen::Error> {
+pub(crate) fn certificate(pkcs8: &PrivatePkcs8KeyDer<'_>) -> Result<CertificateDer<'static>, rcgen::Error> {
     let key = rcgen::KeyPair::from_pkcs8_der_and_sign_algo(pkcs8, &rcgen::PKCS_ED25519)?;
     let mut parameters = rcgen::CertificateParams::default();
     parameters.distinguished_name = rcgen::DistinguishedName::new();

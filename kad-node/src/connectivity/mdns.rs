@@ -7,6 +7,8 @@
 //! Announcements are not authenticated, so [`local_peers`] accepts only local addresses, and limits peers and dials.
 
 mod dial;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod local_peers;
 mod service;
 #[cfg(test)]

@@ -8,8 +8,11 @@
 //!
 //! The answer to each is one byte, followed by the end of the stream.
 
+use std::io;
+
 use bytes::{BufMut, Bytes, BytesMut};
-use quinn::{ReadExactError, RecvStream, VarInt};
+use quinn::VarInt;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::connection::protocol::{MAX_PROTOCOL, Protocol};
 use super::path::PathKind;
@@ -79,7 +82,7 @@ impl Header {
     ///
     /// # Errors
     /// The code with which the stream has to be reset.
-    pub(crate) async fn read(recv: &mut RecvStream) -> Result<Self, VarInt> {
+    pub(crate) async fn read(recv: &mut (impl AsyncRead + Unpin)) -> Result<Self, VarInt> {
         match read_array(recv).await? {
             [CONNECT] => {
                 let id = read_id(recv).await?;
@@ -120,21 +123,23 @@ impl Answer {
 }
 
 /// Reads `N` bytes. The error is the code with which the stream has to be reset.
-pub(crate) async fn read_array<const N: usize>(recv: &mut RecvStream) -> Result<[u8; N], VarInt> {
+pub(crate) async fn read_array<const N: usize>(
+    recv: &mut (impl AsyncRead + Unpin),
+) -> Result<[u8; N], VarInt> {
     let mut bytes = [0; N];
     recv.read_exact(&mut bytes).await.map_err(reset_code)?;
     Ok(bytes)
 }
 
-async fn read_id(recv: &mut RecvStream) -> Result<ConnectionId, VarInt> {
+async fn read_id(recv: &mut (impl AsyncRead + Unpin)) -> Result<ConnectionId, VarInt> {
     Ok(ConnectionId(u128::from_be_bytes(read_array(recv).await?)))
 }
 
-fn reset_code(error: ReadExactError) -> VarInt {
-    match error {
-        ReadExactError::FinishedEarly(_) => code::VIOLATION,
+fn reset_code(error: io::Error) -> VarInt {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => code::VIOLATION,
         // The peer has cancelled the stream or is gone.
-        ReadExactError::ReadError(_) => code::CANCELLED,
+        _ => code::CANCELLED,
     }
 }
 

@@ -165,7 +165,7 @@ impl Daemon {
 }
 
 /// Reads an announcement; `None` if it is malformed or of another network.
-fn read(service: &ResolvedService, network: &str) -> Option<LocalPeer> {
+pub(super) fn read(service: &ResolvedService, network: &str) -> Option<LocalPeer> {
     let property = |key| service.get_property_val_str(key);
     if property(NETWORK)? != network {
         return None;

@@ -1,0 +1,69 @@
+//! Text from other people or machines: ids, file references, addresses, deny lists, and the TXT records of mDNS. What
+//! is valid is printed in a form that parses to the same value.
+#![no_main]
+
+use std::fmt::{Debug, Display};
+use std::str::FromStr;
+
+use kad_core::{Key, NodeId, PublicKey};
+use kad_node::files::{ErasureCode, Reference};
+use kad_node::{DenyList, Peer, QuicAddress, mdns_fuzzing};
+
+kad_fuzz::target!(seeds, check);
+
+fn seeds() -> Vec<Vec<u8>> {
+    let id = "1a".repeat(32);
+    let seeds = [
+        format!("{id}#{id}"),
+        format!("{id}@example.org:4000"),
+        "[::1]:4000".to_owned(),
+        "1.2.3.4:4000,[2a00::1]:4000".to_owned(),
+        "20+5".to_owned(),
+        format!("# comment\n{id}\nkey {id} # reason\nnode {id}\npublisher {id}\n"),
+        format!("\x43id={id}\x08net=fuzz\x08serves=1\x0aport6=4001"),
+        id,
+    ];
+    seeds.map(String::into_bytes).into()
+}
+
+fn check(input: &[u8]) -> bool {
+    let check_text = |text| {
+        round_trip::<Key>(text)
+            | round_trip::<NodeId>(text)
+            | round_trip::<PublicKey>(text)
+            | round_trip::<Peer>(text)
+            | round_trip::<QuicAddress>(text)
+            | round_trip::<ErasureCode>(text)
+            | check_reference(text)
+            | check_deny_list(text)
+    };
+    mdns_fuzzing::check(input) | str::from_utf8(input).is_ok_and(check_text)
+}
+
+fn round_trip<T: FromStr + Display + Debug + PartialEq>(text: &str) -> bool {
+    let Ok(value) = text.parse::<T>() else {
+        return false;
+    };
+    assert_eq!(value.to_string().parse().ok(), Some(value));
+    true
+}
+
+fn check_reference(text: &str) -> bool {
+    let Ok(reference) = text.parse::<Reference>() else {
+        return false;
+    };
+    assert_eq!(*reference.reveal(), text.to_ascii_lowercase());
+    true
+}
+
+fn check_deny_list(text: &str) -> bool {
+    let Ok(list) = text.parse::<DenyList>() else {
+        return false;
+    };
+    assert!(list.len() <= text.lines().count());
+    let lines = text.trim_start_matches('\u{feff}').lines();
+    for key in lines.filter_map(|line| line.parse().ok()) {
+        assert!(list.contains_key(key));
+    }
+    !list.is_empty()
+}
