@@ -2,7 +2,7 @@
 //! kinds of answers, jumps of both clocks. [`Checked`] checks the outputs; this file only makes the inputs. The fuzzer
 //! includes this file.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
 use std::sync::{Arc, LazyLock};
 
@@ -518,10 +518,12 @@ impl Driven {
             }
         };
         match &input {
-            Input::Request { request, .. } => kinds.requests.extend([discriminant(request)]),
+            Input::Request { request, .. } => record_kind(&mut kinds.requests, request),
             Input::Response { id, response, .. } => {
-                kinds.responses.insert(discriminant(response));
-                kinds.answered.extend(sent.get(id).map(discriminant));
+                record_kind(&mut kinds.responses, response);
+                if let Some(request) = sent.get(id) {
+                    record_kind(&mut kinds.answered, request);
+                }
             }
             _ => {}
         }
@@ -559,10 +561,16 @@ impl Driven {
 /// The kinds of messages that machines have received.
 #[derive(Default)]
 pub(crate) struct Kinds {
-    pub(crate) requests: HashSet<Discriminant<Request>>,
-    pub(crate) responses: HashSet<Discriminant<Response<u32>>>,
+    pub(crate) requests: Vec<Discriminant<Request>>,
+    pub(crate) responses: Vec<Discriminant<Response<u32>>>,
     /// Requests that a machine has sent, and that were answered.
-    pub(crate) answered: HashSet<Discriminant<Request>>,
+    pub(crate) answered: Vec<Discriminant<Request>>,
+}
+
+fn record_kind<T>(kinds: &mut Vec<Discriminant<T>>, message: &T) {
+    if !kinds.contains(&discriminant(message)) {
+        kinds.push(discriminant(message));
+    }
 }
 
 /// Runs a machine. Returns its trace, and the most outputs that one input had.
