@@ -17,7 +17,7 @@ from aioquic.quic.events import ProtocolNegotiated, QuicEvent
 from attackers.floods import Flood, forge, hold, repeat, send_from
 from attackers.internet import COMMAND_SECONDS, JOINED, Internet, memory, scenario
 from attackers.peers import Answer, Late, Node, Peer, from_each, node
-from attackers.stores import copied, endless_file, held, junk, provider, store, store_large, store_values
+from attackers.stores import endless_file, held, junk, provider, store, store_large, store_values
 from lab.nodes import NETWORK as NAME
 from lab.nodes import SERVER_MODE_LOG, Daemon, Process
 from lab.pairs import GENEROUS_SECONDS, LOG, PEER_RECORD
@@ -93,22 +93,6 @@ async def test_eight_hosts_that_hold_connections_lock_no_node_out() -> None:
 @scenario
 async def test_held_connections_do_not_delay_a_join(sources: list[str], family: str) -> None:
     assert await held_connections(sources, family, 4, COMMAND_SECONDS) <= JOIN_SECONDS
-
-
-@pytest.mark.long
-@scenario
-async def test_peers_without_a_key_get_no_values() -> None:
-    with Internet(3) as internet:
-        home = internet.home("home", "cone")
-        files = [internet.file(f"note-{number}", b"note %d" % number) for number in range(50)]
-        put = await internet.command(home, "put", *files)
-        assert put["status"] == 0, f"nothing was stored: {put}"
-        peer = await Peer.dial(internet.daemons[0].v4, "66.1.0.1")
-        peer.answer = lambda *_: wire.Rejected(wire.Reason.UNSUPPORTED)
-        values = await copied(peer, client_mode=True) + await copied(peer, client_mode=False)
-        figures = f"a peer without keys got {len(values)} of {len(files)} values"
-    print(figures)
-    assert not values, figures
 
 
 @scenario

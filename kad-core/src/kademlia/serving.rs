@@ -4,12 +4,11 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::store::{Deferred, Purpose};
-use crate::summary::MAX_PREFIX_BITS;
 use crate::table::Entry;
 use crate::task::record_query;
 use crate::{
-    Address, Contact, Difference, Duration, Found, Key, Kind, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS,
-    Output, Rejection, ReplyId, Request, Response, Segment, StoreOp, StoreReply,
+    Address, Contact, Duration, Found, Key, Kind, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output,
+    Rejection, ReplyId, Request, Response, StoreOp, StoreReply,
 };
 
 /// Contacts that are looked up beyond those of a response, to replace the requester and failed ones.
@@ -53,19 +52,7 @@ impl<A: Address> Kademlia<A> {
             }
             Request::Store { entries } => return self.on_store_request(&from, reply_to, entries),
             Request::Offer { entries } => return self.on_offer(from, reply_to, entries),
-            Request::Compare { mut parts } => {
-                // A peer that knows the first 64 bits of a key may ask whether its record is missing here.
-                let is_visible = |&(segment, _): &(Segment, _)| {
-                    segment.prefix.len() == MAX_PREFIX_BITS || !client_mode && self.may_hold(&from, segment)
-                };
-                let visible: Vec<bool> = parts.iter().map(is_visible).collect();
-                let mut flags = visible.iter();
-                parts.retain(|_| flags.next() == Some(&true));
-                (Deferred::Compare(visible), StoreOp::Compare { parts })
-            }
-            Request::Fetch { segment, .. } if client_mode || !self.may_hold(&from, segment) => {
-                return self.respond(reply_to, Response::Fetched { records: Vec::new() });
-            }
+            Request::Compare { parts } => (Deferred::Compare, StoreOp::Compare { parts }),
             Request::Fetch { segment, mut marks } => {
                 marks.sort_unstable();
                 (
@@ -79,13 +66,6 @@ impl<A: Address> Kademlia<A> {
             }
         };
         self.ask_store(Purpose::Serve(from, reply_to, deferred), op);
-    }
-
-    /// Whether a peer may be a holder of a segment as well. For other peers the segment looks empty, because only nodes
-    /// that know a key may read its value.
-    fn may_hold(&self, peer: &Contact<A>, segment: Segment) -> bool {
-        let replicas = segment.replicas.of(self.config.k);
-        !self.is_unverified(peer) && self.table.may_be_responsible(peer.id, segment.prefix, replicas)
     }
 
     /// The response to a request for which the store has replied.
@@ -116,18 +96,10 @@ impl<A: Address> Kademlia<A> {
                 Response::Values { found, next, closer }
             }
             (Deferred::Store(pending), reply) => self.on_stored(from, pending, &reply),
-            (Deferred::Compare(visible), StoreReply::Compared(differences)) => {
-                let mut differences = differences.into_iter();
-                let difference = |is_visible: bool| {
-                    let difference = is_visible.then(|| differences.next()).flatten();
-                    difference.unwrap_or_else(|| Difference::Listed(Vec::new()))
-                };
-                let differences = visible.into_iter().map(difference).collect();
-                Response::Compared { differences }
-            }
+            (Deferred::Compare, StoreReply::Compared(differences)) => Response::Compared { differences },
             (Deferred::Fetch, StoreReply::Fetched { records, .. }) => Response::Fetched { records },
             (Deferred::StoreProbe, StoreReply::Put(_)) => self.store_response(from, Vec::new(), None),
-            (Deferred::FindValue(_) | Deferred::Compare(_) | Deferred::Fetch | Deferred::StoreProbe, _) => {
+            (Deferred::FindValue(_) | Deferred::Compare | Deferred::Fetch | Deferred::StoreProbe, _) => {
                 self.reject(Rejection::Busy)
             }
         }

@@ -40,8 +40,7 @@ pub(super) enum Deferred {
     FindNode(Key),
     FindValue(FindValue),
     Store(PendingStore),
-    /// A COMPARE, and for each part whether the peer may see it.
-    Compare(Vec<bool>),
+    Compare,
     Fetch,
     /// An empty STORE, which asks whether this node can store records.
     StoreProbe,

@@ -47,18 +47,4 @@ impl<A: Address> RoutingTable<A> {
         }
         found
     }
-
-    /// Whether a peer may be responsible for all keys with a prefix: fewer than 2 k known nodes, this one included, are
-    /// or may be nearer to one of them. Twice k, because the peer may not know all of these yet.
-    pub(crate) fn may_be_responsible(&self, id: NodeId, prefix: Prefix, k: usize) -> bool {
-        let others = self.live.all().iter().map(|entry| entry.contact.id);
-        let others = others.chain([self.local]).filter(|&other| other != id);
-        let nearer = others.filter(|other| {
-            let bit = other.distance(id.to_key()).leading_zeros();
-            let differs =
-                |bit| (other.to_limbs()[0] ^ prefix.bits()) >> (u32::from(MAX_PREFIX_BITS) - 1 - bit) & 1;
-            bit >= prefix.len().into() || differs(bit) == 0
-        });
-        nearer.count() < 2 * k
-    }
 }

@@ -104,27 +104,6 @@ fn offers_of_one_host_do_not_block_others_and_the_surplus_is_asked_for_its_bytes
 }
 
 #[test]
-fn a_peer_fetches_records_only_after_it_has_answered_as_a_server() {
-    let mut node = Node::new();
-    let segment = Segment {
-        replicas: ReplicaClass::All,
-        prefix: Prefix::ALL,
-    };
-    let fetch = Request::Fetch {
-        segment,
-        marks: vec![1],
-    };
-    node.receive(peer(1, 1), false, fetch.clone());
-    let [Output::Request { id, .. }, Output::Response { .. }] = node.outputs()[..] else {
-        panic!("the store was read")
-    };
-    node.pong(id);
-    node.outputs();
-    node.receive(peer(1, 1), false, fetch);
-    assert!(matches!(node.outputs()[..], [Output::Store { .. }]));
-}
-
-#[test]
 fn a_liar_cannot_clear_its_record_with_the_ids_that_it_made_up() {
     let (mut node, liar, mut dials) = (Node::new(), peer(999, 1), 0);
     node.core.query(

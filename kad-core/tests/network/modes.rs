@@ -388,7 +388,7 @@ fn a_client_with_the_key_of_a_server_removes_the_server_from_no_table() {
 }
 
 #[test]
-fn a_client_that_knows_no_key_is_shown_no_record() {
+fn a_client_can_list_and_fetch_records_without_knowing_their_keys() {
     let mut world = Simulation::joined(731, 30, &Config::default());
     let record = immutable(b"a value", world.unix(), DAY);
     put(&mut world, 0, &record, false);
@@ -397,11 +397,14 @@ fn a_client_that_knows_no_key_is_shown_no_record() {
     let Response::Compared { differences } = world.serve(holder, Request::Compare { parts }) else {
         panic!("it does not compare")
     };
-    assert_eq!(differences, [kad_core::Difference::Listed(Vec::new())]);
+    let marks = vec![record.as_raw().mark()];
+    assert_eq!(differences, [kad_core::Difference::Listed(marks.clone())]);
     let fetch = Request::Fetch {
         segment: Prefix::ALL.into(),
-        marks: vec![record.as_raw().mark()],
+        marks,
     };
-    let nothing = Response::Fetched { records: Vec::new() };
-    assert_eq!(world.serve(holder, fetch), nothing);
+    let Response::Fetched { records } = world.serve(holder, fetch) else {
+        panic!("the holder refused the FETCH")
+    };
+    assert_eq!(records, [record]);
 }

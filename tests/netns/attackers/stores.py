@@ -7,9 +7,9 @@ import os
 import time
 
 from nkad import wire
-from nkad.records import MAX_VALUE, Content, Identity, Immutable, Provider, mark, parse
+from nkad.records import MAX_VALUE, Content, Identity, Immutable, Provider
 from nkad.transport import Busy, NoAnswer
-from nkad.wire import Entry, Fingerprint, RecordKind, Segment
+from nkad.wire import Entry, RecordKind
 
 from .peers import NETWORK, Peer
 
@@ -77,35 +77,6 @@ async def held(peer: Peer, keys: list[bytes]) -> int:
     for at in range(0, len(keys), 32):
         found += sum(await asyncio.gather(*(has(key) for key in keys[at : at + 32])))
     return found
-
-
-async def copied(peer: Peer, client_mode: bool) -> list[bytes]:
-    """The values that a peer can extract with COMPARE and FETCH, without knowing a key or answering a request."""
-    segments, values = [Segment(0, 0, replicas) for replicas in range(wire.REPLICA_CLASSES)], []
-    while segments:
-        asked = segments.pop()
-        answer = await peer.request(wire.Compare([(asked, Fingerprint())]), client_mode)
-        difference = answer.differences[0] if isinstance(answer, wire.Compared) else None
-        if isinstance(difference, wire.InParts):
-            length = asked.length + 4
-            for part, fingerprint in enumerate(difference.fingerprints):
-                if fingerprint.count:
-                    segments.append(Segment(asked.bits | part << 64 - length, length, asked.replicas))
-        elif isinstance(difference, wire.Listed) and difference.marks:
-            values += await _fetched(peer, asked, difference.marks, client_mode)
-    return values
-
-
-async def _fetched(peer: Peer, segment: Segment, marks: list[bytes], client_mode: bool) -> list[bytes]:
-    values, left = [], set(marks)
-    while left:
-        answer = await peer.request(wire.Fetch(segment, sorted(left)[: wire.MAX_RECORDS]), client_mode)
-        records = [parse(record.bytes) for record in getattr(answer, "records", [])]
-        values += [record.value for record in records if isinstance(record, Immutable)]
-        if not records:
-            break
-        left -= {mark(record) for record in records}
-    return values
 
 
 def endless_file(levels: int = 4) -> tuple[list[Immutable], int]:

@@ -73,33 +73,3 @@ fn among_few_nodes_each_is_responsible_for_everything_and_for_the_own_id_always(
     let own = many.local().to_key();
     assert!(found.iter().any(|prefix| prefix.contains(own)), "{found:?}");
 }
-
-#[test]
-fn the_nodes_near_a_segment_know_which_peers_are_responsible_for_it() {
-    const K: usize = 20;
-    let (asker, ids, mut rng) = table(3, 2_000, K);
-    let mut peers = ids.clone();
-    peers.push(asker.local());
-    let table_of = |id| {
-        let mut table = RoutingTable::new(id, TableConfig::new(K));
-        for &other in peers.iter().filter(|&&other| other != id) {
-            let _ = table.on_response(Instant::ZERO, &Contact::new(other, 1), None);
-        }
-        table
-    };
-    for prefix in asker.responsibilities(K) {
-        let point = Key::from_limbs([prefix.bits() | rng.next_u64() >> prefix.len(), 0, 0, 0]);
-        let mut near = ids.clone();
-        near.sort_unstable_by_key(|id| id.distance(point));
-        for &id in near.iter().step_by(3).take(4) {
-            let table = table_of(id);
-            assert!(table.may_be_responsible(asker.local(), prefix, K), "{prefix:?}");
-            assert!(!table.may_be_responsible(asker.local(), crate::Prefix::ALL, K));
-            let far = ids
-                .iter()
-                .max_by_key(|id| id.distance(point))
-                .expect("there are many");
-            assert!(!table.may_be_responsible(*far, prefix, K), "{prefix:?}");
-        }
-    }
-}
