@@ -212,8 +212,6 @@ impl<A: Address> Checked<A> {
             Input::Timeout
             | Input::SetMode { .. }
             | Input::AddressVerified { .. }
-            | Input::DuplicateKey { .. }
-            | Input::AddressLost { .. }
             | Input::Progress { .. } => {}
         }
     }

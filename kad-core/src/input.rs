@@ -50,22 +50,6 @@ pub enum Input<A> {
         /// Whether the peer's host has the whole request.
         sent: bool,
     },
-    /// A contact that has moved ([`Event::ContactMoved`](crate::Event::ContactMoved)) still answers at its former
-    /// address. The table keeps that address, and ignores the other one for
-    /// [`Tuning::failed_peer_timeout`](crate::Tuning::failed_peer_timeout). So a second node with a copy of the key
-    /// does not replace the first. Optional.
-    DuplicateKey {
-        /// The contact at its former address.
-        contact: Contact<A>,
-        /// The address to ignore.
-        not_at: A,
-    },
-    /// A contact that has moved ([`Event::ContactMoved`](crate::Event::ContactMoved)) no longer answers at its former
-    /// address. Optional.
-    AddressLost {
-        /// The contact at its former address.
-        contact: Contact<A>,
-    },
     /// The response to an [`Output::Request`](crate::Output::Request). Unknown and ended ids are ignored and counted.
     Response {
         /// The request.

@@ -73,8 +73,6 @@ pub struct Kademlia<A> {
     /// Until when small requests may have to wait behind large ones.
     uplink_busy_until: Instant,
     liveness: PeerCache<A, Liveness>,
-    /// Nodes that use the key of a contact at another address.
-    duplicates: PeerCache<A, ()>,
     maintenance: Maintenance,
     replication: Replication,
     samples: Samples,
@@ -105,7 +103,6 @@ impl<A: Address> Kademlia<A> {
             uplink_progress: now.monotonic,
             uplink_busy_until: now.monotonic,
             liveness: PeerCache::new(),
-            duplicates: PeerCache::new(),
             replication: Replication::new(&config, &mut rng, now.monotonic),
             maintenance: Maintenance::new(&config, &mut rng, now.monotonic),
             samples: Samples::new(),
@@ -167,8 +164,6 @@ impl<A: Address> Kademlia<A> {
             Input::Response { id, response, rtt } => self.on_response(Handle::from_u64(id.0), response, rtt),
             Input::Failure { id, failure } => self.end_request(Handle::from_u64(id.0), failure.into()),
             Input::Store { id, reply } => self.on_store_reply(Handle::from_u64(id.0), reply),
-            Input::DuplicateKey { contact, not_at } => self.on_duplicate_key(&contact, not_at),
-            Input::AddressLost { contact } => self.on_address_lost(&contact),
             Input::SetMode { client_mode } => self.set_mode(client_mode),
             Input::Timeout => self.on_timeout(),
         }

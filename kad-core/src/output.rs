@@ -155,15 +155,6 @@ pub enum Event<A> {
         /// Contacts in the table.
         contacts: usize,
     },
-    /// A contact of the table has used another address. It has answered there, and the table has that address now; or
-    /// it has sent a request in client mode from there. The driver may check the former address, and report the result
-    /// with [`Input::DuplicateKey`](crate::Input::DuplicateKey) or [`Input::AddressLost`](crate::Input::AddressLost).
-    ContactMoved {
-        /// The contact at its former address.
-        from: Contact<A>,
-        /// The contact at the other address.
-        to: Contact<A>,
-    },
     /// A peer has a contact with the id of this node, at an address that differs from the observed one. This node may
     /// have several addresses, or a second node may have the same key.
     OwnIdSeen(Contact<A>),

@@ -66,7 +66,7 @@ impl<A: Clone + PartialEq, T> PeerCache<A, T> {
     }
 
     /// The entry of a peer, and the address for which it is valid.
-    pub(crate) fn of(&self, id: NodeId, now: Instant) -> Option<(&A, &T)> {
+    fn of(&self, id: NodeId, now: Instant) -> Option<(&A, &T)> {
         let entry = self.0.get(&id).filter(|entry| now < entry.until)?;
         Some((&entry.address, &entry.value))
     }

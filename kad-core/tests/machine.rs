@@ -254,49 +254,9 @@ fn a_contact_that_sends_from_another_address_is_still_pinged_at_its_known_one() 
     assert_eq!((table.len(), table.get(silent.id)), (29, None));
 }
 
-/// As when a data directory was copied: the copy begins as a client, and has a connection over which the contact is
-/// asked as well.
-#[test]
-fn a_client_with_the_key_of_a_contact_removes_nothing_from_the_table() {
-    let mut driven = with_contacts(30);
-    let original = member(7);
-    let copy = Contact::new(original.id, 9007);
-    for round in 0..3 {
-        let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
-        let mut outputs_left = driven.feed(Input::Request {
-            from: copy,
-            client_mode: true,
-            reply_to,
-            request,
-        });
-        let target = original.id.to_key();
-        outputs_left.extend(driven.query(Command::FindNode { target }));
-        let mut is_looked_for = false;
-        while let Some(output) = outputs_left.pop() {
-            match output {
-                Output::Request { id, to, .. } if to.id == original.id => {
-                    let (response, rtt) = (Response::Rejected(Rejection::ClientMode), None);
-                    outputs_left.extend(driven.feed(Input::Response { id, response, rtt }));
-                }
-                Output::Event(Event::ContactMoved { from, to }) => {
-                    assert_eq!((from, to), (original, copy));
-                    is_looked_for = true;
-                }
-                other => answer_all(&mut driven, &mut vec![other], |_| true),
-            }
-        }
-        assert_eq!(is_looked_for, round == 0);
-        if is_looked_for {
-            let (contact, not_at) = (original, copy.address);
-            let _ = driven.feed(Input::DuplicateKey { contact, not_at });
-        }
-        let known = driven.machine.machine().table().get(original.id);
-        assert_eq!(known.map(|entry| *entry.contact), Some(original), "round {round}");
-    }
-}
-
 #[test]
 fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
+    let refresh = Config::default().refresh_interval;
     let mut driven = with_contacts(30);
     let contact = member(7);
     let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
@@ -306,8 +266,23 @@ fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
         reply_to,
         request,
     });
-    let _ = driven.feed(Input::AddressLost { contact });
-    assert!(driven.machine.machine().table().get(contact.id).is_none());
+    // The sender may be a second node with a copy of the key, so its request alone removes nothing.
+    assert!(driven.machine.machine().table().get(contact.id).is_some());
+    while driven.now.monotonic < Instant::ZERO + refresh {
+        let mut outputs_left = tick(&mut driven);
+        while let Some(output) = outputs_left.pop() {
+            match output {
+                // The transport uses the connection to the new address.
+                Output::Request { id, to, .. } if to == contact => {
+                    let (response, rtt) = (Response::Rejected(Rejection::ClientMode), None);
+                    outputs_left.extend(driven.feed(Input::Response { id, response, rtt }));
+                }
+                other => answer_all(&mut driven, &mut vec![other], |_| true),
+            }
+        }
+    }
+    let table = driven.machine.machine().table();
+    assert_eq!((table.len(), table.get(contact.id)), (29, None));
 }
 
 #[test]

@@ -8,7 +8,7 @@
 use super::Kademlia;
 use crate::lookup::Referrers;
 use crate::peers::Liveness;
-use crate::table::{Entry, InsertResult, RemoveResult, ReplaceReason};
+use crate::table::{InsertResult, RemoveResult, ReplaceReason};
 use crate::{Address, Contact, Duration, Event, Instant, NodeId, Request};
 
 impl<A: Address> Kademlia<A> {
@@ -17,31 +17,20 @@ impl<A: Address> Kademlia<A> {
         self.liveness.mark_alive(from, self.now.monotonic);
         if client_mode {
             self.on_client_request(from);
-        } else if self.table.would_accept(from) && !self.is_duplicate(from) {
+        } else if self.table.would_accept(from) {
             self.requests.set_client_mode(from.id, false);
             self.probe(from.clone());
         }
     }
 
-    /// A peer is in client mode or is about to stop: it leaves the table. A request from another address than that of
-    /// the contact may come from a second node with the same key. The driver finds out, because a PING to the contact
-    /// could use the connection to the other node.
+    /// A peer is in client mode or is about to stop: it leaves the table. If the table has another address for the id,
+    /// the contact stays: the sender may be a second node with a copied key, which [`closer`](Self::closer) notifies.
     fn on_client_request(&mut self, from: &Contact<A>) {
         self.requests.set_client_mode(from.id, true);
-        match self.move_event(from) {
-            Some(_) if self.is_duplicate(from) => {}
-            Some(event) => self.emit(event),
-            None => self.remove_contact(from.id),
+        if self.is_in_table(from) || self.table.get(from.id).is_none() {
+            // An id without a contact may be waiting as a replacement.
+            self.remove_contact(from.id);
         }
-    }
-
-    /// [`Event::ContactMoved`] if the table has this peer at another address.
-    fn move_event(&self, to: &Contact<A>) -> Option<Event<A>> {
-        let from = self.table.get(to.id)?.contact;
-        (from != to).then(|| Event::ContactMoved {
-            from: from.clone(),
-            to: to.clone(),
-        })
     }
 
     /// Pings a peer that may enter the table or may be gone, unless a PING to it is in flight. Only PINGs to unknown
@@ -58,17 +47,9 @@ impl<A: Address> Kademlia<A> {
 
     /// A peer has answered: it may enter the table, or its entry is refreshed.
     pub(super) fn add_contact(&mut self, contact: &Contact<A>, rtt: Option<Duration>) {
-        if self.is_duplicate(contact) {
-            return;
-        }
         self.liveness.mark_alive(contact, self.now.monotonic);
-        let (was_empty, moved) = (self.table.is_empty(), self.move_event(contact));
+        let was_empty = self.table.is_empty();
         match self.table.on_response(self.now.monotonic, contact, rtt) {
-            InsertResult::Updated => {
-                if let Some(event) = moved {
-                    self.emit(event);
-                }
-            }
             InsertResult::Added => {
                 self.stats.isolated &= !was_empty;
                 self.report_added(contact.clone());
@@ -80,7 +61,7 @@ impl<A: Address> Kademlia<A> {
                 self.report_added(contact.clone());
             }
             InsertResult::Waiting { probe: Some(old) } => self.probe(old),
-            InsertResult::Waiting { probe: None } | InsertResult::Refused(_) => {}
+            InsertResult::Updated | InsertResult::Waiting { probe: None } | InsertResult::Refused(_) => {}
         }
     }
 
@@ -107,27 +88,6 @@ impl<A: Address> Kademlia<A> {
         {
             self.remove_contact(id);
             self.retry_pings(1);
-        }
-    }
-
-    /// The driver has found that a contact still answers at its former address, so another node uses the same key.
-    pub(super) fn on_duplicate_key(&mut self, contact: &Contact<A>, other_address: A) {
-        let duplicate = Contact::new(contact.id, other_address);
-        if self.is_in_table(&duplicate) {
-            // The contact was in the table before, so it fits.
-            let _ = self.table.on_response(self.now.monotonic, contact, None);
-        } else if self.table.get(contact.id).is_none() {
-            // The other node was asked instead, and is in client mode.
-            self.add_contact(contact, None);
-        }
-        let until = self.now.monotonic + self.config.tuning.failed_peer_timeout;
-        self.duplicates.insert(&duplicate, (), until);
-    }
-
-    /// The driver has found that a contact no longer answers at its former address.
-    pub(super) fn on_address_lost(&mut self, contact: &Contact<A>) {
-        if self.is_in_table(contact) {
-            self.remove_contact(contact.id);
         }
     }
 
@@ -178,13 +138,6 @@ impl<A: Address> Kademlia<A> {
     /// Whether a peer is missing in the table only because it has not answered yet.
     pub(super) fn is_unverified(&self, peer: &Contact<A>) -> bool {
         self.table.get(peer.id).is_none() && self.table.would_accept(peer)
-    }
-
-    /// Whether a peer is a second node with the key of a live contact, which it must not replace.
-    fn is_duplicate(&self, peer: &Contact<A>) -> bool {
-        let is_other = |entry: Entry<'_, A>| entry.failures == 0 && entry.contact != peer;
-        self.duplicates.get(peer, self.now.monotonic).is_some()
-            && self.table.get(peer.id).is_some_and(is_other)
     }
 
     /// One refresh interval ago. Contacts that last answered before may be dead.

@@ -160,11 +160,9 @@ impl<A: Address> Kademlia<A> {
                 self.peer_failed(&request.contact, request.referrers);
             }
             RequestEnd::Refused | RequestEnd::Invalid => self.peer_refused(id),
-            // Clients do not belong in a routing table. If two nodes use one key, the other one may have answered.
-            RequestEnd::ClientMode if self.duplicates.of(id, self.now.monotonic).is_none() => {
-                self.remove_contact(id);
-            }
-            RequestEnd::ClientMode | RequestEnd::Late | RequestEnd::NotSent | RequestEnd::UplinkStalled => {}
+            // Clients do not belong in a routing table.
+            RequestEnd::ClientMode => self.remove_contact(id),
+            RequestEnd::Late | RequestEnd::NotSent | RequestEnd::UplinkStalled => {}
             RequestEnd::Cancelled => return,
         }
         self.stats.invalid_responses += u64::from(end == RequestEnd::Invalid);

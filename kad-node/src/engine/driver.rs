@@ -36,8 +36,6 @@ use crate::storage::Storage;
 const MAX_COMPLETIONS: usize = 1024;
 /// Requests of peers that wait for the driver. The transport holds back further ones, up to its own limit.
 const MAX_INBOUND: usize = 256;
-/// Contacts that are dialled at their former addresses at once. Further address changes are accepted unchecked.
-const MAX_ADDRESS_CHECKS: usize = 16;
 /// Inputs of one kind that are handled in one turn, so that no kind starves the others.
 const BATCH_SIZE: usize = 64;
 
@@ -121,8 +119,6 @@ pub(crate) struct Driver<T: Transport> {
     /// Requests that wait for their response; the transport limits those of peers.
     replies: HashMap<ReplyId, Requester<T::Address, T::Reply>>,
     next_reply: u64,
-    /// Limits how many contacts are dialled at their former addresses.
-    address_checks: Arc<Semaphore>,
     /// Limits the reads of provider pages, each of which verifies up to 64 signatures. Without it, one host that asks
     /// for pages delays other requests by up to 360 ms.
     page_reads: Arc<Semaphore>,
@@ -145,7 +141,6 @@ impl<T: Transport> Driver<T> {
             requests: HashMap::new(),
             replies: HashMap::new(),
             next_reply: 0,
-            address_checks: Arc::new(Semaphore::new(MAX_ADDRESS_CHECKS)),
             page_reads: half_of_the_cores(),
             own_id_dialled: None,
         };

@@ -156,7 +156,7 @@ async fn queries_right_after_the_start_wait_for_the_first_contact() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_node_with_the_same_key_displaces_the_first_from_no_table() {
+async fn a_node_is_found_again_after_a_copy_with_its_key_has_stopped_and_after_it_has_moved() {
     let network = network();
     let nodes = servers(&network, 6).await;
     let (original, others) = nodes.split_last().unwrap();
@@ -164,18 +164,15 @@ async fn a_second_node_with_the_same_key_displaces_the_first_from_no_table() {
     copy.joined().await.unwrap();
     copy.closest(Key::default()).await.unwrap();
     sleep(MINUTE).await;
-    let all_have_the_original = async || {
-        for node in others {
-            let contacts = node.contacts().await.unwrap();
-            let known = contacts.iter().find(|(_, contact)| contact.id == original.id());
-            assert_eq!(known.map(|(_, contact)| contact.address), Some(address(6)));
-        }
-    };
-    all_have_the_original().await;
     copy.shutdown().await.unwrap();
-    sleep(MINUTE).await;
-    all_have_the_original().await;
-    // A node whose address really changes is found at the new one at once.
+    // Within a refresh interval, the original sends a request to each of its contacts.
+    sleep(60 * MINUTE).await;
+    for node in others {
+        let contacts = node.contacts().await.unwrap();
+        let known = contacts.iter().find(|(_, contact)| contact.id == original.id());
+        assert_eq!(known.map(|(_, contact)| contact.address), Some(address(6)));
+    }
+    // A node whose address changes is found at the new one at once.
     assert!(network.disconnect(address(6)));
     let moved = node_at(&network, 6, 61, ModePolicy::Server).await;
     moved.joined().await.unwrap();

@@ -252,35 +252,11 @@ impl<T: Transport> Driver<T> {
                 tracing::info!("this machine's clock agrees with its contacts' clocks again");
             }
             Event::ContactRemoved(id) => tracing::debug!(%id, "contact removed"),
-            Event::ContactMoved { ref from, ref to } => {
-                self.check_former_address(from.clone(), to.address.clone());
-            }
             Event::OwnIdSeen(ref seen) => self.dial_own_id(seen.address.clone()),
             _ => {}
         }
         // There may be no receivers.
         let _ = self.parts.events.send(event);
-    }
-
-    /// Dials the former address of a contact that was seen at another one. If it still answers there, it has several
-    /// addresses, or a second node uses its key: the contact keeps its address.
-    fn check_former_address(&self, contact: Contact<T::Address>, not_at: T::Address) {
-        let Ok(permit) = self.address_checks.clone().try_acquire_owned() else {
-            return;
-        };
-        tracing::debug!(id = %contact.id, from = %contact.address, to = %not_at, "a contact has moved");
-        let (transport, completions) = (self.parts.rpc.transport.clone(), self.completions.clone());
-        tokio::spawn(async move {
-            // Needs a new handshake, as a request could use the connection to the other address.
-            let found = identify_at(&*transport, &contact.address).await;
-            let input = match found {
-                Ok(found) if found.id == contact.id => Input::DuplicateKey { contact, not_at },
-                _ => Input::AddressLost { contact },
-            };
-            // The driver may have stopped.
-            let _ = completions.send(Completion::Input(input)).await;
-            drop(permit);
-        });
     }
 
     /// Dials an address that a peer has for this node's id. The transport detects whether another node uses the same
