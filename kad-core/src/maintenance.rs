@@ -1,20 +1,23 @@
 //! When buckets are refreshed and idle contacts are pinged.
 
-mod ping_schedule;
-
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-pub(crate) use self::ping_schedule::PINGS_PER_ROUND;
-use self::ping_schedule::PingSchedule;
 use crate::rng::Rng;
-use crate::table::RoutingTable;
-use crate::{Address, Config, Duration, ID_BITS, Instant};
+use crate::table::{Entry, RoutingTable};
+use crate::{Address, Config, Contact, Duration, ID_BITS, Instant, NodeId};
 
 /// Time from the start to a second lookup of this node's id, because nodes that join at the same moment may miss each
 /// other. After that, the node refreshes buckets that are not full, at intervals that quadruple up to a quarter of
 /// [`Config::refresh_interval`]: a young network grows while its first nodes have nothing to look up.
 const FIRST_REFRESH_DELAY: Duration = Duration::from_secs(5);
+
+/// Idle contacts that are pinged at once. The limit prevents a burst when all contacts last answered in the same minute.
+pub(crate) const PINGS_PER_ROUND: usize = 8;
+
+/// Rounds of PINGs in a refresh interval: one every 28 s by default. Half of the rounds suffice for 496 contacts, more
+/// than a table with buckets of 20 has in a network of a million nodes.
+const ROUNDS_PER_INTERVAL: u32 = 128;
 
 /// The schedule of the routing table's maintenance.
 #[derive(Debug)]
@@ -28,7 +31,10 @@ pub(crate) struct Maintenance {
     pub(crate) stale_buckets: BTreeSet<u32>,
     /// One refresh runs at a time, so that idle nodes send few packets.
     pub(crate) is_refreshing: bool,
-    pub(crate) pings: PingSchedule,
+    next_pings: Instant,
+    /// The last response and the id of the contact that was pinged last. Rounds continue after this contact, so that
+    /// contacts that neither answer nor fail do not fill every round.
+    last_pinged: Option<(Instant, NodeId)>,
 }
 
 impl Maintenance {
@@ -39,13 +45,14 @@ impl Maintenance {
             looked_up: Vec::new(),
             stale_buckets: BTreeSet::new(),
             is_refreshing: false,
-            pings: PingSchedule::new(config.refresh_interval, now),
+            next_pings: now.after(config.refresh_interval / ROUNDS_PER_INTERVAL),
+            last_pinged: None,
         }
     }
 
     /// When the next work is due.
     pub(crate) fn next(&self) -> Instant {
-        self.next_refresh.min(self.pings.next())
+        self.next_refresh.min(self.next_pings)
     }
 
     /// Schedules the checks of a young node for one that has become a server.
@@ -83,6 +90,31 @@ impl Maintenance {
             }
         }
         true
+    }
+
+    /// The contacts to ping now, longest idle first. Each contact is returned once before it has been idle for a refresh
+    /// interval. Lookups find most dead contacts, and these PINGs find the rest.
+    pub(crate) fn poll_pings<A: Address>(
+        &mut self,
+        config: &Config,
+        now: Instant,
+        table: &RoutingTable<A>,
+    ) -> Vec<Contact<A>> {
+        if now < self.next_pings {
+            return Vec::new();
+        }
+        let pause = config.refresh_interval / ROUNDS_PER_INTERVAL;
+        self.next_pings = now.after(pause);
+        // Early enough to ping the whole table, with two rounds left for the second attempt at a dead contact.
+        let rounds = u32::try_from(table.len().div_ceil(PINGS_PER_ROUND) + 2).unwrap_or(u32::MAX);
+        let idle_before = now.before(config.refresh_interval - pause * rounds.min(ROUNDS_PER_INTERVAL / 2));
+        let order = |entry: &Entry<'_, A>| Some((entry.last_seen, entry.contact.id));
+        let is_due = |entry: &Entry<'_, A>| entry.last_seen < idle_before && order(entry) > self.last_pinged;
+        let mut due: Vec<_> = table.contacts().filter(is_due).collect();
+        due.sort_unstable_by_key(order);
+        due.truncate(PINGS_PER_ROUND);
+        self.last_pinged = due.last().map_or(self.last_pinged, order);
+        due.iter().map(|entry| entry.contact.clone()).collect()
     }
 
     /// A key of this bucket is being looked up. From the bucket `sparse` on, a lookup refreshes all nearer buckets.

@@ -9,7 +9,7 @@ use crate::maintenance::{PINGS_PER_ROUND, first_sparse_bucket};
 use crate::query::{FindNode, Task};
 use crate::table::Entry;
 use crate::timers::Timer;
-use crate::{Address, Contact, Duration, NodeId};
+use crate::{Address, Contact, Duration};
 
 /// A node of a small network pings contacts that were idle for this time when a client asks for contacts.
 const SMALL_NETWORK_IDLE_TIME: Duration = Duration::from_secs(60);
@@ -45,9 +45,8 @@ impl<A: Address> Kademlia<A> {
             self.retry_pings(PINGS_PER_ROUND);
             self.refresh_next();
         }
-        if self.maintenance.pings.next() <= now {
-            self.ping_idle();
-        }
+        let idle = self.maintenance.poll_pings(&self.config, now, &self.table);
+        self.probe_all(idle);
         self.set_maintenance_timer();
     }
 
@@ -102,29 +101,6 @@ impl<A: Address> Kademlia<A> {
         }
         self.maintenance.is_refreshing = false;
         self.refresh_next();
-    }
-
-    /// Pings contacts that would otherwise be idle for a refresh interval. Lookups find most dead contacts, this finds
-    /// the others.
-    fn ping_idle(&mut self) {
-        // A contact that is being probed answers or leaves the table soon.
-        let probed = self.requests.probed().filter(|contact| self.is_in_table(contact));
-        let probed: Vec<NodeId> = probed.map(|contact| contact.id).collect();
-        let pings = &mut self.maintenance.pings;
-        let since = pings.pinged_before();
-        let is_candidate =
-            |entry: &Entry<'_, A>| entry.last_seen >= since && !probed.contains(&entry.contact.id);
-        let candidates = || self.table.contacts().filter(is_candidate);
-        let mut last_seen: Vec<_> = candidates().map(|entry| entry.last_seen).collect();
-        last_seen.sort_unstable();
-        let (now, contacts) = (self.now.monotonic, self.table.len());
-        let count = pings.plan(self.config.refresh_interval, now, contacts, &last_seen);
-        if let Some(&last) = last_seen[..count].last() {
-            // Some contacts with the same last response may have to wait.
-            let older = candidates().filter(|entry| entry.last_seen < last);
-            let equal = candidates().filter(|entry| entry.last_seen == last);
-            self.probe_all(contacts_of(older.chain(equal).take(count)));
-        }
     }
 
     /// Pings stale contacts again, longest idle first. Their last PING neither succeeded nor failed: this node could
