@@ -63,7 +63,7 @@ pub(crate) struct Clocks {
     readings: Vec<Reading>,
     /// Contacts to PING after all clocks were dropped.
     pings_due: usize,
-    /// From when on this node's clock is trusted.
+    /// No record is removed before this time; see [`DISTRUST_PERIOD`].
     trusted_from: Instant,
     warned: bool,
 }

@@ -112,7 +112,8 @@ pub enum Command<A> {
     Store {
         /// The record.
         record: Record,
-        /// Store only where no later version than this is held; 0 for none.
+        /// Compare-and-swap: a holder refuses the record if it has a later version than this. `Some(0)` expects that no
+        /// version exists, and `None` stores without this condition.
         expected: Option<u64>,
         /// Whether this node keeps a copy and republishes it.
         pin: bool,

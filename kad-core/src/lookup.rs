@@ -175,7 +175,7 @@ impl<A: Address> Lookup<A> {
         self.nearer(id).count() < self.config.results
     }
 
-    /// The same, not counting peers whose responses are late.
+    /// Whether a node is among the nearest, not counting peers whose responses are late.
     pub(crate) fn is_among_nearest_in_time(&self, id: NodeId) -> bool {
         let in_time = self.nearer(id).filter(|candidate| candidate.state != State::Late);
         in_time.count() < self.config.results

@@ -18,7 +18,7 @@ pub struct Finished<T> {
 }
 
 impl<T> Finished<T> {
-    /// The same query with a result of another type.
+    /// Combines the id and the cost of this query with a result of another type.
     pub(crate) fn with<U>(&self, result: Result<U, QueryError>) -> Finished<U> {
         let (query, stats) = (self.query, self.stats);
         Finished { query, result, stats }

@@ -60,7 +60,7 @@ pub enum StoreOp {
     },
     /// Store records, each according to [`put_status`](crate::record::put_status).
     Put {
-        /// The records. None of them is an error here.
+        /// The records to store. [`StoreEntry::record`] is `Ok` in every entry.
         entries: Vec<StoreEntry>,
         /// When they are due to be republished. A put that is not `own` must not postpone the due time of an own
         /// record, or copies from other holders would postpone it forever.
@@ -69,7 +69,8 @@ pub enum StoreOp {
         own: bool,
         /// The peer that sent or offered them; [`Source::UNKNOWN`] for own records, and for those that repair fetched.
         source: Source,
-        /// The id of that peer. A record that it publishes itself counts for it, whichever peer sent the same before.
+        /// The id of the peer that sent or offered the records. A record that this peer has signed counts against the
+        /// quota of this peer, even if another peer sent the record first.
         sender: Option<NodeId>,
     },
     /// Read the records that are due, in the order of their slots. The driver renews the node's own: immutable records

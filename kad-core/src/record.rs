@@ -271,7 +271,7 @@ impl Record {
         Ok(Self { raw, key })
     }
 
-    /// The same immutable value with a new expiry. Signed records contain theirs and are returned unchanged.
+    /// Returns this immutable value with a new expiry. A signed record contains its expiry and is returned unchanged.
     #[must_use]
     pub fn with_expiry(&self, expiry: UnixTime) -> Self {
         let raw = self.raw.with_expiry(expiry);

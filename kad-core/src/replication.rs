@@ -36,14 +36,15 @@ use crate::{Config, Duration, Instant, MAX_RECORD_BYTES, Now, RENEWED_LIFETIME, 
 /// another is acknowledged.
 pub(crate) const MAX_REPUBLISH_BYTES: usize = 2 * MAX_RECORD_BYTES;
 
-/// The same where the application waits: 100 Mbit/s with round trips of 80 ms.
+/// Bytes in flight in a bulk write, for which the application waits: 100 Mbit/s with round trips of 80 ms.
 pub(crate) const MAX_BULK_BYTES: usize = 1 << 20;
 
 /// Published immutable values of at least this many bytes are offered before they are sent: two more round trips take
 /// less time than 20 copies over an uplink of 10 Mbit/s.
 pub(crate) const OFFER_THRESHOLD: usize = 4096;
 
-/// The same when they are republished: nearly all holders have them, and an offer takes some 50 bytes.
+/// Republished immutable values of at least this many bytes are offered before they are sent: nearly all holders have
+/// them already, and an offer takes about 50 bytes.
 pub(crate) const REPUBLISH_OFFER_THRESHOLD: usize = 128;
 
 /// A record that too few peers have accepted is republished after this time.
@@ -137,7 +138,7 @@ impl Replication {
         let half = lifetime.map_or(Duration::MAX, |secs| Duration::from_secs(secs / 2));
         let wait = match when {
             NextRepublish::Normal => half.min(config.republish_interval),
-            // Halves of the remaining lifetime would become ever shorter.
+            // Without a lower limit, the wait would halve with every attempt as the expiry approaches.
             NextRepublish::Expiring => half.clamp(
                 config.republish_interval / EXPIRING_DIVISOR,
                 config.republish_interval,

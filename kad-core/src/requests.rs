@@ -174,7 +174,7 @@ impl<A> PendingRequest<A> {
         self.query.is_none()
     }
 
-    /// Whether it is late, and no PING.
+    /// Whether the response is late, so that another peer is asked as well. Always false for a PING.
     pub(crate) fn is_hedged(&self) -> bool {
         self.state == RequestState::Hedged && self.kind != RequestKind::Ping
     }

@@ -108,7 +108,8 @@ impl<A: Address> QueryAction<A> {
 pub(crate) enum NextRepublish {
     /// After the interval, or half of its lifetime.
     Normal,
-    /// It is signed and was not renewed: after half of the remaining lifetime, but not ever more often.
+    /// A signed record that was not renewed: after half of its remaining lifetime, but no sooner than an eighth of the
+    /// interval.
     Expiring,
     /// All nodes refuse it permanently: after a part of the interval.
     Refused,

@@ -16,7 +16,7 @@ use tokio::net::UnixDatagram;
 #[derive(Debug)]
 struct UnixSocket {
     sender: std::os::unix::net::UnixDatagram,
-    /// The same socket, known to the runtime.
+    /// A clone of `sender` that is registered with the runtime.
     receiver: UnixDatagram,
     directory: PathBuf,
     address: SocketAddr,

@@ -99,7 +99,7 @@ pub(crate) struct Inner<A> {
     pub(crate) reader: Reader,
     pub(crate) repair_bytes: Arc<AtomicU64>,
     pub(crate) transport: Arc<dyn DynTransport<A>>,
-    /// The same transport, if it is QUIC.
+    /// `transport` with its concrete type, if it is QUIC.
     pub(crate) quic: Option<Arc<QuicTransport>>,
     /// Connections of applications; only QUIC has them.
     pub(crate) connector: Option<PeerConnector>,

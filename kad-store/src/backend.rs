@@ -110,7 +110,7 @@ pub trait AsyncBackend: Send + Sync + 'static {
     /// As [`Backend::get`].
     ///
     /// # Errors
-    /// The same.
+    /// In the same cases as [`Backend::get`].
     fn get(
         &self,
         table: Table,
@@ -120,7 +120,7 @@ pub trait AsyncBackend: Send + Sync + 'static {
     /// As [`Backend::range`].
     ///
     /// # Errors
-    /// The same.
+    /// In the same cases as [`Backend::range`].
     fn range(
         &self,
         table: Table,
@@ -131,7 +131,7 @@ pub trait AsyncBackend: Send + Sync + 'static {
     /// As [`Backend::commit`].
     ///
     /// # Errors
-    /// The same.
+    /// In the same cases as [`Backend::commit`].
     fn commit(&self, changes: &[Change]) -> impl Future<Output = Result<(), StoreError>> + Send;
 }
 

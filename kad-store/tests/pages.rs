@@ -23,7 +23,7 @@ fn filled(count: u64, payload: usize) -> Store {
     filled_in(&Arc::default(), count, payload)
 }
 
-/// The same, in a backend.
+/// A store in `backend` with `count` providers of the key, each with a payload of `payload` bytes.
 fn filled_in(backend: &Arc<MemoryBackend>, count: u64, payload: usize) -> Store {
     let limits = Limits {
         max_providers_per_key: u32::MAX,

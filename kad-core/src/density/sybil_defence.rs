@@ -25,8 +25,8 @@ use crate::{Address, Distance, Key, NetworkSize, NodeId};
 /// nevertheless.
 const MAX_PARTS: u32 = 4;
 
-/// The most nodes that store a record with an attacked key, for every two of k: the k nearest, k within the radius,
-/// and some for nodes of the cluster that are found there.
+/// A record with an attacked key is stored on at most 5 k / 2 nodes: the k nearest, k within the radius, and k / 2 in
+/// case nodes of the Sybil cluster are found there.
 const MAX_HOLDERS_PER_TWO_RESULTS: usize = 5;
 
 /// Up to this number, nodes are never a cluster by the test of [`SybilDefence::is_cluster`].

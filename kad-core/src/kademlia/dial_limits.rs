@@ -22,7 +22,7 @@ const MAX_DIALS_PER_SUBNET: usize = 16;
 /// Failed contacts of one host, within [`Tuning::failed_peer_timeout`](crate::Tuning::failed_peer_timeout), after which
 /// it is not dialled for one referrer.
 const MAX_FAILURES_PER_HOST: usize = 5;
-/// The same for one address group.
+/// Failed contacts of one address group, within the same time, after which the group is not dialled for one referrer.
 const MAX_FAILURES_PER_SUBNET: usize = 20;
 
 /// One of the groups of an address.
@@ -60,7 +60,7 @@ impl<A: Address> Kademlia<A> {
             .unwrap_or(Dial::Now)
     }
 
-    /// The same for one host and one referrer; `None` is this node itself.
+    /// Whether one host may be dialled for one referrer; the referrer `None` is this node itself.
     fn may_dial_host(&self, groups: &AddressGroups, referrer: Option<NonZeroU64>) -> Dial {
         let is_at = |address: &A, group: Group| {
             let mut others = address.all_groups().into_iter().flatten();
@@ -188,7 +188,7 @@ mod tests {
             "{all} dials"
         );
         assert!(machine.stats().dials_limited >= 20);
-        // The same again within two minutes: nothing at all.
+        // A second lookup within two minutes dials nothing.
         let command = Command::FindNode {
             target: Key::default(),
         };

@@ -17,7 +17,8 @@ const SEEDS_PER_RESULT: usize = 2;
 /// `docs/simulation-results.md`).
 const WRITE_PARALLELISM: usize = 2;
 
-/// The same for refreshing buckets and republishing records, which may take longer.
+/// Requests in flight on the way to the target when a bucket is refreshed or a record is republished. These lookups may
+/// take longer.
 pub(super) const MAINTENANCE_PARALLELISM: usize = 1;
 
 impl<A: Address> Kademlia<A> {

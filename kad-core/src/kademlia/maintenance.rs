@@ -25,7 +25,7 @@ impl<A: Address> Kademlia<A> {
         if self.replication.poll_expiry(&self.config, &mut self.rng, now) {
             self.fail_lost_operations();
             self.expire();
-            // Not with every PONG: most of the first few may be wrong.
+            // Checked periodically instead of at every PONG, because the first few readings may come from wrong clocks.
             self.check_clock();
         }
         if self.replication.poll_scan(&self.config, &mut self.rng, now) {

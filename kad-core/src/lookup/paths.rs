@@ -37,7 +37,7 @@ impl<A> PathCheck<A> {
 }
 
 impl<A: Address> Lookup<A> {
-    /// The same lookup without further paths, for upkeep of the routing table.
+    /// Prevents this lookup from opening further paths, for upkeep of the routing table.
     pub(crate) fn without_path_check(mut self) -> Self {
         self.config.max_paths = 1;
         self.check = PathCheck::new();

@@ -71,7 +71,7 @@ impl<A: Address> FindValueTask<A> {
         }
     }
 
-    /// The same for a node that stores records for others and has this id.
+    /// Sets the id of this node, if it stores records for peers and so may be a holder itself.
     pub(crate) fn with_holder_id(self, holder_id: Option<NodeId>) -> Self {
         Self { holder_id, ..self }
     }

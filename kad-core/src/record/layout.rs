@@ -154,7 +154,7 @@ impl RawRecord {
         Self::parse(bytes.into(), UnixTime::default())
     }
 
-    /// The same bytes with another expiry. Signed records contain theirs, and are returned unchanged.
+    /// Returns this record with another expiry. A signed record contains its expiry and is returned unchanged.
     #[must_use]
     pub fn with_expiry(&self, expiry: UnixTime) -> Self {
         match self.kind() {

@@ -155,7 +155,7 @@ impl<A: Clone> AntiEntropy<A> {
         }
     }
 
-    /// The same with further rounds if these transfer no record: all of their peers may lie, or have no records.
+    /// Adds rounds that run only if the earlier rounds transfer no record: their peers may all lie, or have no records.
     pub(crate) fn or_else(self, rounds: Vec<Vec<Assignment<A>>>) -> Self {
         let spare = rounds.into_iter().map(VecDeque::from).collect();
         Self { spare, ..self }

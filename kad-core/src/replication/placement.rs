@@ -16,8 +16,9 @@ use crate::{Address, Contact, Kind, NetworkSize, NodeId, Prefix, Record, RecordE
 /// Bytes of values that a node is offered at a time: two seconds over an uplink of 1 Mbit/s.
 const MAX_OFFERED_BYTES: usize = 4 * MAX_RECORD_BYTES;
 
-/// Failed nodes of earlier regions, which get no further records: a late response must not count for another STORE.
-/// Beyond, the first is dropped. Twice as many as requests can be abandoned at a time.
+/// Limit on the failed nodes that are remembered from earlier regions; the oldest is dropped first. Failed nodes get no
+/// further records, because a late response must not count for another STORE. The limit is twice the number of requests
+/// that can be abandoned at a time.
 const MAX_FAILED_NODES: usize = 256;
 
 /// Parameters for the placement of records.

@@ -18,7 +18,8 @@ pub(crate) struct Deadlines {
 }
 
 impl Deadlines {
-    /// The same for a request that may wait in the queue of this node's own uplink, which says nothing about the peer.
+    /// Extends the deadlines for a request that may wait in the queue of this node's uplink. That wait says nothing
+    /// about the peer.
     pub(crate) fn with_queue_delay(self) -> Self {
         Self {
             hedge: self.hedge + UPLINK_QUEUE_DELAY,
@@ -27,8 +28,8 @@ impl Deadlines {
         }
     }
 
-    /// The same for an unresponsive peer: another one is asked at once, and the request is abandoned when one to a
-    /// healthy peer would be hedged.
+    /// Shortens the deadlines for an unresponsive peer: another peer is asked at once, and the request is abandoned
+    /// when a request to a healthy peer would be hedged.
     pub(crate) fn for_unresponsive(self) -> Self {
         Self {
             hedge: MIN_DELAY,
@@ -45,9 +46,9 @@ const UPLINK_QUEUE_DELAY: Duration = Duration::from_millis(100);
 /// The shortest deadline: a timer never fires at the instant at which it is set.
 const MIN_DELAY: Duration = Duration::from_micros(1);
 
-/// After this time without a response a contact may have to be dialled again, so that its round trip no longer predicts
-/// the response time. Half of the default idle timeout of the QUIC transport would do; a minute also covers a busy
-/// pool.
+/// After this time without a response, a contact may have to be dialled again, so its round-trip time no longer
+/// predicts the response time. QUIC closes idle connections after five minutes by default, but a full connection pool
+/// closes them sooner.
 const RTT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// A peer that fetches offered values answers within this time: its own limit, and two seconds for the network.

@@ -56,7 +56,7 @@ impl<A: Address> RoutingTable<A> {
     /// Whether a contact of this bucket may be replaced by a faster one, or by one of another subrange.
     pub(super) fn is_replaceable(&self, index: u32) -> impl Fn(&TableEntry<A>) -> bool {
         let protected = self.protected(index);
-        // Before the first replacement no contact is protected, and then all are.
+        // A bucket has no protected contacts until its first replacement, which marks all of its contacts as protected.
         let begun = protected > 0;
         let would_have = if begun { protected } else { self.bucket_len(index) };
         let spare = would_have > self.config.min_protected();

@@ -23,7 +23,8 @@ impl<A: Address> RoutingTable<A> {
     pub(crate) fn responsibilities(&self, k: usize) -> Vec<Prefix> {
         let own = self.local.to_key().to_limbs()[0];
         let mut found = Vec::new();
-        // With the number of contacts that are nearer to all of its keys, which is less than k.
+        // Each entry is a prefix and the number of contacts that are nearer to all of its keys. That number is less
+        // than k.
         let mut undecided = VecDeque::from([(Prefix::ALL, 0)]);
         while let Some((prefix, nearer)) = undecided.pop_front() {
             let bit = prefix.len();

@@ -60,7 +60,8 @@ fn far_buckets_fill_with_fast_peers() {
         with >= 90 && without <= 75,
         "{with} of 100 far contacts are fast, {without} without proximity"
     );
-    // All of the closest must answer, slow ones too: `kad-sim run proximity` shows what the way to them gains.
+    // A lookup waits for all of the closest nodes, also slow ones, so proximity gains little here. It must not slow
+    // lookups down.
     assert!(
         quickly < slowly + slowly / 50,
         "lookups took {quickly:?}, {slowly:?} without proximity"

@@ -194,8 +194,8 @@ impl Simulation {
         world
     }
 
-    /// The same in one data centre, and then the answers of all nodes but these are 400 ms late, as over a line that
-    /// has stalled.
+    /// A joined network in one data centre. The answers of all nodes except those that `but` returns are then 400 ms
+    /// late, as over a stalled link.
     pub(crate) fn stalled(seed: u64, nodes: usize, but: impl Fn(&Self) -> Vec<u32>) -> Self {
         let mut world = Self::new(seed);
         world.longest_way = Duration::from_millis(2);

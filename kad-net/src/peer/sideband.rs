@@ -76,7 +76,7 @@ pub(crate) struct Sideband {
     clock: Clock,
     /// For IPv4 and IPv6. The transport owns them, so that the port is free when it closes.
     sockets: [OnceLock<Weak<SendNow>>; 2],
-    /// The same sockets for QUIC packets.
+    /// The IPv4 and IPv6 sockets as quinn uses them, for QUIC packets.
     quic_sockets: [OnceLock<Weak<dyn AsyncUdpSocket>>; 2],
     pub(crate) inboxes: Inboxes,
     /// Hosts that this node has dialled, or that have proven their address.

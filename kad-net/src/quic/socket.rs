@@ -78,7 +78,7 @@ impl Socket {
 /// The socket that quinn sees.
 pub(crate) struct DemuxSocket {
     inner: Arc<dyn AsyncUdpSocket>,
-    /// The same socket, which the extension uses while this one is open.
+    /// The handle to this socket that the extension uses while the socket is open.
     _send_now: Arc<SendNow>,
     counters: Arc<SocketCounters>,
     extension: Arc<dyn Extension>,

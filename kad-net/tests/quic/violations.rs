@@ -143,7 +143,7 @@ async fn only_the_key_that_opened_a_connection_may_carry_it_and_only_once() {
         soon(second.closed()).await,
         quinn::ConnectionError::ApplicationClosed(close) if close.error_code.into_inner() == VIOLATION
     ));
-    // The same id is another connection when another key opens it.
+    // A connection id that another key reuses names another connection.
     let thief = member(3);
     let path = thief.connect(&victim.node).await;
     let (other, _carrier) = victim.connected(&thief, &path, 7).await;

@@ -331,7 +331,7 @@ mod tests {
         path_log.switch_to(&second);
         // The log may have recorded that the first connection lost its path.
         let before = path_log.lock().paths.len();
-        // The same addresses, but another path.
+        // The second connection has another path between the same addresses.
         assert_eq!(
             kinds(&path_log, before + 1).await[before],
             Some(PathKind::DirectV4)

@@ -31,7 +31,7 @@ pub(super) struct Fetcher<'a, C> {
 pub(super) enum Maintenance {
     /// Records with too few replicas are stored again.
     Repair(RepairOptions),
-    /// The same, and all records are pinned.
+    /// Records with too few replicas are stored again, and all records are pinned.
     Pin(RepairOptions),
 }
 

@@ -24,7 +24,7 @@ impl<A: WireAddress> Files<'_, A> {
     ///
     /// `progress` is called after each record and must not block.
     ///
-    /// The same content gives the same key, unless it is encrypted: each call generates a new secret.
+    /// Identical content gives the same key, unless it is encrypted: each call generates a new secret.
     ///
     /// # Errors
     /// [`PutFileError`], which names the chunk that failed. Chunks that were stored remain until they expire.

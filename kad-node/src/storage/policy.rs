@@ -184,7 +184,7 @@ impl Policy {
                     }
                 }
             }
-            // No version is this high, so neither the store nor the cache of popular values returns the record.
+            // No version is this high, so the store returns no record.
             Request::FindValue(ask) if self.denies_key(ask.key) => ask.min_seq = u64::MAX,
             _ => {}
         }

@@ -67,7 +67,8 @@ impl Measurement {
         self.verify_allowing_busy(attack, 0).await;
     }
 
-    /// The same, but `busy` percent of the honest requests may have been refused as Busy.
+    /// Checks as [`verify`](Self::verify) does, but `busy` percent of the honest requests may have been refused as
+    /// Busy.
     async fn verify_allowing_busy(mut self, attack: &str, busy: usize) {
         let under = self.honest.so_far().await;
         let (peak, after) = (self.daemon.kib("VmHWM"), self.daemon.kib("VmRSS"));

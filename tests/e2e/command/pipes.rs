@@ -47,7 +47,7 @@ impl Listening {
         Self::between(daemon, arguments, Stdio::piped(), Stdio::piped())
     }
 
-    /// The same with another input and output.
+    /// Starts the command with the given input and output.
     fn between(daemon: &Daemon, arguments: &[&str], input: Stdio, output: Stdio) -> Self {
         Self::spawn(kad_node().stdin(input).stdout(output), daemon, arguments)
     }
@@ -460,7 +460,7 @@ fn failed_connections_are_explained_with_a_remedy() {
 
 #[test]
 fn nodes_of_one_network_find_each_other_without_a_bootstrap_node() {
-    // The same test may run twice on this machine.
+    // This test may run twice at a time on one machine.
     let network = format!("neighbours of {}", std::process::id());
     let arguments = ["--mdns", "--network", &network];
     let mut first = Daemon::start(&arguments);

@@ -23,7 +23,7 @@ async fn nodes(count: u8, malicious: u8) -> Vec<Node<SocketAddr>> {
     nodes_with(count, malicious, &malicious_rule()).await
 }
 
-/// The same where the last `faulty` nodes have another put rule.
+/// `count` nodes with 8 replicas per record. The last `faulty` nodes use `put_rule`.
 async fn nodes_with(count: u8, faulty: u8, put_rule: &PutRule) -> Vec<Node<SocketAddr>> {
     let network = Network::new(1, Conditions::default());
     let mut nodes = Vec::new();

@@ -181,7 +181,7 @@ impl Harness {
         self.store(record(value), usize::MAX)
     }
 
-    /// The same with any record, until the given number of the nearest nodes hold it.
+    /// Stores a record until `quorum` of the nearest nodes hold it. Returns the holders and the time taken.
     fn store(&mut self, record: Record, quorum: usize) -> (Vec<NodeId>, Duration) {
         let (outcome, stats) = self.run(Command::Store {
             record,

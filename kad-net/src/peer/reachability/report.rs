@@ -21,7 +21,7 @@ pub struct NetworkReport {
     pub mode: Mode,
     /// Mapping behaviour of its IPv4 NAT.
     pub mapping: NatMapping,
-    /// The same for IPv6, which rarely has a NAT.
+    /// Mapping behaviour for IPv6, which rarely has a NAT.
     pub mapping_v6: NatMapping,
     /// Addresses that several peers observed, the most frequent first.
     pub observed: Vec<SocketAddr>,

@@ -15,13 +15,14 @@ use crate::quic::tasks::TaskToken;
 /// use it.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// The same for the higher id, which leaves the closing to the other end.
+/// How long an unused path stays open if it is suspect, or at the end with the higher id, which leaves the closing to
+/// the other end.
 const LONG_LINGER: Duration = Duration::from_secs(30);
 
 /// Interval of checks for suspect and dead paths.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The same while a path is in use: an eighth of the time after which a silent path is suspect.
+/// Interval of checks while a path is in use: an eighth of the time after which a silent path is suspect.
 const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The result of checking the timers.

@@ -78,7 +78,7 @@ struct Silence {
 /// sender may be the other end.
 const ACTIVE_PING_DELAY: Duration = Duration::from_secs(1);
 
-/// The same without stream data; the dialling end sends a keep-alive every 5 s.
+/// Silence without recent stream data before the peer is pinged. The dialling end sends a keep-alive every 5 s.
 const IDLE_PING_DELAY: Duration = Duration::from_secs(6);
 
 /// Time without an expected answer after which a path is suspect, or three probe timeouts if these are longer (RFC

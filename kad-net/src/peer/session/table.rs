@@ -26,8 +26,8 @@ use crate::quic::tasks::TaskTracker;
 /// Peers with paths or connections. Full: one without connections is removed, or the new one is refused.
 pub(crate) const MAX_PEERS: usize = 128;
 
-/// The same limit for sessions that peers open, so that outbound ones remain possible. If all have
-/// connections, the address group with the most sessions loses its newest.
+/// Limit on sessions that peers open, so that outbound sessions remain possible. If all sessions have connections, the
+/// address group with the most sessions loses its newest.
 const MAX_INBOUND_PEERS: usize = 96;
 
 /// Protocols with a listener. Full: no further listener is possible.
@@ -98,7 +98,7 @@ impl SessionTable {
         self.open(peer, None)
     }
 
-    /// The same for a peer that has connected to this node, within the limit on inbound sessions.
+    /// Returns or opens the session of a peer that has connected to this node, within the limit on inbound sessions.
     pub(crate) fn get_or_accept(
         self: &Arc<Self>,
         peer: NodeId,

@@ -83,13 +83,13 @@ impl Pair {
         add_path(&self.a, self.guard.session(), &self.b.local(), kind).await
     }
 
-    /// The same, through an intermediary.
+    /// A path of this kind through an intermediary at `address`.
     async fn path_at(&self, kind: PathKind, address: SocketAddr) -> Arc<Path> {
         let contact = Contact::new(self.b.local().id, address.into());
         add_path(&self.a, self.guard.session(), &contact, kind).await
     }
 
-    /// The same, dialled by the other one.
+    /// A path of this kind that the second node dials.
     async fn path_back(&self, kind: PathKind) -> Arc<Path> {
         let guard = self.b.peers.sessions.get_or_open(self.a.local().id).unwrap();
         add_path(&self.b, guard.session(), &self.a.local(), kind).await

@@ -23,7 +23,8 @@ const MAX_SERVED: usize = 256;
 /// Streams of all peers whose request is read or answered. Each takes a task and up to 255 bytes.
 const MAX_PENDING_REQUESTS: usize = 1024;
 
-/// The same for peers that are not admitted. Further streams are closed without a reason.
+/// Streams of peers that are not admitted, whose request is read or refused. Further streams are closed without a
+/// reason.
 const MAX_REFUSED: usize = 64;
 
 /// Refused peers that are logged one by one. After that, the log has a line whenever their number has doubled.

@@ -44,7 +44,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(25 * 60);
 /// The interval after the first round without a member; it doubles up to [`ROUND_INTERVAL`].
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The same after a round in which the Mainline DHT did not answer; it doubles up to [`RETRY_DELAY`].
+/// The interval after a round in which the Mainline DHT did not answer; it doubles up to [`RETRY_DELAY`].
 const OFFLINE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The interval of polls. Up to 10 s, the first ones follow after 1, 2, 4 and 8 s, as nodes often start together.

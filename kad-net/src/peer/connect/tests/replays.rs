@@ -67,7 +67,7 @@ impl Attacker {
     }
 }
 
-/// The same from the spoofed address of a node.
+/// Replays a packet from the spoofed address of a node.
 fn from(node: &QuicTransport, packet: &[u8], to: &QuicTransport) {
     let again = match packet[0] {
         RELAY => Packet::Relay {

@@ -54,7 +54,7 @@ async fn a_check_that_is_smaller_than_what_it_causes_is_refused() {
     let pooled = connect(&client, &helper.local()).await;
     let request = check(socket_of(&client));
     let whole = request.encode().unwrap();
-    // The same without its padding: the list of bytes is empty, and nothing follows but the extensions.
+    // The request without its padding: the list of bytes is empty, and only the extensions follow.
     let used = whole.len() - 1 - whole.iter().rev().skip(1).take_while(|byte| **byte == 0).count();
     let mut small = whole[..used - 1].to_vec();
     small.extend([0, 0]);

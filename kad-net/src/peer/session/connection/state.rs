@@ -139,7 +139,8 @@ impl ConnectionState {
         }
     }
 
-    /// The same, but also after the end, as received streams and datagrams are still available then.
+    /// Waits for the QUIC connection, and also returns it after it has closed, as received streams and datagrams are
+    /// still available then.
     pub(super) async fn quic_for_reading(&self) -> Result<quinn::Connection, ConnectionError> {
         self.quic()
             .await

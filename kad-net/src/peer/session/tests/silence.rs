@@ -15,7 +15,7 @@ impl Proxy {
         Self::losing(to, |_| false).await
     }
 
-    /// The same, but some of the answers are always lost.
+    /// A proxy that drops every answer for which `is_lost` returns true.
     async fn losing(to: SocketAddr, is_lost: fn(&[u8]) -> bool) -> Self {
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
