@@ -455,6 +455,7 @@ impl Transport for QuicTransport {
             accepted: counters.accepted.load(Relaxed),
             refused: counters.refused.load(Relaxed),
             wrong_identity: counters.wrong_identity.load(Relaxed),
+            has_duplicate_key: self.state.duplicates.is_reported(),
             requests_refused: counters.requests_refused.load(Relaxed),
             bytes_sent: counters.bytes_sent.load(Relaxed),
             bytes_received: counters.bytes_received.load(Relaxed),

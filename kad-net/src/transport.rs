@@ -186,6 +186,8 @@ pub struct TransportStats {
     pub refused: u64,
     /// Handshakes with another node than expected.
     pub wrong_identity: u64,
+    /// Whether a handshake has shown that another node uses the key of this node.
+    pub has_duplicate_key: bool,
     /// Requests of peers refused because they were too many or too large.
     pub requests_refused: u64,
     /// Bytes of frames sent.

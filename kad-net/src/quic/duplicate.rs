@@ -41,7 +41,7 @@ impl Duplicates {
     ) {
         let mut material = [0; 32];
         let exported = connection.export_keying_material(&mut material, LABEL, b"");
-        if exported.is_err() || self.is_reported.load(Relaxed) || !self.is_first_end(material) {
+        if exported.is_err() || self.is_reported() || !self.is_first_end(material) {
             return;
         }
         let (duplicates, address) = (self.clone(), connection.remote_address());
@@ -56,6 +56,11 @@ impl Duplicates {
                 );
             }
         });
+    }
+
+    /// Whether another node with this node's key was detected.
+    pub(crate) fn is_reported(&self) -> bool {
+        self.is_reported.load(Relaxed)
     }
 
     /// Records the first end of a handshake, or removes it when the second appears. Returns whether it was recorded.

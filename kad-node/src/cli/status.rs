@@ -47,9 +47,13 @@ impl RunningNode {
         let skew = core
             .clock_offset
             .filter(|offset| offset.unsigned_abs() > CLOCK_WARNING_SECS);
-        let warning = skew.map(|offset| {
+        let clock_warning = skew.map(|offset| {
             format!("the peers' clocks differ from the local clock by {offset:+} s; set the clock, for instance with NTP")
         });
+        let key_warning = transport.has_duplicate_key.then(|| {
+            "another node has used this node's key; stop the copy, then restart the original".to_owned()
+        });
+        let warnings: Vec<String> = clock_warning.into_iter().chain(key_warning).collect();
         let (candidates, relays) = (reachability.candidates.iter(), reachability.relays.iter());
         let mut at = addresses(&node.local().address);
         at.extend(candidates.map(|candidate| candidate.address.to_string()));
@@ -67,7 +71,7 @@ impl RunningNode {
         for problem in &problems {
             row("problem", problem.clone());
         }
-        if let Some(warning) = &warning {
+        for warning in &warnings {
             row("warning", warning.clone());
         }
         row("mode", format!("{mode}: {reason}"));
@@ -95,7 +99,7 @@ impl RunningNode {
         let fields = json!({
             "health": health,
             "problems": problems,
-            "warnings": warning.as_slice(),
+            "warnings": warnings,
             "id": node.id().to_string(),
             "mode": mode,
             "mode_reason": reason,

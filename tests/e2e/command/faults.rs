@@ -170,7 +170,13 @@ fn two_nodes_with_one_key_both_warn() {
     fs::copy(data.join("key"), copied.join("key")).unwrap();
     let mut copy = Daemon::with_data(&copied, Some(&neighbour));
     assert_eq!(copy.id, original.id);
-    for daemon in [&mut original, &mut copy] {
+    for (daemon, data) in [(&mut original, &data), (&mut copy, &copied)] {
         daemon.wait_for_log("another node is using this node's key");
+        let status = run(&["status", "--data", path(data)]);
+        let status = String::from_utf8_lossy(&status.stdout);
+        assert!(
+            status.contains("another node has used this node's key"),
+            "{status}"
+        );
     }
 }
