@@ -99,6 +99,27 @@ fn a_node_whose_clock_is_ahead_removes_nothing_before_its_contacts_do() {
     assert!(!holds(&world, 5, &record) && !holds(&world, 6, &record));
 }
 
+/// The clock is wrong for longer than the hour of distrust, so only the clock of the contact saves the record.
+#[test]
+fn the_only_replica_of_a_record_survives_a_clock_that_is_years_ahead_for_hours() {
+    let mut world = Simulation::new(714);
+    for stores in [true, false] {
+        let mut config = Config::default();
+        config.stores = stores;
+        let id = world.rng.key().to_node_id();
+        world.add(id, &Arc::new(config));
+    }
+    world.join_all();
+    let record = immutable(b"of a day", world.unix(), DAY);
+    put(&mut world, 1, &record, false);
+    assert!(holds(&world, 0, &record) && !holds(&world, 1, &record));
+    world.nodes[0].clock_offset = ELEVEN_YEARS.0;
+    world.run_for(Duration::from_secs(3 * 3600));
+    world.nodes[0].clock_offset = 0;
+    world.run_for(Duration::from_secs(300));
+    assert!(holds(&world, 0, &record), "an acknowledged record was lost");
+}
+
 #[test]
 fn a_clock_that_is_years_ahead_for_a_minute_removes_nothing() {
     let mut world = Simulation::joined(711, 40, &Config::default());
