@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use kad_core::contract::Checked;
 use kad_core::{
-    Command, Config, Contact, Duration, Event, Failure, Found, Input, Instant, Key, Kind, NodeId, Now,
-    Output, Read, Rejection, ReplyId, Request, Response, StoreReply, UnixTime,
+    Command, Config, Contact, Duration, Failure, Found, Input, Instant, Key, Kind, NodeId, Now, Output, Read,
+    Rejection, ReplyId, Request, Response, StoreReply, UnixTime,
 };
 
 use self::driver::{Driven, Kinds, RECORDS, run, run_and_record};

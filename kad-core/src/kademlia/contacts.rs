@@ -135,11 +135,6 @@ impl<A: Address> Kademlia<A> {
         known.is_some_and(|entry| entry.contact == contact)
     }
 
-    /// Whether a peer is missing in the table only because it has not answered yet.
-    pub(super) fn is_unverified(&self, peer: &Contact<A>) -> bool {
-        self.table.get(peer.id).is_none() && self.table.would_accept(peer)
-    }
-
     /// One refresh interval ago. Contacts that last answered before may be dead.
     pub(super) fn stale_before(&self) -> Instant {
         self.now.monotonic.before(self.config.refresh_interval)

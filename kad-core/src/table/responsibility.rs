@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use super::RoutingTable;
 use crate::summary::MAX_PREFIX_BITS;
-use crate::{Address, NodeId, Prefix};
+use crate::{Address, Prefix};
 
 /// The most prefixes that describe the responsibility of a node. Among a million nodes there are about five, rarely
 /// twenty. Beyond, the smallest are included whole, although this node is responsible for a part of them only.
