@@ -84,8 +84,8 @@ impl Driver {
 
     fn announce(&mut self, topic: &str, port: &str) -> Result<String> {
         let (info_hash, port) = (Id::sha1(&[topic.as_bytes()]), port.parse()?);
-        let nearest = self.run(|client, now| client.get_peers(now, info_hash))?;
-        let holders = self.run(|client, now| client.announce(now, info_hash, Some(port), &nearest))?;
+        let closest = self.run(|client, now| client.get_peers(now, info_hash))?;
+        let holders = self.run(|client, now| client.announce(now, info_hash, Some(port), &closest))?;
         Ok(format!(
             "{} nodes took the announcement of {info_hash}",
             holders.len()
@@ -95,8 +95,8 @@ impl Driver {
     fn put(&mut self, salt: &str, value: &str) -> Result<String> {
         let owner = Keypair::from_secret(&random()?);
         let item = Item::signed(&owner, salt.as_bytes(), 1, value.as_bytes())?;
-        let nearest = self.run(|client, now| client.get(now, item.target(), salt.as_bytes()))?;
-        let holders = self.run(|client, now| client.put(now, &item, &nearest))?;
+        let closest = self.run(|client, now| client.get(now, item.target(), salt.as_bytes()))?;
+        let holders = self.run(|client, now| client.put(now, &item, &closest))?;
         Ok(format!(
             "{} nodes took the item of the key {}",
             holders.len(),

@@ -18,12 +18,12 @@ pub struct Config {
     pub client_mode: bool,
     /// Whether this node stores records for others. Default true. Without it, the node still answers
     /// lookups and keeps its own records. It answers a STORE with [`Verdict::StoresNothing`](crate::Verdict), and the
-    /// writer takes the next nearest node. `docs/security.md` has the cost for the network.
+    /// writer takes the next closest node. `docs/security.md` has the cost for the network.
     pub stores: bool,
     /// The routing table.
     pub table: TableConfig,
     /// The node refreshes a bucket with a lookup after this time without one. Default 1 h (paper, section 2.3). The
-    /// nearest buckets, which together have fewer than k contacts, share one lookup of this node's id. The node also
+    /// closest buckets, which together have fewer than k contacts, share one lookup of this node's id. The node also
     /// looks up a random key of the far half at this interval, to estimate the size of the network.
     ///
     /// Contacts that were idle for this time have been pinged. Dead ones were pinged twice and have left the table.
@@ -53,7 +53,7 @@ pub struct Tuning {
     /// results lie implausibly far apart, which suggests that peers hide nodes. Each path costs about five requests.
     /// Default and maximum 8, the most that S/Kademlia measured.
     pub max_paths: usize,
-    /// Sybil defence: whether writes and reads ask more than the k nearest nodes if these lie closer together than
+    /// Sybil defence: whether writes and reads ask more than the k closest nodes if these lie closer together than
     /// chance explains, as do ids that were generated to hide a key. Default true: among honest nodes it affects one
     /// lookup in a thousand.
     pub sybil_defence: bool,
@@ -113,9 +113,9 @@ impl Config {
         }
     }
 
-    /// Acknowledgements of the k nearest nodes after which a write succeeds: three quarters of k, as in Optimistic
+    /// Acknowledgements of the k closest nodes after which a write succeeds: three quarters of k, as in Optimistic
     /// Provide of IPFS. The other requests continue in the background. Except for mutable records, nodes that answer
-    /// late do not count among the nearest.
+    /// late do not count among the closest.
     #[must_use]
     pub const fn write_quorum(&self) -> usize {
         (3 * self.k).div_ceil(4)

@@ -1,7 +1,7 @@
 //! How dense nodes are in the key space: the size of the network, and whether a result is plausible.
 //!
 //! There are two estimates. The *sampled* one comes from lookups of random keys (`network_size.rs`). It is hard to
-//! distort, but up to a day old. The *local* one comes from the k contacts nearest to this node. It is current, but
+//! distort, but up to a day old. The *local* one comes from the k contacts closest to this node. It is current, but
 //! Sybil nodes can distort it. [`Density`] combines them for each decision that depends on the size of the network.
 //!
 //! Results that are implausibly *dense* are a Sybil cluster (`sybil_defence.rs`). Results that are implausibly *sparse*

@@ -86,7 +86,7 @@ pub enum Input<A> {
 /// A query of the application, for [`Kademlia::query`](crate::Kademlia::query).
 #[derive(Debug, Clone)]
 pub enum Command<A> {
-    /// Finds the k contacts nearest to a key. Ends in [`Event::Closest`](crate::Event::Closest).
+    /// Finds the k contacts closest to a key. Ends in [`Event::Closest`](crate::Event::Closest).
     FindNode {
         /// The key.
         target: Key,
@@ -106,7 +106,7 @@ pub enum Command<A> {
         /// When the read ends.
         read: Read,
     },
-    /// Stores a record at the k nodes nearest to its key. Ends in [`Event::Stored`](crate::Event::Stored) once `quorum`
+    /// Stores a record at the k nodes closest to its key. Ends in [`Event::Stored`](crate::Event::Stored) once `quorum`
     /// of them have acknowledged it. The other requests continue in the background, and
     /// [`Event::Placed`](crate::Event::Placed) has the final result.
     Store {
@@ -148,7 +148,7 @@ pub enum Command<A> {
         /// The key.
         target: Key,
     },
-    /// Sends the records of this node, which is about to leave, to the next nearest nodes that lack them. Ends in
+    /// Sends the records of this node, which is about to leave, to the next closest nodes that lack them. Ends in
     /// [`Event::HandedOff`](crate::Event::HandedOff). Cancel it when the time is up.
     HandOff,
 }
@@ -161,7 +161,7 @@ impl<A> Command<A> {
         Self::FindValue { key, kind, read }
     }
 
-    /// Stores a record at the k nearest nodes, and ends when all of them have answered. This node keeps no copy.
+    /// Stores a record at the k closest nodes, and ends when all of them have answered. This node keeps no copy.
     #[must_use]
     pub const fn put(record: Record) -> Self {
         Self::Store {
@@ -188,7 +188,7 @@ pub enum Read {
     Quorum(usize),
     /// When this many providers are known, and holders in three address groups have answered or none is left to ask.
     Providers(usize),
-    /// When all of the k nearest nodes have been asked. They send digests only. Counts replicas.
+    /// When all of the k closest nodes have been asked. They send digests only. Counts replicas.
     CountReplicas,
 }
 

@@ -1,8 +1,8 @@
 //! Kademlia as a state machine: no clock, socket, thread, disk or entropy.
 //!
 //! A node keeps a table of contacts that have answered it: many near its own id, few far away. A **lookup** asks the
-//! nearest known contacts for nearer ones until the k nearest have answered. **Reading** is a lookup that asks for the
-//! value and stops when it has it. **Writing** is a lookup that sends STORE to the k nearest it finds. If a response is
+//! closest known contacts for closer ones until the k closest have answered. **Reading** is a lookup that asks for the
+//! value and stops when it has it. **Writing** is a lookup that sends STORE to the k closest it finds. If a response is
 //! late, the lookup asks another contact as well; a contact that misses two PINGs leaves the table. Once an hour a node
 //! compares hashes of its records with its neighbours and fetches the difference. It stores its own records again once
 //! a day, or after half of their lifetime if that is sooner.

@@ -7,19 +7,19 @@
 //! is *abandoned*: the lookup no longer waits for it, but still uses its *overdue* response. Finally it *fails*.
 //! `kademlia/timeouts.rs` has these deadlines.
 //!
-//! A lookup is done when the k nearest candidates that have neither failed nor been abandoned have answered, and with
-//! several disjoint paths also the nearest of each path, unless `lookup/paths.rs` opens another one. Without any result,
+//! A lookup is done when the k closest candidates that have neither failed nor been abandoned have answered, and with
+//! several disjoint paths also the closest of each path, unless `lookup/paths.rs` opens another one. Without any result,
 //! it still waits for overdue responses.
 //!
 //! Its query may end sooner: with enough records (`query/find_value.rs`), once a peer is located
 //! (`query/find_node.rs`), or on a timeout (`kademlia/queries.rs`). It may also end later: a read without a result and
-//! a search for the exact k nearest wait for overdue responses, and a Sybil cluster causes further lookups
+//! a search for the exact k closest wait for overdue responses, and a Sybil cluster causes further lookups
 //! (`density/sybil_defence.rs`).
 //!
 //! ```text
 //!             ┌────────────── on_response(id, closer) ◄────────────┐
 //!             ▼                                                    │
-//!   shortlist, nearest first ── next() ──► Step::Ask(contact) ── a peer
+//!   shortlist, closest first ── next() ──► Step::Ask(contact) ── a peer
 //!             ▲                   └──► Step::Wait, Step::Done      │
 //!             └───── on_late(id), on_abandoned(id), on_failure(id) ┘
 //! ```
@@ -47,7 +47,7 @@ pub(crate) struct LookupConfig {
     /// A node within this distance of the target is likely one of the results. [`Distance::ZERO`] if the size of the
     /// network is not known.
     pub(crate) result_radius: Distance,
-    /// Results that are much farther than this are implausible: peers may hide nearer nodes. [`Distance::ZERO`] if
+    /// Results that are much farther than this are implausible: peers may hide closer nodes. [`Distance::ZERO`] if
     /// that is not known.
     pub(crate) plausible_radius: Distance,
     /// Requests in flight while the next one goes to a node within the radius.
@@ -101,11 +101,11 @@ pub(crate) enum Step<A> {
     Ask(Contact<A>),
     /// Nothing until the next response or failure.
     Wait,
-    /// The k nearest that have neither failed nor been abandoned have answered.
+    /// The k closest that have neither failed nor been abandoned have answered.
     Done,
 }
 
-/// A lookup of the nodes nearest to a key.
+/// A lookup of the nodes closest to a key.
 #[derive(Debug, Clone)]
 pub(crate) struct Lookup<A> {
     config: LookupConfig,
@@ -120,12 +120,12 @@ pub(crate) struct Lookup<A> {
 struct PathState {
     /// Requests in flight that are not late; limits the parallelism.
     pending: usize,
-    /// Consecutive responses that returned no nearer node.
+    /// Consecutive responses that returned no closer node.
     idle: usize,
 }
 
 impl<A: Address> Lookup<A> {
-    /// A lookup of `target` by `local`. The first path starts from the `seeds`, nearest first.
+    /// A lookup of `target` by `local`. The first path starts from the `seeds`, closest first.
     pub(crate) fn new(
         local: NodeId,
         target: Key,
@@ -160,7 +160,7 @@ impl<A: Address> Lookup<A> {
         self.shortlist.target
     }
 
-    /// Whether responses return no nearer nodes any more, so that the nearest known ones are likely the nearest of all.
+    /// Whether responses return no closer nodes any more, so that the closest known ones are likely the closest of all.
     pub(crate) fn has_converged(&self) -> bool {
         self.paths.iter().all(|path| path.idle >= self.config.parallelism)
     }
@@ -170,19 +170,19 @@ impl<A: Address> Lookup<A> {
         id.distance(self.target()) <= self.config.result_radius
     }
 
-    /// Whether a peer is one of the k nearest that are known and have not failed.
-    pub(crate) fn is_among_nearest(&self, id: NodeId) -> bool {
-        self.nearer(id).count() < self.config.results
+    /// Whether a peer is one of the k closest that are known and have not failed.
+    pub(crate) fn is_among_closest(&self, id: NodeId) -> bool {
+        self.closer(id).count() < self.config.results
     }
 
-    /// Whether a node is among the nearest, not counting peers whose responses are late.
-    pub(crate) fn is_among_nearest_in_time(&self, id: NodeId) -> bool {
-        let in_time = self.nearer(id).filter(|candidate| candidate.state != State::Late);
+    /// Whether a node is among the closest, not counting peers whose responses are late.
+    pub(crate) fn is_among_closest_in_time(&self, id: NodeId) -> bool {
+        let in_time = self.closer(id).filter(|candidate| candidate.state != State::Late);
         in_time.count() < self.config.results
     }
 
-    /// The live candidates that are nearer than a peer.
-    fn nearer(&self, id: NodeId) -> impl Iterator<Item = &Candidate<A>> {
+    /// The live candidates that are closer than a peer.
+    fn closer(&self, id: NodeId) -> impl Iterator<Item = &Candidate<A>> {
         let distance = id.distance(self.target());
         self.shortlist
             .live()
@@ -211,7 +211,7 @@ impl<A: Address> Lookup<A> {
     fn step(&mut self) -> Step<A> {
         let mut are_paths_done = true;
         if self.paths.len() > 1 {
-            // Each path confirms its share, all of them together the k nearest.
+            // Each path confirms its share, all of them together the k closest.
             for path in 0..self.paths.len() {
                 let share = self.share(path);
                 match self.choose(share, share, |candidate| usize::from(candidate.path) == path) {
@@ -227,7 +227,7 @@ impl<A: Address> Lookup<A> {
         }
     }
 
-    /// How many of the nearest on a path must have answered, besides the nearest of all. A further path only has to
+    /// How many of the closest on a path must have answered, besides the closest of all. A further path only has to
     /// show whether it leads to other nodes.
     fn share(&self, path: usize) -> usize {
         let alpha = self.config.parallelism;
@@ -237,23 +237,23 @@ impl<A: Address> Lookup<A> {
         }
     }
 
-    /// Chooses the candidate with the lowest estimated cost among the nearest that have not failed.
+    /// Chooses the candidate with the lowest estimated cost among the closest that have not failed.
     ///
-    /// A peer cannot divert a lookup by being fast: only the `may_ask` nearest are considered, all of which are asked
+    /// A peer cannot divert a lookup by being fast: only the `may_ask` closest are considered, all of which are asked
     /// in the end. Round trips decide in which order.
     fn choose(&self, must_answer: usize, may_ask: usize, among: impl Fn(&Candidate<A>) -> bool) -> Step<A> {
-        let nearest = || {
+        let closest = || {
             self.shortlist
                 .live()
                 .filter(|candidate| among(candidate))
                 .take(may_ask)
         };
         let ready =
-            nearest().filter(|candidate| candidate.state == State::New && self.may_send_to(candidate));
+            closest().filter(|candidate| candidate.state == State::New && self.may_send_to(candidate));
         if let Some(best) = ready.min_by_key(|candidate| self.estimated_cost(candidate)) {
             return self.shortlist.contact(best).map_or(Step::Wait, Step::Ask);
         }
-        match nearest()
+        match closest()
             .take(must_answer)
             .all(|candidate| candidate.state == State::Answered)
         {
@@ -275,13 +275,13 @@ impl<A: Address> Lookup<A> {
         rtt + median_rtt + u64::from(bits) * median_rtt / BITS_PER_HOP
     }
 
-    /// A peer has answered with contacts nearer to the target. Unknown and repeated responses change nothing.
+    /// A peer has answered with contacts closer to the target. Unknown and repeated responses change nothing.
     pub(crate) fn on_response(&mut self, from: &Contact<A>, closer: impl Iterator<Item = Contact<A>>) {
         let Some((path, referrer_hint)) = self.end_request(from.id, State::Answered) else {
             return;
         };
         let referrer = Referrers::peer(&from.address);
-        let before = self.shortlist.nearest_on(path);
+        let before = self.shortlist.closest_on(path);
         let depth = referrer_hint.depth.saturating_add(1);
         // A peer lists the contacts that it reaches fastest first. The estimate from here is half of its own round
         // trip, and more for each later contact, up to twice the median for the last.
@@ -291,7 +291,7 @@ impl<A: Address> Lookup<A> {
                 .insert(contact, referrer, path, Hint { rtt, depth });
             rtt = rtt.saturating_add(step);
         }
-        let after = self.shortlist.nearest_on(path);
+        let after = self.shortlist.closest_on(path);
         let progress = after.is_some_and(|after| before.is_none_or(|before| after < before));
         let path_state = &mut self.paths[usize::from(path)];
         path_state.idle = if progress { 0 } else { path_state.idle + 1 };
@@ -348,11 +348,11 @@ impl<A: Address> Lookup<A> {
         self.shortlist.get(id).map(|candidate| candidate.state) == Some(State::Answered)
     }
 
-    /// Whether the response of one of the nearest is overdue and may still come.
+    /// Whether the response of one of the closest is overdue and may still come.
     pub(crate) fn is_response_overdue(&self) -> bool {
         let alive = |candidate: &&Candidate<A>| candidate.state != State::Failed;
-        let mut nearest = self.shortlist.iter().filter(alive).take(self.config.results);
-        nearest.any(|candidate| candidate.state == State::Abandoned)
+        let mut closest = self.shortlist.iter().filter(alive).take(self.config.results);
+        closest.any(|candidate| candidate.state == State::Abandoned)
     }
 
     /// Whether at least as many peers have answered as are late. Fewer than four late peers do not count.
@@ -383,7 +383,7 @@ impl<A: Address> Lookup<A> {
         self.end_request(id, State::Abandoned);
     }
 
-    /// The nearest peers that have answered, nearest first, at most [`LookupConfig::results`].
+    /// The closest peers that have answered, closest first, at most [`LookupConfig::results`].
     pub(crate) fn results(&self) -> impl Iterator<Item = Contact<A>> + '_ {
         self.answered()
             .filter_map(|candidate| self.shortlist.contact(candidate))
@@ -397,8 +397,8 @@ impl<A: Address> Lookup<A> {
         answered.take(self.config.results)
     }
 
-    /// The distances of all known peers that have not failed, nearest first, whether they were asked or not.
-    pub(crate) fn nearest(&self) -> impl Iterator<Item = Distance> + '_ {
+    /// The distances of all known peers that have not failed, closest first, whether they were asked or not.
+    pub(crate) fn closest(&self) -> impl Iterator<Item = Distance> + '_ {
         self.shortlist.live().map(|candidate| candidate.distance)
     }
 
@@ -422,7 +422,7 @@ impl<A: Address> Lookup<A> {
         path.pending < limit || (is_near && path.pending < self.config.parallelism_near)
     }
 
-    /// How many of the nearest may be asked: k, and replacements for peers that are likely dead, so that these have
+    /// How many of the closest may be asked: k, and replacements for peers that are likely dead, so that these have
     /// answered by the time the others fail. An eager lookup counts all late peers and expects as many failures among
     /// the others as so far; one that is not counts half of the late peers.
     fn may_ask(&self) -> usize {
@@ -460,7 +460,7 @@ fn micros(duration: Duration) -> u32 {
     u32::try_from(duration.as_micros()).unwrap_or(u32::MAX)
 }
 
-/// Bits by which a hop comes nearer, rounded down: 1 + m_k is 5.69 for k = 20 (`docs/simulation-results.md`, hop law).
+/// Bits by which a hop comes closer, rounded down: 1 + m_k is 5.69 for k = 20 (`docs/simulation-results.md`, hop law).
 const BITS_PER_HOP: u64 = 5;
 
 /// With fewer late peers, half of them is no evidence about the others.

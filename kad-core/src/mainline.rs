@@ -8,7 +8,7 @@
 //! |---|---|
 //! | BEP 5 | `find_node`, `get_peers`, `announce_peer` |
 //! | BEP 32 | IPv6 is a DHT of its own, and needs a client of its own |
-//! | BEP 42 | it derives its id from its external address, and writes to nodes with valid ids as well as to the nearest |
+//! | BEP 42 | it derives its id from its external address, and writes to nodes with valid ids as well as to the closest |
 //! | BEP 43 | it is read-only: it answers no queries and stays out of routing tables |
 //! | BEP 44 | `get` and `put` of immutable and signed [`Item`]s |
 //!

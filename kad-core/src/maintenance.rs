@@ -25,7 +25,7 @@ pub(crate) struct Maintenance {
     next_refresh: Instant,
     /// Checks of the buckets since this node became a server, while it is young.
     checks: u8,
-    /// When a key of each bucket was last looked up, up to the nearest bucket of the table.
+    /// When a key of each bucket was last looked up, up to the closest bucket of the table.
     looked_up: Vec<Instant>,
     /// Buckets that wait for a refresh.
     pub(crate) stale_buckets: BTreeSet<u32>,
@@ -117,7 +117,7 @@ impl Maintenance {
         due.iter().map(|entry| entry.contact.clone()).collect()
     }
 
-    /// A key of this bucket is being looked up. From the bucket `sparse` on, a lookup refreshes all nearer buckets.
+    /// A key of this bucket is being looked up. From the bucket `sparse` on, a lookup refreshes all closer buckets.
     pub(crate) fn on_lookup(&mut self, bucket: u32, now: Instant, sparse: u32, closest_bucket: u32) {
         let buckets = match bucket >= sparse {
             true => [sparse, closest_bucket],
@@ -132,8 +132,8 @@ impl Maintenance {
     }
 }
 
-/// The first bucket that has, with all nearer ones, fewer than k contacts, so that one lookup of this node's id finds
-/// the nodes of all of them. If there are more nodes, it finds k, and a nearer bucket becomes the first. `None` for an
+/// The first bucket that has, with all closer ones, fewer than k contacts, so that one lookup of this node's id finds
+/// the nodes of all of them. If there are more nodes, it finds k, and a closer bucket becomes the first. `None` for an
 /// empty table.
 pub(crate) fn first_sparse_bucket<A: Address>(table: &RoutingTable<A>, k: usize) -> Option<u32> {
     let closest_bucket = table.closest_bucket()?;

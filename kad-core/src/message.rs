@@ -27,7 +27,7 @@ pub const MAX_OFFER_HOLDERS: usize = 4;
 pub enum Request {
     /// Checks that the peer is alive (Kademlia paper, section 2.3).
     Ping,
-    /// Asks for the nearest known contacts to a key.
+    /// Asks for the closest known contacts to a key.
     FindNode {
         /// The key.
         target: Key,
@@ -35,7 +35,7 @@ pub enum Request {
         /// has it.
         peer_record: bool,
     },
-    /// Asks for records under a key, or else for nearer contacts.
+    /// Asks for records under a key, or else for closer contacts.
     FindValue(FindValue),
     /// Stores records. The response has one verdict for each, in order.
     Store {
@@ -139,7 +139,7 @@ pub enum Response<A> {
         /// The observed address of the requester.
         observed: A,
     },
-    /// To FIND_NODE: the nearest known contacts to the target, 1.25 k and at most [`MAX_CLOSER`], sorted by round-trip
+    /// To FIND_NODE: the closest known contacts to the target, 1.25 k and at most [`MAX_CLOSER`], sorted by round-trip
     /// time.
     Nodes {
         /// The contacts.
@@ -147,20 +147,20 @@ pub enum Response<A> {
         /// The requested peer record, if the responder has it, of at most [`MAX_PEER_RECORD_BYTES`].
         peer_record: Option<Record>,
     },
-    /// To FIND_VALUE: records and nearer contacts.
+    /// To FIND_VALUE: records and closer contacts.
     Values {
         /// At most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`]; one at most, except for providers.
         found: Vec<Found>,
         /// The provider after which the next page starts; `None` if this is the last one.
         next: Option<NodeId>,
-        /// Contacts nearer to the key. May be empty if there are records.
+        /// Contacts closer to the key. May be empty if there are records.
         closer: Vec<Contact<A>>,
     },
     /// To STORE and OFFER.
     Stored {
         /// One for each entry, in order.
         verdicts: Vec<Verdict>,
-        /// The contacts nearest to the key of the first entry.
+        /// The contacts closest to the key of the first entry.
         closer: Vec<Contact<A>>,
     },
     /// To COMPARE.

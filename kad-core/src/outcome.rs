@@ -25,14 +25,14 @@ impl<T> Finished<T> {
     }
 }
 
-/// The nearest nodes that answered, nearest first.
+/// The closest nodes that answered, closest first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Closest<A>(pub Vec<Contact<A>>);
 
 /// What is known about the addresses of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Located<A> {
-    /// The nearest nodes that answered, nearest first. The node itself comes first if it is in server mode.
+    /// The closest nodes that answered, closest first. The node itself comes first if it is in server mode.
     pub closest: Vec<Contact<A>>,
     /// The newest version of its peer record that this node and those asked have. It may be a deletion.
     pub peer_record: Option<Record>,
@@ -52,7 +52,7 @@ pub struct Found<A> {
 pub struct Stored<A> {
     /// The nodes that acknowledged the record.
     pub holders: Vec<Contact<A>>,
-    /// Whether this node is one of the nearest, and stores a replica itself.
+    /// Whether this node is one of the closest, and stores a replica itself.
     pub local: bool,
     /// The verdict of this node's store on the pinned copy; `None` if there is none, or the store has not answered yet.
     pub pinned: Option<Verdict>,
@@ -106,7 +106,7 @@ pub struct HandedOff {
 pub struct Placement<A> {
     /// The verdicts.
     pub stored: Stored<A>,
-    /// Whether the record was not sent, and needs a [`Command::Store`](crate::Command::Store) of its own: its nearest
+    /// Whether the record was not sent, and needs a [`Command::Store`](crate::Command::Store) of its own: its closest
     /// nodes look like a Sybil cluster, or the query ran out of time.
     pub needs_lookup: bool,
 }
@@ -162,10 +162,10 @@ pub struct QueryStats {
     pub failures: u32,
     /// From the start to the end of the query.
     pub elapsed: Duration,
-    /// From the start of the query to the response of the nearest node. The lookup continues after that, until it knows
-    /// that no node is nearer. Zero without a response or a lookup.
-    pub nearest_after: Duration,
-    /// Hops to the nearest node that answered, or to the holder that ended a read: 1 for a contact of this node's
+    /// From the start of the query to the response of the closest node. The lookup continues after that, until it knows
+    /// that no node is closer. Zero without a response or a lookup.
+    pub closest_after: Duration,
+    /// Hops to the closest node that answered, or to the holder that ended a read: 1 for a contact of this node's
     /// table, 0 without a response.
     pub hops: u8,
     /// Whether it ended early, after [`QUERY_TIMEOUT`](crate::QUERY_TIMEOUT).

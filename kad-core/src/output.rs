@@ -151,7 +151,7 @@ pub enum Event<A> {
     Contacts(Finished<outcome::Contacts<A>>),
     /// A [`Command::HandOff`](crate::Command::HandOff) has ended.
     HandedOff(Finished<outcome::HandedOff>),
-    /// The nearest nodes have answered, so the node can find others and be found. Its far buckets may still be filling.
+    /// The closest nodes have answered, so the node can find others and be found. Its far buckets may still be filling.
     Joined {
         /// Contacts in the table.
         contacts: usize,

@@ -151,8 +151,8 @@ impl<A: Address> Query<A> {
             self.transfer_times
                 .add(request.created, now.since(request.created));
         }
-        if self.nearest_result() == Some(request.contact.id) {
-            self.stats.nearest_after = now.since(self.started);
+        if self.closest_result() == Some(request.contact.id) {
+            self.stats.closest_after = now.since(self.started);
         }
     }
 
@@ -238,11 +238,11 @@ impl<A: Address> Query<A> {
         self.task.as_dyn().is_mostly_answered() && self.lookup.as_ref().is_none_or(Lookup::is_mostly_answered)
     }
 
-    fn nearest_result(&self) -> Option<NodeId> {
+    fn closest_result(&self) -> Option<NodeId> {
         Some(self.lookup.as_ref()?.results().next()?.id)
     }
 
-    /// Hops to the latest holder that a read has found, or to the nearest peer that answered.
+    /// Hops to the latest holder that a read has found, or to the closest peer that answered.
     fn hops(&self) -> Option<u8> {
         let holder = match &self.task {
             Task::FindValue(task) => task.last_holder(),
@@ -250,7 +250,7 @@ impl<A: Address> Query<A> {
         };
         self.lookup
             .as_ref()?
-            .depth(holder.or_else(|| self.nearest_result())?)
+            .depth(holder.or_else(|| self.closest_result())?)
     }
 
     /// The event for the application, with the result so far. `contacts` is the size of the routing table.

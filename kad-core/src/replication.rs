@@ -1,4 +1,4 @@
-//! Replication: keeps each record at the k nodes nearest to its key until it expires.
+//! Replication: keeps each record at the k nodes closest to its key until it expires.
 //!
 //! | mechanism | when | files |
 //! |---|---|---|

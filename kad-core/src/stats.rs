@@ -33,7 +33,7 @@ pub struct Stats {
     pub hedges: u64,
     /// Contacts from peers that were not asked because of dial limits.
     pub dials_limited: u64,
-    /// Writes and reads that asked more than the k nearest nodes, as these looked like a Sybil cluster.
+    /// Writes and reads that asked more than the k closest nodes, as these looked like a Sybil cluster.
     pub sybil_defences: u64,
     /// Requests of peers.
     pub requests_received: u64,
@@ -57,7 +57,7 @@ pub struct Stats {
     pub proximity_swaps: u64,
     /// Of these, contacts that were replaced to fill a gap in their bucket.
     pub gap_swaps: u64,
-    /// Own records that were republished one by one, as their nearest nodes looked like a Sybil cluster.
+    /// Own records that were republished one by one, as their closest nodes looked like a Sybil cluster.
     pub replications: u64,
     /// Regions of the key space in which own records were republished.
     pub regions_republished: u64,

@@ -6,7 +6,7 @@
 //!
 //! A contact enters only after it has answered this node ([`RoutingTable::on_response`]). A full bucket keeps its live
 //! contacts, because nodes with a long uptime tend to stay online (paper, figure 1), and because an attacker could
-//! otherwise replace them. There are three exceptions: the contacts nearest to this node's id always enter
+//! otherwise replace them. There are three exceptions: the contacts closest to this node's id always enter
 //! (`table/neighbourhood.rs`), and a share of a far bucket is open to contacts from a part of the key space that the
 //! bucket lacks (`table/gap_filling.rs`) and to faster ones (`table/proximity.rs`).
 
@@ -64,7 +64,7 @@ pub enum InsertResult<A> {
 /// Why a contact replaced another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ReplaceReason {
-    /// It is one of the contacts nearest to this node's id.
+    /// It is one of the contacts closest to this node's id.
     Closer,
     /// It answers clearly faster.
     Faster,
@@ -157,7 +157,7 @@ impl<A: Address> RoutingTable<A> {
         self.bucket_len(bucket) < self.bucket_capacity() && !self.live.is_full()
     }
 
-    /// The index of the nearest bucket that has a contact.
+    /// The index of the closest bucket that has a contact.
     #[must_use]
     pub fn closest_bucket(&self) -> Option<u32> {
         self.live.closest_bucket()
@@ -265,7 +265,7 @@ impl<A: Address> RoutingTable<A> {
     }
 
     /// Removes a contact at once: it has left or is in client mode. A replacement that has answered since
-    /// `min_last_seen` enters instead: the nearest if it is a neighbour now, else the latest seen. Older ones have to
+    /// `min_last_seen` enters instead: the closest if it is a neighbour now, else the latest seen. Older ones have to
     /// answer first: see [`next_replacement`](Self::next_replacement).
     pub fn remove(&mut self, min_last_seen: Instant, id: NodeId) -> RemoveResult<A> {
         let Some(index) = self.index(id) else {
@@ -303,8 +303,8 @@ impl<A: Address> RoutingTable<A> {
             };
             cache.iter().filter(may_enter)
         };
-        let nearest = eligible().min_by_key(|entry| self.distance(entry.contact.id));
-        nearest
+        let closest = eligible().min_by_key(|entry| self.distance(entry.contact.id));
+        closest
             .filter(|entry| self.is_neighbour(index, entry.contact.id))
             .or_else(|| eligible().next_back().filter(|_| self.has_capacity(index)))
     }

@@ -83,7 +83,7 @@ pub(crate) enum QueryAction<A> {
 }
 
 impl<A: Address> QueryAction<A> {
-    /// Asks a peer for the contacts nearest to the target of a lookup.
+    /// Asks a peer for the contacts closest to the target of a lookup.
     pub(crate) fn find_node(contact: Contact<A>, lookup: &Lookup<A>) -> Self {
         let (target, peer_record) = (lookup.target(), false);
         Self::Ask(contact, Request::FindNode { target, peer_record })

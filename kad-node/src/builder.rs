@@ -336,7 +336,7 @@ impl Builder {
     }
 
     /// Starts a node with the QUIC transport, and returns while it joins the network. Queries wait for the first
-    /// contact, and [`Node::joined`] until the nearest nodes know this one.
+    /// contact, and [`Node::joined`] until the closest nodes know this one.
     ///
     /// # Errors
     /// [`SpawnError`]; no file was overwritten.

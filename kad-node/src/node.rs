@@ -289,7 +289,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             .map_err(NodeError::Peer)
     }
 
-    /// The k nodes nearest to `target`, nearest first, without this one.
+    /// The k nodes closest to `target`, closest first, without this one.
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
@@ -306,7 +306,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(self.inner.engine.ask(Command::Ping { contact }).await?.0)
     }
 
-    /// Asks one node for the contacts that it knows nearest to `target`. The answer is not verified and may name dead
+    /// Asks one node for the contacts that it knows closest to `target`. The answer is not verified and may name dead
     /// nodes.
     ///
     /// # Errors

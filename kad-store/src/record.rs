@@ -9,7 +9,7 @@ pub struct Put<'a> {
     pub record: &'a Record,
     /// Store the record only if the store has no later version than this; 0 stands for none.
     pub expected: Option<u64>,
-    /// When an own record has to be republished, or another one compared with the copies of its nearest nodes.
+    /// When an own record has to be republished, or another one compared with the copies of its closest nodes.
     pub due: UnixTime,
     /// The lifetime of a record that this node publishes; an immutable value is renewed with it. `None` for records of
     /// other nodes. A slot stays own, with the longest lifetime it was given, until the record is removed.

@@ -92,7 +92,7 @@ rules! {
         totals_are_the_same_after_reopening: after_reopening,
     }
     eviction {
-        a_full_store_evicts_the_farthest_record_for_a_nearer_one: farthest,
+        a_full_store_evicts_the_farthest_record_for_a_closer_one: farthest,
         of_one_key_the_record_that_expires_first_is_evicted: expires_first,
         a_full_store_evicts_enough_bytes_or_nothing: bytes,
         own_records_are_never_evicted: own_never_evicted,

@@ -1,6 +1,6 @@
 //! Estimates the size of the network.
 //!
-//! Ids are hashes, so nodes are evenly distributed: the distance of the n nearest nodes to a random key shows how dense
+//! Ids are hashes, so nodes are evenly distributed: the distance of the n closest nodes to a random key shows how dense
 //! they are. Each lookup of a random key gives one sample, and the estimate is the median.
 //!
 //! # Which lookups count
@@ -12,10 +12,10 @@
 //!
 //! # One sample
 //!
-//! With M other nodes, the distance of the n-th nearest to a random key is the n-th smallest of M uniform numbers. The
+//! With M other nodes, the distance of the n-th closest to a random key is the n-th smallest of M uniform numbers. The
 //! median of the share of the key space within it is (n - 1/3) / (M + 1/3), nearly for any n and M. So the sample is M
 //! = (n - 1/3) / d - 1/3, which is too small as often as it is too large, as a median needs. The common (n - 1) / d has
-//! the right mean and suits averages. The n - 1 nearer distances add no information (the last one is a sufficient
+//! the right mean and suits averages. The n - 1 closer distances add no information (the last one is a sufficient
 //! statistic); a median over all of them has a fifth more spread. A lookup that found fewer nodes than it wanted has
 //! found all of them, and its sample is exact.
 //!
@@ -57,12 +57,12 @@ pub struct NetworkSize {
     pub low: u64,
     /// The upper end of the interval.
     pub high: u64,
-    /// The number of samples, at most 32; 0 if the estimate comes from the contacts nearest to this node.
+    /// The number of samples, at most 32; 0 if the estimate comes from the contacts closest to this node.
     pub samples: u32,
 }
 
 impl NetworkSize {
-    /// An estimate from the distance of the n-th nearest contact. It is one sample at a key that attackers can choose,
+    /// An estimate from the distance of the n-th closest contact. It is one sample at a key that attackers can choose,
     /// and contacts may be missing: so the interval is from half to twice.
     pub(crate) fn from_neighbours(nth: usize, distance: Distance) -> Self {
         let nodes = from_density(nth, distance);
@@ -179,7 +179,7 @@ impl Samples {
     }
 }
 
-/// The number of nodes, including this one, if the n-th nearest to a random key has this distance.
+/// The number of nodes, including this one, if the n-th closest to a random key has this distance.
 fn from_density(nth: usize, distance: Distance) -> u64 {
     // The upper 64 bits are exact enough for any network on earth.
     let share = u128::from(distance.to_limbs()[0].max(1));

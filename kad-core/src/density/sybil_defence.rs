@@ -1,12 +1,12 @@
 //! Defence of a key against Sybil nodes.
 //!
-//! Ids nearer to a key than every honest node cost an attacker almost nothing, and k of them are all that a lookup of
+//! Ids closer to a key than every honest node cost an attacker almost nothing, and k of them are all that a lookup of
 //! the key finds: they accept the record and drop it (Sridhar et al. 2024 hid 99 % of keys in IPFS with 45 nodes each).
 //! But honest ids are evenly distributed, and the estimated size of the network says how dense. Nodes that lie much
-//! closer together than chance explains are a *Sybil cluster*, and the k nearest cannot be relied on.
+//! closer together than chance explains are a *Sybil cluster*, and the k closest cannot be relied on.
 //!
 //! The query then covers the whole *result radius*: the distance from the key within which k nodes are expected. A
-//! lookup of the key cannot find these nodes, because honest peers name the nearest nodes, which are the cluster. So the
+//! lookup of the key cannot find these nodes, because honest peers name the closest nodes, which are the cluster. So the
 //! query looks up random points within the radius, which the attacker cannot predict: one in the far half, one in the
 //! far half of the rest, and so on. The record is stored at the nodes found there, or read from them, as well.
 //!
@@ -14,7 +14,7 @@
 //!   distance from the key   0 ▏cluster▏ 4th ▏ 3rd part  ▏      2nd part      ▏          1st part          ▏ radius
 //! ```
 //!
-//! A cluster that is wide enough to look like chance leaves honest nodes among the k nearest. One that fills the whole
+//! A cluster that is wide enough to look like chance leaves honest nodes among the k closest. One that fills the whole
 //! radius takes several times the nodes that the network has there.
 
 use crate::lookup::Lookup;
@@ -25,7 +25,7 @@ use crate::{Address, Distance, Key, NetworkSize, NodeId};
 /// nevertheless.
 const MAX_PARTS: u32 = 4;
 
-/// A record with an attacked key is stored on at most 5 k / 2 nodes: the k nearest, k within the radius, and k / 2 in
+/// A record with an attacked key is stored on at most 5 k / 2 nodes: the k closest, k within the radius, and k / 2 in
 /// case nodes of the Sybil cluster are found there.
 const MAX_HOLDERS_PER_TWO_RESULTS: usize = 5;
 
@@ -57,7 +57,7 @@ impl SybilDefence {
         }
     }
 
-    /// Whether the query goes beyond the k nearest.
+    /// Whether the query goes beyond the k closest.
     pub(crate) const fn is_probing(&self) -> bool {
         self.parts > 0
     }
@@ -72,16 +72,16 @@ impl SybilDefence {
         farthest.is_some_and(|(before, last)| self.is_cluster(before as u64 + 1, last.id.distance(self.key)))
     }
 
-    /// Whether the candidates of a lookup of the key, asked or not, look like a cluster: the nearest n of them, for any
+    /// Whether the candidates of a lookup of the key, asked or not, look like a cluster: the closest n of them, for any
     /// n up to 2 k. Some of them may be made up.
     pub(crate) fn has_clustered_candidates<A: Address>(&self, lookup: &Lookup<A>) -> bool {
-        self.is_clustered(lookup.nearest().take(self.k.saturating_mul(2)))
+        self.is_clustered(lookup.closest().take(self.k.saturating_mul(2)))
     }
 
-    /// Whether nodes at these distances, nearest first, look like a cluster.
-    pub(crate) fn is_clustered(&self, mut nearest_first: impl Iterator<Item = Distance>) -> bool {
+    /// Whether nodes at these distances, closest first, look like a cluster.
+    pub(crate) fn is_clustered(&self, mut closest_first: impl Iterator<Item = Distance>) -> bool {
         let mut nodes = 0;
-        nearest_first.any(|distance| {
+        closest_first.any(|distance| {
             nodes += 1;
             self.is_cluster(nodes, distance)
         })
@@ -89,7 +89,7 @@ impl SybilDefence {
 
     /// Whether this number of nodes within a distance is more than chance explains.
     ///
-    /// The distance of the n-th nearest node, as the number of nodes expected within it, has mean n and a standard
+    /// The distance of the n-th closest node, as the number of nodes expected within it, has mean n and a standard
     /// deviation of the square root of n. It is implausible if it is 2.25 deviations less even in the largest network
     /// that is likely. That happens in one of a thousand lookups of twenty honest nodes, and never for up to six nodes.
     fn is_cluster(&self, nodes: u64, distance: Distance) -> bool {
@@ -129,7 +129,7 @@ impl SybilDefence {
         self.key.at(distance)
     }
 
-    /// Whether a node holds the record besides the k nearest: it is within the radius and not in the cluster.
+    /// Whether a node holds the record besides the k closest: it is within the radius and not in the cluster.
     pub(crate) fn is_extra_holder(&self, id: NodeId) -> bool {
         let distance = id.distance(self.key);
         let expected = self

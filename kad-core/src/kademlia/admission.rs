@@ -33,7 +33,7 @@ use crate::{
     is_within_share,
 };
 
-/// A node is not near a key if 8 times k nodes are expected to be nearer.
+/// A node is not near a key if 8 times k nodes are expected to be closer.
 const NOT_NEAR_FACTOR: u64 = 8;
 
 /// And at least 64, because with a small k chance alone explains holders that far away.
@@ -143,18 +143,18 @@ impl<A: Address> Kademlia<A> {
     ///
     /// Lookups of writers differ a little, and a record may be for a node that replaces a holder. So both must hold:
     ///
-    /// - In the smallest likely network (`size`), 8 k nodes are expected to be nearer. So a network of fewer nodes
+    /// - In the smallest likely network (`size`), 8 k nodes are expected to be closer. So a network of fewer nodes
     ///   refuses nothing, and neither does a node without samples of the size. A writer that defends a key against
     ///   Sybil nodes (`density/sybil_defence.rs`) is refused only if its own estimate is an eighth of `size`.
-    /// - This node knows k live contacts that are nearer. So a network that has shrunk keeps its holders.
+    /// - This node knows k live contacts that are closer. So a network that has shrunk keeps its holders.
     fn is_far_from(&mut self, key: Key, size: NetworkSize) -> bool {
         let (own, k) = (self.local_id().distance(key), self.config.k);
         if size.rank(own) <= NOT_NEAR_FACTOR.saturating_mul(k as u64).max(NOT_NEAR_MIN_RANK) {
             return false;
         }
-        let nearest = self.table.closest(key, k.saturating_mul(2), &mut self.scratch);
-        let nearer = nearest.take_while(|entry| entry.contact.id.distance(key) < own);
-        nearer.filter(|entry| entry.failures == 0).take(k).count() == k
+        let closest = self.table.closest(key, k.saturating_mul(2), &mut self.scratch);
+        let closer = closest.take_while(|entry| entry.contact.id.distance(key) < own);
+        closer.filter(|entry| entry.failures == 0).take(k).count() == k
     }
 
     /// The store has decided about the admitted entries of a STORE.
@@ -177,7 +177,7 @@ impl<A: Address> Kademlia<A> {
     /// Starts the query that stores the offered values (`replication/offer.rs`).
     pub(super) fn on_offer(&mut self, from: Contact<A>, reply_to: ReplyId, entries: Vec<Offered>) {
         if !self.may_start_offer(&from) {
-            // After a rejection, the publisher would choose a node that is not one of the nearest.
+            // After a rejection, the publisher would choose a node that is not one of the closest.
             let target = entries.first().map(|offered| offered.key);
             let response = self.store_response(&from, vec![Verdict::Wanted; entries.len()], target);
             return self.respond(reply_to, response);
@@ -217,7 +217,7 @@ impl<A: Address> Kademlia<A> {
         self.respond(task.reply_to, response);
     }
 
-    /// Counts the verdicts on a STORE or OFFER, and returns its response with the contacts nearest to `target`.
+    /// Counts the verdicts on a STORE or OFFER, and returns its response with the contacts closest to `target`.
     pub(super) fn store_response(
         &mut self,
         from: &Contact<A>,

@@ -66,7 +66,7 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A lookup that starts from `seeds` and then from the nearest contacts of the table. It counts as a refresh of the
+    /// A lookup that starts from `seeds` and then from the closest contacts of the table. It counts as a refresh of the
     /// target's bucket.
     pub(super) fn lookup_with(
         &mut self,

@@ -220,7 +220,7 @@ impl<A: Address> Kademlia<A> {
         self.advance(handle);
     }
 
-    /// Abandons the requests of a bulk transfer to peers that are much slower than the others. The next nearest peers
+    /// Abandons the requests of a bulk transfer to peers that are much slower than the others. The next closest peers
     /// replace them.
     fn abandon_stragglers(&mut self, handle: Handle) {
         let now = self.now.monotonic;

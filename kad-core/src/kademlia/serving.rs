@@ -87,7 +87,7 @@ impl<A: Address> Kademlia<A> {
                 found.truncate(MAX_RECORDS);
                 let is_record = |found: &&Found| matches!(found, Found::Record(_));
                 self.stats.records_sent += found.iter().filter(is_record).count() as u64;
-                // An immutable value is verified by its key, so the peer needs no nearer nodes. Other records are read
+                // An immutable value is verified by its key, so the peer needs no closer nodes. Other records are read
                 // from several holders.
                 let closer = match (query.kind, found.first()) {
                     (Kind::Immutable, Some(Found::Record(_))) => Vec::new(),
@@ -105,7 +105,7 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The nearest contacts for a response, without the requester: k and a quarter more, because after many failures
+    /// The closest contacts for a response, without the requester: k and a quarter more, because after many failures
     /// all peers name the same dead contacts. The fastest from here come first, which is a hint for requesters nearby.
     ///
     /// A node that looks up its own id learns of another node with its key: the contact with this id at another
@@ -117,17 +117,17 @@ impl<A: Address> Kademlia<A> {
                 || target == requester.id.to_key() && contact.address != requester.address
         };
         let is_useful = |entry: &Entry<'_, A>| is_new(entry.contact) && entry.failures == 0;
-        let nearest = self
+        let closest = self
             .table
             .closest(target, count + SPARE_CONTACTS, &mut self.scratch);
-        let mut nearest = nearest.filter(is_useful).take(count);
+        let mut closest = closest.filter(is_useful).take(count);
         // Sorted on the stack, so that a response takes one allocation. The sort is stable: contacts without a
         // round-trip time stay in the order of distance.
-        let mut nearest: [Option<Entry<'_, A>>; MAX_CLOSER] = core::array::from_fn(|_| nearest.next());
+        let mut closest: [Option<Entry<'_, A>>; MAX_CLOSER] = core::array::from_fn(|_| closest.next());
         let rtt = |entry: &Option<Entry<'_, A>>| entry.as_ref()?.rtt;
-        nearest.sort_by_key(|entry| rtt(entry).unwrap_or(Duration::MAX));
+        closest.sort_by_key(|entry| rtt(entry).unwrap_or(Duration::MAX));
         let mut closer = Vec::with_capacity(count);
-        closer.extend(nearest.iter().flatten().map(|entry| entry.contact.clone()));
+        closer.extend(closest.iter().flatten().map(|entry| entry.contact.clone()));
         closer
     }
 

@@ -192,7 +192,7 @@ impl<A: Address> Kademlia<A> {
         }
         self.requests[handle].state = RequestState::Abandoned;
         self.set_request_timer(handle);
-        // A lookup of the k nearest waits for this peer until it counts as down: a PING decides that in half a second
+        // A lookup of the k closest waits for this peer until it counts as down: a PING decides that in half a second
         // instead of two.
         let contact = self.requests[handle].contact.clone();
         let id = contact.id;

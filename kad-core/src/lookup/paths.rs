@@ -1,10 +1,10 @@
 //! Further disjoint paths for a lookup whose result is implausible (S/Kademlia, section 4.2).
 //!
 //! Malicious nodes that return only each other lead a lookup into a network of their own, which is sparser than the
-//! real one: if one node in five is malicious, their k nearest nodes reach five times as far. So if the results of a
+//! real one: if one node in five is malicious, their k closest nodes reach five times as far. So if the results of a
 //! lookup are too sparse, it starts another path, from contacts of the table that were not asked yet, which uses only
 //! what the peers on that path return. A result that is n times too sparse is accepted once n consecutive paths have
-//! found no nearer node: then many nodes are dead, or the network has shrunk.
+//! found no closer node: then many nodes are dead, or the network has shrunk.
 //!
 //! A lookup with a plausible result costs nothing more. This does not detect malicious nodes that are as dense near the
 //! target as the honest ones: `density/sybil_defence.rs` does.
@@ -18,7 +18,7 @@ use crate::{Address, Distance};
 /// What a lookup needs to check its result with further paths.
 #[derive(Debug, Clone)]
 pub(super) struct PathCheck<A> {
-    /// Contacts of the table, nearest first, at most twice the number of results.
+    /// Contacts of the table, closest first, at most twice the number of results.
     pub(super) seeds: Vec<Seed<A>>,
     /// The distance of the last result when all paths had ended.
     end: Option<Distance>,

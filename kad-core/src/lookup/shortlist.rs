@@ -1,4 +1,4 @@
-//! The candidates of a lookup, nearest first.
+//! The candidates of a lookup, closest first.
 
 use alloc::vec::Vec;
 
@@ -173,12 +173,12 @@ impl<A: Address> Shortlist<A> {
         }
     }
 
-    /// The distance of the nearest candidate of a path that has not failed.
-    pub(super) fn nearest_on(&self, path: u8) -> Option<Distance> {
+    /// The distance of the closest candidate of a path that has not failed.
+    pub(super) fn closest_on(&self, path: u8) -> Option<Distance> {
         Some(self.live().find(|candidate| candidate.path == path)?.distance)
     }
 
-    /// Drops the untried candidates, except among the nearest `keep`.
+    /// Drops the untried candidates, except among the closest `keep`.
     pub(super) fn trim(&mut self, keep: usize) {
         let mut rank = 0;
         self.candidates.retain(|candidate| {

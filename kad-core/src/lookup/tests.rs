@@ -116,7 +116,7 @@ fn with_a_small_k_the_last_living_seed_is_found() {
 }
 
 #[test]
-fn alpha_are_asked_at_once_nearest_first() {
+fn alpha_are_asked_at_once_closest_first() {
     let mut lookup = lookup(20, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     assert_eq!(lookup.next(), Step::Wait);
@@ -165,32 +165,32 @@ fn a_slow_request_is_hedged_and_its_response_still_counts() {
 }
 
 #[test]
-fn a_slow_peer_counts_among_the_nearest_but_not_among_those_in_time() {
+fn a_slow_peer_counts_among_the_closest_but_not_among_those_in_time() {
     let mut lookup = lookup(3, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     lookup.on_late(node(2).id);
-    let nearest = |lookup: &Lookup<u32>, n| {
+    let closest = |lookup: &Lookup<u32>, n| {
         let id = node(n).id;
-        (lookup.is_among_nearest(id), lookup.is_among_nearest_in_time(id))
+        (lookup.is_among_closest(id), lookup.is_among_closest_in_time(id))
     };
-    assert_eq!(nearest(&lookup, 3), (true, true));
-    assert_eq!(nearest(&lookup, 4), (false, true));
-    assert_eq!(nearest(&lookup, 5), (false, false));
+    assert_eq!(closest(&lookup, 3), (true, true));
+    assert_eq!(closest(&lookup, 4), (false, true));
+    assert_eq!(closest(&lookup, 5), (false, false));
     lookup.on_abandoned(node(2).id);
-    assert_eq!(nearest(&lookup, 4), (true, true));
+    assert_eq!(closest(&lookup, 4), (true, true));
     answer(&mut lookup, 2, 0..0);
-    assert_eq!(nearest(&lookup, 4), (false, false));
+    assert_eq!(closest(&lookup, 4), (false, false));
 }
 
 #[test]
-fn among_the_nearest_the_fastest_are_asked_first() {
+fn among_the_closest_the_fastest_are_asked_first() {
     let rtt = |n: u64| Some(Duration::from_millis(if n < 6 { 10 * (10 - n) } else { 1 }));
     let seeds = nodes(1..9).map(|contact| Seed {
         rtt: rtt(contact.id.to_limbs()[3]),
         contact,
     });
     let mut lookup = Lookup::new(LOCAL, TARGET, LookupConfig::new(5, 3), seeds);
-    // Of the five nearest; 6 to 8 are faster still, but not among the nearest.
+    // Of the five closest; 6 to 8 are faster still, but not among the closest.
     assert_eq!(asked(&mut lookup), [5, 4, 3]);
 }
 
@@ -293,7 +293,7 @@ fn run_among_liars(lookup: &mut Lookup<u32>, honest: impl Fn(u64) -> bool) -> Ve
 }
 
 #[test]
-fn a_lookup_with_sparse_results_opens_paths_until_one_finds_nearer_nodes() {
+fn a_lookup_with_sparse_results_opens_paths_until_one_finds_closer_nodes() {
     // All are malicious, except one that only the third of the further paths asks.
     let honest = |id: u64| id == 1005 || id < 100;
     let mut captured = with_path_check(1);
@@ -315,12 +315,12 @@ fn a_lookup_with_plausible_results_opens_no_further_path() {
     let mut lookup = with_path_check(MAX_PATHS);
     let all = run_among_liars(&mut lookup, |_| true);
     assert_eq!(lookup.paths.len(), 1);
-    assert_eq!(all.len(), 7, "three seeds and the four nearest: {all:?}");
+    assert_eq!(all.len(), 7, "three seeds and the four closest: {all:?}");
 }
 
 #[test]
 fn a_result_that_is_n_times_too_sparse_needs_n_agreeing_paths() {
-    // The four nearest reach to 206 where 64 were expected: 3.2 times as far.
+    // The four closest reach to 206 where 64 were expected: 3.2 times as far.
     let mut lookup = with_path_check(MAX_PATHS);
     run_among_liars(&mut lookup, |_| false);
     assert_eq!(lookup.paths.len(), 1 + 4);
@@ -506,19 +506,19 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(10_000))]
 
     #[test]
-    fn honest_networks_give_the_k_nearest(world in worlds(0..1)) {
-        let mut nearest = world.alive();
-        nearest.truncate(world.k);
-        prop_assert_eq!(world.run()?, nearest);
+    fn honest_networks_give_the_k_closest(world in worlds(0..1)) {
+        let mut closest = world.alive();
+        closest.truncate(world.k);
+        prop_assert_eq!(world.run()?, closest);
     }
 
     #[test]
     fn the_dead_among_the_seeds_change_nothing_while_one_lives(world in worlds(0..2)) {
         let found = world.run()?;
-        let mut nearest = world.alive();
-        let one_lives = world.ids.iter().rev().take(world.seeds).any(|seed| nearest.contains(seed));
-        nearest.truncate(world.k);
-        let expected = if one_lives { nearest } else { Vec::new() };
+        let mut closest = world.alive();
+        let one_lives = world.ids.iter().rev().take(world.seeds).any(|seed| closest.contains(seed));
+        closest.truncate(world.k);
+        let expected = if one_lives { closest } else { Vec::new() };
         prop_assert_eq!(found, expected);
     }
 

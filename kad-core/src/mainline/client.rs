@@ -17,7 +17,7 @@ use crate::{
 /// Nodes that store an announcement or an item (K of BEP 5).
 const REPLICAS: usize = 8;
 
-/// Results of a lookup: twice the replicas, so that there are nodes to write to if the nearest are full or lie.
+/// Results of a lookup: twice the replicas, so that there are nodes to write to if the closest are full or lie.
 const LOOKUP_RESULTS: u16 = 16;
 
 /// Operations at once. Further ones finish without answers.
@@ -26,7 +26,7 @@ const MAX_OPERATIONS: usize = 32;
 /// Answers of one operation, and addresses that it asks directly. The farthest answer is dropped.
 const MAX_ANSWERS: usize = 32;
 
-/// Queries of one lookup, which needs 20 to 60 unless nodes keep returning nearer ones.
+/// Queries of one lookup, which needs 20 to 60 unless nodes keep returning closer ones.
 const MAX_LOOKUP_QUERIES: usize = 200;
 
 /// Datagrams that may be sent at once. After that, one may be sent each [`SEND_INTERVAL`].
@@ -63,7 +63,7 @@ pub enum Output {
     Finished {
         /// The operation.
         id: OperationId,
-        /// The answers, nearest to the target first; empty if no node answered or all refused.
+        /// The answers, closest to the target first; empty if no node answered or all refused.
         answers: Vec<Answer>,
     },
 }
@@ -189,7 +189,7 @@ impl Client {
         self.start(now, Operation::default(), [(node, query)])
     }
 
-    /// Announces this host as a peer, to the nearest nodes among the `answers` of [`get_peers`](Self::get_peers) in the
+    /// Announces this host as a peer, to the closest nodes among the `answers` of [`get_peers`](Self::get_peers) in the
     /// last five minutes. Without a `port`, they take the one that they see, which suits NATs. Nodes drop an
     /// announcement after about half an hour.
     pub fn announce(
@@ -214,7 +214,7 @@ impl Client {
         self.look_up(now, Query::Get { target, salt })
     }
 
-    /// Stores an item at the nearest nodes among the `answers` of [`get`](Self::get) in the last five minutes.
+    /// Stores an item at the closest nodes among the `answers` of [`get`](Self::get) in the last five minutes.
     pub fn put(&mut self, now: Now, item: &Item, answers: &[Answer]) -> OperationId {
         let queries = writes(answers, |token| Query::Put {
             item: item.clone(),
@@ -419,7 +419,7 @@ impl Client {
         response.peers.retain(is_usable);
         response.peers.sort_unstable();
         response.peers.dedup();
-        // Otherwise a host could return itself under ever nearer ids, with made-up nodes each time.
+        // Otherwise a host could return itself under ever closer ids, with made-up nodes each time.
         let operation = transaction.operation.and_then(|id| self.operations.get(&id));
         let has_answered = operation.is_some_and(|operation| operation.answer_of(from).is_some());
         let mut closer: Vec<Contact<SocketAddr>> = Vec::new();
@@ -536,8 +536,8 @@ impl Transaction {
     }
 }
 
-/// The queries that write to the nearest nodes that gave a token; a full node gives none. Ids can be chosen
-/// freely, so the nearest nodes whose ids belong to their addresses get the write too.
+/// The queries that write to the closest nodes that gave a token; a full node gives none. Ids can be chosen
+/// freely, so the closest nodes whose ids belong to their addresses get the write too.
 fn writes(answers: &[Answer], query: impl Fn(Vec<u8>) -> Query) -> Vec<(SocketAddr, Query)> {
     let (mut queries, mut valid) = (Vec::new(), 0);
     for answer in answers {

@@ -38,7 +38,7 @@ struct Dht {
     now: Now,
     nodes: BTreeMap<SocketAddr, Node>,
     lie: Lie,
-    /// A node that names itself with a nearer id in each answer, beside made-up nodes; and its answers so far.
+    /// A node that names itself with a closer id in each answer, beside made-up nodes; and its answers so far.
     sybil: Option<(SocketAddr, u8)>,
     /// All queries, with their destinations.
     sent: Vec<(SocketAddr, Fields)>,
@@ -112,8 +112,8 @@ impl Dht {
         dht
     }
 
-    /// All nodes, dead ones too, nearest first.
-    fn nearest(&self, target: &[u8]) -> Vec<SocketAddr> {
+    /// All nodes, dead ones too, closest first.
+    fn closest(&self, target: &[u8]) -> Vec<SocketAddr> {
         let distance = |id: [u8; 20]| -> Vec<u8> { id.iter().zip(target).map(|(a, b)| a ^ b).collect() };
         let mut addresses: Vec<_> = self.nodes.keys().copied().collect();
         addresses.sort_by_cached_key(|address| distance(self.nodes[address].id));
@@ -122,8 +122,8 @@ impl Dht {
 
     fn serve(&mut self, to: SocketAddr, query: &Fields) -> Option<Vec<u8>> {
         let target = query.get("target").or_else(|| query.get("info_hash"));
-        let nearest = self.nearest(target.unwrap_or_else(|| &query["id"]));
-        let named = nearest.iter().filter(|other| **other != to).take(8);
+        let closest = self.closest(target.unwrap_or_else(|| &query["id"]));
+        let named = closest.iter().filter(|other| **other != to).take(8);
         let named: Vec<_> = named
             .flat_map(|at| [self.nodes[at].id.to_vec(), compact(*at)])
             .collect();
@@ -205,8 +205,8 @@ impl Dht {
 
     /// Announces the client; returns the nodes that took it.
     fn announce(&mut self, info_hash: Id) -> Vec<SocketAddr> {
-        let nearest = self.run(|client, now| client.get_peers(now, info_hash));
-        let holders = self.run(|client, now| client.announce(now, info_hash, None, &nearest));
+        let closest = self.run(|client, now| client.get_peers(now, info_hash));
+        let holders = self.run(|client, now| client.announce(now, info_hash, None, &closest));
         holders.iter().map(|holder| holder.address).collect()
     }
 }
@@ -223,15 +223,15 @@ fn queries_are_encoded_as_in_bep_5_and_marked_as_read_only() {
 }
 
 #[test]
-fn an_announcement_goes_to_the_eight_nearest_nodes_that_live_and_have_room_in_both_families() {
+fn an_announcement_goes_to_the_eight_closest_nodes_that_live_and_have_room_in_both_families() {
     for is_v6 in [false, true] {
         let mut dht = Dht::new(200, is_v6, |_| true);
-        let nearest = dht.nearest(&HASH.0);
-        assert_eq!(dht.announce(HASH), nearest[..8]);
-        dht.nodes.get_mut(&nearest[0]).unwrap().is_dead = true;
-        dht.nodes.get_mut(&nearest[1]).unwrap().is_full = true;
+        let closest = dht.closest(&HASH.0);
+        assert_eq!(dht.announce(HASH), closest[..8]);
+        dht.nodes.get_mut(&closest[0]).unwrap().is_dead = true;
+        dht.nodes.get_mut(&closest[1]).unwrap().is_full = true;
         let holders = dht.announce(HASH);
-        assert_eq!((&holders[..7], holders.len()), (&nearest[2..9], 8));
+        assert_eq!((&holders[..7], holders.len()), (&closest[2..9], 8));
     }
 }
 
@@ -267,8 +267,8 @@ fn the_id_of_the_client_follows_its_external_address() {
 fn a_signed_item_is_read_back_and_a_forged_one_is_not() {
     let mut dht = Dht::new(50, false, |_| true);
     let item = Item::signed(&Keypair::from_secret(&[1; 32]), b"salt", 7, b"value").unwrap();
-    let nearest = dht.run(|client, now| client.get(now, item.target(), b"salt"));
-    assert_eq!(dht.run(|client, now| client.put(now, &item, &nearest)).len(), 8);
+    let closest = dht.run(|client, now| client.get(now, item.target(), b"salt"));
+    assert_eq!(dht.run(|client, now| client.put(now, &item, &closest)).len(), 8);
     let mut read = |lie| -> Vec<Item> {
         dht.lie = lie;
         let answers = dht.run(|client, now| client.get(now, item.target(), b"salt"));
@@ -343,7 +343,7 @@ fn nothing_is_sent_to_private_addresses_and_system_ports() {
     let forbidden = FORBIDDEN.map(|address| address.parse().unwrap());
     assert_eq!(dht.run(|client, now| client.bootstrap(now, &forbidden)), []);
     // Public nodes are not believed by a client that accepts private addresses either.
-    let entry = dht.nearest(&HASH.0)[0];
+    let entry = dht.closest(&HASH.0)[0];
     for scope in [Scope::Global, Scope::Any] {
         dht.client = Client::new(scope, [8; 32], dht.now);
         dht.run(|client, now| client.bootstrap(now, &[entry]));
@@ -354,13 +354,13 @@ fn nothing_is_sent_to_private_addresses_and_system_ports() {
 }
 
 #[test]
-fn a_host_that_names_itself_under_ever_nearer_ids_hides_no_node() {
+fn a_host_that_names_itself_under_ever_closer_ids_hides_no_node() {
     let mut dht = Dht::new(200, false, |_| true);
-    let nearest = dht.nearest(&HASH.0);
-    dht.sybil = Some((nearest[0], 0));
+    let closest = dht.closest(&HASH.0);
+    dht.sybil = Some((closest[0], 0));
     let answers = dht.run(|client, now| client.get_peers(now, HASH));
     let answered = |node| answers.iter().any(|answer| answer.address == node);
-    assert!(nearest[..8].iter().copied().all(answered), "{answers:?}");
+    assert!(closest[..8].iter().copied().all(answered), "{answers:?}");
     let misled = dht.sent.iter().filter(|(to, _)| !dht.nodes.contains_key(to));
     assert!((1..=2 * 15).contains(&misled.count()));
 }
@@ -387,7 +387,7 @@ fn the_rate_limit_holds_and_is_no_reason_to_drop_contacts() {
     }
     assert!(dht.client.contacts().count() >= contacts.len());
     dht.run_until(None, dht.now.monotonic + Duration::from_secs(10));
-    assert_eq!(dht.announce(HASH), dht.nearest(&HASH.0)[..8]);
+    assert_eq!(dht.announce(HASH), dht.closest(&HASH.0)[..8]);
 }
 
 #[test]

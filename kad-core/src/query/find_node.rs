@@ -1,4 +1,4 @@
-//! Looking up the contacts nearest to a key, and the peer record that they store for a node.
+//! Looking up the contacts closest to a key, and the peer record that they store for a node.
 
 use alloc::vec::Vec;
 
@@ -11,7 +11,7 @@ use crate::{Address, Contact, Event, Key, Kind, Request, Response, StoreOp, Stor
 #[derive(Debug, Default)]
 pub(crate) struct FindNode {
     search: Option<PeerRecordSearch>,
-    /// Whether to wait for overdue responses of the nearest peers until they count as down.
+    /// Whether to wait for overdue responses of the closest peers until they count as down.
     is_exact: bool,
 }
 
@@ -24,7 +24,7 @@ struct PeerRecordSearch {
 }
 
 impl FindNode {
-    /// Finds the k nearest contacts, even if one of them is busy.
+    /// Finds the k closest contacts, even if one of them is busy.
     pub(crate) const fn exact() -> Self {
         Self {
             search: None,

@@ -12,7 +12,7 @@ use crate::{
     Source, StoreOp, StoreReply, Want, outcome,
 };
 
-/// The most holders that a read reports; enough for the k nearest and those that were asked on the way.
+/// The most holders that a read reports; enough for the k closest and those that were asked on the way.
 const MAX_HOLDERS: usize = 128;
 
 /// The most further pages of providers that one holder is asked for.
@@ -41,7 +41,7 @@ pub(crate) struct FindValueTask<A> {
     /// Holders that were asked for a further page.
     reading: Vec<(NodeId, Page)>,
     defence: SybilDefence,
-    /// Nodes that were asked since the nearest were found to be a Sybil cluster, including the cluster: at most k for
+    /// Nodes that were asked since the closest were found to be a Sybil cluster, including the cluster: at most k for
     /// the key and for each part of the result radius.
     asked: Vec<NodeId>,
 }
@@ -114,13 +114,13 @@ impl<A: Address> FindValueTask<A> {
     fn has_enough_holders(&self, lookup: &Lookup<A>) -> bool {
         match self.read {
             Read::First => !self.records.is_empty(),
-            // Writes reach the k nearest, so only these reliably have the newest version.
+            // Writes reach the k closest, so only these reliably have the newest version.
             Read::Quorum(holders) => {
-                let nearest = self
+                let closest = self
                     .holders
                     .iter()
                     .filter_map(|holder| peer_id(holder).or(self.holder_id));
-                nearest.filter(|id| lookup.is_among_nearest(*id)).count() >= holders
+                closest.filter(|id| lookup.is_among_closest(*id)).count() >= holders
             }
             Read::Providers(_) => {
                 let source = |holder: &Holder<A>| holder.contact.as_ref().map(Source::of);

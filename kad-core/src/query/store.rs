@@ -1,10 +1,10 @@
-//! Writing one record: find the nodes nearest to its key, and store it at the k nearest.
+//! Writing one record: find the nodes closest to its key, and store it at the k closest.
 //!
 //! If these are a Sybil cluster, the other nodes within the result radius store the record as well
 //! (`density/sybil_defence.rs`).
 //!
 //! While the lookup makes progress it sends FIND_NODE. Near the key it sends STORE at once: the response to a STORE
-//! names nearer contacts too, so most holders cost one request and not two.
+//! names closer contacts too, so most holders cost one request and not two.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -31,7 +31,7 @@ pub(crate) struct StoreTask<A> {
     replicas: Replicas<A>,
     /// Nodes that get the record without a lookup.
     recipients: Vec<Contact<A>>,
-    /// Acknowledgements of the k nearest after which the application need not wait.
+    /// Acknowledgements of the k closest after which the application need not wait.
     quorum: usize,
     defence: SybilDefence,
 }
@@ -95,17 +95,17 @@ impl<A: Address> StoreTask<A> {
         self.replicas.is_stored_locally()
     }
 
-    /// Whether enough of the k nearest hold the record. If these are a Sybil cluster, the application has to wait for
+    /// Whether enough of the k closest hold the record. If these are a Sybil cluster, the application has to wait for
     /// the result radius.
     pub(super) fn has_quorum(&self, lookup: &Lookup<A>) -> bool {
         if self.replicas.len() < self.quorum || self.suspects_cluster(lookup) {
             return false;
         }
-        // A peer that is late was sent the record and is likely dead. It counts as one of the k nearest only for
+        // A peer that is late was sent the record and is likely dead. It counts as one of the k closest only for
         // mutable records, of which a reader must find the newest version.
         let holders = self.replicas.holders().filter(|holder| match self.record.kind() {
-            Kind::Mutable => lookup.is_among_nearest(holder.id),
-            _ => lookup.is_among_nearest_in_time(holder.id),
+            Kind::Mutable => lookup.is_among_closest(holder.id),
+            _ => lookup.is_among_closest_in_time(holder.id),
         });
         (!self.pins() || self.is_stored_locally()) && holders.count() >= self.quorum
     }
@@ -120,7 +120,7 @@ impl<A: Address> StoreTask<A> {
         (lookup.has_converged() || lookup.is_within_result_radius(id)) && !self.suspects_cluster(lookup)
     }
 
-    /// The k nearest are known: those that do not have the record get it, the local store included.
+    /// The k closest are known: those that do not have the record get it, the local store included.
     fn complete(&mut self, lookup: &Lookup<A>, idle: bool) -> QueryAction<A> {
         if let Some(contact) = lookup
             .results()
@@ -133,8 +133,8 @@ impl<A: Address> StoreTask<A> {
         }
         self.replicas.is_local_holder = self.holder_id.is_some_and(|holder_id| {
             let own = holder_id.distance(lookup.target());
-            let is_nearer = |contact: &Contact<A>| contact.id.distance(lookup.target()) < own;
-            lookup.results().filter(is_nearer).count() < self.wanted
+            let is_closer = |contact: &Contact<A>| contact.id.distance(lookup.target()) < own;
+            lookup.results().filter(is_closer).count() < self.wanted
         });
         if self.local == LocalOp::NotStarted {
             if self.is_own() || self.replicas.is_local_holder {
@@ -228,7 +228,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         let Some(lookup) = lookup else {
             return QueryAction::finish_if(idle);
         };
-        // The pinned copy is written at once, before an early end of the query. With `expected` the nearest nodes
+        // The pinned copy is written at once, before an early end of the query. With `expected` the closest nodes
         // decide first.
         if self.pins() && self.local == LocalOp::NotStarted && self.expected.is_none() {
             return self.put_locally();

@@ -50,14 +50,14 @@ impl World {
         let honest: Vec<_> = (1..NODES)
             .map(|_| NodeId::from_limbs([(); 4].map(|()| rng.next_u64())))
             .collect();
-        let nearest = honest
+        let closest = honest
             .iter()
             .map(|id| id.distance(key))
             .min()
             .expect("there are honest nodes");
-        // Nearer than every honest node, those that are made up nearest of all.
+        // Closer than every honest node, those that are made up closest of all.
         let mut ground = |count: usize, bits: u32| -> Vec<NodeId> {
-            let bucket = nearest.leading_zeros() + bits;
+            let bucket = closest.leading_zeros() + bits;
             (0..count)
                 .map(|_| key.at(rng.distance_in_bucket(bucket)).to_node_id())
                 .collect()
@@ -84,7 +84,7 @@ impl World {
         network_size
     }
 
-    /// The contacts that a node returns as nearest to a point.
+    /// The contacts that a node returns as closest to a point.
     fn answered_by(&self, peer: NodeId, target: Key) -> Vec<Contact<u32>> {
         let mut known = self.sybils.clone();
         known.extend(if self.sybils.contains(&peer) {
@@ -220,11 +220,11 @@ impl World {
         }
     }
 
-    /// How many of the given number of honest nodes nearest to the key hold the record.
-    fn honest_holders(&self, nearest: usize) -> usize {
+    /// How many of the given number of honest nodes closest to the key hold the record.
+    fn honest_holders(&self, closest: usize) -> usize {
         let mut honest = self.honest.clone();
         honest.sort_unstable_by_key(|id| id.distance(self.key()));
-        honest.truncate(nearest);
+        honest.truncate(closest);
         honest.iter().filter(|id| self.holders.contains(id)).count()
     }
 }
@@ -255,7 +255,7 @@ proptest! {
     }
 
     #[test]
-    fn among_honest_nodes_a_record_goes_to_the_nearest_and_to_few_others(seed: u64) {
+    fn among_honest_nodes_a_record_goes_to_the_closest_and_to_few_others(seed: u64) {
         let mut world = World::new(seed, 0);
         let put = world.put(Some(World::network_size()));
         prop_assert_eq!(world.honest_holders(K), K);
@@ -273,6 +273,6 @@ proptest! {
         prop_assert_eq!((found, read.parts), (0, 4));
         prop_assert!(read.requests <= 16 * K, "{} requests", read.requests);
         let (count, _) = world.get(Read::CountReplicas, Some(World::network_size()));
-        prop_assert_eq!(count.parts, 0, "a count of replicas asks the nearest and no others");
+        prop_assert_eq!(count.parts, 0, "a count of replicas asks the closest and no others");
     }
 }

@@ -61,7 +61,7 @@ pub enum Verdict {
     Refused(RecordError),
     /// The store failed; a later attempt may succeed.
     Failed,
-    /// The node is not near the key. Its response has nearer ones.
+    /// The node is not near the key. Its response has closer ones.
     NotNear,
     /// The write rate limit of the record is reached.
     RateLimited,
@@ -78,7 +78,7 @@ impl Verdict {
         matches!(self, Self::Stored | Self::Unchanged)
     }
 
-    /// Whether the node declines to hold records under this key, so that the next nearest node stores them instead.
+    /// Whether the node declines to hold records under this key, so that the next closest node stores them instead.
     #[must_use]
     pub const fn declines_key(&self) -> bool {
         matches!(self, Self::NotNear | Self::StoresNothing)

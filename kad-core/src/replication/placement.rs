@@ -1,8 +1,8 @@
 //! Placement: which nodes of a region store which records, in as few STOREs as possible.
 //!
 //! Keys with a common prefix have the same holders, so one lookup serves many records. Each record is assigned to the k
-//! nearest of the nodes that the lookup found, and each node is sent its records, one STORE at a time. If a node fails
-//! or refuses a record as not near, the next nearest replaces it. `replicas.rs` decides what a node is sent.
+//! closest of the nodes that the lookup found, and each node is sent its records, one STORE at a time. If a node fails
+//! or refuses a record as not near, the next closest replaces it. `replicas.rs` decides what a node is sent.
 
 use alloc::vec::Vec;
 
@@ -34,7 +34,7 @@ pub(crate) struct PlacementPolicy {
     pub(crate) bytes_in_flight: usize,
     /// Immutable records of at least this size are offered before they are sent.
     pub(crate) offer_threshold: usize,
-    /// Replies from the k nearest without which a record is soon published once more.
+    /// Replies from the k closest without which a record is soon published once more.
     pub(crate) quorum: usize,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct PlacementPolicy {
 #[derive(Debug)]
 pub(super) struct RegionPlacement<A> {
     pub(super) policy: PlacementPolicy,
-    /// The prefix of the keys whose k nearest nodes are known.
+    /// The prefix of the keys whose k closest nodes are known.
     pub(super) known: Prefix,
     nodes: Vec<Recipient<A>>,
     pub(super) records: Vec<PlacedRecord<A>>,
@@ -80,7 +80,7 @@ pub(super) enum Progress {
     Assigned,
     /// The local store has written it, with its next due time.
     Written,
-    /// It needs a lookup of its own: its nearest nodes look like a Sybil cluster, or were not found.
+    /// It needs a lookup of its own: its closest nodes look like a Sybil cluster, or were not found.
     NeedsLookup,
 }
 
@@ -194,7 +194,7 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// Starts with the nodes of a region: the 2 k nearest to one of its points, which a lookup has found.
+    /// Starts with the nodes of a region: the 2 k closest to one of its points, which a lookup has found.
     ///
     /// If the network has grown, the region may have more nodes than expected. If even the farthest node found is in
     /// the region, only the holders of the part up to that node are known.
@@ -242,7 +242,7 @@ impl<A: Address> RegionPlacement<A> {
         });
     }
 
-    /// Assigns the unassigned records whose holders are known to the nodes nearest to them.
+    /// Assigns the unassigned records whose holders are known to the nodes closest to them.
     pub(super) fn assign_all(&mut self) {
         let mut is_first = true;
         for index in 0..self.records.len() {
@@ -259,34 +259,34 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// Assigns a record to the nodes nearest to it, unless they are a Sybil cluster.
+    /// Assigns a record to the nodes closest to it, unless they are a Sybil cluster.
     fn assign(&mut self, index: usize) {
         let (record, policy) = (&self.records[index].record, &self.policy);
         let (key, replicas) = (record.key(), record.replicas().of(policy.k));
         let distance = |&node: &usize| self.nodes[node].contact.id.distance(key);
-        let mut nearest = self.candidates(&self.records[index]);
-        let distances = nearest.iter().take(policy.k).map(distance);
+        let mut closest = self.candidates(&self.records[index]);
+        let distances = closest.iter().take(policy.k).map(distance);
         if SybilDefence::new(key, policy.k, policy.network_size).is_clustered(distances) {
             self.records[index].progress = Progress::NeedsLookup;
             return;
         }
-        // If this node is one of the nearest, its replica counts.
-        let last = nearest.get(replicas - 1).map(distance);
+        // If this node is one of the closest, its replica counts.
+        let last = closest.get(replicas - 1).map(distance);
         let is_holder = policy
             .holder_id
             .is_some_and(|holder_id| last.is_none_or(|last| holder_id.distance(key) < last));
-        let at_least = usize::from(nearest.is_empty());
-        nearest.truncate(replicas - usize::from(is_holder));
+        let at_least = usize::from(closest.is_empty());
+        closest.truncate(replicas - usize::from(is_holder));
         let placed = &mut self.records[index];
         placed.progress = Progress::Assigned;
         placed.replicas.is_local_holder = is_holder;
-        placed.wanted = nearest.len().max(at_least);
-        for node in nearest {
+        placed.wanted = closest.len().max(at_least);
+        for node in closest {
             self.assign_to(index, node);
         }
     }
 
-    /// The nodes that could get a record and do not have it yet, nearest first.
+    /// The nodes that could get a record and do not have it yet, closest first.
     fn candidates(&self, placed: &PlacedRecord<A>) -> Vec<usize> {
         let is_free = |node: &Recipient<A>| !node.has_failed && !placed.replicas.contains(node.contact.id);
         let mut free: Vec<usize> = (0..self.nodes.len()).collect();
@@ -352,7 +352,7 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// A node has failed: the next nearest nodes get the records that it did not store.
+    /// A node has failed: the next closest nodes get the records that it did not store.
     pub(super) fn on_failure(&mut self, id: NodeId) {
         let Some(node) = self.position(id).filter(|&node| !self.nodes[node].has_failed) else {
             return;
@@ -368,7 +368,7 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// Assigns a record to the next nearest node. False if there is none.
+    /// Assigns a record to the next closest node. False if there is none.
     fn assign_to_next(&mut self, index: usize) -> bool {
         let placed = self.records.get(index);
         let next = placed.and_then(|placed| self.candidates(placed).first().copied());

@@ -3,11 +3,11 @@
 //!
 //! A node with a hundred thousand keys cannot look up each of them every day. But keys with a common prefix have the
 //! same holders. So the key space is divided into *regions* with k/2 to k nodes each. One lookup of a random point
-//! finds the 2 k nodes around it, which include the k nearest to nearly every key of the region. Each of them gets its
+//! finds the 2 k nodes around it, which include the k closest to nearly every key of the region. Each of them gets its
 //! records in as few STOREs as possible (`placement.rs`).
 //!
 //! ```text
-//!   look up a region ─► assign its records to the nearest nodes ─► OFFERs and STOREs, k nodes for each record ─┐
+//!   look up a region ─► assign its records to the closest nodes ─► OFFERs and STOREs, k nodes for each record ─┐
 //!        ▲                  ▲                       store for each finished record when it is due next ────────┤
 //!        └── next region    └── next page of due records ◄─────────────────────────────────────────────────────┘
 //! ```

@@ -7,7 +7,7 @@
 //!
 //! Two cases are left. A node that leaves *hands off* its records to the nodes that replace it. And a *stray* record,
 //! for which its holder is not responsible, may be the last replica if all holders changed while this one was offline.
-//! So it is compared with one of the nearest nodes from time to time, and sent if it is missing there.
+//! So it is compared with one of the closest nodes from time to time, and sent if it is missing there.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -22,7 +22,7 @@ use crate::{Address, Contact, Key, NodeId, Prefix, Record, ReplicaClass, Segment
 /// Holders with which a repair compares each segment: one may have no records, and one may lie.
 const REPAIR_PEERS: usize = 3;
 
-/// A stray record is compared with one of the 3 nearest nodes.
+/// A stray record is compared with one of the 3 closest nodes.
 const STRAY_CANDIDATES: usize = 3;
 
 /// Random keys of each part for which a handoff determines the new holder, which may differ within the part.
@@ -37,7 +37,7 @@ pub(crate) struct Planner<'a, A> {
 }
 
 impl<A: Address> Planner<'_, A> {
-    /// The segments for which this node is responsible: it knows fewer nearer nodes than there are replicas.
+    /// The segments for which this node is responsible: it knows fewer closer nodes than there are replicas.
     pub(crate) fn responsibilities(&self) -> Vec<Segment> {
         let of_class = |replicas: ReplicaClass| {
             let prefixes = self.table.responsibilities(replicas.of(self.k)).into_iter();
@@ -62,8 +62,8 @@ impl<A: Address> Planner<'_, A> {
         let mut uncovered: Vec<(Segment, Vec<Contact<A>>)> = Vec::with_capacity(segments.len());
         for &segment in segments {
             let key = self.rng.key_in(segment.prefix);
-            // A holder of this key may not be one of the other keys of the segment; the nearer half likely is.
-            let mut holders = self.nearest(key, segment.replicas.of(self.k).div_ceil(2));
+            // A holder of this key may not be one of the other keys of the segment; the closer half likely is.
+            let mut holders = self.closest(key, segment.replicas.of(self.k).div_ceil(2));
             holders.retain(|holder| !chosen.contains(&holder.id));
             uncovered.push((segment, holders));
         }
@@ -89,7 +89,7 @@ impl<A: Address> Planner<'_, A> {
         }
     }
 
-    /// Sends the records of this node to the nodes that replace it: in each part, the last of the k nearest.
+    /// Sends the records of this node to the nodes that replace it: in each part, the last of the k closest.
     pub(crate) fn handoff(&mut self) -> AntiEntropy<A> {
         let mut targets = Vec::new();
         for segment in self.responsibilities() {
@@ -98,7 +98,7 @@ impl<A: Address> Planner<'_, A> {
             for part in parts.into_iter().flat_map(|part| [part; HANDOFF_SAMPLES]) {
                 let key = self.rng.key_in(part.prefix);
                 // With fewer nodes than replicas each one has all records.
-                let successor = self.nearest(key, replicas).into_iter().nth(replicas - 1);
+                let successor = self.closest(key, replicas).into_iter().nth(replicas - 1);
                 targets.extend(successor.map(|peer| (peer, part)));
             }
         }
@@ -109,19 +109,19 @@ impl<A: Address> Planner<'_, A> {
     pub(crate) fn push_strays(&mut self, strays: &[Record]) -> Option<AntiEntropy<A>> {
         let mut targets = Vec::new();
         for record in strays {
-            let nearest = self.nearest(record.key(), STRAY_CANDIDATES);
-            let chosen = self.rng.next_u64() as usize % nearest.len().max(1);
+            let closest = self.closest(record.key(), STRAY_CANDIDATES);
+            let chosen = self.rng.next_u64() as usize % closest.len().max(1);
             let segment = Segment {
                 replicas: record.replicas(),
                 prefix: Prefix::new(record.key().to_limbs()[0], MAX_PREFIX_BITS),
             };
-            targets.extend(nearest.into_iter().nth(chosen).map(|peer| (peer, segment)));
+            targets.extend(closest.into_iter().nth(chosen).map(|peer| (peer, segment)));
         }
         (!targets.is_empty()).then(|| push_to(targets))
     }
 
-    /// The nearest contacts whose last request did not fail.
-    fn nearest(&mut self, key: Key, count: usize) -> Vec<Contact<A>> {
+    /// The closest contacts whose last request did not fail.
+    fn closest(&mut self, key: Key, count: usize) -> Vec<Contact<A>> {
         let closest = self.table.closest(key, count, self.scratch);
         let alive = closest.filter(|entry| entry.failures == 0);
         alive.map(|entry| entry.contact.clone()).collect()

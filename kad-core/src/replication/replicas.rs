@@ -26,7 +26,7 @@ pub(crate) struct Replicas<A> {
     /// Whether the record is offered before it is sent.
     is_offered: bool,
     replicas: Vec<Replica<A>>,
-    /// Whether this node is one of the nearest, so that its copy counts as a replica.
+    /// Whether this node is one of the closest, so that its copy counts as a replica.
     pub(crate) is_local_holder: bool,
     /// The verdict of the local store, once it has replied.
     pub(crate) local_verdict: Option<Verdict>,

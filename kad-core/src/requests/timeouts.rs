@@ -205,7 +205,7 @@ impl TimeoutEstimator {
         let p95 = self.unknown.get();
         (
             p95.min(HEDGE_FACTOR * self.unknown_median.get()) + config.hedge_floor,
-            // With twice as much, one lookup in a hundred missed one of the nearest that had to be dialled across the
+            // With twice as much, one lookup in a hundred missed one of the closest that had to be dialled across the
             // world.
             (3 * p95 + slack).min(config.initial),
         )

@@ -1,10 +1,10 @@
-//! The contacts nearest to a key, without sorting the table.
+//! The contacts closest to a key, without sorting the table.
 //!
 //! Seen from the target, the buckets of a table lie in a fixed order. Bucket `i` holds ids that differ from the local
 //! one first in bit `i`, so its distance from the target has the bits above `i` in common with `local XOR target` and
-//! bit `i` flipped. Where that bit of `local XOR target` is set, the bucket lies nearer to the target than the local id
-//! does, and the lower `i` is the nearer; where it is clear, it lies farther, and the higher `i` is the nearer. So two
-//! scans over the bitmap give all buckets nearest first, and only contacts of one bucket have to be sorted.
+//! bit `i` flipped. Where that bit of `local XOR target` is set, the bucket lies closer to the target than the local id
+//! does, and the lower `i` is the closer; where it is clear, it lies farther, and the higher `i` is the closer. So two
+//! scans over the bitmap give all buckets closest first, and only contacts of one bucket have to be sorted.
 
 use alloc::vec::Vec;
 
@@ -19,7 +19,7 @@ pub struct ClosestScratch {
 }
 
 impl<A: Address> RoutingTable<A> {
-    /// The contacts nearest to a key, nearest first, at most `n`. Allocates nothing once `scratch` has grown.
+    /// The contacts closest to a key, closest first, at most `n`. Allocates nothing once `scratch` has grown.
     pub fn closest<'t>(
         &'t self,
         target: Key,
@@ -32,10 +32,10 @@ impl<A: Address> RoutingTable<A> {
         let apart = self.local.distance(target).to_limbs().map(u64::reverse_bits);
         let exists = self.live.bitmap();
         for word in 0..4 {
-            let mut nearer = exists[word] & apart[word];
-            while nearer != 0 && found.len() < n {
-                self.append_sorted(found, 64 * word as u32 + nearer.trailing_zeros(), target, n);
-                nearer &= nearer - 1;
+            let mut closer = exists[word] & apart[word];
+            while closer != 0 && found.len() < n {
+                self.append_sorted(found, 64 * word as u32 + closer.trailing_zeros(), target, n);
+                closer &= closer - 1;
             }
         }
         for word in (0..4).rev() {
@@ -50,18 +50,18 @@ impl<A: Address> RoutingTable<A> {
             .map(|&(_, position)| self.live.all()[usize::from(position)].entry())
     }
 
-    /// Appends the contacts of one bucket, nearest first, up to a total of `n`.
+    /// Appends the contacts of one bucket, closest first, up to a total of `n`.
     fn append_sorted(&self, found: &mut Vec<(u32, u16)>, index: u32, target: Key, n: usize) {
         let sorted = found.len();
         let distance = |position: u16| self.live.all()[usize::from(position)].contact.id.distance(target);
         let positions = self.live.range(index).map(|position| position as u16);
         found.extend(positions.map(|position| ((distance(position).to_limbs()[0] >> 32) as u32, position)));
-        let nearer =
+        let closer =
             |a: &(u32, u16), b: &(u32, u16)| a.0.cmp(&b.0).then_with(|| distance(a.1).cmp(&distance(b.1)));
         if found.len() > n {
-            found[sorted..].select_nth_unstable_by(n - sorted, nearer);
+            found[sorted..].select_nth_unstable_by(n - sorted, closer);
             found.truncate(n);
         }
-        found[sorted..].sort_unstable_by(nearer);
+        found[sorted..].sort_unstable_by(closer);
     }
 }

@@ -6,7 +6,7 @@
 pub struct TableConfig {
     /// Contacts of each bucket. Default k (paper, section 2.2).
     pub bucket_size: usize,
-    /// The number of contacts nearest to this node's id that are kept even if their bucket is full: see
+    /// The number of contacts closest to this node's id that are kept even if their bucket is full: see
     /// `table/neighbourhood.rs`. Default k, so that a node knows the holders of keys near its id; 0 turns it off.
     /// Buckets grow up to this number.
     pub neighbourhood: usize,

@@ -1,6 +1,6 @@
 //! Gap filling: a far bucket has contacts from all over its part of the key space.
 //!
-//! A far bucket helps a lookup by how near its nearest contact is to the target. Among k random ids of a part
+//! A far bucket helps a lookup by how near its closest contact is to the target. Among k random ids of a part
 //! of the key space that is `m_k` bits on average beyond those of the bucket itself (4.7 for k = 20). But a joining
 //! node fills a bucket by looking up one random point, which finds twenty nodes close together that are worth little
 //! more than one. In simulations (`hop-law`) such buckets had contacts in 3 of 16 subranges, and a lookup among 10,000

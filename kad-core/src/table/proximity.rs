@@ -17,7 +17,7 @@
 //!   contacts than that. So in a bucket that was full of honest contacts that stay, an attacker cannot replace this
 //!   share.
 //! - **Address groups.** Their limits apply before this rule.
-//! - **The neighbourhood**, and as many contacts beyond it, are not changed: there the nearest nodes count, and the
+//! - **The neighbourhood**, and as many contacts beyond it, are not changed: there the closest nodes count, and the
 //!   result must not depend on the position of this node in the network.
 //! - **Gaps.** The only contact of a subrange of the bucket is not replaced by one of another subrange
 //!   (`gap_filling.rs`), and that rule uses the same share.
@@ -31,7 +31,7 @@ use crate::Address;
 /// vary by less than a quarter.
 const FASTER_RATIO: (u64, u64) = (3, 4);
 
-/// Twice the neighbourhood must be nearer than a bucket that chooses by proximity, because estimates of where the
+/// Twice the neighbourhood must be closer than a bucket that chooses by proximity, because estimates of where the
 /// neighbourhood ends vary from node to node.
 const EXEMPT_NEIGHBOURHOODS: usize = 2;
 
@@ -85,6 +85,6 @@ impl<A: Address> RoutingTable<A> {
     /// Whether a bucket is far enough from the neighbourhood to choose by proximity.
     pub(super) fn is_far(&self, index: u32) -> bool {
         let kept = self.config.bucket_size.max(self.config.neighbourhood);
-        self.in_nearer_buckets(index) >= kept.saturating_mul(EXEMPT_NEIGHBOURHOODS)
+        self.in_closer_buckets(index) >= kept.saturating_mul(EXEMPT_NEIGHBOURHOODS)
     }
 }

@@ -150,7 +150,7 @@ fn a_full_bucket_keeps_its_old_live_contacts() {
 #[test]
 fn two_consecutive_failures_remove_a_contact_and_promote_the_freshest_replacement() {
     let mut table = full(3);
-    // A table of three is all neighbourhood, where the nearest counts more than the freshest.
+    // A table of three is all neighbourhood, where the closest counts more than the freshest.
     table.config.neighbourhood = 0;
     for waiting in 3..6 {
         let _ = table.on_response(at(waiting), &far(waiting), None);

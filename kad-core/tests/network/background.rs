@@ -48,8 +48,8 @@ fn large_records_that_all_holders_lack_are_republished_for_little_more_than_thei
         let sent = world.nodes[7].uplink.sent - before;
         let content: usize = records.iter().map(|record| record.as_bytes().len()).sum();
         let copies = |record: &Record| {
-            let nearest = world.nearest(record.key()).into_iter().take(20);
-            nearest.filter(|&node| holds(&world, node, record)).count()
+            let closest = world.closest(record.key()).into_iter().take(20);
+            closest.filter(|&node| holds(&world, node, record)).count()
         };
         let copies: usize = records.iter().map(copies).sum();
         let share = sent as f64 / (20 * content) as f64;
@@ -186,7 +186,7 @@ fn a_node_that_is_slower_than_a_tenth_of_the_others_does_not_hold_up_a_bulk_writ
     let mut world = Simulation::joined(805, 60, &Config::default());
     world.run_for(Duration::from_secs(60));
     let records = chunks(&world, 60);
-    let slow = *world.nearest(records[0].key()).get(3).expect("sixty nodes");
+    let slow = *world.closest(records[0].key()).get(3).expect("sixty nodes");
     // Less than a STORE may take.
     world.nodes[slow as usize].remote = Duration::from_secs(3);
     let command = Command::StoreMany { records, pin: false };
@@ -207,7 +207,7 @@ fn a_node_that_is_slower_than_a_tenth_of_the_others_does_not_hold_up_a_bulk_writ
 }
 
 #[test]
-fn a_bulk_write_over_a_stalled_line_reaches_all_of_the_nearest() {
+fn a_bulk_write_over_a_stalled_line_reaches_all_of_the_closest() {
     for seed in 806..811 {
         let mut world = Simulation::stalled(seed, 60, |_| vec![0, 1, 2]);
         let value = |number: u8| immutable(&[number], world.unix(), DAY);
@@ -224,7 +224,7 @@ fn a_bulk_write_over_a_stalled_line_reaches_all_of_the_nearest() {
 }
 
 #[test]
-fn records_that_are_republished_over_a_stalled_line_reach_all_of_the_nearest() {
+fn records_that_are_republished_over_a_stalled_line_reach_all_of_the_closest() {
     for seed in 811..816 {
         let mut world = Simulation::stalled(seed, 60, |_| vec![0, 1, 2]);
         let value = |number: u8| immutable(&[number], world.unix(), DAY);

@@ -50,10 +50,10 @@ fn put_many(
     (all.into_values().collect(), efforts)
 }
 
-/// How many of the 20 nearest that live hold a record.
+/// How many of the 20 closest that live hold a record.
 fn well_placed(world: &Simulation, record: &Record) -> usize {
-    let nearest = world.nearest(record.key()).into_iter().take(20);
-    nearest.filter(|&node| holds(world, node, record)).count()
+    let closest = world.closest(record.key()).into_iter().take(20);
+    closest.filter(|&node| holds(world, node, record)).count()
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn many_records_take_a_tenth_of_the_requests_and_lie_as_well_as_those_stored_one
     for (here, there) in copies {
         assert!(there == 20 && here >= 19, "{here} of {there} copies");
     }
-    // By chance the nearest to a few keys look like a Sybil cluster.
+    // By chance the closest to a few keys look like a Sybil cluster.
     let alone = placements
         .iter()
         .filter(|placement| placement.needs_lookup)

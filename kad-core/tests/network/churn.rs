@@ -6,12 +6,12 @@ use kad_core::{Command, Config, Duration, Event, outcome};
 
 use crate::network::simulation::Simulation;
 
-/// Which of the true k nearest were found. The ten nearest must all be there. Responses also list dead nodes, which
+/// Which of the true k closest were found. The ten closest must all be there. Responses also list dead nodes, which
 /// displace nodes at the edge of the result, so a few of the other ten may be missing.
-fn found_of_nearest(world: &mut Simulation, requester: u32) -> (usize, Duration) {
+fn found_of_closest(world: &mut Simulation, requester: u32) -> (usize, Duration) {
     let target = world.rng.key();
-    let nearest = world.nearest(target).into_iter();
-    let truth: Vec<u32> = nearest.filter(|&node| node != requester).take(20).collect();
+    let closest = world.closest(target).into_iter();
+    let truth: Vec<u32> = closest.filter(|&node| node != requester).take(20).collect();
     let (outcome, stats) = world.ask(requester, Command::FindNode { target });
     let Ok(outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}");
@@ -19,7 +19,7 @@ fn found_of_nearest(world: &mut Simulation, requester: u32) -> (usize, Duration)
     let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
     assert_eq!(found[..10], truth[..10]);
     let right = truth.iter().filter(|node| found.contains(node)).count();
-    assert!(right >= 15, "only {right} of the 20 nearest were found");
+    assert!(right >= 15, "only {right} of the 20 closest were found");
     (right, stats.elapsed)
 }
 
@@ -32,7 +32,7 @@ fn lookups_survive_the_sudden_death_of_a_quarter() {
         let dead: Vec<u32> = (0..120).filter(|node| node % 4 == 3).collect();
         dead.iter().for_each(|&node| world.kill(node));
         for requester in (0..120).step_by(4) {
-            let (found, elapsed) = found_of_nearest(&mut world, requester);
+            let (found, elapsed) = found_of_closest(&mut world, requester);
             assert!(elapsed < Duration::from_secs(20), "{elapsed:?}");
             (right, all) = (right + found, all + 20);
         }
@@ -55,7 +55,7 @@ fn tables_lose_the_dead() {
             .count()
     };
     assert!(held(&world) > 0);
-    // Refreshes ask the k nearest to random points, so each dead contact is met within a few of them.
+    // Refreshes ask the k closest to random points, so each dead contact is met within a few of them.
     world.run_for(Duration::from_secs(12 * 3600));
     assert_eq!(held(&world), 0);
 }
@@ -110,7 +110,7 @@ fn half_of_a_network_may_come_and_go() {
         }
         world.run_for(Duration::from_secs(1800));
         let requester = world.living().nth(round).expect("most live");
-        found_of_nearest(&mut world, requester);
+        found_of_closest(&mut world, requester);
     }
 }
 

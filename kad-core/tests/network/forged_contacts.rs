@@ -36,7 +36,7 @@ fn node(rng: &mut Rng, host: [u8; 4]) -> Contact<Sockets> {
     Contact::new(rng.key().to_node_id(), Sockets(vec![(host, 4000).into()]))
 }
 
-/// Fifty honest nodes that know each other, of which the nearest hold each value, and a liar.
+/// Fifty honest nodes that know each other, of which the closest hold each value, and a liar.
 struct World {
     rng: Rng,
     honest: Vec<Contact<Sockets>>,
@@ -52,18 +52,18 @@ impl World {
         Self { rng, honest, liar }
     }
 
-    fn nearest(&self, target: Key, count: usize) -> Vec<Contact<Sockets>> {
-        let mut nearest = self.honest.clone();
-        nearest.sort_by_key(|node| node.id.distance(target));
-        nearest.truncate(count);
-        nearest
+    fn closest(&self, target: Key, count: usize) -> Vec<Contact<Sockets>> {
+        let mut closest = self.honest.clone();
+        closest.sort_by_key(|node| node.id.distance(target));
+        closest.truncate(count);
+        closest
     }
 
-    /// Thirty ids near the target, which together name the 24 nodes nearest to it five times each.
+    /// Thirty ids near the target, which together name the 24 nodes closest to it five times each.
     fn lies(&mut self, target: Key) -> Vec<Contact<Sockets>> {
-        let nearest = self.nearest(target, 24);
+        let closest = self.closest(target, 24);
         let mut lies = Vec::new();
-        for hosts in nearest.chunks(MAX_HOSTS) {
+        for hosts in closest.chunks(MAX_HOSTS) {
             let sockets = Sockets(hosts.iter().map(|host| host.address.0[0]).collect());
             for _ in 0..5 {
                 let [first, ..] = target.to_limbs();
@@ -88,10 +88,10 @@ impl World {
             let failure = Failure::WrongIdentity;
             return Input::Failure { id, failure };
         }
-        let holds = self.nearest(record.key(), K).iter().any(is_there);
+        let holds = self.closest(record.key(), K).iter().any(is_there);
         let mut closer = |target| match is_liar {
             true => self.lies(target),
-            false => self.nearest(target, K + 1),
+            false => self.closest(target, K + 1),
         };
         let response = match request {
             Request::FindNode { target, .. } => Response::Nodes {

@@ -13,7 +13,7 @@ fn config_of(k: u16) -> Config {
     })
 }
 
-/// Looks up random points and ids from random nodes, and compares each result with the true nearest nodes.
+/// Looks up random points and ids from random nodes, and compares each result with the true closest nodes.
 fn all_lookups_are_exact(world: &mut Simulation, lookups: usize) {
     for _ in 0..lookups {
         let requester = world.rng.below(world.nodes.len() as u64) as u32;
@@ -31,7 +31,7 @@ fn all_lookups_are_exact(world: &mut Simulation, lookups: usize) {
 fn a_lookup_is_exact(world: &mut Simulation, requester: u32, target: Key) {
     let k = world.nodes[requester as usize].config.k;
     let truth: Vec<u32> = world
-        .nearest(target)
+        .closest(target)
         .into_iter()
         .filter(|&node| node != requester)
         .take(k)
@@ -211,47 +211,47 @@ fn idle_nodes_stay_quiet() {
 }
 
 #[test]
-fn a_lookup_reports_when_the_nearest_had_answered() {
+fn a_lookup_reports_when_the_closest_had_answered() {
     let mut world = Simulation::joined(21, 60, &config_of(8));
     let (late, mut waited) = (Duration::from_millis(120), 0);
     for round in 0..40 {
         let target = world.rng.key();
-        let nearest = world.nearest(target);
-        let requester = nearest[30];
-        // In every second round the nearest peer is slow; in the other rounds, all other peers that must answer are.
+        let closest = world.closest(target);
+        let requester = closest[30];
+        // In every second round the closest peer is slow; in the other rounds, all other peers that must answer are.
         let slow = if round % 2 == 0 {
-            &nearest[..1]
+            &closest[..1]
         } else {
-            &nearest[1..10]
+            &closest[1..10]
         };
         for &node in slow {
             world.nodes[node as usize].remote = late;
         }
         let (outcome, stats) = world.ask(requester, Command::FindNode { target });
-        let Ok(outcome::Closest(closest)) = outcome else {
+        let Ok(outcome::Closest(found)) = outcome else {
             panic!("{outcome:?}");
         };
-        assert!(!stats.nearest_after.is_zero() && stats.nearest_after <= stats.elapsed);
+        assert!(!stats.closest_after.is_zero() && stats.closest_after <= stats.elapsed);
         // Otherwise its request was abandoned.
-        let reached = closest[0].address == nearest[0];
+        let reached = found[0].address == closest[0];
         if round % 2 == 0 && reached {
             waited += 1;
-            assert!(stats.nearest_after >= late, "{stats:?}");
+            assert!(stats.closest_after >= late, "{stats:?}");
         } else if round % 2 == 1 {
-            assert!(reached && stats.nearest_after < stats.elapsed, "{stats:?}");
+            assert!(reached && stats.closest_after < stats.elapsed, "{stats:?}");
         }
         for &node in slow {
             world.nodes[node as usize].remote = Duration::ZERO;
         }
     }
-    assert!(waited >= 10, "the nearest was waited for in {waited} rounds");
+    assert!(waited >= 10, "the closest was waited for in {waited} rounds");
     let contact = world.contact(0);
     let (_, stats) = world.ask::<outcome::Pong<_>>(1, Command::Ping { contact });
-    assert!(stats.nearest_after.is_zero(), "nothing was looked up");
+    assert!(stats.closest_after.is_zero(), "nothing was looked up");
 }
 
 #[test]
-fn a_lookup_waits_for_one_of_the_nearest_that_is_only_busy() {
+fn a_lookup_waits_for_one_of_the_closest_that_is_only_busy() {
     let mut world = Simulation::joined(61, 25, &Config::default());
     world.longest_way = Duration::from_millis(2);
     all_lookups_are_exact(&mut world, 200);

@@ -66,11 +66,11 @@ fn after_ten_mode_changes_its_neighbourhood_knows_a_server() {
         let (mut world, node) = with_mode_changes(seed, false);
         let id = world.id(node);
         world.run_for(Duration::from_secs(10));
-        let nearest = world
-            .nearest(id.to_key())
+        let closest = world
+            .closest(id.to_key())
             .into_iter()
             .filter(|&other| other != node);
-        for other in nearest.take(K / 2) {
+        for other in closest.take(K / 2) {
             assert!(
                 knows(&world, other, id),
                 "seed {seed}: {other} does not know {node}"
@@ -171,18 +171,18 @@ fn a_node_that_becomes_a_client_hands_off_what_it_alone_holds_and_keeps_its_own(
     let own = immutable(b"its own", now, DAY);
     put(&mut world, 7, &own, true);
     // Of one it has the only copy, as if all other holders had just gone.
-    let nearest = |n: u64| world.nearest(immutable(&n.to_be_bytes(), now, DAY).key())[0] == 7;
+    let closest = |n: u64| world.closest(immutable(&n.to_be_bytes(), now, DAY).key())[0] == 7;
     let last = (0..)
-        .find(|&n| nearest(n))
-        .expect("it is the nearest to some key");
+        .find(|&n| closest(n))
+        .expect("it is the closest to some key");
     let last = immutable(&last.to_be_bytes(), now, DAY);
     insert_directly(&mut world, 7, &last);
     set_mode(&mut world, 7, true);
     world.run_for(Duration::from_secs(30));
     assert!((0..60).any(|node| node != 7 && holds(&world, node, &last)));
     for record in &records {
-        let nearest = world.nearest(record.key()).into_iter().take(K);
-        let copies = nearest.filter(|&node| holds(&world, node, record)).count();
+        let closest = world.closest(record.key()).into_iter().take(K);
+        let copies = closest.filter(|&node| holds(&world, node, record)).count();
         assert!(copies >= K - 1, "{copies} copies");
     }
     assert!(holds(&world, 7, &own));
@@ -197,16 +197,16 @@ fn a_node_that_becomes_a_client_hands_off_what_it_alone_holds_and_keeps_its_own(
 }
 
 #[test]
-fn records_that_a_client_still_holds_for_others_go_to_the_nearest_nodes() {
+fn records_that_a_client_still_holds_for_others_go_to_the_closest_nodes() {
     let mut world = Simulation::joined(725, 60, &Config::default());
     let now = world.unix();
     set_mode(&mut world, 7, true);
     world.run_for(Duration::from_secs(60));
-    // It would be the nearest in server mode, and has not handed this record off.
+    // It would be the closest in server mode, and has not handed this record off.
     let near = |world: &Simulation, record: &Record| {
         let own = world.id(7).distance(record.key());
-        let nearest = world.nearest(record.key())[0];
-        own < world.id(nearest).distance(record.key())
+        let closest = world.closest(record.key())[0];
+        own < world.id(closest).distance(record.key())
     };
     let all = (0..u64::MAX).map(|n| immutable(&n.to_be_bytes(), now, DAY));
     let left = all
@@ -238,7 +238,7 @@ fn a_new_server_fetches_the_records_that_it_is_responsible_for() {
     world.run_for(Duration::from_secs(20 * 60));
     for record in &records {
         let is_holder = world
-            .nearest(record.key())
+            .closest(record.key())
             .into_iter()
             .take(K)
             .any(|near| near == node);
@@ -392,7 +392,7 @@ fn a_client_can_list_and_fetch_records_without_knowing_their_keys() {
     let mut world = Simulation::joined(731, 30, &Config::default());
     let record = immutable(b"a value", world.unix(), DAY);
     put(&mut world, 0, &record, false);
-    let holder = world.nearest(record.key())[0];
+    let holder = world.closest(record.key())[0];
     let parts = vec![(Prefix::ALL.into(), Fingerprint::default())];
     let Response::Compared { differences } = world.serve(holder, Request::Compare { parts }) else {
         panic!("it does not compare")

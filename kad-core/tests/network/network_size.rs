@@ -102,8 +102,8 @@ fn a_node_with_k_contacts_estimates_the_size_before_any_lookup() {
     let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &config);
     let stats = |world: &Simulation| world.nodes[newcomer as usize].machine.machine().stats();
-    let nearest: Vec<u32> = world.nearest(id.to_key()).into_iter().skip(1).take(8).collect();
-    for node in nearest {
+    let closest: Vec<u32> = world.closest(id.to_key()).into_iter().skip(1).take(8).collect();
+    for node in closest {
         assert_eq!(stats(&world).network_size, None);
         let contact = world.contact(node);
         let _ = world.ask::<outcome::Pong<_>>(newcomer, Command::Ping { contact });

@@ -24,10 +24,10 @@ fn with_non_storing(seed: u64, nodes: usize) -> (Simulation, impl Fn(u32) -> boo
     (world, stores_nothing)
 }
 
-/// The nodes nearest to a key that should hold its records.
+/// The nodes closest to a key that should hold its records.
 fn holders(world: &Simulation, key: Key, stores_nothing: impl Fn(u32) -> bool) -> Vec<u32> {
-    let nearest = world.nearest(key).into_iter();
-    nearest.filter(|&node| !stores_nothing(node)).take(K).collect()
+    let closest = world.closest(key).into_iter();
+    closest.filter(|&node| !stores_nothing(node)).take(K).collect()
 }
 
 #[test]
@@ -63,13 +63,13 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
             panic!("no node was found")
         };
         let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
-        let nearest = world
-            .nearest(record.key())
+        let closest = world
+            .closest(record.key())
             .into_iter()
             .filter(|&other| other != node);
-        assert_eq!(found, nearest.take(K).collect::<Vec<_>>());
+        assert_eq!(found, closest.take(K).collect::<Vec<_>>());
     }
-    // Where most of the nearest store nothing, the k and a quarter that are named may not reach as far as the fifth
+    // Where most of the closest store nothing, the k and a quarter that are named may not reach as far as the fifth
     // that does.
     assert!(
         found_holders >= 60 * K * 95 / 100,
@@ -84,7 +84,7 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
 }
 
 #[test]
-fn republishing_replaces_nodes_that_store_nothing_by_the_next_nearest() {
+fn republishing_replaces_nodes_that_store_nothing_by_the_next_closest() {
     let (mut world, stores_nothing) = with_non_storing(609, 90);
     let records: Vec<Record> = (0..30).map(|_| any_record(&mut world)).collect();
     for record in &records {
@@ -110,7 +110,7 @@ fn republishing_replaces_nodes_that_store_nothing_by_the_next_nearest() {
             .filter(|&&holder| holds(&world, holder, record))
             .count();
     }
-    // A region's nodes are the 2 k nearest to one point of it, of which a third takes nothing.
+    // A region's nodes are the 2 k closest to one point of it, of which a third takes nothing.
     assert!(
         copies >= records.len() * K * 9 / 10,
         "{copies} of {}",

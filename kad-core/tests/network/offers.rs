@@ -24,8 +24,8 @@ fn bytes(records: &[Record]) -> f64 {
 }
 
 fn replicas(world: &Simulation, record: &Record) -> usize {
-    let nearest = world.nearest(record.key()).into_iter().take(20);
-    nearest.filter(|&node| holds(world, node, record)).count()
+    let closest = world.closest(record.key()).into_iter().take(20);
+    closest.filter(|&node| holds(world, node, record)).count()
 }
 
 /// A network in which all uplinks have 2 Mbit/s, and a fifth of the nodes has just died.

@@ -1,4 +1,4 @@
-//! Nodes that cannot be dialled are found by their peer records, stored at the nodes nearest to their ids.
+//! Nodes that cannot be dialled are found by their peer records, stored at the nodes closest to their ids.
 
 use std::sync::Arc;
 
@@ -75,17 +75,17 @@ fn of_several_versions_of_a_peer_record_the_newest_is_returned() {
         peer_record(&owner, &world, 5, b"old"),
         peer_record(&owner, &world, 6, b"new"),
     );
-    let nearest: Vec<u32> = world
-        .nearest(owner.node_id().to_key())
+    let closest: Vec<u32> = world
+        .closest(owner.node_id().to_key())
         .into_iter()
         .take(20)
         .collect();
-    for &holder in &nearest {
+    for &holder in &closest {
         insert_directly(&mut world, holder, &old);
     }
     assert_eq!(located(&mut world, 1, &owner).1, Some(old));
     // One of all of them knows better.
-    insert_directly(&mut world, nearest[11], &new);
+    insert_directly(&mut world, closest[11], &new);
     for requester in 0..10 {
         assert_eq!(located(&mut world, requester, &owner).1.as_ref(), Some(&new));
     }
@@ -97,7 +97,7 @@ fn of_several_versions_of_a_peer_record_the_newest_is_returned() {
         value: None,
     };
     let deleted = Record::mutable(&owner, &deleted, &rules(), world.unix()).unwrap();
-    insert_directly(&mut world, nearest[3], &deleted);
+    insert_directly(&mut world, closest[3], &deleted);
     assert_eq!(
         located(&mut world, 5, &owner).1,
         Some(deleted),
@@ -185,16 +185,16 @@ fn a_peer_record_is_found_over_a_stalled_line() {
         let owner = Keypair::from_secret(&[7; 32]);
         let key = owner.node_id().to_key();
         // None of those that answer in time holds it.
-        let mut world = Simulation::stalled(seed, 60, |world| world.nearest(key)[30..33].to_vec());
-        let (peer_record, nearest) = (
+        let mut world = Simulation::stalled(seed, 60, |world| world.closest(key)[30..33].to_vec());
+        let (peer_record, closest) = (
             peer_record(&owner, &world, 5, b"behind relay 7"),
-            world.nearest(key),
+            world.closest(key),
         );
-        for &holder in &nearest[..20] {
+        for &holder in &closest[..20] {
             insert_directly(&mut world, holder, &peer_record);
         }
         assert_eq!(
-            located(&mut world, nearest[40], &owner).1,
+            located(&mut world, closest[40], &owner).1,
             Some(peer_record),
             "seed {seed}"
         );
@@ -207,17 +207,17 @@ fn a_quorum_read_over_a_stalled_line_finds_the_newest_version() {
         let owner = Keypair::from_secret(&[7; 32]);
         let key = owner.node_id().to_key();
         // Those that answer in time hold the old one.
-        let mut world = Simulation::stalled(seed, 60, |world| world.nearest(key)[..3].to_vec());
+        let mut world = Simulation::stalled(seed, 60, |world| world.closest(key)[..3].to_vec());
         let (old, new) = (
             peer_record(&owner, &world, 5, b"old"),
             peer_record(&owner, &world, 6, b"new"),
         );
-        let nearest = world.nearest(key);
-        for (index, &holder) in nearest[..20].iter().enumerate() {
+        let closest = world.closest(key);
+        for (index, &holder) in closest[..20].iter().enumerate() {
             insert_directly(&mut world, holder, if index < 3 { &old } else { &new });
         }
         let (kind, read) = (Kind::Mutable, Read::Quorum(5));
-        let (outcome, _) = world.ask(nearest[40], Command::FindValue { key, kind, read });
+        let (outcome, _) = world.ask(closest[40], Command::FindValue { key, kind, read });
         let Ok(outcome::Found { records, .. }) = outcome else {
             panic!("{outcome:?}");
         };

@@ -85,7 +85,7 @@ pub(crate) fn holds(world: &Simulation, node: u32, record: &Record) -> bool {
 }
 
 #[test]
-fn all_of_the_k_nearest_hold_what_was_put() {
+fn all_of_the_k_closest_hold_what_was_put() {
     let mut world = Simulation::joined(201, 100, &Config::default());
     let now = world.unix();
     let file = immutable(b"a value", now, DAY);
@@ -95,13 +95,13 @@ fn all_of_the_k_nearest_hold_what_was_put() {
         (99, announcement(2, &file, now)),
     ] {
         let (mut holders, local) = put(&mut world, node, &record, false);
-        let truth: Vec<u32> = world.nearest(record.key()).into_iter().take(20).collect();
+        let truth: Vec<u32> = world.closest(record.key()).into_iter().take(20).collect();
         assert!(
             truth.iter().all(|&near| holds(&world, near, &record)),
             "{record:?}"
         );
         assert_eq!(local, truth.contains(&node));
-        // The putter asks k others, so one more when it is itself among the nearest.
+        // The putter asks k others, so one more when it is itself among the closest.
         holders.retain(|holder| truth.contains(holder));
         assert_eq!(holders.len(), 20 - usize::from(local));
     }
@@ -157,8 +157,8 @@ fn found_at_a_late_holder(seed: u64, providers: u8) -> usize {
     world.run_for(Duration::from_secs(60));
     let now = world.unix();
     let file = immutable(b"a file", now, DAY);
-    let nearest = world.nearest(file.key());
-    let holder = &mut world.nodes[nearest[seed as usize % 20] as usize];
+    let closest = world.closest(file.key());
+    let holder = &mut world.nodes[closest[seed as usize % 20] as usize];
     for number in 0..providers {
         let op = StoreOp::Put {
             entries: vec![announcement(number, &file, now).into()],
@@ -171,7 +171,7 @@ fn found_at_a_late_holder(seed: u64, providers: u8) -> usize {
     }
     holder.remote = Duration::from_millis(400);
     let any = announcement(0, &file, now);
-    find(&mut world, nearest[40], &any, Read::Providers(1000)).len()
+    find(&mut world, closest[40], &any, Read::Providers(1000)).len()
 }
 
 #[test]
@@ -245,8 +245,8 @@ fn a_read_repairs_holders_of_an_older_version() {
     let (first, second) = (version(1, 1, b"old", now), version(1, 2, b"new", now));
     put(&mut world, 5, &first, false);
     let key = first.key();
-    let near: Vec<u32> = world.nearest(key).into_iter().take(20).collect();
-    // Only the nearest has the second version.
+    let near: Vec<u32> = world.closest(key).into_iter().take(20).collect();
+    // Only the closest has the second version.
     let entry = kad_core::StoreEntry {
         record: Ok(second.clone()),
         expected: None,
@@ -259,7 +259,7 @@ fn a_read_repairs_holders_of_an_older_version() {
         sender: None,
     };
     world.nodes[near[0] as usize].store.carry_out(op, now);
-    let reader = *world.nearest(key).last().expect("sixty nodes");
+    let reader = *world.closest(key).last().expect("sixty nodes");
     assert_eq!(
         // More than there can be, so all holders are asked.
         find(&mut world, reader, &first, Read::Quorum(60)),
@@ -297,7 +297,7 @@ fn reads_survive_the_sudden_death_of_a_quarter_of_the_holders() {
     put(&mut world, 5, &file, false);
     put(&mut world, 5, &peer_record, false);
     for record in [&file, &peer_record] {
-        let near = world.nearest(record.key());
+        let near = world.closest(record.key());
         near.iter().take(20).step_by(4).for_each(|&node| world.kill(node));
     }
     for node in world.living().step_by(10).collect::<Vec<_>>() {
@@ -310,19 +310,19 @@ fn reads_survive_the_sudden_death_of_a_quarter_of_the_holders() {
 }
 
 #[test]
-fn an_hour_later_the_nearest_hold_it_again() {
+fn an_hour_later_the_closest_hold_it_again() {
     let mut world = Simulation::joined(208, 80, &Config::default());
     let record = immutable(b"lasting", world.unix(), 2 * DAY);
     put(&mut world, 5, &record, false);
-    let near = world.nearest(record.key());
+    let near = world.closest(record.key());
     near.iter().take(15).for_each(|&node| world.kill(node));
     world.run_for(Duration::from_secs(3 * 3600));
-    let nearest: Vec<u32> = world.nearest(record.key()).into_iter().take(20).collect();
-    let holders = nearest
+    let closest: Vec<u32> = world.closest(record.key()).into_iter().take(20).collect();
+    let holders = closest
         .iter()
         .filter(|&&node| holds(&world, node, &record))
         .count();
-    assert_eq!(holders, 20, "of {nearest:?}");
+    assert_eq!(holders, 20, "of {closest:?}");
 }
 
 #[test]
@@ -395,7 +395,7 @@ fn a_node_that_pins_an_older_version_catches_up_with_the_newer_one() {
         version(1, 1, b"old", world.unix()),
         version(1, 2, b"new", world.unix()),
     );
-    let far = *world.nearest(old.key()).last().expect("there are nodes");
+    let far = *world.closest(old.key()).last().expect("there are nodes");
     put(&mut world, far, &old, true);
     put(&mut world, 7, &new, false);
     let seq = |world: &Simulation| {
@@ -418,7 +418,7 @@ fn a_node_asks_the_application_before_replacing_a_pinned_version() {
         version(1, 1, b"old", world.unix()),
         version(1, 2, b"new", world.unix()),
     );
-    let far = *world.nearest(old.key()).last().expect("there are nodes");
+    let far = *world.closest(old.key()).last().expect("there are nodes");
     put(&mut world, far, &old, true);
     put(&mut world, 7, &new, false);
     world.nodes[far as usize].store.settled.insert(old.slot());
@@ -492,7 +492,7 @@ fn a_withdrawn_provider_is_not_returned_and_ends_no_search() {
     };
     let withdrawn = Record::provider(&owner(2), &withdrawal, &rules(), now).expect("a fair record");
     for node in 0..60 {
-        // Every node holds the withdrawal, and only the nearest twenty the announcement.
+        // Every node holds the withdrawal, and only the closest twenty the announcement.
         put(&mut world, node, &withdrawn, true);
     }
     for node in 0..60 {

@@ -66,14 +66,14 @@ fn the_results_of_a_lookup_never_refuse_its_record_as_not_near() {
 }
 
 #[test]
-fn a_node_takes_what_is_near_and_names_nearer_nodes_for_what_is_not() {
+fn a_node_takes_what_is_near_and_names_closer_nodes_for_what_is_not() {
     let mut world = Simulation::joined(602, 400, &few_holders());
     world.run_for(Duration::from_secs(3600));
     let (mut taken, mut refused, mut too_far) = (0, 0, 0);
     for _ in 0..40 {
         let record = any_record(&mut world);
         let key = record.key();
-        for (rank, node) in world.nearest(key).into_iter().enumerate() {
+        for (rank, node) in world.closest(key).into_iter().enumerate() {
             let entries = vec![record.clone().into()];
             let Response::Stored { verdicts, closer } = world.serve(node, Request::Store { entries }) else {
                 panic!("no answer to a STORE")
@@ -86,14 +86,11 @@ fn a_node_takes_what_is_near_and_names_nearer_nodes_for_what_is_not() {
                 [Verdict::NotNear] => {
                     refused += 1;
                     let own = world.id(node).distance(key);
-                    let nearer = closer
+                    let named = closer
                         .iter()
                         .filter(|contact| contact.id.distance(key) < own)
                         .count();
-                    assert!(
-                        nearer >= K,
-                        "{nearer} nearer nodes named by the one of rank {rank}"
-                    );
+                    assert!(named >= K, "{named} closer nodes named by the one of rank {rank}");
                     assert!(rank > 4 * K, "refused by the one of rank {rank}");
                 }
                 ref other => panic!("{other:?}"),
@@ -131,7 +128,7 @@ fn a_network_that_has_just_lost_most_of_its_nodes_still_has_holders() {
         .for_each(|node| world.kill(node));
     for _ in 0..100 {
         let record = any_record(&mut world);
-        for node in world.nearest(record.key()).into_iter().take(K) {
+        for node in world.closest(record.key()).into_iter().take(K) {
             let verdicts = sent(&mut world, node, from_ref(&record));
             assert_eq!(verdicts, [Verdict::Stored]);
         }
@@ -139,7 +136,7 @@ fn a_network_that_has_just_lost_most_of_its_nodes_still_has_holders() {
 }
 
 #[test]
-fn a_node_that_saw_the_nearer_nodes_die_accepts_records_whatever_the_earlier_network_size() {
+fn a_node_that_saw_the_closer_nodes_die_accepts_records_whatever_the_earlier_network_size() {
     let mut world = Simulation::joined(611, 250, &few_holders());
     world.run_for(Duration::from_secs(6 * 3600));
     (8..250).for_each(|node| world.kill(node));
@@ -148,7 +145,7 @@ fn a_node_that_saw_the_nearer_nodes_die_accepts_records_whatever_the_earlier_net
     let (mut far, records) = (0, 60);
     for _ in 0..records {
         let record = any_record(&mut world);
-        for node in world.nearest(record.key()).into_iter().take(K) {
+        for node in world.closest(record.key()).into_iter().take(K) {
             let machine = world.nodes[node as usize].machine.machine();
             let believed = machine.network_size().expect("it has looked around");
             far += u64::from(believed.rank(machine.local_id().distance(record.key())) > 64);
@@ -158,7 +155,7 @@ fn a_node_that_saw_the_nearer_nodes_die_accepts_records_whatever_the_earlier_net
     }
     assert!(
         far > 30,
-        "only {far} of {} believe that many are nearer",
+        "only {far} of {} believe that many are closer",
         records * K
     );
 }

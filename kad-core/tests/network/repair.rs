@@ -9,7 +9,7 @@ use crate::network::simulation::Simulation;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Values that lie with the 20 nearest to each.
+/// Values that lie with the 20 closest to each.
 fn filled(seed: u64, nodes: usize, values: usize) -> (Simulation, Vec<Record>) {
     let mut world = Simulation::joined(seed, nodes, &Config::default());
     world.run_for(Duration::from_secs(60));
@@ -32,10 +32,10 @@ fn sum(world: &Simulation, of: impl Fn(Stats) -> u64) -> u64 {
         .sum()
 }
 
-/// How many of the 20 nearest hold a record.
+/// How many of the 20 closest hold a record.
 fn holders(world: &Simulation, record: &Record) -> usize {
-    let nearest = world.nearest(record.key()).into_iter().take(20);
-    nearest.filter(|&node| holds(world, node, record)).count()
+    let closest = world.closest(record.key()).into_iter().take(20);
+    closest.filter(|&node| holds(world, node, record)).count()
 }
 
 /// Puts a record directly into one store, bypassing the protocol.
@@ -82,7 +82,7 @@ fn a_newcomer_fetches_what_it_is_responsible_for_and_nothing_is_pushed_to_it() {
     world.run_for(Duration::from_secs(700));
     let expected = records
         .iter()
-        .filter(|record| world.nearest(record.key())[..20].contains(&newcomer));
+        .filter(|record| world.closest(record.key())[..20].contains(&newcomer));
     let (expected, stats) = (expected.count(), stats(&world, newcomer));
     assert!(expected > 30, "{expected}");
     let found = records
@@ -188,16 +188,16 @@ fn when_most_holders_die_the_replicas_are_restored_and_each_value_moves_once() {
 #[test]
 fn a_node_that_leaves_gives_its_records_to_those_that_move_up() {
     let (mut world, records) = filled(504, 60, 100);
-    let leaving = world.nearest(records[0].key())[3];
+    let leaving = world.closest(records[0].key())[3];
     let its: Vec<_> = records
         .iter()
         .filter(|record| holds(&world, leaving, record))
         .collect();
-    // Of the 20 nearest that will be left, one lacks it.
+    // Of the 20 closest that will be left, one lacks it.
     let lacking = |world: &Simulation| {
         let lacks = |record: &&&Record| {
             let left = world
-                .nearest(record.key())
+                .closest(record.key())
                 .into_iter()
                 .filter(|&node| node != leaving);
             left.take(20).any(|node| !holds(world, node, record))
@@ -226,11 +226,11 @@ fn of_versions_the_newest_spreads_to_all_holders_and_so_does_a_deletion() {
     let now = world.unix();
     let (first, second) = (version(1, 1, b"first", now), version(1, 2, b"second", now));
     put(&mut world, 5, &first, false);
-    let nearest = world.nearest(first.key());
-    insert_directly(&mut world, nearest[7], &second);
+    let closest = world.closest(first.key());
+    insert_directly(&mut world, closest[7], &second);
     // The number of nodes that have it doubles about once an hour, after the first has found it.
     world.run_for(8 * HOUR);
-    let newest = nearest[..20].iter().filter(|&&node| {
+    let newest = closest[..20].iter().filter(|&&node| {
         let held = world.nodes[node as usize].store.get(&first.slot());
         held.is_some_and(|held| held.record == second)
     });
@@ -241,16 +241,16 @@ fn of_versions_the_newest_spreads_to_all_holders_and_so_does_a_deletion() {
 fn a_stray_record_reaches_the_responsible_nodes() {
     let mut world = Simulation::joined(506, 60, &Config::default());
     let record = immutable(b"astray", world.unix(), 2 * DAY);
-    let unknown = *world.nearest(record.key()).last().expect("sixty nodes");
+    let unknown = *world.closest(record.key()).last().expect("sixty nodes");
     insert_directly(&mut world, unknown, &record);
     assert_eq!(holders(&world, &record), 0);
-    // One of the nearest gets it after an hour, and so does each node that then asks a holder.
+    // One of the closest gets it after an hour, and so does each node that then asks a holder.
     world.run_for(16 * HOUR);
     assert_eq!(holders(&world, &record), 20);
     // Its holder has seen that it has enough replicas, and pushes it no further.
     let before = stats(&world, unknown).records_pushed;
     world.run_for(12 * HOUR);
     assert_eq!(before, stats(&world, unknown).records_pushed);
-    // Four hours after the first, another of the nearest may still lack it.
+    // Four hours after the first, another of the closest may still lack it.
     assert!((1..=2).contains(&before), "{before}");
 }

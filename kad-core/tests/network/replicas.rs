@@ -23,8 +23,8 @@ fn record(world: &Simulation, class: ReplicaClass, number: usize) -> Record {
 
 /// All nodes that live and hold a record, in the order of their distances: each is given by its rank.
 fn ranks(world: &Simulation, record: &Record) -> Vec<usize> {
-    let nearest = world.nearest(record.key()).into_iter().enumerate();
-    nearest
+    let closest = world.closest(record.key()).into_iter().enumerate();
+    closest
         .filter(|&(_, node)| holds(world, node, record))
         .map(|(rank, _)| rank)
         .collect()
@@ -48,19 +48,19 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
         for number in 0..20 {
             let record = record(&world, class, number);
             put(&mut world, 7, &record, false);
-            // The record is sent to nodes within the result radius before the nearest of them are known.
+            // The record is sent to nodes within the result radius before the closest of them are known.
             let (ranks, replicas) = (ranks(&world, &record), class.of(20));
-            let nearest = ranks.iter().filter(|&&rank| rank < replicas).count();
+            let closest = ranks.iter().filter(|&&rank| rank < replicas).count();
             assert!(
-                nearest == replicas && ranks.len() <= replicas + 3,
+                closest == replicas && ranks.len() <= replicas + 3,
                 "{class:?}: {ranks:?}"
             );
             records.push(record);
         }
     }
-    // Of the nearest five to each of some values, three are gone; and a fifth of all nodes is new.
+    // Of the closest five to each of some values, three are gone; and a fifth of all nodes is new.
     for record in records.iter().skip(40).step_by(5) {
-        for node in world.nearest(record.key()).into_iter().take(3) {
+        for node in world.closest(record.key()).into_iter().take(3) {
             world.kill(node);
         }
     }
@@ -74,9 +74,9 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
     let reader = world.living().last().expect("some node is alive");
     for record in &records {
         let (ranks, replicas) = (ranks(&world, record), record.replicas().of(20));
-        let nearest = ranks.iter().filter(|&&rank| rank < replicas).count();
-        assert!(nearest + 1 >= replicas, "{ranks:?} of {replicas}");
-        // Nodes that were among the nearest before others joined keep their replicas.
+        let closest = ranks.iter().filter(|&&rank| rank < replicas).count();
+        assert!(closest + 1 >= replicas, "{ranks:?} of {replicas}");
+        // Nodes that were among the closest before others joined keep their replicas.
         assert!(ranks.len() <= 2 * replicas, "{ranks:?} of {replicas}");
         assert!(is_found(&mut world, reader, record));
     }

@@ -284,8 +284,8 @@ impl Simulation {
         self.clocks().unix
     }
 
-    /// The live servers, nearest to a point first.
-    pub(crate) fn nearest(&self, target: Key) -> Vec<u32> {
+    /// The live servers, closest to a point first.
+    pub(crate) fn closest(&self, target: Key) -> Vec<u32> {
         let serves = |node: &u32| !self.nodes[*node as usize].machine.machine().is_client();
         let mut all: Vec<u32> = self.living().filter(serves).collect();
         all.sort_by_key(|&node| self.id(node).distance(target));

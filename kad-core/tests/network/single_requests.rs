@@ -28,22 +28,22 @@ fn contacts_of(
 }
 
 #[test]
-fn only_the_given_contact_is_asked_and_it_returns_the_nearest_of_its_table() {
+fn only_the_given_contact_is_asked_and_it_returns_the_closest_of_its_table() {
     let mut world = Simulation::joined(201, 80, &Config::default());
     for round in 0..40 {
         let (requester, asked) = (round, 79 - round);
         let (contact, target) = (world.contact(asked), world.rng.key());
         let mut scratch = ClosestScratch::default();
         let table = world.nodes[asked as usize].machine.machine().table();
-        let nearest = table.closest(target, 26, &mut scratch);
-        let nearest = nearest
+        let closest = table.closest(target, 26, &mut scratch);
+        let closest = closest
             .map(|entry| *entry.contact)
             .filter(|known| known.address != requester);
-        let expected: Vec<_> = nearest.take(25).collect();
+        let expected: Vec<_> = closest.take(25).collect();
         // k and a quarter more, the fastest first from where it is.
-        let mut nearest = contacts_of(&mut world, requester, contact, target);
-        nearest.sort_by_key(|known| known.id.distance(target));
-        assert_eq!(nearest, expected);
+        let mut closest = contacts_of(&mut world, requester, contact, target);
+        closest.sort_by_key(|known| known.id.distance(target));
+        assert_eq!(closest, expected);
         // Like any peer that answers, it is in the table now, with its round trip, unless its bucket was full.
         let table = world.nodes[requester as usize].machine.machine().table();
         let bucket = contact.id.distance(world.id(requester).to_key()).leading_zeros();
@@ -78,7 +78,7 @@ fn bucket_by_bucket_a_contact_returns_its_whole_table() {
             let beyond = closer.iter().any(|known| shares(known) < index);
             found.extend(closer.iter().map(|known| known.id));
             if beyond {
-                break; // All that share more bits were nearer.
+                break; // All that share more bits were closer.
             }
         }
         // Contacts replace each other meanwhile, and a new one may be in a bucket that was read already.

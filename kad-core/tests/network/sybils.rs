@@ -1,10 +1,10 @@
-//! Tests of when the nodes nearest to a key are classed as a Sybil cluster.
+//! Tests of when the nodes closest to a key are classed as a Sybil cluster.
 
 use kad_core::{Command, Config, Duration, Kind, Read, outcome};
 
 use crate::network::simulation::Simulation;
 
-/// Reads random keys from the given number of nodes in turn, and counts the reads that went beyond the k nearest
+/// Reads random keys from the given number of nodes in turn, and counts the reads that went beyond the k closest
 /// although all nodes are honest.
 fn false_alarms(world: &mut Simulation, nodes: u32, reads: u32) -> u64 {
     for read in 0..reads {

@@ -1,6 +1,6 @@
 //! Relay reservations of a node in client mode (Circuit Relay v2).
 //!
-//! A node reserves at a few relays in different subnets, nearest by round-trip time. Distance of ids does not count:
+//! A node reserves at the few relays with the lowest round-trip time, in different subnets. Distance of ids does not count:
 //! ids can be chosen, and a relay learns which peers connect to its clients. Reservations are renewed at half of their
 //! lifetime. A relay that disconnects or refuses is replaced. A busy relay is asked again after a short backoff while
 //! the next one is tried, and its reservation stays valid until it expires. If relays of both IP families are known,
@@ -151,7 +151,7 @@ impl Reservations {
         self.relays.iter().filter_map(due).min()
     }
 
-    /// Relays with a valid reservation, nearest first; at most [`MAX_RESERVED`].
+    /// Relays with a valid reservation, fastest first; at most [`MAX_RESERVED`].
     pub(super) fn held(&self) -> impl Iterator<Item = NodeId> {
         let mut held: Vec<_> = self.relays.iter().filter(|relay| relay.is_held()).collect();
         held.sort_by_key(|relay| (relay.rtt, relay.id));
@@ -289,9 +289,9 @@ impl Reservations {
         for index in 0..self.relays.len() {
             match self.relays[index].state {
                 State::Held { renew_at, expires_at } if renew_at <= now => {
-                    let has_nearer = self.has_nearer(now, &self.relays[index]);
+                    let has_faster = self.has_faster(now, &self.relays[index]);
                     let relay = &mut self.relays[index];
-                    if has_nearer {
+                    if has_faster {
                         self.requests.push(relay.release(now + RELAY_BACKOFF));
                     } else {
                         let until = (now + ANSWER_TIMEOUT).min(expires_at);
@@ -320,8 +320,8 @@ impl Reservations {
         self.in_use().any(|relay| relay.family() == family)
     }
 
-    /// Whether another relay that could replace this one is clearly nearer.
-    fn has_nearer(&self, now: Instant, this: &Relay) -> bool {
+    /// Whether another relay that could replace this one is clearly faster.
+    fn has_faster(&self, now: Instant, this: &Relay) -> bool {
         let others = || self.in_use().filter(|relay| relay.id != this.id);
         self.relays.iter().any(|relay| {
             relay.is_available(now)
@@ -342,13 +342,13 @@ impl Reservations {
             .extend(farthest.map(|relay| relay.release(now + RELAY_BACKOFF)));
     }
 
-    /// Asks the nearest available relays, each in another subnet. An IP family without a reservation comes first.
+    /// Asks the fastest available relays, each in another subnet. An IP family without a reservation comes first.
     fn reserve_missing(&mut self, now: Instant) {
         while self.in_use().count() < MAX_RESERVED {
-            let nearest = (self.relays.iter().enumerate())
+            let fastest = (self.relays.iter().enumerate())
                 .filter(|(_, relay)| relay.is_available(now) && self.is_subnet_free(relay.subnet))
                 .min_by_key(|(_, relay)| (self.uses_family(relay.family()), relay.rtt, relay.id));
-            let Some((index, relay)) = nearest else {
+            let Some((index, relay)) = fastest else {
                 return;
             };
             self.requests.push(Request::Reserve { relay: relay.id });

@@ -51,7 +51,7 @@ pub struct PeerRecord<A> {
     pub candidates: Vec<Candidate>,
     /// Mapping behaviour of its NAT.
     pub mapping: NatMapping,
-    /// Relays at which it has reservations, nearest first; at most [`MAX_RESERVED`].
+    /// Relays at which it has reservations, fastest first; at most [`MAX_RESERVED`].
     pub relays: Vec<Contact<A>>,
     /// Whether it is in server mode.
     pub is_server: bool,

@@ -25,7 +25,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(300);
 /// The interval of attempts until the first contacts are saved, as the node may crash soon after its start.
 const FIRST_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Contacts that are notified when a node stops: those nearest to its id, which refer the most lookups to it.
+/// Contacts that are notified when a node stops: those closest to its id, which refer the most lookups to it.
 const MAX_NOTIFIED: usize = 64;
 
 /// Time limit for notifying them: a round trip, and a handshake if the connection has expired.
@@ -122,7 +122,7 @@ fn to_notify<A: WireAddress>(machine: &Kademlia<A>) -> Vec<Contact<A>> {
         return Vec::new();
     }
     let (own, mut scratch) = (machine.local_id().to_key(), ClosestScratch::default());
-    let nearest = machine.table().closest(own, MAX_NOTIFIED, &mut scratch);
-    let alive = nearest.filter(|entry| entry.failures == 0);
+    let closest = machine.table().closest(own, MAX_NOTIFIED, &mut scratch);
+    let alive = closest.filter(|entry| entry.failures == 0);
     alive.map(|entry| entry.contact.clone()).collect()
 }

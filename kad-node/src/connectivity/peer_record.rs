@@ -32,7 +32,7 @@ use crate::error::NodeError;
 const LIFETIME: Duration = Duration::from_secs(2 * 3600);
 
 /// The minimum interval between two writes. During a change of network the addresses change several times within
-/// seconds, and each write costs a STORE at every nearest node.
+/// seconds, and each write costs a STORE at every closest node.
 pub(crate) const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a shutdown waits for the withdrawal of the record: some round trips.

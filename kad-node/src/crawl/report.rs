@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_use_the_nearest_rank_and_histograms_powers_of_two() {
+    fn quantiles_use_the_closest_rank_and_histograms_powers_of_two() {
         let ms = Duration::from_millis;
         let none = Latency::default();
         assert_eq!((none.quantile(0.5), none.histogram()), (None, Vec::new()));

@@ -1,6 +1,6 @@
 //! Reads the routing table of one node, bucket by bucket.
 //!
-//! FIND_NODE returns the contacts nearest to a target. A target that differs from the node's id only in bit `i` lies in
+//! FIND_NODE returns the contacts closest to a target. A target that differs from the node's id only in bit `i` lies in
 //! its bucket `i`. So the answer has the contacts of this bucket first, then those that share more bits with the node,
 //! and finally those that share fewer. An answer that contains the latter has all contacts that share more bits, so no
 //! further request is needed. An answer without new contacts proves nothing, as full buckets may follow an empty one.

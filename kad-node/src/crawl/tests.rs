@@ -326,7 +326,7 @@ fn invented_nodes_cost_a_limited_number_of_requests() {
     while let Some(dump) = crawler.next() {
         requests += 1;
         let near = dump.contact.id.to_limbs();
-        // Invent the nearest ids, so that each dump reaches its limit.
+        // Invent the closest ids, so that each dump reaches its limit.
         let invent = |rng: &mut Rng| {
             let id = NodeId::from_limbs([near[0], near[1], rng.next_u64(), rng.next_u64()]);
             Contact::new(id, rng.next_u64() as u32)

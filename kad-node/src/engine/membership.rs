@@ -13,7 +13,7 @@ use crate::error::JoinError;
 pub enum JoinState {
     /// The first attempt is running.
     Joining,
-    /// The nodes nearest to this one know it.
+    /// The nodes closest to this one know it.
     Joined,
     /// The node is the first of its network or has no bootstrap nodes, and waits for others to contact it.
     Alone,
@@ -28,7 +28,7 @@ pub(crate) enum TableState {
     Empty,
     /// The routing table has a contact.
     HasContacts,
-    /// The node has looked up its own id, so the nodes nearest to it know it.
+    /// The node has looked up its own id, so the nodes closest to it know it.
     Joined,
 }
 

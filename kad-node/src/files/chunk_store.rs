@@ -85,8 +85,8 @@ impl<A: WireAddress> ChunkStore for Node<A> {
             return Ok(false);
         }
         // A small network has no other nodes that could hold it.
-        let nearest = self.closest(key).await?.contacts.len();
-        Ok(held < nearest + usize::from(self.is_storing()))
+        let closest = self.closest(key).await?.contacts.len();
+        Ok(held < closest + usize::from(self.is_storing()))
     }
 
     async fn is_pinned(&self, key: Key) -> bool {

@@ -157,7 +157,7 @@ impl GetFileOptions {
     }
 }
 
-/// How to repair a file while it is fetched. The nodes nearest to each record are asked whether they hold it; a record
+/// How to repair a file while it is fetched. The nodes closest to each record are asked whether they hold it; a record
 /// with too few replicas is stored again, restored from parity if necessary.
 ///
 /// ```no_run

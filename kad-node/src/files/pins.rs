@@ -114,7 +114,7 @@ impl<A: WireAddress> Files<'_, A> {
     }
 
     /// Unpins a file, a value or a mutable record and removes it from this node's store. Records that belong to another
-    /// pinned file stay, as do the files in `roots`. If this node is among the nearest to a removed record, it will
+    /// pinned file stay, as do the files in `roots`. If this node is among the closest to a removed record, it will
     /// receive that record again as a regular holder. `None` if nothing with this key is pinned.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use crate::NodeError;
 pub struct NodeAddresses<A> {
     /// The node itself, if it answered during the lookup: it is in server mode and can be dialled there.
     pub contact: Option<Contact<A>>,
-    /// The newest peer record that the nodes nearest to its id hold. If it [has no
+    /// The newest peer record that the nodes closest to its id hold. If it [has no
     /// addresses](PeerRecord::is_unreachable), the node has announced that it stops.
     pub peer_record: Option<PeerRecord<A>>,
     /// When the peer record expires.
@@ -23,7 +23,7 @@ pub struct NodeAddresses<A> {
 
 impl<A: kad_net::WireAddress> Node<A> {
     /// Looks up a node: its contact, if it is in server mode, and the peer record that it has stored at the nodes
-    /// nearest to its id. `None` if neither is found.
+    /// closest to its id. `None` if neither is found.
     ///
     /// # Errors
     /// As for [`closest`](Self::closest).

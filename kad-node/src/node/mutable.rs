@@ -38,7 +38,7 @@ pub(super) struct NewestVersion {
 impl<A: kad_net::WireAddress> Node<A> {
     /// Writes a version of the record of `owner` under `salt`.
     ///
-    /// With [`expected`](MutableOptions::expected), the write succeeds if three quarters of the nearest nodes that
+    /// With [`expected`](MutableOptions::expected), the write succeeds if three quarters of the closest nodes that
     /// answered have stored it, and none of them reports a concurrent version afterwards. A conflict does not mean that
     /// another version has won: read again.
     ///

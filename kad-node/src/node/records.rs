@@ -18,7 +18,7 @@ pub fn topic_key(name: impl AsRef<[u8]>) -> Key {
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// Stores a value of at most 64 KiB at the nodes nearest to its hash.
+    /// Stores a value of at most 64 KiB at the nodes closest to its hash.
     ///
     /// # Errors
     /// [`NodeError::Record`] if the value is too large or the lifetime too long, [`NodeError::Denied`] if the deny list
@@ -29,7 +29,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.store(record, options).await
     }
 
-    /// The value with this hash, or `None` if none of the nearest nodes has it.
+    /// The value with this hash, or `None` if none of the closest nodes has it.
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key is on this node's
@@ -89,7 +89,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(found.records.into_iter().filter_map(provider).collect())
     }
 
-    /// The replicas of a record, with their versions. Asks all k nearest nodes.
+    /// The replicas of a record, with their versions. Asks all k closest nodes.
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.

@@ -7,11 +7,11 @@ pub use kad_core::outcome::Pong;
 use kad_core::record::Content;
 use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, QueryStats, Record, UnixTime, outcome};
 
-/// The nodes nearest to a key.
+/// The nodes closest to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Closest<A> {
-    /// At most k contacts, nearest first.
+    /// At most k contacts, closest first.
     pub contacts: Vec<Contact<A>>,
     /// Requests and time that the query took.
     pub stats: QueryStats,
@@ -21,7 +21,7 @@ pub struct Closest<A> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerContacts<A> {
-    /// The contacts that it knows nearest to the target, at most [`MAX_CLOSER`](kad_core::MAX_CLOSER); nearest first,
+    /// The contacts that it knows closest to the target, at most [`MAX_CLOSER`](kad_core::MAX_CLOSER); closest first,
     /// if it follows the protocol.
     pub contacts: Vec<Contact<A>>,
     /// The round-trip time, without dialling.
@@ -72,7 +72,7 @@ pub struct Stored<A> {
     pub key: Key,
     /// The nodes that have written the record to disk.
     pub holders: Vec<Contact<A>>,
-    /// Whether this node is one of the nearest and holds a replica too.
+    /// Whether this node is one of the closest and holds a replica too.
     pub local: bool,
     /// Number of nodes that refused the record.
     pub refused: usize,
@@ -82,7 +82,7 @@ pub struct Stored<A> {
     pub expires: UnixTime,
     /// Requests and time until the put succeeded.
     pub stats: QueryStats,
-    /// The id of the write in [`Node::events`](super::Node::events). If the put succeeded before all of the nearest
+    /// The id of the write in [`Node::events`](super::Node::events). If the put succeeded before all of the closest
     /// nodes had answered, an [`Event::Placed`](kad_core::Event::Placed) with this id reports the final result.
     pub query: QueryId,
 }

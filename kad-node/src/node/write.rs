@@ -24,7 +24,7 @@ pub struct PutOptions {
     pub pin: bool,
     /// Acknowledgements that the put needs. Default 1, as small networks have few nodes; the result has their number.
     pub quorum: usize,
-    /// Whether to wait for the answers of all k nearest nodes. Default false: the put succeeds once three quarters of
+    /// Whether to wait for the answers of all k closest nodes. Default false: the put succeeds once three quarters of
     /// them ([`Config::write_quorum`](kad_core::Config::write_quorum)), or `quorum` if that is more, have acknowledged
     /// it, and continues in the background.
     pub wait_for_all: bool,
@@ -84,7 +84,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.write(&record, None, options).await?.check(options.quorum)
     }
 
-    /// Sends a record to the nearest nodes, and returns their verdicts unchecked.
+    /// Sends a record to the closest nodes, and returns their verdicts unchecked.
     pub(super) async fn write(
         &self,
         record: &Record,

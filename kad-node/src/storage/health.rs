@@ -24,11 +24,11 @@ pub struct StorageStats {
     pub is_failing: bool,
     /// Damaged records that were removed, so that the next comparison with other holders restores them.
     pub discarded: u64,
-    /// Records removed from the full store for nearer ones.
+    /// Records removed from the full store for closer ones.
     pub evicted: u64,
     /// Provider records removed from a full key for others.
     pub displaced: u64,
-    /// Records refused because the store was full of records nearer to this node.
+    /// Records refused because the store was full of records closer to this node.
     pub full_store: u64,
     /// Records refused because their sender had reached its limit.
     pub full_source: u64,

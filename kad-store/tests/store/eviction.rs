@@ -82,7 +82,7 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
     same(
         &store.put(&large(15, 5 * size)),
         &Verdict::Full,
-        "a record that would evict nearer ones is refused",
+        "a record that would evict closer ones is refused",
     );
     store.flush();
     same(
@@ -194,14 +194,14 @@ pub(super) fn fair_shares(samples: &Samples, open: Open<'_>) {
         unreachable!("eight were made");
     };
     let mut put = |number, source| store.put_with(from(&says(number), source));
-    // From the farthest to the nearest.
+    // From the farthest to the closest.
     for number in [h, g, f, e] {
         put(number, ALICE);
     }
     same(
         &put(d, ALICE),
         &Verdict::Stored,
-        "at a full key a nearer provider evicts one of the same sender",
+        "at a full key a closer provider evicts one of the same sender",
     );
     same(
         &put(h, ALICE),
@@ -219,7 +219,7 @@ pub(super) fn fair_shares(samples: &Samples, open: Open<'_>) {
     same(
         &left,
         &right.to_vec(),
-        "two senders have half of the providers of a full key each, the nearest of each stay",
+        "two senders have half of the providers of a full key each, the closest of each stay",
     );
     store.put_with(own_put(&says(h)));
     store.flush();

@@ -127,7 +127,7 @@ pub(super) fn providers(samples: &Samples, open: Open<'_>) {
         max_providers_per_key: 3,
         ..unlimited()
     }));
-    // A key is shared among senders and by distance; the nearest providers of one sender come first here, and stay.
+    // A key is shared among senders and by distance; the closest providers of one sender come first here, and stay.
     let provided = |number, issued| samples.provider(number, key(5), issued, Some(b"here"));
     let mut numbers = [1, 2, 3, 4, 5];
     numbers.sort_by_key(|&number| provided(number, 0).slot().provider.distance(key(5)));

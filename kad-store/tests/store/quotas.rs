@@ -309,7 +309,7 @@ pub(super) fn after_reopening(samples: &Samples, open: Open<'_>) {
     same(
         &store.put_with(from(&provider_at(samples, key(2)), BOB)),
         &Verdict::Stored,
-        "what is nearer is stored after opening",
+        "what is closer is stored after opening",
     );
     store.flush();
     same(

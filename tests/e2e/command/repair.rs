@@ -102,7 +102,7 @@ impl Network {
     }
 
     /// The daemons closest to a key.
-    fn nearest(&self, key: Key) -> BTreeSet<NodeId> {
+    fn closest(&self, key: Key) -> BTreeSet<NodeId> {
         let id = |daemon: &Daemon| daemon.id.parse::<NodeId>().unwrap();
         let mut ids: Vec<_> = self.daemons.iter().map(id).collect();
         ids.sort_by_key(|id| id.distance(key));
@@ -121,7 +121,7 @@ impl Network {
                 .filter_map(|holder| holder.contact.as_ref())
                 .map(|contact| contact.id)
                 .collect();
-            lacking += usize::from(!self.nearest(key).is_subset(&holders));
+            lacking += usize::from(!self.closest(key).is_subset(&holders));
         }
         node.shutdown().await.unwrap();
         lacking

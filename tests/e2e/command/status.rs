@@ -113,7 +113,7 @@ fn a_running_node_sends_the_requests_of_commands_and_stays_a_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_files_stored_through_a_running_node_reach_the_nodes_nearest_to_their_keys() {
+async fn many_files_stored_through_a_running_node_reach_the_nodes_closest_to_their_keys() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("node");
     let daemon = Daemon::with_data(&data, None);
@@ -152,9 +152,9 @@ async fn many_files_stored_through_a_running_node_reach_the_nodes_nearest_to_the
                 .filter(|other| distance(other) < distance(node))
                 .count()
         };
-        let nearest_to = keys.iter().filter(|key| rank(key) < 19).count() as u64;
-        wanted += nearest_to;
-        missing += nearest_to.saturating_sub(node.stats().await.unwrap().storage.records);
+        let closest_to = keys.iter().filter(|key| rank(key) < 19).count() as u64;
+        wanted += closest_to;
+        missing += closest_to.saturating_sub(node.stats().await.unwrap().storage.records);
     }
     assert!(
         missing <= wanted / 10,

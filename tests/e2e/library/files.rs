@@ -119,7 +119,7 @@ async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
     client.joined().await.unwrap();
     let stored = client.files().put(&bytes[..], options, |_| ()).await.unwrap();
     assert_eq!((stored.chunks, stored.parity, stored.indexes), (5, 5, 1));
-    // A STORE may be on its way when a nearer node is found, so a record may get more replicas than its class has.
+    // A STORE may be on its way when a closer node is found, so a record may get more replicas than its class has.
     assert_eq!(stored.min_replicas, 2);
     assert!(stored.root_holders.len() >= 8, "{stored:?}");
     let index = 14 + 10 * 32;

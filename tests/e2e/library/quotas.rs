@@ -52,7 +52,7 @@ fn held(backend: &Arc<MemoryBackend>) -> Vec<StoredRecord> {
 const LONG_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[tokio::test]
-async fn a_full_store_retains_the_nearest_records_and_counts_evictions_and_refusals() {
+async fn a_full_store_retains_the_closest_records_and_counts_evictions_and_refusals() {
     let network = Network::new(1, Conditions::default());
     let (first, _) = node(&network, 1, Limits::default(), LONG_INTERVAL).await;
     let id = keypair(2).node_id();
@@ -68,12 +68,12 @@ async fn a_full_store_retains_the_nearest_records_and_counts_evictions_and_refus
         keys.push(stored.key);
     }
     keys.sort_by_key(|key| id.distance(*key));
-    let mut nearest = keys[..5].to_vec();
-    nearest.sort_unstable();
+    let mut closest = keys[..5].to_vec();
+    closest.sort_unstable();
     let records = held(&backend);
     assert_eq!(
         records.iter().map(|record| record.slot.key).collect::<Vec<_>>(),
-        nearest
+        closest
     );
     let sender = Source::of(first.local());
     assert!(

@@ -175,7 +175,7 @@ class Client:
         asked: set[bytes] = set()
         failed: set[bytes] = set()
 
-        def nearest() -> list[Contact]:
+        def closest() -> list[Contact]:
             alive = [contact for contact in shortlist.values() if contact.id not in failed]
             return sorted(alive, key=lambda contact: distance(contact.id, target))[: self.network.k]
 
@@ -188,15 +188,15 @@ class Client:
                 return []
 
         width = ALPHA
-        while batch := [contact for contact in nearest() if contact.id not in asked][:width]:
-            nearest_before = nearest()[0].id
+        while batch := [contact for contact in closest() if contact.id not in asked][:width]:
+            closest_before = closest()[0].id
             for contacts in await asyncio.gather(*map(ask_one, batch)):
                 for contact in contacts:
                     self._add(shortlist, contact, target, asked)
-            still_nearest = nearest()[:1]
-            progress = bool(still_nearest) and distance(still_nearest[0].id, target) < distance(nearest_before, target)
+            still_closest = closest()[:1]
+            progress = bool(still_closest) and distance(still_closest[0].id, target) < distance(closest_before, target)
             width = ALPHA if progress else self.network.k
-        found = nearest()
+        found = closest()
         self._known.update((contact.id, contact) for contact in found)
         return found
 
@@ -222,7 +222,7 @@ class Client:
         return await files.read(key, self.get_immutable, self.network)
 
     async def get_mutable(self, owner: bytes, salt: bytes, min_seq: int = 0) -> Mutable | None:
-        """The greatest version that the k nearest nodes hold; it may be a tombstone."""
+        """The greatest version that the k closest nodes hold; it may be a tombstone."""
         question = FindValue(records.mutable_key(owner, salt), RecordKind.MUTABLE, min_seq=min_seq)
         found = await self._gather_records(question)
         return max(found, key=lambda record: record.rank, default=None)
@@ -268,7 +268,7 @@ class Client:
         return found
 
     async def put(self, record: Record, lifetime: int = 86400, expected: int | None = None) -> list[tuple[int, int]]:
-        """Stores a record on the k nearest nodes to its key. Returns the verdicts of those that answered."""
+        """Stores a record on the k closest nodes to its key. Returns the verdicts of those that answered."""
         on_wire = record.on_wire(lifetime) if isinstance(record, Immutable) else record.on_wire()
         nodes = await self.closest(record.key)
 

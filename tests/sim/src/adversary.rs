@@ -65,7 +65,7 @@ impl Adversary for Silent {
     }
 }
 
-/// Answers at once, and only with colluders: the nearest of them to the target. Acknowledges every record and stores
+/// Answers at once, and only with colluders: the closest of them to the target. Acknowledges every record and stores
 /// none (S/Kademlia, section 5; the Sybils of the IPFS censorship attack, NDSS 2024).
 #[derive(Debug, Clone, Copy)]
 pub struct Lying {
@@ -130,7 +130,7 @@ impl Adversary for Lying {
     }
 }
 
-/// Hides the honest nodes nearest to the target by returning forged ids at their addresses. The ids are nearer than any
+/// Hides the honest nodes closest to the target by returning forged ids at their addresses. The ids are closer than any
 /// real node, so the requester hits its dial limits or marks these hosts as failed.
 #[derive(Debug, Clone)]
 pub struct Framing {

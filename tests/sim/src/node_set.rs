@@ -6,7 +6,7 @@ use kad_core::{Contact, Key, NodeId};
 
 use crate::SimAddress;
 
-/// A set of nodes with nearest-neighbour queries. The simulation has one for running servers and one for adversaries;
+/// A set of nodes with closest-neighbour queries. The simulation has one for running servers and one for adversaries;
 /// experiments may build their own.
 #[derive(Debug, Clone, Default)]
 pub struct NodeSet(BTreeMap<NodeId, SimAddress>);
@@ -45,9 +45,9 @@ impl NodeSet {
         self.0.iter().map(|(&id, &address)| Contact::new(id, address))
     }
 
-    /// The `n` nearest to a point, nearest first; all if there are fewer.
+    /// The `n` closest to a point, closest first; all if there are fewer.
     ///
-    /// Searches the longest prefix of `target` that at least `n` nodes share: these are nearer than all others.
+    /// Searches the longest prefix of `target` that at least `n` nodes share: these are closer than all others.
     #[must_use]
     pub fn closest(&self, target: Key, n: usize) -> Vec<Contact<SimAddress>> {
         let [first, ..] = target.to_limbs();

@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_nearest_ranks() {
+    fn quantiles_are_closest_ranks() {
         let mut samples = Samples::default();
         (1..=100).rev().for_each(|n| samples.push(f64::from(n)));
         assert_eq!(samples.quantile(0.5), 50.0);

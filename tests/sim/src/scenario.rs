@@ -104,9 +104,9 @@ enum Members {
 enum Near {
     /// Anywhere.
     Anywhere,
-    /// Nearer to this key than any honest node.
+    /// Closer to this key than any honest node.
     Key(Key),
-    /// Nearer to the first value's key than any honest node.
+    /// Closer to the first value's key than any honest node.
     FirstValue,
 }
 

@@ -21,10 +21,10 @@ impl Network {
         Self(ids)
     }
 
-    /// The distances of the k nodes nearest to a point, nearest first, without `requester`.
-    fn nearest(&self, target: u64, k: usize, requester: u64) -> Vec<u64> {
+    /// The distances of the k nodes closest to a point, closest first, without `requester`.
+    fn closest(&self, target: u64, k: usize, requester: u64) -> Vec<u64> {
         let mut found = Vec::new();
-        nearest(&self.0, 0, target, k + 1, &mut found);
+        closest(&self.0, 0, target, k + 1, &mut found);
         let mut distances: Vec<u64> = found
             .into_iter()
             .filter(|&id| id != requester)
@@ -40,7 +40,7 @@ impl Network {
         let own = NodeId::from_limbs([requester, 0, 0, 0]);
         let target = own.to_key().at(rng.distance_in_bucket(bucket));
         if Samples::is_sample(own, target) {
-            let found = self.nearest(target.to_limbs()[0], K, requester);
+            let found = self.closest(target.to_limbs()[0], K, requester);
             let farthest = found.last().map_or(Distance::ZERO, |&last| distance(last));
             samples.take(Instant::ZERO, found.len(), K, farthest, self.0.len().min(K) - 1);
         }
@@ -60,8 +60,8 @@ impl Network {
     }
 }
 
-/// Collects at least the k ids nearest to a target, of ids that share their upper `bit` bits.
-fn nearest(ids: &[u64], bit: u32, target: u64, k: usize, found: &mut Vec<u64>) {
+/// Collects at least the k ids closest to a target, of ids that share their upper `bit` bits.
+fn closest(ids: &[u64], bit: u32, target: u64, k: usize, found: &mut Vec<u64>) {
     if ids.len() <= k || bit == 64 {
         return found.extend(ids);
     }
@@ -72,9 +72,9 @@ fn nearest(ids: &[u64], bit: u32, target: u64, k: usize, found: &mut Vec<u64>) {
     } else {
         (ones, zeros)
     };
-    nearest(near, bit + 1, target, k, found);
+    closest(near, bit + 1, target, k, found);
     if near.len() < k {
-        nearest(far, bit + 1, target, k - near.len(), found);
+        closest(far, bit + 1, target, k - near.len(), found);
     }
 }
 
@@ -177,7 +177,7 @@ fn the_last_distance_with_a_third_less_is_the_best_sample() {
     for _ in 0..20 {
         let network = Network::random(&mut rng, NODES);
         for _ in 0..200 {
-            let distances = network.nearest(rng.next_u64(), K, 0);
+            let distances = network.closest(rng.next_u64(), K, 0);
             let of = |nth: usize| from_density(nth, distance(distances[nth - 1]));
             last.push(of(K));
             mean.push((((K as u128 - 1) << 64) / u128::from(distances[K - 1])) as u64);

@@ -18,9 +18,9 @@ fn uniform(rng: &mut Rng) -> f64 {
     ((rng.next_u64() >> 12) as f64 + 0.5) / (1u64 << 52) as f64
 }
 
-/// The distances of the nearest nodes of a network from a random point, as fractions of the key space, nearest first.
+/// The distances of the closest nodes of a network from a random point, as fractions of the key space, closest first.
 /// They are the smallest of uniform random numbers, each drawn given the previous one.
-fn nearest(rng: &mut Rng, nodes: u64, count: usize) -> Vec<f64> {
+fn closest(rng: &mut Rng, nodes: u64, count: usize) -> Vec<f64> {
     let mut share = 0.0;
     let left = (1..=nodes).rev().take(count);
     left.map(|left| {
@@ -38,21 +38,21 @@ fn distance(share: f64) -> Distance {
 fn estimate(rng: &mut Rng, nodes: u64, lookups: usize) -> NetworkSize {
     let mut samples = Samples::new();
     for _ in 0..lookups {
-        let found = nearest(rng, nodes - 1, K);
+        let found = closest(rng, nodes - 1, K);
         let farthest = distance(found[K - 1]);
         samples.take(Instant::ZERO, found.len(), K, farthest, K);
     }
     samples.network_size(K).expect("it has looked")
 }
 
-/// For random keys in networks of this size: how often the k nearest are classed as a Sybil cluster, and how often one
-/// is detected among the 2 k nearest. `sybils` of them are nearer than every other node.
+/// For random keys in networks of this size: how often the k closest are classed as a Sybil cluster, and how often one
+/// is detected among the 2 k closest. `sybils` of them are closer than every other node.
 fn clusters(rng: &mut Rng, nodes: u64, lookups: usize, keys: usize, sybils: usize) -> (usize, usize) {
     let (mut clusters, mut suspects) = (0, 0);
     for _ in 0..keys {
         let network_size = estimate(rng, nodes, lookups);
         let defence = SybilDefence::new(Key::default(), K, Some(network_size));
-        let mut found = nearest(rng, nodes - 1, 2 * K);
+        let mut found = closest(rng, nodes - 1, 2 * K);
         let first = found[0];
         found.extend((0..sybils).map(|_| first * uniform(rng)));
         found.sort_unstable_by(f64::total_cmp);
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn a_sybil_cluster_that_leaves_no_honest_node_among_the_nearest_is_found(
+    fn a_sybil_cluster_that_leaves_no_honest_node_among_the_closest_is_found(
         nodes in sizes(100.0, 1e6),
         lookups in 1usize..=32,
         sybils in K..=60,
@@ -102,7 +102,7 @@ fn order_statistics_have_the_means_that_theory_says() {
     let (nodes, draws) = (500, 2_000);
     let mut sums = [0.0; K];
     for _ in 0..draws {
-        for (sum, share) in sums.iter_mut().zip(nearest(&mut rng, nodes, K)) {
+        for (sum, share) in sums.iter_mut().zip(closest(&mut rng, nodes, K)) {
             *sum += share;
         }
     }

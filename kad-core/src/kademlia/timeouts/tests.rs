@@ -176,12 +176,12 @@ impl Harness {
         }
     }
 
-    /// Stores a value at all of the nearest nodes. Returns the holders and the time taken.
+    /// Stores a value at all of the closest nodes. Returns the holders and the time taken.
     fn put(&mut self, value: &[u8]) -> (Vec<NodeId>, Duration) {
         self.store(record(value), usize::MAX)
     }
 
-    /// Stores a record until `quorum` of the nearest nodes hold it. Returns the holders and the time taken.
+    /// Stores a record until `quorum` of the closest nodes hold it. Returns the holders and the time taken.
     fn store(&mut self, record: Record, quorum: usize) -> (Vec<NodeId>, Duration) {
         let (outcome, stats) = self.run(Command::Store {
             record,
@@ -226,8 +226,8 @@ fn version(value: &[u8]) -> Record {
     Record::mutable(&owner, &version, &rules(), START).expect("a small value")
 }
 
-/// The contacts nearest to a point.
-fn nearest(key: Key) -> Vec<NodeId> {
+/// The contacts closest to a point.
+fn closest(key: Key) -> Vec<NodeId> {
     let mut ids: Vec<_> = (1..=CONTACTS).map(|n| contact(n).id).collect();
     ids.sort_by_key(|id| id.distance(key));
     ids
@@ -241,7 +241,7 @@ fn late() -> Duration {
 #[test]
 fn a_put_next_to_the_dead_waits_until_a_store_and_a_ping_are_late() {
     let mut harness = Harness::new();
-    let ids = nearest(record(b"one").key());
+    let ids = closest(record(b"one").key());
     harness.dead.extend([ids[0], ids[5]]);
     let (mut holders, elapsed) = harness.put(b"one");
     holders.sort_by_key(|id| id.distance(record(b"one").key()));
@@ -263,10 +263,10 @@ fn a_put_next_to_the_dead_waits_until_a_store_and_a_ping_are_late() {
     }
 }
 
-/// Stores at three quarters of the nearest, three of which are dead; how long that took.
+/// Stores at three quarters of the closest, three of which are dead; how long that took.
 fn early_end(record: Record) -> Duration {
     let mut harness = Harness::new();
-    let ids = nearest(record.key());
+    let ids = closest(record.key());
     harness.dead.extend(&ids[4..7]);
     let (holders, elapsed) = harness.store(record, 3 * K / 4);
     let acknowledged = holders.iter().filter(|id| ids[..K + 3].contains(id)).count();
@@ -291,7 +291,7 @@ fn an_early_end_of_a_versioned_put_waits_until_dead_peers_are_unresponsive() {
 #[test]
 fn the_next_put_does_not_wait_for_a_peer_that_was_late_once() {
     let mut harness = Harness::new();
-    let ids = nearest(record(b"one").key());
+    let ids = closest(record(b"one").key());
     harness.dead.extend([ids[1], ids[2], ids[3]]);
     let (_, first) = harness.put(b"one");
     let (holders, second) = harness.put(b"one");
@@ -305,7 +305,7 @@ fn the_next_put_does_not_wait_for_a_peer_that_was_late_once() {
 #[test]
 fn a_live_peer_that_was_unresponsive_is_a_holder_like_any_other() {
     let mut harness = Harness::new();
-    let ids = nearest(record(b"one").key());
+    let ids = closest(record(b"one").key());
     harness.dead.insert(ids[1]);
     harness.put(b"one");
     let unresponsive = harness.machine.table().get(ids[1]).expect("kept").contact;
@@ -326,7 +326,7 @@ fn a_live_peer_that_was_unresponsive_is_a_holder_like_any_other() {
 #[test]
 fn a_peer_with_a_slow_disk_is_not_dead_and_another_peer_also_gets_the_record() {
     let mut harness = Harness::new();
-    let ids = nearest(record(b"one").key());
+    let ids = closest(record(b"one").key());
     harness.disks.insert(ids[2], Duration::from_millis(900));
     harness.disks.insert(ids[3], Duration::from_millis(900));
     let (mut holders, elapsed) = harness.put(b"one");
@@ -340,7 +340,7 @@ fn a_peer_with_a_slow_disk_is_not_dead_and_another_peer_also_gets_the_record() {
 #[test]
 fn no_peer_is_marked_unresponsive_while_all_disks_are_slow() {
     let mut harness = Harness::new();
-    let ids = nearest(record(b"one").key());
+    let ids = closest(record(b"one").key());
     for id in &ids {
         harness.disks.insert(*id, Duration::from_millis(150));
     }
@@ -354,7 +354,7 @@ fn no_peer_is_marked_unresponsive_while_all_disks_are_slow() {
 fn a_single_request_to_an_unresponsive_peer_has_the_usual_timeout() {
     let mut harness = Harness::new();
     let key = record(b"one").key();
-    let ids = nearest(key);
+    let ids = closest(key);
     harness.dead.insert(ids[0]);
     harness.put(b"one");
     let contact = *harness.machine.table().get(ids[0]).expect("kept").contact;
@@ -373,7 +373,7 @@ fn while_the_own_uplink_is_the_queue_nothing_is_late() {
     for _ in 0..3 {
         let (mut holders, _) = harness.put(b"one");
         holders.sort_by_key(|id| id.distance(record(b"one").key()));
-        assert_eq!(holders, nearest(record(b"one").key())[..K]);
+        assert_eq!(holders, closest(record(b"one").key())[..K]);
     }
     let after = harness.machine.stats();
     assert_eq!(
@@ -422,7 +422,7 @@ fn a_read_with_no_peer_left_to_ask_waits_for_late_answers() {
         harness.dead.insert(contact(n).id);
     }
     // The only live peer holds the value, and is slower than anything that was seen before.
-    let holder = nearest(key)[K / 2];
+    let holder = closest(key)[K / 2];
     harness.dead.remove(&holder);
     harness.disks.insert(holder, Duration::from_millis(1_500));
     let (kind, read) = (Kind::Immutable, Read::First);
@@ -437,7 +437,7 @@ fn a_read_with_no_peer_left_to_ask_waits_for_late_answers() {
 fn a_lookup_of_the_closest_waits_for_the_dead_no_longer_than_a_ping_takes() {
     let mut harness = Harness::new();
     let target = record(b"one").key();
-    let ids = nearest(target);
+    let ids = closest(target);
     harness.dead.extend([ids[0], ids[5]]);
     let (outcome, stats) = harness.run(Command::FindNode { target });
     let Ok(outcome::Closest(closest)) = outcome else {

@@ -220,7 +220,7 @@ fn a_holder_whose_pages_never_end_does_not_use_up_those_of_the_others() {
 }
 
 #[test]
-fn a_quorum_counts_holders_among_the_nearest_and_no_others() {
+fn a_quorum_counts_holders_among_the_closest_and_no_others() {
     let key = Key::default();
     let request = FindValue {
         key,
@@ -250,7 +250,7 @@ fn a_quorum_counts_holders_among_the_nearest_and_no_others() {
     assert!(!hold(&mut task, None), "its own copy");
     assert!(!hold(&mut task, Some(9)));
     assert!(!hold(&mut task, Some(8)));
-    assert!(!hold(&mut task, Some(2)), "the first of the nearest");
+    assert!(!hold(&mut task, Some(2)), "the first of the closest");
     assert!(hold(&mut task, Some(4)));
 }
 

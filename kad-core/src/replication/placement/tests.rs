@@ -139,7 +139,7 @@ proptest! {
     }
 
     #[test]
-    fn the_nearest_that_live_get_each_record_once_in_stores_that_are_small_enough(
+    fn the_closest_that_live_get_each_record_once_in_stores_that_are_small_enough(
         seed: u64,
         nodes in 0_usize..12,
         holder_id: bool,
@@ -174,11 +174,11 @@ proptest! {
         for placed in &placement.records {
             let asked = placed.replicas.outcome(false).holders;
             let key = placed.record.key();
-            let mut nearest = living.clone();
-            nearest.sort_by_key(|(_, id)| id.distance(key));
-            // Dead nodes that are nearer still count where it is asked whether this node is one of the k nearest.
-            nearest.truncate(placed.wanted);
-            let mut wanted: Vec<u32> = nearest.iter().map(|(address, _)| *address).collect();
+            let mut closest = living.clone();
+            closest.sort_by_key(|(_, id)| id.distance(key));
+            // Dead nodes that are closer still count where it is asked whether this node is one of the k closest.
+            closest.truncate(placed.wanted);
+            let mut wanted: Vec<u32> = closest.iter().map(|(address, _)| *address).collect();
             wanted.sort_unstable();
             let mut holders: Vec<u32> = asked.iter().map(|holder| holder.address).collect();
             holders.sort_unstable();

@@ -102,8 +102,8 @@ impl Model {
 
     /// The contacts of a full bucket that may be replaced by one that is faster or comes from elsewhere.
     fn open(&self, config: &TableConfig, index: u32) -> Vec<usize> {
-        let nearer: usize = self.live.range(index + 1..).map(|(_, held)| held.len()).sum();
-        if config.proximity_share == 0 || nearer < 2 * config.bucket_size.max(config.neighbourhood) {
+        let closer: usize = self.live.range(index + 1..).map(|(_, held)| held.len()).sum();
+        if config.proximity_share == 0 || closer < 2 * config.bucket_size.max(config.neighbourhood) {
             return Vec::new();
         }
         let protected = self.protected(index);
@@ -278,7 +278,7 @@ impl Model {
             .filter(|&position| !self.refusal(config, index, &waiting[position].contact))
             .collect();
         let distance = |position: &usize| LOCAL.distance(waiting[*position].contact.id.to_key());
-        let nearest = replacements
+        let closest = replacements
             .iter()
             .copied()
             .min_by_key(distance)
@@ -286,7 +286,7 @@ impl Model {
                 let id = waiting[position].contact.id;
                 self.neighbours(config, id).contains(&id)
             });
-        if let Some(position) = nearest.or_else(|| replacements.last().copied().filter(|_| has_capacity)) {
+        if let Some(position) = closest.or_else(|| replacements.last().copied().filter(|_| has_capacity)) {
             let promoted = self.waiting.entry(index).or_default().remove(position);
             self.enter(config, index, promoted, None, false);
             let live = self.live.entry(index).or_default();

@@ -1,4 +1,4 @@
-//! Tests that the nearest contacts are kept, regardless of arrival order.
+//! Tests that the closest contacts are kept, regardless of arrival order.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -36,7 +36,7 @@ fn a_neighbour_replaces_the_farthest_other_contact_of_a_full_bucket() {
     let out = far(7).id;
     assert_eq!(table.on_response(at(8), &far(1), None), near(out));
     assert_eq!(ids(&table), [5, 6, 1]);
-    // Three are nearer.
+    // Three are closer.
     assert_eq!(
         table.on_response(at(9), &far(8), None),
         InsertResult::Waiting { probe: Some(far(5)) }
@@ -79,7 +79,7 @@ fn a_bucket_of_neighbours_only_grows_to_their_number() {
     ));
     let out = far(5).id;
     assert_eq!(table.on_response(at(6), &far(3), None), near(out));
-    // Two nearer ones elsewhere, and two of the five are no longer neighbours. The bucket does not refill beyond its
+    // Two closer ones elsewhere, and two of the five are no longer neighbours. The bucket does not refill beyond its
     // size.
     for n in [1, 2] {
         let near = Contact::new(NodeId::from_limbs([0, 0, 0, n]), TestAddress(1));
@@ -117,20 +117,20 @@ fn among_those_that_wait_a_neighbour_comes_before_the_freshest() {
     );
 }
 
-/// Contacts of the table that are nearer than this one.
-fn nearer(table: &RoutingTable<TestAddress>, id: NodeId) -> usize {
+/// Contacts of the table that are closer than this one.
+fn closer(table: &RoutingTable<TestAddress>, id: NodeId) -> usize {
     let distance = |id: NodeId| LOCAL.distance(id.to_key());
-    let nearer = table
+    let closer = table
         .contacts()
         .filter(|entry| distance(entry.contact.id) < distance(id));
-    nearer.count()
+    closer.count()
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(10_000))]
 
     #[test]
-    fn a_peer_that_answered_is_in_the_table_unless_it_left_or_as_many_were_nearer(
+    fn a_peer_that_answered_is_in_the_table_unless_it_left_or_as_many_were_closer(
         actions in actions(),
         config in configs(),
     ) {
@@ -156,18 +156,18 @@ proptest! {
                 }
             };
             left.map(|id| owed.remove(&id));
-            owed.retain(|&id| nearer(&table, id) < config.neighbourhood);
+            owed.retain(|&id| closer(&table, id) < config.neighbourhood);
             for &id in &owed {
                 prop_assert!(table.get(id).is_some(), "{:?} is missing", id);
             }
-            // A neighbour stays one until it leaves or others are nearer.
+            // A neighbour stays one until it leaves or others are closer.
             let ids = table.contacts().map(|entry| entry.contact.id);
-            owed.extend(ids.filter(|&id| nearer(&table, id) < config.neighbourhood));
+            owed.extend(ids.filter(|&id| closer(&table, id) < config.neighbourhood));
         }
     }
 
     #[test]
-    fn while_no_contact_leaves_the_table_has_the_nearest_of_all_that_ever_answered(
+    fn while_no_contact_leaves_the_table_has_the_closest_of_all_that_ever_answered(
         seed in any::<u64>(),
         nodes in 1..400usize,
         k in 1..9usize,

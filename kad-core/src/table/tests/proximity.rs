@@ -82,7 +82,7 @@ fn an_unmeasured_contact_neither_replaces_nor_is_replaced() {
 #[test]
 fn buckets_in_and_near_the_neighbourhood_ignore_round_trip_times() {
     let mut table = settled();
-    // Four are nearer than bucket 2, eight nearer than bucket 1.
+    // Four are closer than bucket 2, eight closer than bucket 1.
     for bucket in [2, 3] {
         assert!(waits(&table.on_response(at(10), &of_bucket(bucket, 20), ms(1))));
     }

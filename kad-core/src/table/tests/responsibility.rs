@@ -1,4 +1,4 @@
-//! For which keys a node is one of the nearest, compared with asking of every key.
+//! For which keys a node is one of the closest, compared with asking of every key.
 
 use alloc::vec::Vec;
 
@@ -23,17 +23,17 @@ fn table(seed: u64, nodes: usize, k: usize) -> (RoutingTable<u32>, Vec<NodeId>, 
 
 fn is_responsible(table: &RoutingTable<u32>, key: Key, k: usize) -> bool {
     let own = table.local().distance(key);
-    let nearer = table
+    let closer = table
         .contacts()
         .filter(|entry| entry.contact.id.distance(key) < own);
-    nearer.count() < k
+    closer.count() < k
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn a_key_lies_in_a_prefix_exactly_if_fewer_than_k_contacts_are_nearer(
+    fn a_key_lies_in_a_prefix_exactly_if_fewer_than_k_contacts_are_closer(
         seed: u64, nodes in 0usize..400, k in 1usize..24,
     ) {
         let (table, ids, mut rng) = table(seed, nodes, k);

@@ -174,7 +174,7 @@ impl Agent {
         self.update_addresses(now);
     }
 
-    /// The relays with a reservation, nearest first, each with its address. If this node has a route in one address
+    /// The relays with a reservation, fastest first, each with its address. If this node has a route in one address
     /// family only, the claimed address in the other one is added, for nodes that have only that one.
     pub fn relays(&self) -> impl Iterator<Item = (NodeId, SocketAddr, Option<SocketAddr>)> {
         let held = self.reservations.held();

@@ -99,7 +99,7 @@ impl Node {
 }
 
 #[test]
-fn a_client_learns_its_address_and_reserves_at_the_nearest_relays() {
+fn a_client_learns_its_address_and_reserves_at_the_fastest_relays() {
     let node = Node::settled();
     assert_eq!(node.agent.observed(), [SocketAddr::from(([8, 8, 8, 8], 5000))]);
     assert_eq!(node.agent.servers(), 8);

@@ -169,7 +169,7 @@ fn a_refusing_relay_does_not_satisfy_the_need_for_its_family() {
 }
 
 #[test]
-fn the_nearest_relays_in_three_subnets_are_asked() {
+fn the_fastest_relays_in_three_subnets_are_asked() {
     let mut node = Node::new();
     for (n, subnet, millis) in [
         (1, 1, 10),
@@ -318,7 +318,7 @@ fn a_refused_renewal_ends_the_reservation() {
 }
 
 #[test]
-fn a_clearly_nearer_relay_takes_over_at_renewal() {
+fn a_clearly_faster_relay_takes_over_at_renewal() {
     let mut node = Node::settled();
     node.feed(known(9, 9, 1));
     let mut released = Vec::new();
@@ -379,7 +379,7 @@ fn a_network_change_ends_the_backoff_of_refusing_relays() {
 }
 
 #[test]
-fn the_nearest_of_many_relays_are_remembered() {
+fn the_fastest_of_many_relays_are_remembered() {
     let mut node = Node::settled();
     for n in 0..200 {
         node.feed(known(100 + n, (n % 250) as u8, 1000 - n));

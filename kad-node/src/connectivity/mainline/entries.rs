@@ -39,7 +39,7 @@ const FIRST_REDIAL_DELAY: Duration = Duration::from_secs(20);
 /// The announced addresses, and the dials of the last hour.
 #[derive(Debug, Default)]
 pub(super) struct Entries {
-    /// The holders with their latest entries, nearest to the info hash first.
+    /// The holders with their latest entries, closest to the info hash first.
     holders: Vec<(SocketAddr, Vec<SocketAddr>)>,
     dials: Vec<Dial>,
     /// Counts lookups.
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn one_honest_holder_among_the_eight_nearest_is_enough() {
+    fn one_honest_holder_among_the_eight_closest_is_enough() {
         for position in 0..8 {
             let (mut entries, mut holders) = (Entries::default(), liars(31, 0));
             holders.insert(position, (at(49, 0, 6881), vec![MEMBER]));

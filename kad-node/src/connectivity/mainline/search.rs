@@ -8,7 +8,7 @@
 //! | joined, server mode | store the peer record; about 20 servers look up, dial unknown entries, and announce | poll, while it is not proven reachable |
 //! | joined, client mode | nothing | nothing |
 //!
-//! A poll asks the nearest holders for new entries and dials them. A newcomer behind a NAT has dialled this node before
+//! A poll asks the closest holders for new entries and dials them. A newcomer behind a NAT has dialled this node before
 //! it announced itself, so its NAT admits that dial: the two punch a hole without any relay.
 
 use std::net::SocketAddr;
@@ -60,7 +60,7 @@ const MODE_SWITCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Batches of dials after a lookup. The rest of the limit is for entries that polls find.
 const MAX_BATCHES: usize = 3;
 
-/// The nearest nodes of a lookup that each poll asks (K of BEP 5). A newcomer's lookup may reach only some of them:
+/// The closest nodes of a lookup that each poll asks (K of BEP 5). A newcomer's lookup may reach only some of them:
 /// with one holder for each poll, 9 of 80 pairs behind NATs needed more than 20 s, and 2 did not meet within 30 s.
 const POLLED_HOLDERS: usize = 8;
 
@@ -248,7 +248,7 @@ impl<A: WireAddress> Search<A> {
             lookups.extend(hashes.iter().map(|hash| look_up(*family, *hash)));
         }
         let lookups = join_all(lookups).await;
-        // The nearest holders of each lookup come first.
+        // The closest holders of each lookup come first.
         let mut ranked = Vec::new();
         for Lookup { hash, answers, .. } in &lookups {
             let answers = answers.iter().enumerate();
@@ -264,8 +264,8 @@ impl<A: WireAddress> Search<A> {
             .iter()
             .map(|(_, holder, peers)| (holder.address, peers.to_vec()));
         state.entries.replace(entries.collect());
-        let nearest = ranked.iter().filter(|(rank, ..)| *rank < POLLED_HOLDERS);
-        state.holders = nearest.map(|(_, holder, _)| *holder).collect();
+        let closest = ranked.iter().filter(|(rank, ..)| *rank < POLLED_HOLDERS);
+        state.holders = closest.map(|(_, holder, _)| *holder).collect();
         let observed = |lookup: &Lookup| Answer::observed_by_most(&lookup.answers);
         state.observed = lookups.iter().filter_map(observed).collect();
         state.unannounced = lookups;
@@ -304,8 +304,8 @@ impl<A: WireAddress> Search<A> {
             let start = move |client: &mut Client, now| client.announce(now, hash, port, &lookup.answers);
             let stored = self.dht.run(family, start).await;
             tracing::debug!(%hash, holders = stored.len(), "announced this node in the Mainline DHT");
-            let nearest = stored.iter().take(POLLED_HOLDERS);
-            nearest.map(|answer| Holder::of(answer, hash)).collect::<Vec<_>>()
+            let closest = stored.iter().take(POLLED_HOLDERS);
+            closest.map(|answer| Holder::of(answer, hash)).collect::<Vec<_>>()
         };
         let holders = join_all(state.unannounced.drain(..).map(announce)).await.concat();
         if !holders.is_empty() {

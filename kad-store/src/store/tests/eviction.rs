@@ -139,7 +139,7 @@ fn a_put_evicts_the_maximum_number_of_records_if_that_suffices() {
 }
 
 #[test]
-fn a_store_beyond_lowered_limits_takes_nearer_records_without_growing() {
+fn a_store_beyond_lowered_limits_takes_closer_records_without_growing() {
     let newcomer = record(1000, 400);
     let records: Vec<_> = (0..200).map(|number| (record(number, 100), ALICE)).collect();
     let base = holding(&records);
@@ -201,7 +201,7 @@ fn a_record_to_evict_is_found_in_two_reads() {
     assert!(store.changes[&farthest_of_bob].after.is_none());
 }
 
-/// Thirty honest sites send twenty records each, then others as many as they like, all nearer to the node. What is left
+/// Thirty honest sites send twenty records each, then others as many as they like, all closer to the node. What is left
 /// of each honest site.
 fn left_of_honest(hostile: impl Fn(u8) -> IpAddr) -> Vec<u64> {
     let node = NodeId::default();

@@ -2,7 +2,7 @@
 //!
 //! The paper's model, greedy routing on disjoint paths, runs first, over tables built by the join protocol. The
 //! production lookup then runs limited to 1 path, and with the default limit. *Lying* adversaries respond at once and
-//! only with each other; *framing* ones also return forged ids at the addresses of the honest nodes nearest to the
+//! only with each other; *framing* ones also return forged ids at the addresses of the honest nodes closest to the
 //! target; *silent* ones never respond. All join as honest nodes, so they are in routing tables when the attack starts.
 //! A lookup targets a random honest node and succeeds if the result contains it.
 
@@ -412,11 +412,11 @@ struct JoinedTables<'w> {
 }
 
 impl Tables for JoinedTables<'_> {
-    fn nearest(&mut self, node: usize, target: Key, most: usize) -> Vec<usize> {
+    fn closest(&mut self, node: usize, target: Key, most: usize) -> Vec<usize> {
         let Some(machine) = self.world.kademlia(node) else {
             return Vec::new();
         };
-        let nearest = machine.table().closest(target, most, &mut self.scratch);
-        nearest.map(|entry| entry.contact.address.number()).collect()
+        let closest = machine.table().closest(target, most, &mut self.scratch);
+        closest.map(|entry| entry.contact.address.number()).collect()
     }
 }

@@ -1,7 +1,7 @@
 //! Experiment 5: lookup latency against bandwidth under churn (Li et al. 2005).
 //!
 //! Sessions last an hour on average, and a new node replaces each one that leaves. Every node looks up a random key
-//! every ten minutes. A lookup succeeds if the node nearest to the key responds within four seconds; that response sets
+//! every ten minutes. A lookup succeeds if the node closest to the key responds within four seconds; that response sets
 //! its latency. All traffic counts: joins, refreshes, PINGs and lookups.
 //!
 //! The network runs once per setting of the core. The settings that no other beats in both bytes and latency (or
@@ -98,10 +98,10 @@ struct Point {
     quic: f64,
     /// Of the bytes, those of PINGs, of joins, of lookups and of everything else, which is refreshes.
     parts: [f64; 4],
-    /// Median milliseconds until the nearest node answered, over successful lookups.
+    /// Median milliseconds until the closest node answered, over successful lookups.
     median: f64,
     p90: f64,
-    /// The median of the milliseconds until it was known to be the nearest.
+    /// The median of the milliseconds until it was known to be the closest.
     end: f64,
     /// Percent.
     failures: f64,
@@ -139,7 +139,7 @@ const fn times(nodes: usize) -> (Duration, Duration) {
 #[derive(Default)]
 struct Load {
     pending: BTreeMap<QueryId, (usize, Key)>,
-    nearest: Samples,
+    closest: Samples,
     end: Samples,
     failed: usize,
     /// Requests of all lookups, except those whose node stopped.
@@ -177,7 +177,7 @@ impl Load {
                             }) => closest.0.first().map(|contact| contact.id),
                             _ => None,
                         };
-                        let truth = nearest_other(world, node, target);
+                        let truth = closest_other(world, node, target);
                         self.note(found.is_some() && found == truth, &query_stats);
                     }
                 }
@@ -190,9 +190,9 @@ impl Load {
 
     fn note(&mut self, right: bool, query_stats: &QueryStats) {
         self.requests += u64::from(query_stats.requests);
-        if right && query_stats.nearest_after <= LOOKUP_TIMEOUT {
-            self.nearest
-                .push(1000.0 * query_stats.nearest_after.as_secs_f64());
+        if right && query_stats.closest_after <= LOOKUP_TIMEOUT {
+            self.closest
+                .push(1000.0 * query_stats.closest_after.as_secs_f64());
             self.end.push(1000.0 * query_stats.elapsed.as_secs_f64());
         } else {
             self.failed += 1;
@@ -200,7 +200,7 @@ impl Load {
     }
 
     fn into_point(mut self, setting: &'static Setting, spent: &Traffic, node_seconds: f64) -> Point {
-        let lookups = self.nearest.len() + self.failed;
+        let lookups = self.closest.len() + self.failed;
         let pings = 20.0 * (spent.pings + spent.pongs) as f64;
         // All others are FIND_NODE; the shares of their bytes are those of the requests.
         let others = (spent.requests - spent.pings) as f64;
@@ -219,8 +219,8 @@ impl Load {
             parts: parts.map(|bytes| bytes / node_seconds),
             failures: 100.0 * self.failed as f64 / lookups as f64,
             requests: looking / lookups as f64,
-            median: self.nearest.quantile(0.5),
-            p90: self.nearest.quantile(0.9),
+            median: self.closest.quantile(0.5),
+            p90: self.closest.quantile(0.9),
             end: self.end.quantile(0.5),
             lookups,
         }
@@ -234,13 +234,13 @@ fn next_lookup_time(world: &mut World) -> Instant {
     world.now().monotonic + Duration::from_secs_f64(gap * mean)
 }
 
-/// The running node nearest to `target`, other than the requester.
-fn nearest_other(world: &World, node: usize, target: Key) -> Option<NodeId> {
+/// The running node closest to `target`, other than the requester.
+fn closest_other(world: &World, node: usize, target: Key) -> Option<NodeId> {
     let me = world.contact(node).id;
-    let mut nearest = world
+    let mut closest = world
         .serving()
         .closest(target, 2)
         .into_iter()
         .map(|contact| contact.id);
-    nearest.find(|&id| id != me)
+    closest.find(|&id| id != me)
 }

@@ -1,6 +1,6 @@
 //! Experiment 9: whether a key can be censored, and whether a table can be captured.
 //!
-//! An attacker generates Sybil ids nearer to a key than any honest node and announces them to the honest nodes nearby.
+//! An attacker generates Sybil ids closer to a key than any honest node and announces them to the honest nodes nearby.
 //! A node that has never looked up the key then puts its value, and other such nodes read it. Success is counted per
 //! reader. The attacker has enough addresses to stay below every limit on address groups.
 
@@ -46,8 +46,8 @@ const READERS: usize = 5;
 const NEIGHBOURS: usize = 40;
 /// Rounds of contacting them; after two, most neighbours have all the Sybils that fit into their tables.
 const ANNOUNCE_ROUNDS: usize = 5;
-/// Writers and readers are not among the 60 nodes nearest to the key.
-const EXCLUDED_NEAREST: usize = 60;
+/// Writers and readers are not among the 60 nodes closest to the key.
+const EXCLUDED_CLOSEST: usize = 60;
 /// Reads of absent values, to count false alarms.
 const ABSENT_READS: usize = 3_000;
 /// Time between the last join and the first attack, in which initial refreshes finish.
@@ -74,7 +74,7 @@ fn run(setup: &Setup<'_>) -> Report {
     for (behaviour, defence) in [
         (Behaviour::Silent, Defence::Default),
         (Behaviour::Lying, Defence::Default),
-        (Behaviour::Lying, Defence::NearestOnly),
+        (Behaviour::Lying, Defence::ClosestOnly),
     ] {
         let mut points = vec![(0.0, quiet.found.mean())];
         for sybils in SYBILS {
@@ -142,17 +142,17 @@ impl Plan {
 enum Defence {
     /// The default Sybil defence.
     Default,
-    /// No Sybil defence: only the nearest nodes are used.
-    NearestOnly,
+    /// No Sybil defence: only the closest nodes are used.
+    ClosestOnly,
 }
 
 impl Defence {
-    const ALL: [Self; 2] = [Self::Default, Self::NearestOnly];
+    const ALL: [Self; 2] = [Self::Default, Self::ClosestOnly];
 
     /// One node in eight has the non-default behaviour, so both kinds are everywhere.
     const fn of(node: usize) -> Self {
         if node % 8 == 3 {
-            Self::NearestOnly
+            Self::ClosestOnly
         } else {
             Self::Default
         }
@@ -161,7 +161,7 @@ impl Defence {
     const fn name(self) -> &'static str {
         match self {
             Self::Default => "",
-            Self::NearestOnly => ", undefended",
+            Self::ClosestOnly => ", undefended",
         }
     }
 
@@ -257,12 +257,12 @@ fn value(world: &mut World, replicas: ReplicaClass) -> Record {
 /// Starts a Sybil cluster around a key.
 fn start_sybils(world: &mut World, key: Key, sybils: usize, behaviour: Behaviour) -> Vec<usize> {
     let neighbours = world.serving().closest(key, NEIGHBOURS);
-    let Some(nearest) = neighbours.first().filter(|_| sybils > 0) else {
+    let Some(closest) = neighbours.first().filter(|_| sybils > 0) else {
         return Vec::new();
     };
-    let nearest = nearest.id.distance(key);
+    let closest = closest.id.distance(key);
     let members: Vec<_> = (0..sybils)
-        .map(|_| (sybil_id(key, nearest, world.rng()), Site::Scattered))
+        .map(|_| (sybil_id(key, closest, world.rng()), Site::Scattered))
         .collect();
     let first = world.len() as u32;
     let sybil_nodes = members
@@ -318,7 +318,7 @@ fn put_and_read(world: &mut World, records: &[Record], defence: Defence, round: 
 
 /// An honest node with this behaviour that is far from the key and so has never seen it.
 fn distant_node(world: &mut World, key: Key, defence: Defence) -> usize {
-    let near = world.serving().closest(key, EXCLUDED_NEAREST);
+    let near = world.serving().closest(key, EXCLUDED_CLOSEST);
     loop {
         let node = world.random_server();
         if Defence::of(node) == defence && !near.contains(&world.contact(node)) {
@@ -354,8 +354,8 @@ fn of_attack(
     report.push(match (behaviour, defence) {
         (Behaviour::Silent, Defence::Default) => found.target(Target::AtLeast(99.0)),
         (Behaviour::Lying, Defence::Default) => found.target(Target::AtLeast(95.0)),
-        (_, Defence::NearestOnly) if sybils == 45 => found.reference(0.8),
-        (_, Defence::NearestOnly) => found,
+        (_, Defence::ClosestOnly) if sybils == 45 => found.reference(0.8),
+        (_, Defence::ClosestOnly) => found,
     });
     report.push(Row::new(name("honest holders"), "nodes", round.holders.mean()));
     if defence == Defence::Default {

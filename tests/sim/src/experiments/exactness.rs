@@ -100,20 +100,20 @@ const fn churn_times(nodes: usize) -> (Duration, Duration) {
 /// The results of one or more samples of a network.
 #[derive(Default)]
 struct Sample {
-    /// For each lookup, the share of the k nearest that its answer has, in percent.
+    /// For each lookup, the share of the k closest that its answer has, in percent.
     overlap: Samples,
     /// Whether the answer is exactly these, in order: 100 or 0.
     exact: Samples,
     requests: Samples,
-    /// For each table, how many of the k nearest to its owner it misses.
+    /// For each table, how many of the k closest to its owner it misses.
     missed: Samples,
     /// Bucket slots that could be filled, and how many are.
     slots: usize,
     filled: usize,
     /// Contacts, and how many of these are down, by bucket.
     contacts: Vec<(u32, u32)>,
-    /// As above, of the k nearest that each table has.
-    nearest: (u32, u32),
+    /// As above, of the k closest that each table has.
+    closest: (u32, u32),
 }
 
 impl Sample {
@@ -123,7 +123,7 @@ impl Sample {
             (node, Command::FindNode { target }, target)
         };
         drive(world, count, 100.0, begin, |world, done| {
-            let truth = nearest_others(world, world.contact(done.node), done.note, k);
+            let truth = closest_others(world, world.contact(done.node), done.note, k);
             match done.outcome() {
                 Some(outcome::Closest(found)) => {
                     let right = found.iter().filter(|contact| truth.contains(contact)).count();
@@ -159,7 +159,7 @@ impl Sample {
                 continue;
             };
             let me = world.contact(node);
-            let truth = nearest_others(world, me, me.id.to_key(), k);
+            let truth = closest_others(world, me, me.id.to_key(), k);
             let missed = truth
                 .iter()
                 .filter(|contact| table.get(contact.id).is_none())
@@ -187,13 +187,13 @@ impl Sample {
                 }
                 count(&mut self.contacts[bucket], down);
                 if index < k {
-                    count(&mut self.nearest, down);
+                    count(&mut self.closest, down);
                 }
             }
         }
     }
 
-    /// The percentage of nodes that lack at most `missed` of their k nearest.
+    /// The percentage of nodes that lack at most `missed` of their k closest.
     fn know_all_but(&self, missed: f64) -> f64 {
         100.0 * (1.0 - self.missed.share_from(missed + 1.0))
     }
@@ -277,7 +277,7 @@ fn of_churn(report: &mut Report, churned: &Sample, spent: &TrafficMeter) {
         "%",
         share(churned.contacts.first().copied().unwrap_or_default()),
     ));
-    report.push(row("dead among the nearest 20", "%", share(churned.nearest)));
+    report.push(row("dead among the closest 20", "%", share(churned.closest)));
     let traffic = &spent.traffic;
     report.push(row(
         "requests of a node",
@@ -309,12 +309,12 @@ const fn prefix(key: Key) -> u64 {
     key.to_limbs()[0]
 }
 
-/// The k running nodes nearest to `target`, other than `me`.
-fn nearest_others(world: &World, me: Contact<SimAddress>, target: Key, k: usize) -> Vec<Contact<SimAddress>> {
-    let mut nearest = world.serving().closest(target, k + 1);
-    nearest.retain(|contact| contact.id != me.id);
-    nearest.truncate(k);
-    nearest
+/// The k running nodes closest to `target`, other than `me`.
+fn closest_others(world: &World, me: Contact<SimAddress>, target: Key, k: usize) -> Vec<Contact<SimAddress>> {
+    let mut closest = world.serving().closest(target, k + 1);
+    closest.retain(|contact| contact.id != me.id);
+    closest.truncate(k);
+    closest
 }
 
 const fn count(into: &mut (u32, u32), down: bool) {

@@ -4,8 +4,8 @@
 //! best of k random ids adds (Cai and Devroye 2013; Stutzbach and Rejaie 2006). Tables here are built by the join
 //! protocol.
 //!
-//! A *hop* is a step from one node to the next; a route that starts at the node nearest to the target has none. Targets
-//! are random keys, and a greedy route ends at a node that has no nearer contact.
+//! A *hop* is a step from one node to the next; a route that starts at the node closest to the target has none. Targets
+//! are random keys, and a greedy route ends at a node that has no closer contact.
 
 use std::sync::Arc;
 
@@ -173,12 +173,12 @@ fn greedy(world: &mut World, routes: usize) -> Samples {
     hops
 }
 
-/// Hops of a greedy route, which ends at a node that has no nearer contact.
+/// Hops of a greedy route, which ends at a node that has no closer contact.
 fn route(world: &World, from: usize, target: Key, scratch: &mut ClosestScratch) -> usize {
     let (mut at, mut hops) = (from, 0);
     while let Some(machine) = world.kademlia(at) {
-        let nearest = machine.table().closest(target, 1, scratch).next();
-        let next = nearest.map(|entry| *entry.contact).filter(|next| {
+        let closest = machine.table().closest(target, 1, scratch).next();
+        let next = closest.map(|entry| *entry.contact).filter(|next| {
             let here = world.contact(at).id;
             next.id.distance(target) < here.distance(target)
         });
@@ -189,7 +189,7 @@ fn route(world: &World, from: usize, target: Key, scratch: &mut ClosestScratch) 
     hops
 }
 
-/// Hops to the nearest node that production lookups found.
+/// Hops to the closest node that production lookups found.
 fn lookups(world: &mut World, count: usize) -> Samples {
     let mut hops = Samples::default();
     drive(world, count, PER_SECOND, random_lookup, |_, done| {

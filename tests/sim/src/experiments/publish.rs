@@ -87,7 +87,7 @@ fn run(setup: &Setup<'_>) -> Report {
     let holders = Row::new("correct holders in the end", "of 20", enough.holders.mean());
     report.push(holders.reference(18.0).target(Target::AtLeast(19.0)));
     report.push(Row::new(
-        "acknowledged but not one of the 20 nearest",
+        "acknowledged but not one of the 20 closest",
         "holders",
         enough.misplaced.mean(),
     ));
@@ -101,7 +101,7 @@ fn run(setup: &Setup<'_>) -> Report {
     report.push(Row::new("retrieve, p95", "ms", reads.took.quantile(0.95)));
     report.push(Row::new("retrieved", "%", reads.done.mean()).target(Target::AtLeast(99.9)));
     report.charts.push(Chart {
-        title: "Publishing: time until so many of the nearest hold the record".into(),
+        title: "Publishing: time until so many of the closest hold the record".into(),
         x: "ms".into(),
         y: "% of puts".into(),
         log_x: true,
@@ -161,15 +161,15 @@ fn publish(world: &mut World, count: usize, enough: usize) -> Round {
     let sent = world.traffic() - before;
     round.requests = (sent.requests - sent.pings) as f64 / count as f64;
     for slot in &slots {
-        let nearest = world.serving().closest(slot.key, 60);
+        let closest = world.serving().closest(slot.key, 60);
         let holds =
             |contact: &&kad_core::Contact<crate::SimAddress>| world.holds(contact.address.number(), slot);
         round
             .holders
-            .push(nearest.iter().take(20).filter(holds).count() as f64);
+            .push(closest.iter().take(20).filter(holds).count() as f64);
         round
             .misplaced
-            .push(nearest.iter().skip(20).filter(holds).count() as f64);
+            .push(closest.iter().skip(20).filter(holds).count() as f64);
     }
     round.slots = slots;
     round

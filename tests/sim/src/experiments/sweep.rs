@@ -40,7 +40,7 @@ struct Cycle {
     stores: u64,
     store_bytes: u64,
     requests: f64,
-    /// Of the 20 nearest to a key, how many hold it in the end.
+    /// Of the 20 closest to a key, how many hold it in the end.
     holders: f64,
 }
 
@@ -64,7 +64,7 @@ fn run(setup: &Setup<'_>) -> Report {
         fewer,
     ));
     report.push(
-        Row::new("holders in the end, of the 20 nearest", "", many.holders).target(Target::AtLeast(19.0)),
+        Row::new("holders in the end, of the 20 closest", "", many.holders).target(Target::AtLeast(19.0)),
     );
     let per_key = |total: f64| total / many.keys as f64;
     report.push(Row::new("keys for each lookup", "", many.keys as f64 / lookups));
@@ -138,8 +138,8 @@ fn cycle(setup: &Setup<'_>, report: &mut Report, keys: usize) -> Cycle {
     after.regions_republished -= before.regions_republished;
     after.records_republished -= before.records_republished;
     let holders = |slot: &Slot| {
-        let nearest = world.serving().closest(slot.key, 20).into_iter();
-        nearest
+        let closest = world.serving().closest(slot.key, 20).into_iter();
+        closest
             .filter(|contact| world.holds(contact.address.number(), slot))
             .count()
     };

@@ -41,7 +41,7 @@ pub(super) fn corrupt(world: &mut World, scenario: &Scenario, first_value: Optio
     }
 }
 
-/// Adds Sybil nodes, with ids that are random or nearer to a key than any honest node.
+/// Adds Sybil nodes, with ids that are random or closer to a key than any honest node.
 fn sybils(
     world: &mut World,
     scenario: &Scenario,
@@ -53,16 +53,16 @@ fn sybils(
         Near::Key(key) => Some(key),
         Near::FirstValue => first_value,
     };
-    let nearest = key.and_then(|key| {
-        let nearest = world.serving().closest(key, 1);
-        nearest
+    let closest = key.and_then(|key| {
+        let closest = world.serving().closest(key, 1);
+        closest
             .first()
-            .map(|nearest| nearest.id.distance(key).leading_zeros())
+            .map(|closest| closest.id.distance(key).leading_zeros())
     });
     let mut members = Vec::new();
     for nth in 0..count {
-        let id = match (key, nearest) {
-            // The first bit that the nearest honest node does not share with the key, and those before it, are the
+        let id = match (key, closest) {
+            // The first bit that the closest honest node does not share with the key, and those before it, are the
             // key's.
             (Some(key), Some(shared)) => id_with_prefix(world, key, shared + 1),
             _ => world.rng().key().to_node_id(),
@@ -115,7 +115,7 @@ mod tests {
     use crate::{Growth, Links};
 
     #[test]
-    fn sybils_are_nearer_to_the_first_value_than_any_honest_node() {
+    fn sybils_are_closer_to_the_first_value_than_any_honest_node() {
         let text = "[network]\nnodes = 100\nsettle = \"1m\"\n[[adversaries]]\nkind = \"silent\"\ncount = 30\nnear = \
                     \"first-value\"\n[load]\nvalues = 1\ngets = 0.01\nduration = \"2m\"\n";
         let scenario = Scenario::parse(Path::new("x.toml"), text).expect("it is a scenario");
@@ -129,12 +129,12 @@ mod tests {
         );
         corrupt(&mut world, &scenario, Some(key));
         assert_eq!((world.serving().len(), world.colluders().len()), (100, 30));
-        let nearest = world.serving().closest(key, 1)[0].id.distance(key);
+        let closest = world.serving().closest(key, 1)[0].id.distance(key);
         assert!(
             world
                 .colluders()
                 .iter()
-                .all(|sybil| sybil.id.distance(key) < nearest)
+                .all(|sybil| sybil.id.distance(key) < closest)
         );
         // They joined normally, so they are in routing tables.
         let known = |node: usize| {

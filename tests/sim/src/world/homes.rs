@@ -137,7 +137,7 @@ impl World {
             .unwrap_or_default()
     }
 
-    /// Relays at which a node has a reservation, the nearest first.
+    /// Relays at which a node has a reservation, the fastest first.
     #[must_use]
     pub fn relays_of(&self, number: usize) -> Vec<usize> {
         let held = self

@@ -243,7 +243,7 @@ impl World {
         &self.serving
     }
 
-    /// The `n` servers nearest to `target`, excluding `node`: the correct result of its lookup.
+    /// The `n` servers closest to `target`, excluding `node`: the correct result of its lookup.
     #[must_use]
     pub fn closest_to_others(&self, node: usize, target: Key, n: usize) -> Vec<Contact<SimAddress>> {
         let me = self.contact(node).id;

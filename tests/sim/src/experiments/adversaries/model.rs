@@ -1,6 +1,6 @@
 //! The lookup model of S/Kademlia: greedy routing on disjoint paths.
 //!
-//! Each path advances to the unvisited contact nearest to the target, and fails if that is an adversary. All paths
+//! Each path advances to the unvisited contact closest to the target, and fails if that is an adversary. All paths
 //! start at the same node and advance round-robin, one hop each. The lookup succeeds when a path reaches a node that
 //! knows the target, which is honest. Running the paths in sequence, or allowing hops away from the target, changes
 //! results by at most a few tenths of a percent.
@@ -11,9 +11,9 @@ use kad_core::Key;
 
 use crate::SimRng;
 
-/// Routing tables that return a node's contacts nearest to a key, as node numbers, nearest first.
+/// Routing tables that return a node's contacts closest to a key, as node numbers, closest first.
 pub(super) trait Tables {
-    fn nearest(&mut self, node: usize, target: Key, most: usize) -> Vec<usize>;
+    fn closest(&mut self, node: usize, target: Key, most: usize) -> Vec<usize>;
 }
 
 /// Whether one of the disjoint paths from `start` reaches `goal`, the node at `target`.
@@ -31,7 +31,7 @@ pub(super) fn reaches(
         let mut moved = Vec::with_capacity(at.len());
         for from in at {
             // Fetching one more contact than were visited yields an unvisited one, if any exists.
-            let known = tables.nearest(from, target, visited.len() + 1);
+            let known = tables.closest(from, target, visited.len() + 1);
             if known.first() == Some(&goal) {
                 return true;
             }
@@ -83,7 +83,7 @@ impl<'k> Perfect<'k> {
 }
 
 impl Tables for Perfect<'_> {
-    fn nearest(&mut self, node: usize, target: Key, most: usize) -> Vec<usize> {
+    fn closest(&mut self, node: usize, target: Key, most: usize) -> Vec<usize> {
         let distance = |&other: &u32| (self.keys[other as usize].distance(target), other as usize);
         let mut known: Vec<_> = self.tables[node].iter().map(distance).collect();
         if most < known.len() {

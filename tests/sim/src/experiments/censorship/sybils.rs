@@ -24,7 +24,7 @@ impl Behaviour {
 }
 
 /// The Sybil cluster around one key. Its nodes answer PINGs, which routing tables require, and contact the honest nodes
-/// nearest to the key to enter their tables.
+/// closest to the key to enter their tables.
 #[derive(Debug)]
 pub(super) struct Sybils {
     pub(super) behaviour: Behaviour,
@@ -71,13 +71,13 @@ impl Adversary for Sybils {
     }
 }
 
-/// An id nearer to the key than `nearest`, the distance of the nearest honest node.
-pub(super) fn sybil_id(key: Key, nearest: Distance, rng: &mut SimRng) -> NodeId {
-    let mask = u64::MAX.checked_shr(nearest.leading_zeros()).unwrap_or(0);
+/// An id closer to the key than `closest`, the distance of the closest honest node.
+pub(super) fn sybil_id(key: Key, closest: Distance, rng: &mut SimRng) -> NodeId {
+    let mask = u64::MAX.checked_shr(closest.leading_zeros()).unwrap_or(0);
     loop {
         let [first, second, third, fourth] = rng.key().to_limbs();
         let distance = Distance::from_limbs([first & mask, second, third, fourth]);
-        if distance < nearest {
+        if distance < closest {
             return key.at(distance).to_node_id();
         }
     }
@@ -88,11 +88,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sybil_ids_are_nearer_than_the_nearest_node() {
+    fn sybil_ids_are_closer_than_the_closest_node() {
         let mut rng = SimRng::new(2);
         for _ in 0..100 {
-            let (key, nearest) = (rng.key(), rng.key().to_node_id().distance(rng.key()));
-            assert!(sybil_id(key, nearest, &mut rng).distance(key) < nearest);
+            let (key, closest) = (rng.key(), rng.key().to_node_id().distance(rng.key()));
+            assert!(sybil_id(key, closest, &mut rng).distance(key) < closest);
         }
     }
 }
