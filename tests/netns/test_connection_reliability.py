@@ -1,10 +1,12 @@
 """The failure rate of each kind of connection. A fault that affects one connection in fifty passes a single run.
 
-Every connection has a new listener and a new connector. It fails unless both carry the data and exit with status 0.
-The option --repeat sets the number of connections of each kind.
+Every connection has a new connector, and a new listener unless it goes to a server. It fails unless it carries the data
+and ends with exit status 0. The option --repeat sets the number of connections of each kind.
 """
 
 import os
+import socketserver
+import threading
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -14,7 +16,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from lab.nodes import NETWORK, PublicNetwork, ask
+from lab.nodes import NETWORK, PORT, Daemon, PublicNetwork, ask
 from lab.pairs import Connector, Keys, Listener
 from lab.results import median, print_table
 from lab.topology import Client, Lab
@@ -42,6 +44,8 @@ CANDIDATE_SECONDS = 30
 
 RELAYED = "relayed"
 
+ECHO_PORT = 7000
+
 
 @dataclass(frozen=True)
 class Kind:
@@ -54,13 +58,15 @@ class Kind:
     candidate: str | None = None
     # Whether the two nodes find each other through the Mainline DHT, without any public node of their network.
     mainline: bool = False
+    # Whether a daemon in server mode replaces the listener. New listeners do not know yet that they are reachable.
+    server: bool = False
 
 
 CONE, SYM, ONLY_V6 = ("cone", None), ("sym", None), ("none", "firewall")
 
 KINDS = {
     "local-network": Kind("in the same network", CONE, None),
-    "direct": Kind("direct over IPv4", CONE, ("open", None), candidate="verified"),
+    "direct": Kind("direct over IPv4", CONE, ("open", None), server=True),
     "mapped-port": Kind("through a mapped port", SYM, ("upnp", None), candidate="mapped"),
     "hole-punched": Kind("punched", CONE, CONE),
     "relayed": Kind(RELAYED, SYM, SYM),
@@ -98,13 +104,19 @@ def test_no_connection_fails(name: str, keys: Keys, rows: list[list[object]], py
         else:
             bootstrap = stack.enter_context(PublicNetwork(lab, PUBLIC_NODES, v4_only=V4_ONLY)).bootstrap
         pairs = [clients(lab, kind, number) for number in range(min(AT_ONCE, count))]
+        servers = [start_server(there, bootstrap, stack) for _, there in pairs if kind.server]
 
         def attempt(number: int) -> Attempt:
             options = ["--mainline", "--mainline-entry", swarm.entry, "--no-mdns"] if kind.mainline else []
             # Nodes that find each other through the Mainline DHT need a network of their own.
             network = f"pair{number}" if kind.mainline else NETWORK
+            here, there = pairs[number % len(pairs)]
             try:
-                return connect(kind, *pairs[number % len(pairs)], bootstrap, keys, options, network)
+                if kind.server:
+                    server = servers[number % len(pairs)]
+                    with Connector(here, bootstrap, server.id, "--to", str(ECHO_PORT), json=False) as connector:
+                        return carry_data(kind, connector, server)
+                return connect(kind, here, there, bootstrap, keys, options, network)
             except AssertionError as error:
                 return Attempt(error=str(error))
 
@@ -139,17 +151,39 @@ def connect(
         if kind.candidate:
             wait_for_candidate(here, bootstrap, listener.id, kind.candidate)
         with Connector(here, bootstrap, listener.id, *options, json=False, network=network) as connector:
+            return carry_data(kind, connector, listener)
 
-            def said() -> str:
-                return f"connector: {connector.said()}\nlistener: {listener.said()}"
 
-            assert connector.exchange(os.urandom(PIECE), STEP_SECONDS) == PIECE, f"no connection; {said()}"
-            seconds = time.monotonic() - connector.began
-            direct = connector.direct_path(0 if kind.path == RELAYED else DIRECT_SECONDS)
-            assert connector.exchange(os.urandom(PIECE), STEP_SECONDS) == PIECE, f"the stream stopped; {said()}"
-            statuses = connector.finish(listener, STEP_SECONDS)[0], listener.wait(STEP_SECONDS)
-            assert statuses == (0, 0), f"exit statuses {statuses}; {said()}"
-            return Attempt(direct["kind"] if direct else RELAYED, seconds)
+def carry_data(kind: Kind, connector: Connector, peer: Listener | Daemon) -> Attempt:
+    def said() -> str:
+        return f"connector: {connector.said()}\npeer: {peer.said()}"
+
+    assert connector.exchange(os.urandom(PIECE), STEP_SECONDS) == PIECE, f"no connection; {said()}"
+    seconds = time.monotonic() - connector.began
+    direct = connector.direct_path(0 if kind.path == RELAYED else DIRECT_SECONDS)
+    assert connector.exchange(os.urandom(PIECE), STEP_SECONDS) == PIECE, f"the stream stopped; {said()}"
+    status, _ = connector.finish(None if kind.server else peer, STEP_SECONDS)
+    assert status == 0 and (kind.server or peer.wait(STEP_SECONDS) == 0), f"an exit status is not 0; {said()}"
+    return Attempt(direct["kind"] if direct else RELAYED, seconds)
+
+
+class Echo(socketserver.BaseRequestHandler):
+    def handle(self) -> None:
+        while data := self.request.recv(PIECE):
+            self.request.sendall(data)
+
+
+def start_server(client: Client, bootstrap: list[str], stack: ExitStack) -> Daemon:
+    """Starts a daemon in server mode that forwards connections to a TCP echo server."""
+    made = []
+    client.namespace.within(lambda: made.append(socketserver.ThreadingTCPServer(("127.0.0.1", ECHO_PORT), Echo)))
+    echo = stack.enter_context(made[0])
+    threading.Thread(target=echo.serve_forever, daemon=True).start()
+    stack.callback(echo.shutdown)
+    options = ["--mode", "server", "--allow-forward", str(ECHO_PORT), "--from", "anyone"]
+    daemon = stack.enter_context(Daemon(client.namespace, bootstrap, *options, listen=f"{client.address}:{PORT}"))
+    assert daemon.errors.wait(lambda line: "joined the network" in line, STEP_SECONDS), daemon.said()
+    return daemon
 
 
 def wait_for_candidate(client: Client, bootstrap: list[str], node: str, kind: str) -> None:

@@ -170,10 +170,11 @@ class Connector(Process):
         found = self.errors.wait(DIRECT_PATH.search, seconds)
         return found and DIRECT_PATH.search(found[1])
 
-    def finish(self, listener: Listener, seconds: float = END_SECONDS) -> tuple[int, dict]:
+    def finish(self, listener: Listener | None, seconds: float = END_SECONDS) -> tuple[int, dict]:
         """Ends the connection at both ends. Returns the exit status and the report."""
         self.process.stdin.close()
-        listener.hang_up()
+        if listener:
+            listener.hang_up()
         rest, until = b"", time.monotonic() + seconds
         while (left := until - time.monotonic()) > 0 and select.select([self.process.stdout], [], [], left)[0]:
             data = os.read(self.process.stdout.fileno(), 1 << 16)
