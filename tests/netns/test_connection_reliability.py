@@ -30,6 +30,9 @@ DELAY = 10
 # Concurrent connections, each between its own two homes.
 AT_ONCE = 20
 
+# Seconds between the starts of the pairs. Simultaneous joins would overload the one process of the public network.
+STAGGER_SECONDS = 0.4
+
 # Bytes that are echoed on the first path, and again on the last path.
 PIECE = 16 * 1024
 
@@ -120,8 +123,12 @@ def test_no_connection_fails(name: str, keys: Keys, rows: list[list[object]], py
             except AssertionError as error:
                 return Attempt(error=str(error))
 
+        def attempts_of_pair(index: int) -> list[Attempt]:
+            time.sleep(index * STAGGER_SECONDS)
+            return [attempt(number) for number in range(index, count, len(pairs))]
+
         with ThreadPoolExecutor(len(pairs)) as workers:
-            shares = workers.map(lambda first: list(map(attempt, range(first, count, len(pairs)))), range(len(pairs)))
+            shares = workers.map(attempts_of_pair, range(len(pairs)))
             attempts = [attempt for share in shares for attempt in share]
     errors = [attempt.error for attempt in attempts if attempt.error]
     seconds = [attempt.seconds for attempt in attempts if not attempt.error]

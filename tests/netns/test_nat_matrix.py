@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from lab.nodes import PublicNetwork
+from lab.nodes import PublicNetwork, public_daemons
 from lab.pairs import GENEROUS_SECONDS, MEGABYTE, Connector, Keys, Listener, Outcome, converse
 from lab.results import print_table
 from lab.topology import Home, Lab
@@ -45,11 +45,11 @@ AT_ONCE = 4
 def test_two_homes_exchange_data(keys: Keys, kind: str, v6: str | None, remote: str | None) -> None:
     """`remote` is the start of the address of the direct path; None if the path must stay relayed."""
     data = os.urandom(MEGABYTE // 16)
-    with Lab("matrix", v6=bool(v6)) as lab, PublicNetwork(lab, 24) as network:
+    with Lab("matrix", v6=bool(v6)) as lab, public_daemons(lab) as bootstrap:
         a, b = (lab.home(name, kind, DELAY, v6=v6) for name in ("ada", "ben"))
         with (
-            Listener(b.client, network.bootstrap, keys).ready(GENEROUS_SECONDS) as listener,
-            Connector(a.client, network.bootstrap, listener.id, json=False) as connector,
+            Listener(b.client, bootstrap, keys).ready(GENEROUS_SECONDS) as listener,
+            Connector(a.client, bootstrap, listener.id, json=False) as connector,
         ):
             assert connector.exchange(data, GENEROUS_SECONDS) == len(data), connector.said()
             path = connector.direct_path(GENEROUS_SECONDS if remote else 0)

@@ -5,12 +5,12 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 import pytest
 
-from lab.nodes import END_SECONDS, PublicNetwork
+from lab.nodes import END_SECONDS, PublicNetwork, public_daemons
 from lab.pairs import GENEROUS_SECONDS, READY_SECONDS, Connector, Keys, Listener
 from lab.topology import Home, Lab
 
@@ -65,12 +65,17 @@ class Stream:
 
 @contextmanager
 def connected(name: str, kind: str, deadline: float | None = None) -> Iterator[Stream]:
-    """Connects two homes of this kind in a lab of their own. A `deadline` replaces the time limits of all steps."""
-    with Lab(name) as lab, Keys() as keys, PublicNetwork(lab, 24 if deadline else PUBLIC_NODES) as network:
+    """Connects two homes of this kind in a lab of their own. The gate passes a `deadline`, which replaces the time
+    limits of all steps, and gets a small network."""
+    with Lab(name) as lab, Keys() as keys, ExitStack() as stack:
+        if deadline:
+            bootstrap = stack.enter_context(public_daemons(lab))
+        else:
+            bootstrap = stack.enter_context(PublicNetwork(lab, PUBLIC_NODES)).bootstrap
         a, b = lab.home("ada", kind, DELAY), lab.home("ben", kind, DELAY)
         with (
-            Listener(b.client, network.bootstrap, keys).ready(deadline or READY_SECONDS) as listener,
-            Connector(a.client, network.bootstrap, listener.id, json=False) as connector,
+            Listener(b.client, bootstrap, keys).ready(deadline or READY_SECONDS) as listener,
+            Connector(a.client, bootstrap, listener.id, json=False) as connector,
         ):
             stream = Stream(lab, a, b, connector, listener)
             assert stream.carries_data(deadline or 20), f"no connection: {connector.said()}"

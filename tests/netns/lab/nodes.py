@@ -10,7 +10,8 @@ import os
 import subprocess
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from .namespace import Namespace
@@ -208,6 +209,27 @@ class Daemon(Process):
         """The output of --report so far."""
         said = [json.loads(text) for _, text in self.out.all()]
         return [line["report"] for line in said if "report" in line]
+
+
+@contextmanager
+def public_daemons(lab: Lab, count: int = 8) -> Iterator[list[str]]:
+    """A small public network for the gate, dual-stack in a lab with IPv6. Yields its bootstrap addresses. The gate has
+    only a debug build of `PublicNetwork`, whose nodes time out on a busy machine."""
+    public = lab.public(count, per_site=1)
+    public_v6 = lab.public_v6(public) if lab.v6 else []
+    bootstrap: list[str] = []
+    with ExitStack() as stack:
+        for index, host in enumerate(public):
+            addresses = [f"{host}:{PORT}"]
+            options = ["--mode", "server", "--no-mdns", "--no-port-mapping"]
+            if lab.v6:
+                addresses.append(f"[{public_v6[index]}]:{PORT}")
+                options += ["--listen", addresses[1]]
+            daemon = stack.enter_context(Daemon(lab.internet, bootstrap, *options, listen=addresses[0]))
+            if bootstrap:
+                assert daemon.errors.wait(lambda line: "joined the network" in line, START_SECONDS), daemon.said()
+            bootstrap += [f"{daemon.id}@{address}" for address in addresses]
+        yield bootstrap
 
 
 def ask(where: Namespace, bootstrap: list[str], *arguments: str, stdin: bytes = b"", seconds: float = 60) -> dict:
