@@ -76,9 +76,12 @@ impl<A: Address> Kademlia<A> {
     /// buckets at once, unless that is the whole table: then a random key does so as well, and is a sample of the
     /// network size.
     fn refresh_next(&mut self) {
-        if !self.maintenance.is_refreshing
+        // A refresh without a usable contact ends at once, and calls this function again. That call must find no bucket,
+        // or 256 stale buckets would nest deeply enough to overflow the stack.
+        let mut stale_buckets = core::mem::take(&mut self.maintenance.stale_buckets);
+        while !self.maintenance.is_refreshing
             && let Some(sparse) = first_sparse_bucket(&self.table, self.config.k)
-            && let Some(bucket) = self.maintenance.stale_buckets.pop_first()
+            && let Some(bucket) = stale_buckets.pop_first()
         {
             self.stats.refreshes += 1;
             let lookup = match sparse > 0 && bucket >= sparse {
@@ -87,6 +90,7 @@ impl<A: Address> Kademlia<A> {
             };
             self.start_refresh(lookup);
         }
+        self.maintenance.stale_buckets = stale_buckets;
     }
 
     fn start_refresh(&mut self, lookup: Lookup<A>) {
