@@ -292,8 +292,8 @@ mod tests {
         assert!(refusal(&good, network("other")).contains("another network"));
         let newer = good.replace("\"version\": 1", "\"version\": 2");
         assert!(refusal(&newer, network("test")).contains("version 2"));
-        assert!(refusal(&good[..40], network("test")).contains("no list"));
-        assert!(refusal(&good.replace("0001", "zz"), network("test")).contains("no list"));
+        assert!(refusal(&good[..40], network("test")).contains("not a valid pin list"));
+        assert!(refusal(&good.replace("0001", "zz"), network("test")).contains("not a valid pin list"));
         let long = " ".repeat(MAX_BYTES as usize + 1);
         assert!(refusal(&long, network("test")).contains("too large"));
     }

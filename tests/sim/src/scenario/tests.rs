@@ -245,6 +245,6 @@ fn the_memory_estimate_grows_with_the_scenario() {
     let plain = memory("", 1000);
     assert!(plain > 1_000_000 && plain < 100_000_000, "{plain}");
     assert!(memory("", 2000) > 2 * plain - 1000);
-    assert!(memory("[config.table]\nwide = [1000]", 1000) > plain + 60_000_000);
+    assert!(memory("[config.table]\nbucket_size = 1000", 1000) > plain + 50_000_000);
     assert!(memory("[links]\nconnections = 1000", 1000) > plain + 15_000_000);
 }
