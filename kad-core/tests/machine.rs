@@ -26,6 +26,7 @@ fn bytes(seed: u64) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn no_sequence_of_inputs_breaks_the_contract() {
     let most = (0..CASES).map(|seed| run(&bytes(seed)).1).max();
     eprintln!("{most:?} effects of one input at most");

@@ -35,6 +35,7 @@ fn pin_due(world: &mut Simulation, node: u32, records: &[Record]) {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn large_records_that_all_holders_lack_are_republished_for_little_more_than_their_bytes() {
     for megabits in [10, 2] {
         let mut world = Simulation::joined(801, 60, &Config::default());

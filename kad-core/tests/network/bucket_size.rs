@@ -24,6 +24,7 @@ fn lens(world: &Simulation, node: u32) -> [usize; 2] {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn a_node_that_joins_fills_its_large_buckets_at_once() {
     // Random points may fall near to each other, so a joining node may stop a little early.
     let mut full = 0;
@@ -60,6 +61,7 @@ fn buckets_larger_than_the_network_cost_a_few_lookups_more() {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn tables_with_large_buckets_lose_the_dead_and_fill_again() {
     let mut world = Simulation::joined(402, 300, &config());
     (0..100).for_each(|node| world.kill(node));

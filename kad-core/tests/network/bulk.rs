@@ -340,6 +340,7 @@ fn in_a_network_that_has_grown_since_all_holders_are_found_nevertheless() {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn republishing_in_a_network_that_has_grown_since_reaches_all_holders() {
     let mut world = Simulation::joined(609, 500, &Config::default());
     let reported = world.nodes[3]

@@ -24,6 +24,7 @@ fn found_of_closest(world: &mut Simulation, requester: u32) -> (usize, Duration)
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn lookups_survive_the_sudden_death_of_a_quarter() {
     let (mut right, mut all) = (0, 0);
     // With five networks the sum was left to chance: it is 99.3 of 100 in the long run.

@@ -83,6 +83,7 @@ fn no_contact_of_any_table_is_idle_for_a_refresh_in_quiet_networks() {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn no_contact_of_any_table_is_idle_for_a_refresh_under_churn() {
     for (seed, nodes, churn) in [(811, 10, 100), (812, 60, 30), (813, 60, 100), (814, 130, 60)] {
         run(seed, nodes, churn);

@@ -19,6 +19,7 @@ fn network_size(world: &Simulation, node: u32) -> NetworkSize {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn every_node_knows_how_many_there_are_soon_after_it_joined() {
     for (seed, nodes, k) in [(501, 300, 8), (502, 200, 20)] {
         let mut world = Simulation::joined(seed, nodes, &config_of(k));
@@ -62,6 +63,7 @@ fn a_small_network_is_counted_exactly() {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn a_network_that_shrinks_to_a_half_is_noticed() {
     let mut world = Simulation::joined(520, 160, &config_of(8));
     world.run_for(Duration::from_secs(3600));

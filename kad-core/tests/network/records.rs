@@ -182,6 +182,7 @@ fn a_provider_is_found_where_its_only_holder_answers_late() {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn further_pages_of_providers_are_waited_for_where_their_only_holder_answers_late() {
     for seed in 240..260 {
         assert_eq!(found_at_a_late_holder(seed, 200), 200, "seed {seed}");

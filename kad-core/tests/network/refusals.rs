@@ -42,6 +42,7 @@ fn not_near(world: &Simulation) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn the_results_of_a_lookup_never_refuse_its_record_as_not_near() {
     let mut world = Simulation::joined(601, 300, &few_holders());
     let mut given = 0;
@@ -136,6 +137,7 @@ fn a_network_that_has_just_lost_most_of_its_nodes_still_has_holders() {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn a_node_that_saw_the_closer_nodes_die_accepts_records_whatever_the_earlier_network_size() {
     let mut world = Simulation::joined(611, 250, &few_holders());
     world.run_for(Duration::from_secs(6 * 3600));
@@ -183,6 +185,7 @@ fn a_sybil_cluster_around_a_node_that_has_measured_nothing_does_not_make_it_refu
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn nodes_that_store_a_record_beyond_a_sybil_cluster_are_near_enough() {
     let mut world = Simulation::joined(605, 400, &Config::default());
     world.run_for(Duration::from_secs(3600));

@@ -94,6 +94,7 @@ fn a_newcomer_fetches_what_it_is_responsible_for_and_nothing_is_pushed_to_it() {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn a_newcomer_has_all_of_1500_large_records_ten_minutes_after_its_start() {
     // With 20 nodes each is responsible for everything.
     let mut world = Simulation::joined(507, 19, &Config::default());

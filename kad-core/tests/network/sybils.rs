@@ -31,6 +31,7 @@ fn in_a_network_that_has_just_grown_honest_nodes_are_not_a_sybil_cluster() {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn in_a_network_that_is_settled_honest_nodes_are_not_a_sybil_cluster() {
     let mut world = Simulation::joined(555, 200, &Config::default());
     world.run_for(Duration::from_secs(3 * 3600));
@@ -39,6 +40,7 @@ fn in_a_network_that_is_settled_honest_nodes_are_not_a_sybil_cluster() {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn nodes_that_measured_a_tenth_of_the_network_size_rarely_detect_a_sybil_cluster() {
     let mut world = Simulation::joined(557, 40, &Config::default());
     world.run_for(Duration::from_secs(24 * 3600));

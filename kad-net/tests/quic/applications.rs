@@ -294,6 +294,7 @@ async fn more_streams_than_may_be_open_wait_for_one_to_end() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/long slow"]
 async fn a_peer_that_was_restarted_does_not_know_the_connection() {
     let (a, b) = (node(1), node(2));
     let (ours, _theirs) = connected(&a, &b).await;

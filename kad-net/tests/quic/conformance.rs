@@ -47,6 +47,7 @@ async fn the_quic_transport_conforms() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/long slow"]
 async fn the_quic_transport_conforms_on_several_threads() {
     assert_eq!(conformance::run(&Quic::new()).await, Ok(()));
 }

@@ -278,6 +278,7 @@ async fn an_outage_that_no_path_outlives_loses_no_byte() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/long slow"]
 async fn a_peer_that_is_elsewhere_after_an_outage_is_found_by_its_new_peer_record() {
     let (a, b) = (node(1), node(2));
     let new_address = b.local().address.sockets()[0];

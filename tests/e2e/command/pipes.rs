@@ -252,6 +252,7 @@ fn a_one_way_transfer_in_a_terminal_ends_at_both_ends() {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn a_full_output_fails_both_ends_of_a_pipe_with_the_reason() {
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);

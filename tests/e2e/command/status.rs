@@ -113,6 +113,7 @@ fn a_running_node_sends_the_requests_of_commands_and_stays_a_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/long slow"]
 async fn many_files_stored_through_a_running_node_reach_the_nodes_closest_to_their_keys() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("node");

@@ -63,6 +63,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: .ci/long slow"]
     fn a_published_value_is_renewed_with_the_lifetime_that_it_was_put_with() {
         let (week, pinned_for) = (7 * 24 * HOUR, 8 * 24 * HOUR);
         assert_eq!(copies_left(week, pinned_for, week / 4), 11);

@@ -141,6 +141,7 @@ fn a_node_that_loses_its_relays_has_others_within_two_minutes() {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn a_server_whose_router_lets_nobody_in_any_more_finds_out_and_is_in_no_table() {
     for is_notified in [true, false] {
         let mut world = servers(40, 5);

@@ -165,6 +165,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
+    #[ignore = "slow: .ci/long slow"]
     fn an_attacker_that_chooses_ids_and_is_fast_gets_its_share_of_a_far_bucket_and_no_more(
         moves in moves((0..4u64, 0..2u32, 100..160u64).prop_map(|(subrange, bucket, n)| from(subrange, bucket, n))),
         share in 0..=100u8,

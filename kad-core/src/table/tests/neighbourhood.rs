@@ -130,6 +130,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(10_000))]
 
     #[test]
+    #[ignore = "slow: .ci/long slow"]
     fn a_peer_that_answered_is_in_the_table_unless_it_left_or_as_many_were_closer(
         actions in actions(),
         config in configs(),

@@ -449,6 +449,7 @@ async fn a_failed_connection_reports_the_reason() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/long slow"]
 async fn a_peer_that_is_gone_for_good_fails_its_connections_in_time() {
     let topology = Topology::new(146, generous_relay()).await;
     let connection = topology.connect().await;

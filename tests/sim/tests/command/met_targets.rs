@@ -20,6 +20,7 @@ fn figure() -> (String, f64) {
 }
 
 #[test]
+#[ignore = "slow: .ci/long slow"]
 fn a_planted_loss_is_found_and_named_and_can_be_replayed() {
     let (metric, result) = figure();
     let folder = tempfile::tempdir().expect("a folder for files");

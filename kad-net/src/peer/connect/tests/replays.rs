@@ -88,6 +88,7 @@ fn circuit_of(packet: &[u8]) -> CircuitId {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/long slow"]
 async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
     let topology = Topology::new(240, generous_relay()).await;
     topology.block_direct_path();
