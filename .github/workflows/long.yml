@@ -24,6 +24,7 @@ jobs:
           - attacks
           - mainline
           - connections
+          - nat-speed
           - fuzz
           - portability
           - packaging
