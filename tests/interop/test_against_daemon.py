@@ -290,15 +290,9 @@ class TestStoring(AgainstDaemons):
             compared = await connection.request(wire.Compare([(segment, fingerprint)]))
             assert compared == wire.Compared([difference])
         fetch = wire.Fetch(segment, sorted([mark, bytes(wire.MARK)]))
-        assert await connection.request(fetch) == wire.Fetched([]), "clients get no records"
-        # The first request as a server causes a PING, which this connection answers.
-        async with asyncio.timeout(10):
-            while not (fetched := await connection.request(fetch, client_mode=False)).records:
-                await asyncio.sleep(0.01)
+        fetched = await connection.request(fetch)
         assert [records.verify(found, NETWORK, self.now) for found in fetched.records] == [record]
-        everything = wire.Compare([(wire.Segment(0, 0), nothing)])
-        whole = await connection.request(everything, client_mode=False)
-        assert await connection.request(everything) == wire.Compared([wire.Listed([])])
+        whole = await connection.request(wire.Compare([(wire.Segment(0, 0), nothing)]))
         match whole.differences:
             case [wire.Listed(marks)]:
                 assert mark in marks
