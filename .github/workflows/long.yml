@@ -41,4 +41,11 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      # The corpus grows from run to run. A cache cannot be overwritten, so each run saves it under a new key.
+      - if: matrix.suite == 'fuzz'
+        uses: actions/cache@v4
+        with:
+          path: target/fuzz/corpus
+          key: fuzz-corpus-${{ github.run_id }}
+          restore-keys: fuzz-corpus-
       - run: .ci/long ${{ matrix.suite }}
