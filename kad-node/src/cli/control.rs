@@ -58,7 +58,7 @@ impl NodeArgs {
         ControlClient::connect(&data).await?.request(request).await
     }
 
-    /// The data directory. `configured` is that of the config file.
+    /// The data directory. `configured` is the directory in the config file.
     pub(crate) fn directory(&self, configured: Option<&PathBuf>) -> Result<PathBuf, Failure> {
         if let Some(data) = given_directory(self.data.as_ref()).or_else(|| configured.cloned()) {
             return Ok(data);

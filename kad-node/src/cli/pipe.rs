@@ -69,7 +69,7 @@ enum PipeError {
     Remote(Failure),
 }
 
-/// Copies in both directions until both have ended. An input that is a terminal ends with the input of the peer.
+/// Copies in both directions until both have ended. If the input is a terminal, it ends when the peer closes.
 /// `peer_closed` resolves when the peer accepts no more data.
 async fn copy_both(
     stream: impl AsyncRead + AsyncWrite,

@@ -216,7 +216,7 @@ fn of_other_nodes(entries: Vec<(Slot, Option<Entry>)>) -> impl Iterator<Item = (
     present.filter(|(_, entry)| entry.own.is_none())
 }
 
-/// Whether `more` fits within limits. Nothing more always fits, even if `usage` exceeds lowered limits.
+/// Whether `more` fits within the limits. An increase of zero always fits, even if `usage` exceeds lowered limits.
 const fn fits(usage: Usage, more: Usage, max_records: u64, max_bytes: u64) -> bool {
     (more.records == 0 || usage.records + more.records <= max_records)
         && (more.bytes == 0 || usage.bytes + more.bytes <= max_bytes)

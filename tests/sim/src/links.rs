@@ -169,7 +169,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 const ACK_DELAY: Duration = Duration::from_millis(25);
 
 impl Position {
-    /// The same position with an access line that adds no delay of its own.
+    /// This position with an access line that adds no delay of its own.
     pub(crate) const fn without_line(self) -> Self {
         Self { line: 0.0, ..self }
     }

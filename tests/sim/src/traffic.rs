@@ -319,7 +319,7 @@ mod tests {
             .expect("a peer record that the network allows")
     }
 
-    /// The same with the addresses that the codec knows.
+    /// The response with socket addresses, which the codec can encode.
     fn on_the_internet(response: Response<SimAddress>) -> Response<SocketAddr> {
         let socket =
             |address: SimAddress| SocketAddr::from((Ipv4Addr::from_bits(address.number() as u32), 4001));

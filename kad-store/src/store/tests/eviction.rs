@@ -224,7 +224,7 @@ fn left_of_honest(hostile: impl Fn(u8) -> IpAddr) -> Vec<u64> {
     for n in 0..2400u16 {
         send(at(hostile((n % 60) as u8)), 0);
     }
-    // The same junk by way of repair.
+    // Repair brings more junk.
     for _ in 0..1000 {
         send(Source::UNKNOWN, 0);
     }

@@ -94,7 +94,7 @@ struct Point {
     setting: &'static Setting,
     /// Bytes per node and second, in the cost model of Li et al.
     bytes: f64,
-    /// The same as frames over QUIC.
+    /// Bytes per node and second, as frames over QUIC.
     quic: f64,
     /// Of the bytes, those of PINGs, of joins, of lookups and of everything else, which is refreshes.
     parts: [f64; 4],

@@ -19,7 +19,7 @@ use crate::world::SimEvent;
 /// Interval at which an agent that needs peers learns of the open connections.
 pub(super) const TICK: Duration = Duration::from_secs(1);
 
-/// The same for other agents. The transport has one interval for all.
+/// Interval at which other agents learn of the open connections. The transport has one interval for all agents.
 const IDLE_TICK: Duration = Duration::from_secs(60);
 
 /// Timeout of requests, as in the transport.
