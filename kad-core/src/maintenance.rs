@@ -144,3 +144,44 @@ pub(crate) fn first_sparse_bucket<A: Address>(table: &RoutingTable<A>, k: usize)
     });
     Some(sparse.last().unwrap_or(closest_bucket))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::TableConfig;
+
+    /// The size of each round of PINGs during three refresh intervals, in a table of 100 contacts that answer every PING.
+    /// If `are_active`, all contacts also answer other requests three times in each interval.
+    fn rounds(are_active: bool) -> Vec<usize> {
+        let config = Config::default();
+        let contacts: Vec<_> = (0..100)
+            .map(|n| Contact::new(NodeId::from_limbs([1 << 63, 0, 0, n]), 0_u32))
+            .collect();
+        let mut table = RoutingTable::new(NodeId::default(), TableConfig::new(contacts.len()));
+        let mut maintenance = Maintenance::new(&config, &mut Rng::new(1), Instant::ZERO);
+        let mut sizes = Vec::new();
+        for round in 0..3 * ROUNDS_PER_INTERVAL {
+            let now = maintenance.next_pings;
+            let pinged = maintenance.poll_pings(&config, now, &table);
+            let all_answer = round == 0 || are_active && round % (ROUNDS_PER_INTERVAL / 3) == 0;
+            for contact in if all_answer { &contacts } else { &pinged } {
+                let _ = table.on_response(now, contact, None);
+            }
+            sizes.push(pinged.len());
+        }
+        assert_eq!(table.len(), contacts.len());
+        sizes
+    }
+
+    #[test]
+    fn an_active_contact_is_never_pinged() {
+        assert_eq!(rounds(true).iter().sum::<usize>(), 0);
+    }
+
+    #[test]
+    fn idle_contacts_are_pinged_once_in_each_interval_and_in_small_rounds() {
+        let sizes = rounds(false);
+        assert_eq!(sizes.iter().sum::<usize>(), 300);
+        assert_eq!(sizes.into_iter().max(), Some(PINGS_PER_ROUND));
+    }
+}
