@@ -27,8 +27,9 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 PUBLIC_NODES, V4_ONLY = 60, 12
 DELAY = 10
 
-# Concurrent connections, each between its own two homes.
-AT_ONCE = 20
+# Concurrent connections, each between its own two homes. With 20, two cores are saturated and about 1 join in 400 times
+# out, which measures the machine and not the kind of connection.
+AT_ONCE = 10
 
 # Seconds between the starts of the pairs. Simultaneous joins would overload the one process of the public network.
 STAGGER_SECONDS = 0.4
