@@ -4,7 +4,8 @@
 //! ids can be chosen, and a relay learns which peers connect to its clients. Reservations are renewed at half of their
 //! lifetime. A relay that disconnects or refuses is replaced. A busy relay is asked again after a short backoff while
 //! the next one is tried, and its reservation stays valid until it expires. If relays of both IP families are known,
-//! one reservation is in each, because callers may have only one family.
+//! one reservation is in each, because callers may have only one family. For the same reason, a node with reservations in
+//! one family only makes one of them at a dual-stack relay.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -316,8 +317,21 @@ impl Reservations {
         self.in_use().all(|relay| relay.subnet != subnet)
     }
 
+    /// The relays that may be asked for a reservation now, each with its index.
+    fn candidates(&self, now: Instant) -> impl Iterator<Item = (usize, &Relay)> {
+        let relays = self.relays.iter().enumerate();
+        relays.filter(move |(_, relay)| relay.is_available(now) && self.is_subnet_free(relay.subnet))
+    }
+
     fn uses_family(&self, family: Family) -> bool {
         self.in_use().any(|relay| relay.family() == family)
+    }
+
+    /// Whether a reservation at this relay would be the first in its IP family, or the first that callers of the other
+    /// family can use.
+    fn adds_family(&self, relay: &Relay) -> bool {
+        let serves_other = |used: &Relay| used.family() != relay.family() || used.other_address.is_some();
+        !self.uses_family(relay.family()) || relay.other_address.is_some() && !self.in_use().any(serves_other)
     }
 
     /// Whether another relay that could replace this one is clearly faster.
@@ -330,24 +344,25 @@ impl Reservations {
         })
     }
 
-    /// Gives up the farthest reservation if all are in one IP family and a relay of the other one is available.
+    /// Gives up the slowest reservation if an available relay would add an IP family.
     fn release_for_other_family(&mut self, now: Instant) {
-        let adds_family = |relay: &Relay| relay.is_available(now) && !self.uses_family(relay.family());
-        if self.held().count() < MAX_RESERVED || !self.relays.iter().any(adds_family) {
+        if self.held().count() < MAX_RESERVED
+            || !self.candidates(now).any(|(_, relay)| self.adds_family(relay))
+        {
             return;
         }
         let held = self.relays.iter_mut().filter(|relay| relay.is_held());
-        let farthest = held.max_by_key(|relay| (relay.rtt, relay.id));
+        let slowest = held.max_by_key(|relay| (relay.rtt, relay.id));
         self.requests
-            .extend(farthest.map(|relay| relay.release(now + RELAY_BACKOFF)));
+            .extend(slowest.map(|relay| relay.release(now + RELAY_BACKOFF)));
     }
 
-    /// Asks the fastest available relays, each in another subnet. An IP family without a reservation comes first.
+    /// Asks the fastest available relays, each in another subnet. Relays that add an IP family come first.
     fn reserve_missing(&mut self, now: Instant) {
         while self.in_use().count() < MAX_RESERVED {
-            let fastest = (self.relays.iter().enumerate())
-                .filter(|(_, relay)| relay.is_available(now) && self.is_subnet_free(relay.subnet))
-                .min_by_key(|(_, relay)| (self.uses_family(relay.family()), relay.rtt, relay.id));
+            let fastest = self
+                .candidates(now)
+                .min_by_key(|(_, relay)| (!self.adds_family(relay), relay.rtt, relay.id));
             let Some((index, relay)) = fastest else {
                 return;
             };

@@ -148,6 +148,25 @@ fn a_node_reserves_in_both_ip_families() {
 }
 
 #[test]
+fn a_node_with_ipv4_only_reserves_at_one_dual_stack_relay_however_slow() {
+    let add_dual_stack = |node: &mut Node, n: u8, subnet: u8| {
+        let v6 = ([0x2001, 0xdb8, n.into(), 0, 0, 0, 0, 1], 4001).into();
+        let (v4, rtt) = (([20, subnet, 0, n], 4001).into(), Duration::from_millis(900));
+        node.0.add_relay(id(n.into()), v4, Some(v6), rtt);
+        node.0.poll_requests(node.1)
+    };
+    let mut node = Node::settled();
+    assert_eq!(add_dual_stack(&mut node, 6, 1), [], "its subnet is taken");
+    assert_eq!(
+        add_dual_stack(&mut node, 7, 7),
+        [Request::Release { relay: id(3) }, reserve(id(7))]
+    );
+    node.grant(7);
+    assert_eq!(add_dual_stack(&mut node, 8, 8), [], "one is enough");
+    assert_eq!(node.feed(Input::RelayGone { relay: id(7) }), [reserve(id(8))]);
+}
+
+#[test]
 fn a_refusing_relay_does_not_satisfy_the_need_for_its_family() {
     let six = |n: u64| Input::RelayKnown {
         relay: id(n),
