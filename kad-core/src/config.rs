@@ -3,6 +3,16 @@
 use crate::table::TableConfig;
 use crate::{Duration, Parameters};
 
+/// Whose machines the peers are, which decides how far a node trusts them with space and copies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub enum NetworkKind {
+    /// One's own machines. A peer may use the whole store, and addresses do not affect placement.
+    Own,
+    /// An open network. Peers are strangers: space and replicas are shared out by address group.
+    #[default]
+    Open,
+}
+
 /// The configuration of a node: [`Config::for_network`] has the defaults. Any number of nodes can share one
 /// `Arc<Config>`.
 #[derive(Debug, Clone)]
@@ -20,6 +30,8 @@ pub struct Config {
     /// lookups and keeps its own records. It answers a STORE with [`Verdict::StoresNothing`](crate::Verdict), and the
     /// writer takes the next closest node. `docs/security.md` has the cost for the network.
     pub stores: bool,
+    /// Whose machines the peers are. Default [`NetworkKind::Open`].
+    pub network_kind: NetworkKind,
     /// The routing table.
     pub table: TableConfig,
     /// The node refreshes a bucket with a lookup after this time without one. Default 1 h (paper, section 2.3). The
@@ -97,6 +109,7 @@ impl Config {
             alpha: 3,
             client_mode: false,
             stores: true,
+            network_kind: NetworkKind::Open,
             table: TableConfig::new(k),
             refresh_interval: hour,
             repair_interval: hour,

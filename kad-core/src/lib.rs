@@ -175,7 +175,7 @@ pub mod wire;
 mod write_limits;
 
 pub use self::config::{
-    Config, MAX_REPUBLISHED_REGIONS, QUERY_TIMEOUT, RENEWED_LIFETIME, RequestTimeouts, Tuning,
+    Config, MAX_REPUBLISHED_REGIONS, NetworkKind, QUERY_TIMEOUT, RENEWED_LIFETIME, RequestTimeouts, Tuning,
 };
 pub use self::contact::{Address, AddressGroups, Contact, MAX_HOSTS};
 pub use self::crypto::{Keypair, PublicKey};
