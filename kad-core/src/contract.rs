@@ -264,12 +264,15 @@ impl<A: Address> Checked<A> {
 fn is_reply_to(op: &StoreOp, reply: &StoreReply) -> bool {
     match (op, reply) {
         (StoreOp::Put { entries, .. }, StoreReply::Put(verdicts)) => entries.len() == verdicts.len(),
+        (StoreOp::Renew { values, .. }, StoreReply::Put(verdicts)) => values.len() == verdicts.len(),
         (StoreOp::Summarize { segments }, StoreReply::Summaries(summaries)) => {
             segments.len() == summaries.len()
         }
         (StoreOp::Compare { parts }, StoreReply::Compared(differences)) => parts.len() == differences.len(),
         (_, StoreReply::Failed)
         | (StoreOp::Get { .. }, StoreReply::Found { .. })
+        | (StoreOp::Space { .. }, StoreReply::Space(_))
+        | (StoreOp::List { .. }, StoreReply::Listed(_))
         | (StoreOp::Due(_), StoreReply::Due(_))
         | (StoreOp::Missing { .. }, StoreReply::Missing(_))
         | (StoreOp::Fetch { .. }, StoreReply::Fetched { .. })

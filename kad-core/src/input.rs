@@ -202,8 +202,13 @@ pub enum StoreReply {
         /// The provider after which the next page starts; `None` if this is the last one.
         next: Option<NodeId>,
     },
-    /// To [`StoreOp::Put`](crate::StoreOp::Put): one for each entry, in order. The records are durable now.
+    /// To [`StoreOp::Put`](crate::StoreOp::Put) and [`StoreOp::Renew`](crate::StoreOp::Renew): one for each entry, in
+    /// order. The records are durable now.
     Put(Vec<Verdict>),
+    /// To [`StoreOp::Space`](crate::StoreOp::Space): bytes of new data that the store would admit; 0 while it fails.
+    Space(u64),
+    /// To [`StoreOp::List`](crate::StoreOp::List): ascending, with the marks as they are listed to peers.
+    Listed(Vec<crate::summary::Position>),
     /// To [`StoreOp::Due`](crate::StoreOp::Due): records that are due, verified after reading.
     Due(Vec<DueRecord>),
     /// To [`StoreOp::Expire`](crate::StoreOp::Expire): whether the limit was reached.
@@ -236,15 +241,13 @@ impl StoreReply {
     }
 }
 
-/// A record that is due to be republished.
+/// A pinned record that is due to be republished.
 #[derive(Debug, Clone)]
 pub struct DueRecord {
     /// The record.
     pub record: Record,
     /// The time at which it became due.
     pub due: UnixTime,
-    /// Whether this node published it.
-    pub own: bool,
 }
 
 macro_rules! id_type {

@@ -26,7 +26,7 @@
 //! | holder | a node that stores a replica of a record |
 //! | [slot](Slot) | key, kind and provider of a record; a store keeps one version per slot |
 //! | [verdict](Verdict) | the result of storing one record at one node: an acknowledgement, or the reason of a refusal |
-//! | own record | a record that this node has pinned: it is republished and never evicted |
+//! | own record | a record that this node has pinned: it is republished and never expires there |
 //! | due time | when a stored record is republished if it is an own one, or else checked against its holders |
 //! | [source](Source) | the address group of the peer that sent a record; quotas count by source |
 //! | [mark](RawRecord::mark) | a 96-bit hash of one version of a record, by which holders compare their stores |
@@ -191,7 +191,7 @@ pub use self::message::{
 };
 pub use self::network::{NetworkId, Parameters};
 pub use self::outcome::{Finished, Holder, Placement, QueryError, QueryStats};
-pub use self::output::{Due, Event, Outbox, Outcome, Output, StoreOp};
+pub use self::output::{Due, Event, Origin, Outbox, Outcome, Output, StoreOp};
 pub use self::record::{
     Announcement, Content, Kind, MAX_RECORD, MAX_SALT, MAX_VALUE, MutableVersion, RawRecord, Record,
     RecordError, ReplicaClass, Rules, Slot, Verdict,

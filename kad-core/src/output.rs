@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use crate::outcome::{self, Finished};
 use crate::record::Record;
 use crate::{
-    Contact, FindValue, Fingerprint, Instant, NodeId, Prefix, ReplyId, Request, RequestId, Response, Segment,
-    Slot, Source, StoreEntry, StoreId, UnixTime,
+    Contact, FindValue, Fingerprint, Instant, Key, NodeId, Prefix, ReplyId, Request, RequestId, Response,
+    Segment, Slot, Source, StoreEntry, StoreId, UnixTime,
 };
 
 /// Something that the driver has to do, or an event for the application.
@@ -49,7 +49,7 @@ pub enum Output<A> {
     Deadline(Instant),
 }
 
-/// An operation on the store.
+/// An operation on the store. An expired record is absent for every operation, unless it is pinned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoreOp {
     /// Read records.
@@ -62,20 +62,32 @@ pub enum StoreOp {
     Put {
         /// The records to store. [`StoreEntry::record`] is `Ok` in every entry.
         entries: Vec<StoreEntry>,
-        /// When they are due to be republished. A put that is not `own` must not postpone the due time of an own
-        /// record, or copies from other holders would postpone it forever.
-        due: UnixTime,
-        /// Whether this node published them. An own record stays own when a put that is not `own` replaces it.
-        own: bool,
-        /// The peer that sent or offered them; [`Source::UNKNOWN`] for own records, and for those that repair fetched.
-        source: Source,
-        /// The id of the peer that sent or offered the records. A record that this peer has signed counts against the
-        /// quota of this peer, even if another peer sent the record first.
-        sender: Option<NodeId>,
+        /// Where they come from.
+        origin: Origin,
     },
-    /// Read the records that are due, in the order of their slots. The driver renews the node's own: immutable records
-    /// get at least the lifetime that they were stored with, and signed records a new version if it has the key.
+    /// Extend the lifetimes of immutable values. The reply is [`StoreReply::Put`](crate::StoreReply::Put), with
+    /// [`Verdict::Wanted`](crate::Verdict::Wanted) for a value that is absent, expired or damaged.
+    Renew {
+        /// The keys of the values, each with its new expiry.
+        values: Vec<(Key, UnixTime)>,
+        /// The address group that renews the values. They count towards its share from now on.
+        source: Source,
+    },
+    /// Find out how many bytes of new data the store would admit now, after all earlier writes.
+    Space {
+        /// The address group that would send the data; [`Source::UNKNOWN`] for this node.
+        source: Source,
+    },
+    /// Read the pinned records that are due, in the order of their slots, and [renew](crate::record::renew) them. A
+    /// signed record of another key is returned as it is, even if it has expired.
     Due(Due),
+    /// List the first [`MAX_LISTED`](crate::summary::MAX_LISTED) records of a segment.
+    List {
+        /// The segment.
+        segment: Segment,
+        /// Whether to list only the records that this node has pinned.
+        pinned_only: bool,
+    },
     /// Summarize the records in each of these segments of the key space.
     Summarize {
         /// The segments.
@@ -86,7 +98,7 @@ pub enum StoreOp {
         /// The segments, and what the peer holds there.
         parts: Vec<(Segment, Fingerprint)>,
     },
-    /// Find out which of these records the store lacks.
+    /// Find out which of these records the store lacks: no listed record [`covers`](crate::summary::covers) them.
     Missing {
         /// The segment that has them.
         segment: Segment,
@@ -111,15 +123,32 @@ pub enum StoreOp {
     },
 }
 
-/// Selects records that are due.
+/// Where the records of a [`StoreOp::Put`] come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// A peer has sent, offered or served the records; [`Source::UNKNOWN`] if this node stores them without a pin. A
+    /// pinned slot stays pinned, and its due time is not postponed.
+    Peer(Source),
+    /// This node pins the records.
+    Pin {
+        /// When they are due to be republished.
+        due: UnixTime,
+    },
+    /// This node has republished the records. If a slot is no longer pinned, nothing changes, and the verdict is
+    /// [`Verdict::Unchanged`](crate::Verdict::Unchanged).
+    Republished {
+        /// When they are due next.
+        due: UnixTime,
+    },
+}
+
+/// Selects pinned records that are due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Due {
     /// Only keys with this prefix.
     pub within: Prefix,
     /// Only records after this slot.
     pub after: Option<Slot>,
-    /// Only records that this node published.
-    pub own: bool,
     /// Only records that are due at this time or before.
     pub due_by: UnixTime,
     /// Also records that are due at this time or later. No record waits that long, so the clock was ahead when the due

@@ -14,6 +14,7 @@
 mod error;
 mod layout;
 mod precedence;
+mod versions;
 
 use core::fmt;
 use core::ops::Deref;
@@ -23,6 +24,7 @@ use bytes::Bytes;
 pub use self::error::RecordError;
 pub use self::layout::{MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_SALT, RawRecord};
 pub use self::precedence::{Verdict, precedence, put_status};
+pub use self::versions::renew;
 use crate::crypto::{self, Domain, Keypair, PublicKey};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 

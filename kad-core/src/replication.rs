@@ -7,12 +7,11 @@
 //! | republish | a record of this node is due | `publish.rs`, with all records of the region that are due soon |
 //! | repair | hourly: this node fetches the records that it should hold | `repair.rs` chooses the peers, `anti_entropy.rs` transfers |
 //! | handoff | this node leaves or becomes a client | the same |
-//! | stray check | a record is due for which this node is not responsible | the same |
 //! | read repair | a read finds holders of an older version | `query/find_value.rs`, `query/store.rs` |
 //!
-//! Each stored record has a *due time*. It is in the store, so replication continues after a restart where it was. A
-//! *scan* reads the due records: own ones are republished, and those of others get the stray check. [`Replication`] is
-//! the schedule of this work, and `kademlia/replication.rs` starts its queries.
+//! Each pinned record has a *due time*. It is in the store, so replication continues after a restart where it was. A
+//! *scan* reads the due records, which are then republished. [`Replication`] is the schedule of this work, and
+//! `kademlia/replication.rs` starts its queries.
 
 mod anti_entropy;
 mod offer;
@@ -134,7 +133,9 @@ impl Replication {
         entries: &[StoreEntry],
     ) -> UnixTime {
         let records = entries.iter().filter_map(|entry| entry.record.as_ref().ok());
-        let lifetime = records.map(|record| record.expiry().secs_since(now.unix)).min();
+        // An expired record waits for its owner, and an early attempt cannot save it.
+        let lifetimes = records.map(|record| record.expiry().secs_since(now.unix));
+        let lifetime = lifetimes.filter(|&secs| secs > 0).min();
         let half = lifetime.map_or(Duration::MAX, |secs| Duration::from_secs(secs / 2));
         let wait = match when {
             NextRepublish::Normal => half.min(config.republish_interval),
@@ -180,19 +181,7 @@ fn first_repair_delay(config: &Config) -> Duration {
     config.repair_interval / 12
 }
 
-/// The interval at which a node checks whether it is still responsible for a record of another node.
-pub(crate) fn stray_check_interval(config: &Config) -> Duration {
-    config.repair_interval.saturating_mul(4)
-}
-
-/// The interval at which a stray record is compared again with a responsible node. At [`stray_check_interval`], these
-/// comparisons caused a fifth of all bytes of repair (`kad-sim run durability`).
-pub(crate) fn stray_recheck_interval(config: &Config) -> Duration {
-    config.repair_interval.saturating_mul(12)
-}
-
 /// No record that is stored now is due later than this. A later due time was written while the clock was ahead.
 pub(crate) fn max_due_time(config: &Config, now: UnixTime) -> UnixTime {
-    let longest = config.republish_interval.max(stray_recheck_interval(config));
-    now + longest.max(RENEWED_LIFETIME)
+    now + config.republish_interval.max(RENEWED_LIFETIME)
 }

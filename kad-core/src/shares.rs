@@ -1,121 +1,126 @@
-//! Fair shares of a limited resource: when it is full, the address group with the largest share is evicted first.
+//! Shares of address groups in a limited resource: space in a store, the providers of a key, connections, permits.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use core::array;
 
 use crate::Source;
 
-/// The shares of address groups in a limited resource, such as connections, circuits or records.
+/// What each address group (IPv4 /24, IPv6 /48) holds of a resource that is never taken back, and how much more it may
+/// get.
 ///
-/// Groups are compared from wide to narrow: IPv4 /16, /24 and /32, IPv6 /32, /48, /56 and /64. So an attacker with a
-/// whole prefix has the share of one group, and within a group the largest part is evicted first.
-///
-/// The share without a sender ([`Source::UNKNOWN`]) counts only if it is more than half of the total.
-#[derive(Debug, Default)]
+/// A group gets more while it stays within `capacity × (free / capacity)²` (dynamic thresholds, Choudhury and Hahne
+/// 1998). So one group gets 38 % at most, and n groups leave about 1/n free, in whatever order they come. The groups of
+/// one IPv6 /32 get half at most. [`Source::UNKNOWN`] has no share, and may use all that is free.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Shares {
     total: u64,
-    amounts: BTreeMap<u64, u64>,
-    /// `(wider group, amount, group)`, so that the largest part of a group is the last one in its range.
-    ranking: BTreeSet<(u64, u64, u64)>,
+    groups: BTreeMap<u64, u64>,
+    /// The amounts of IPv6 /32 prefixes.
+    blocks: BTreeMap<u64, u64>,
 }
 
-/// The parent of the widest groups.
-const ROOT: u64 = u64::MAX;
-
 impl Shares {
-    /// Adds to the share of a sender.
+    /// Adds to what a group holds.
     pub fn add(&mut self, source: Source, amount: u64) {
         self.change(source, |held| held.saturating_add(amount));
     }
 
-    /// Subtracts from the share of a sender.
-    pub fn take(&mut self, source: Source, amount: u64) {
+    /// Subtracts from what a group holds.
+    pub fn subtract(&mut self, source: Source, amount: u64) {
         self.change(source, |held| held.saturating_sub(amount));
     }
 
-    /// The sum of all shares.
+    /// The amount in use, including that of [`Source::UNKNOWN`].
     #[must_use]
     pub const fn total(&self) -> u64 {
         self.total
     }
 
-    /// The shares of the groups of a sender, widest first. The sender with the greatest value is evicted first.
+    /// Whether a group gets `amount` for a new record. The first record of a group only has to fit.
     #[must_use]
-    pub fn of(&self, source: Source) -> [u64; 4] {
-        let mut groups = source.groups();
-        let mut held = 0;
-        array::from_fn(|_| {
-            if let Some(group) = groups.next() {
-                held = self.amounts.get(&group).copied().unwrap_or_default();
+    pub fn admits(&self, source: Source, amount: u64, capacity: u64) -> bool {
+        self.fits(source, amount, capacity)
+            && (self.held_by(source) == 0 || self.is_within_threshold(source, amount, capacity))
+    }
+
+    /// Whether a group may renew a record of `amount`, which the caller has subtracted from its previous group. A group
+    /// that stays within an equal share always may, however full the resource is.
+    #[must_use]
+    pub fn admits_renewal(&self, source: Source, amount: u64, capacity: u64) -> bool {
+        let held = self.held_by(source);
+        let groups = self.groups.len() as u64 + u64::from(held == 0);
+        source.is_unknown()
+            || held.saturating_add(amount) <= capacity / groups
+            || self.admits(source, amount, capacity)
+    }
+
+    /// The amount that a group would get for new records, one after another.
+    #[must_use]
+    pub fn available(&self, source: Source, capacity: u64) -> u64 {
+        let (mut admitted, mut most) = (0, capacity);
+        while admitted < most {
+            let amount = admitted + (most - admitted).div_ceil(2);
+            match self.fits(source, amount, capacity) && self.is_within_threshold(source, amount, capacity) {
+                true => admitted = amount,
+                false => most = amount - 1,
             }
-            let is_small = source.is_unknown() && held <= self.total / 2;
-            if is_small { 0 } else { held }
-        })
+        }
+        admitted
     }
 
-    /// The sender to evict for a new one, whose amount is already added, and whether it has the larger share.
-    ///
-    /// [`Source::UNKNOWN`] displaces others only up to the share of one sender. Otherwise records that a hostile
-    /// neighbour offers for repair would halve the share of every group.
-    #[must_use]
-    pub fn victim_for(&self, newcomer: Source) -> Option<(Source, bool)> {
-        let largest = self.largest()?;
-        let amount = |source: Source| self.amounts.get(&source.to_u64());
-        if newcomer.is_unknown() && amount(newcomer) >= amount(largest) {
-            return Some((newcomer, false));
-        }
-        Some((largest, self.of(largest) > self.of(newcomer)))
+    fn held_by(&self, source: Source) -> u64 {
+        self.groups.get(&source.to_u64()).copied().unwrap_or_default()
     }
 
-    /// The sender to evict first: the largest one of the largest group.
-    #[must_use]
-    pub fn largest(&self) -> Option<Source> {
-        if self.of(Source::UNKNOWN)[0] > 0 {
-            return Some(Source::UNKNOWN);
-        }
-        let mut group = ROOT;
-        let largest_part = |group| {
-            self.ranking
-                .range((group, 0, 0)..(group, u64::MAX, 0))
-                .next_back()
-        };
-        while let Some(&(_, _, part)) = largest_part(group) {
-            group = part;
-        }
-        (group != ROOT).then_some(Source::new(group))
+    fn fits(&self, source: Source, amount: u64, capacity: u64) -> bool {
+        let held = |block| self.blocks.get(&block).copied().unwrap_or_default();
+        amount <= capacity.saturating_sub(self.total)
+            && (source.ipv6_block())
+                .is_none_or(|block| held(block).saturating_add(amount) <= capacity.div_ceil(2))
+    }
+
+    fn is_within_threshold(&self, source: Source, amount: u64, capacity: u64) -> bool {
+        let held = u128::from(self.held_by(source).saturating_add(amount));
+        let free = u128::from(capacity.saturating_sub(self.total).saturating_sub(amount));
+        source.is_unknown() || held * u128::from(capacity) <= free * free
     }
 
     fn change(&mut self, source: Source, change: impl Fn(u64) -> u64) {
         self.total = change(self.total);
-        let mut parent = ROOT;
-        for group in source.groups() {
-            let before = self.amounts.remove(&group).unwrap_or_default();
-            let after = change(before);
-            self.ranking.remove(&(parent, before, group));
-            if after > 0 {
-                self.amounts.insert(group, after);
-                if !source.is_unknown() {
-                    self.ranking.insert((parent, after, group));
-                }
-            }
-            parent = group;
+        let group = (!source.is_unknown()).then_some(source.to_u64());
+        for (amounts, key) in [(&mut self.groups, group), (&mut self.blocks, source.ipv6_block())] {
+            let Some(key) = key else { continue };
+            match change(amounts.get(&key).copied().unwrap_or_default()) {
+                0 => amounts.remove(&key),
+                amount => amounts.insert(key, amount),
+            };
         }
     }
 }
 
-/// The member to evict from a full list. `all` has its members and the new one, each with its sender and a rank, such
-/// as its idle time. Within the group with the largest share, and among groups with equal shares, the greatest rank is
-/// evicted.
+/// The member to evict from a full list, such as that of connections. `all` has its members and the new member, each with
+/// its sender and a rank, such as its idle time. Within the group with the most members, and among groups with equally
+/// many, the greatest rank is evicted.
+///
+/// Groups are compared from wide to narrow: IPv4 /16, /24 and /32, IPv6 /32, /48, /56 and /64. So an attacker with a
+/// whole prefix has the share of one group. Members without a sender count only if they are more than half of all.
 pub fn eviction_victim<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clone) -> Option<T> {
-    // A list that is searched once needs no ranking.
-    let mut shares = Shares::default();
+    let (mut total, mut counts) = (0, BTreeMap::<u64, u64>::new());
     for (_, source, _) in all.clone() {
-        shares.total += 1;
+        total += 1;
         source
             .groups()
-            .for_each(|group| *shares.amounts.entry(group).or_default() += 1);
+            .for_each(|group| *counts.entry(group).or_default() += 1);
     }
-    let ranked = all.map(|(member, source, rank)| (member, (shares.of(source), rank)));
+    let counts_of = |source: Source| -> [u64; 4] {
+        let (mut groups, mut count) = (source.groups(), 0);
+        array::from_fn(|_| {
+            count = groups.next().map_or(count, |group| counts[&group]);
+            let is_small = source.is_unknown() && count <= total / 2;
+            if is_small { 0 } else { count }
+        })
+    };
+    let ranked = all.map(|(member, source, rank)| (member, (counts_of(source), rank)));
     ranked
         .max_by(|(_, one), (_, other)| one.cmp(other))
         .map(|(member, _)| member)
@@ -171,50 +176,78 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(15), ..ProptestConfig::default() })]
 
         #[test]
-        fn the_largest_group_by_prefix_is_evicted_first(all in prop::collection::vec(ip(), 1..60), gone in 0..60usize) {
-            let gone = gone.min(all.len() - 1);
-            let mut shares = Shares::default();
-            all.iter().for_each(|ip| shares.add(Source::of_host(*ip), 3));
-            all[..gone].iter().for_each(|ip| shares.take(Source::of_host(*ip), 3));
-            let all = &all[gone..];
-            let held = |ip: IpAddr| [(16, 32), (24, 48), (32, 56), (32, 64)].map(|(v4, v6)| 3 * sharing(all, ip, v4, v6));
+        fn the_largest_group_by_prefix_is_evicted_first(all in prop::collection::vec(ip(), 1..60)) {
+            let held = |ip: IpAddr| [(16, 32), (24, 48), (32, 56), (32, 64)].map(|(v4, v6)| sharing(&all, ip, v4, v6));
             let most = all.iter().map(|ip| held(*ip)).max();
-            for ip in all {
-                prop_assert_eq!(shares.of(Source::of_host(*ip)), held(*ip));
-            }
-            prop_assert_eq!(shares.total(), 3 * all.len() as u64);
-            // Of groups that hold the same, the one that is chosen may differ.
-            let largest = shares.largest().map(|source| shares.of(source)[0]);
-            prop_assert_eq!(largest, most.map(|most| most[0]));
             let oldest = eviction_victim(all.iter().enumerate().map(|(n, ip)| (n, Source::of_host(*ip), all.len() - n)));
             let oracle = (0..all.len()).filter(|n| Some(held(all[*n])) == most).min();
             prop_assert_eq!(oldest, oracle);
-            all.iter().for_each(|ip| shares.take(Source::of_host(*ip), 3));
-            prop_assert!(shares.amounts.is_empty() && shares.ranking.is_empty(), "no entries are left");
+        }
+
+        #[test]
+        fn n_groups_in_any_order_leave_about_one_part_in_n_free(order in prop::collection::vec(1..=60u64, 0..3000)) {
+            let (mut shares, capacity) = (Shares::default(), 1_000_000);
+            for group in order.into_iter().chain(1..=60).map(Source::new) {
+                let amount = shares.available(group, capacity).min(if shares.total() % 2 == 0 { 777 } else { capacity });
+                prop_assert!(amount == 0 || shares.admits(group, amount, capacity));
+                shares.add(group, amount);
+            }
+            prop_assert!(capacity - shares.total() >= capacity / 70, "{} are used", shares.total());
+            prop_assert!(shares.available(Source::new(61), capacity) > 0);
         }
     }
 
     #[test]
-    fn sixty_sites_of_one_provider_have_the_share_of_one() {
+    fn one_group_gets_38_percent_and_this_node_gets_all() {
         let mut shares = Shares::default();
-        let honest: Vec<_> = (0..30).map(|n| Source::of_host([45, n, 0, 1].into())).collect();
-        honest.iter().for_each(|source| shares.add(*source, 20));
-        (0..60u16).for_each(|n| {
-            let ip = Ipv6Addr::new(0x2a00, 1, n, 0, 0, 0, 0, 1);
-            shares.add(Source::of_host(ip.into()), 1);
-        });
-        let largest = shares.largest().unwrap();
-        assert!(!honest.contains(&largest), "60 of one provider are more than 20");
+        assert_eq!(shares.available(Source::new(1), 1000), 381);
+        assert_eq!(shares.available(Source::UNKNOWN, 1000), 1000);
+        shares.add(Source::new(1), 381);
+        assert!(!shares.admits(Source::new(1), 1, 1000));
+        assert!(
+            shares.admits(Source::new(2), 619, 1000),
+            "a first record only has to fit"
+        );
+        assert!(!shares.admits(Source::new(2), 620, 1000));
+        shares.subtract(Source::new(1), 381);
+        assert_eq!(shares, Shares::default());
     }
 
     #[test]
-    fn the_share_without_a_sender_is_evicted_once_it_is_more_than_half() {
+    fn a_group_within_an_equal_share_may_renew_although_nothing_is_free() {
         let mut shares = Shares::default();
-        shares.add(Source::UNKNOWN, 10);
-        assert_eq!(shares.largest(), Some(Source::UNKNOWN));
-        (1..=10).for_each(|n| shares.add(Source::new(n), 1));
-        assert_ne!(shares.largest(), Some(Source::UNKNOWN));
-        shares.add(Source::UNKNOWN, 1);
-        assert_eq!(shares.largest(), Some(Source::UNKNOWN));
+        for (group, amount) in [(1, 700), (2, 200), (3, 50), (4, 40)] {
+            shares.add(Source::new(group), amount);
+        }
+        let may_renew = |group, amount| shares.admits_renewal(Source::new(group), amount, 1000);
+        assert!(may_renew(2, 50) && may_renew(5, 200) && may_renew(0, 900));
+        assert!(!may_renew(1, 10) && !may_renew(2, 51) && !may_renew(5, 201));
+    }
+
+    #[test]
+    fn the_groups_of_an_ipv6_provider_get_half_together() {
+        let group = |provider, site| {
+            let address =
+                core::net::SocketAddr::from((Ipv6Addr::new(0x2a00, provider, site, 0, 0, 0, 0, 1), 1));
+            Source::of(&crate::Contact::new(crate::NodeId::default(), address))
+        };
+        let mut shares = Shares::default();
+        for source in (0..2000).map(|site| group(1, site)).collect::<Vec<_>>() {
+            if shares.admits(source, 1, 1000) {
+                shares.add(source, 1);
+            }
+        }
+        assert_eq!(shares.total(), 500);
+        assert!(shares.available(group(2, 0), 1000) > 100);
+    }
+
+    #[test]
+    fn members_without_a_sender_are_evicted_once_they_are_more_than_half() {
+        let victim = |unknown| {
+            let sources = core::iter::repeat_n(Source::UNKNOWN, unknown).chain((1..=10).map(Source::new));
+            eviction_victim(sources.map(|source| (source, source, ())))
+        };
+        assert_ne!(victim(10), Some(Source::UNKNOWN));
+        assert_eq!(victim(11), Some(Source::UNKNOWN));
     }
 }

@@ -13,7 +13,7 @@ const UNGROUPED: u64 = 1 << 63;
 pub struct Source(u64);
 
 impl Source {
-    /// No sender: the record is the node's own, or repair fetched it.
+    /// No sender: this node has stored the record itself.
     pub const UNKNOWN: Self = Self(0);
 
     /// The sender with this number.
@@ -66,6 +66,14 @@ impl Source {
             _ => &[0],
         };
         narrower_by.iter().map(move |bits| self.0 >> bits)
+    }
+
+    /// The /32 of a sender that is an IPv6 /48.
+    pub(crate) const fn ipv6_block(self) -> Option<u64> {
+        match self.0 >> 56 {
+            0x07 => Some(self.0 >> 16),
+            _ => None,
+        }
     }
 
     /// Whether there is no sender.

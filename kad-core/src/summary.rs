@@ -9,6 +9,10 @@
 //! ([`RawRecord::mark`](crate::RawRecord::mark)). Immutable records that differ in their expiry alone have the same
 //! mark.
 //!
+//! In an index and in a list, the last of the 96 bits is replaced by the *expiring* bit ([`listed_mark`]): 1 for an
+//! immutable value that has at most [`EXPIRING_LIFETIME`] left, otherwise 0. So a replica that has missed its renewal
+//! differs from the other replicas before it expires. Expired records are not listed.
+//!
 //! # The fingerprint of a set of records
 //!
 //! It is the root of a Merkle tree whose shape depends on the records alone, not on the order in which they came. The
@@ -25,16 +29,16 @@
 //! # What an attacker can do
 //!
 //! To hide a record of another publisher from a node that lacks it, an attacker needs two different sets with one
-//! fingerprint (2^128 hashes), or a record with the same mark (2^96 hashes for a given record, some 2^80 for any one of
+//! fingerprint (2^128 hashes), or a record with the same mark (2^95 hashes for a given record, some 2^75 for any one of
 //! a million). Two records of the attacker's own with one mark take 2^48 hashes and hide only each other. Marks of 64
 //! bits would not do: a few graphics cards find one of a million in days.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use crate::Key;
 use crate::crypto::{Domain, hash};
 use crate::record::{MARK_BYTES, MARK_MASK, Record, ReplicaClass};
+use crate::{Duration, Key};
 
 /// Bits by which a prefix is longer than the one of which it is a [part](Prefix::parts).
 pub const PART_BITS: u8 = 4;
@@ -60,6 +64,49 @@ pub const MAX_MARKS: usize = 2048;
 
 /// Records whose marks are hashed at once in a [`Fingerprint`]; a larger set is split in two.
 pub const LEAF: usize = 32;
+
+/// The lifetime with which the chunks of a file are uploaded: 1 h. They are extended once the file is complete, so a put
+/// that fails gives its space back after this time.
+pub const UPLOAD_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// An immutable value is *expiring* if it has at most 70 min left: [`UPLOAD_LIFETIME`] and the tolerated clock skew.
+pub const EXPIRING_LIFETIME: Duration = UPLOAD_LIFETIME.saturating_add(crate::record::MAX_CLOCK_SKEW);
+
+/// The last bit of a mark.
+const EXPIRING: u128 = 1 << (128 - 8 * MARK_BYTES);
+
+/// A mark as it is indexed and listed. Only immutable values are ever expiring.
+#[must_use]
+pub const fn listed_mark(mark: u128, is_expiring: bool) -> u128 {
+    if is_expiring {
+        mark | EXPIRING
+    } else {
+        mark & !EXPIRING
+    }
+}
+
+/// Whether two marks name the same record, whatever their expiring bits.
+#[must_use]
+pub const fn is_same_record(a: u128, b: u128) -> bool {
+    listed_mark(a, false) == listed_mark(b, false)
+}
+
+/// Whether a node that lists `held` gains nothing by fetching `wanted`: the record is the same, and `held` is lasting or
+/// `wanted` is expiring.
+#[must_use]
+pub const fn covers(held: u128, wanted: u128) -> bool {
+    is_same_record(held, wanted) && (held & EXPIRING == 0 || wanted & EXPIRING != 0)
+}
+
+/// The index of a record among ascending marks, whatever the expiring bits.
+#[must_use]
+pub fn find_record(marks: &[u128], mark: u128) -> Option<usize> {
+    let index = marks.partition_point(|other| *other < listed_mark(mark, false));
+    marks
+        .get(index)
+        .filter(|other| is_same_record(**other, mark))
+        .map(|_| index)
+}
 
 /// All keys that begin with some bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -324,6 +371,17 @@ mod tests {
         assert_eq!((one.len(), one.halves(), one.parts()), (64, None, None));
         assert!(one.contains(Key::from_limbs([7, 9, 9, 9])) && !one.contains(Key::from_limbs([6, 9, 9, 9])));
         assert_eq!(Prefix::new(0, 61).parts(), None);
+    }
+
+    #[test]
+    fn a_lasting_replica_covers_an_expiring_replica_but_not_the_reverse() {
+        let [lasting, expiring] = [false, true].map(|is_expiring| listed_mark(7 << 32, is_expiring));
+        assert_eq!((lasting, expiring), (6 << 32, 7 << 32));
+        assert!(is_same_record(lasting, expiring) && !is_same_record(lasting, 5 << 32));
+        assert!(covers(lasting, lasting) && covers(lasting, expiring) && covers(expiring, expiring));
+        assert!(!covers(expiring, lasting) && !covers(lasting, 4 << 32));
+        assert_eq!(find_record(&[5 << 32, expiring, 8 << 32], lasting), Some(1));
+        assert_eq!(find_record(&[5 << 32, 8 << 32], expiring), None);
     }
 
     fn mark() -> impl Strategy<Value = u128> {

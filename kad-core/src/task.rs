@@ -62,8 +62,10 @@ pub(crate) enum QueryAction<A> {
     PutOwn {
         entries: Vec<StoreEntry>,
         when: NextRepublish,
+        /// Whether this write pins the records. A later write changes only records that are still pinned.
+        is_first: bool,
     },
-    /// Write records of other nodes to the local store. The quota of the peer `from` applies, if it chose them.
+    /// Write records of other nodes to the local store. They count towards the share of the peer `from`.
     PutOthers {
         entries: Vec<StoreEntry>,
         from: Option<Contact<A>>,

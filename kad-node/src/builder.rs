@@ -253,7 +253,7 @@ impl Builder {
         self
     }
 
-    /// The limits of the store. `Limits::local_id` is always the node's own id.
+    /// The limits of the store.
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;

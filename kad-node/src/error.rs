@@ -93,11 +93,9 @@ pub enum NodeError {
         /// The shortest lifetime that can be renewed.
         min: std::time::Duration,
     },
-    /// This node could not pin the record, because its own records have reached `Limits::max_own_records` or
-    /// `max_own_bytes`. Other nodes may have stored it.
-    #[error(
-        "the local store is full; unpin a file with 'kad-node pin rm', or raise own_records and own_bytes"
-    )]
+    /// This node could not pin the record, because its store has reached `Limits::max_bytes`, or its disk is nearly
+    /// full. Other nodes may have stored it.
+    #[error("the local store is full; unpin a file with 'kad-node pin rm', or raise --max-storage")]
     StoreFull,
     /// Holders have a newer version, or another one than expected. Usually another writer was faster.
     #[error("the record has version {current}, which conflicts with this write; read it again")]

@@ -5,20 +5,23 @@
 
 pub(crate) mod data_directory;
 pub(crate) mod deny;
+mod disk;
 mod health;
 pub(crate) mod policy;
 mod purge;
 mod writer;
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-use kad_core::{Key, Kind, NodeId, Slot, Source, StoreEntry, StoreReply, UnixTime};
+use kad_core::{Key, Kind, NodeId, Origin, Slot, Source, StoreEntry, StoreReply, UnixTime};
 use kad_store::{Store, StoreError};
 use tokio::sync::watch;
 
+use self::disk::DatabaseFile;
 use self::health::Health;
 pub use self::health::StorageStats;
 use self::policy::Policy;
@@ -40,11 +43,12 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    pub(crate) fn start(store: Store, policy: Arc<Policy>) -> io::Result<Self> {
+    /// `file` is the database of the store, if that is in the data directory.
+    pub(crate) fn start(store: Store, file: Option<PathBuf>, policy: Arc<Policy>) -> io::Result<Self> {
         let (writes, waiting) = sync_channel(MAX_WAITING);
         let (is_running, running) = watch::channel(());
         let health = Arc::new(Health::default());
-        let writer = Writer::new(store, policy, health.clone());
+        let writer = Writer::new(store, file.map(DatabaseFile::new), policy, health.clone());
         let thread = std::thread::Builder::new()
             .name("kad-store".into())
             .stack_size(256 * 1024)
@@ -87,13 +91,28 @@ impl Storage {
     pub(crate) fn put(
         &self,
         entries: Vec<StoreEntry>,
-        due: UnixTime,
-        own: bool,
-        origin: (Source, Option<NodeId>),
+        origin: Origin,
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> bool {
-        let put = move |writer: &mut Writer| Ok(writer.put(entries, due, own, origin));
+        let put = move |writer: &mut Writer| Ok(writer.put(entries, origin));
         self.send(Write::new(put, done))
+    }
+
+    /// Extends the lifetimes of immutable values; `done` is called as for [`put`](Self::put).
+    #[must_use]
+    pub(crate) fn renew(
+        &self,
+        values: Vec<(Key, UnixTime)>,
+        source: Source,
+        done: impl FnOnce(StoreReply) + Send + 'static,
+    ) -> bool {
+        self.send(Write::new(move |writer| Ok(writer.renew(&values, source)), done))
+    }
+
+    /// Calls `done` with the space for new data of an address group, once all earlier writes are applied.
+    #[must_use]
+    pub(crate) fn space(&self, source: Source, done: impl FnOnce(StoreReply) + Send + 'static) -> bool {
+        self.send(Write::Space(source, Box::new(done)))
     }
 
     /// Removes up to `limit` expired records; `done` is called as for [`put`](Self::put).

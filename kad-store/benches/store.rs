@@ -25,7 +25,7 @@ fn record(number: u64) -> Record {
 fn filled(mut store: Store) -> Store {
     for number in 0..HELD {
         let due = NOW + Duration::from_secs(if number % 100 == 0 { 0 } else { 100 });
-        store.put(Put::new(&record(number), due)).unwrap();
+        store.put(Put::pinned(&record(number), due)).unwrap();
         if number % 1000 == 999 {
             store.flush().unwrap();
         }
@@ -47,7 +47,7 @@ fn measure(criterion: &mut Criterion, name: &str, mut store: Store) {
             let put = |records: Vec<Record>| {
                 for record in &records {
                     store
-                        .put(Put::new(record, NOW + Duration::from_secs(100)))
+                        .put(Put::pinned(record, NOW + Duration::from_secs(100)))
                         .unwrap();
                 }
                 store.flush().unwrap();
@@ -84,7 +84,6 @@ fn measure(criterion: &mut Criterion, name: &str, mut store: Store) {
 fn stores(criterion: &mut Criterion) {
     let limits = Limits {
         max_bytes: 16 << 30,
-        max_records: 16_000_000,
         ..Limits::default()
     };
     measure(criterion, "memory", filled(Store::in_memory(limits)));

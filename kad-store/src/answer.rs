@@ -6,11 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use kad_core::summary::{LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS};
+use kad_core::summary::{
+    LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS, covers, find_record, listed_mark,
+};
 use kad_core::{
-    Difference, Due, DueRecord, Duration, FindValue, Fingerprint, Found, Kind, MAX_RECORD_BYTES, MAX_RECORDS,
-    NodeId, Prefix, Record, RecordError, Rules, Segment, Slot, StoreEntry, StoreOp, StoreReply, UnixTime,
-    Verdict, Want,
+    Difference, Due, DueRecord, FindValue, Fingerprint, Found, Kind, MAX_RECORD_BYTES, MAX_RECORDS, NodeId,
+    Prefix, Record, RecordError, Rules, Segment, Slot, StoreEntry, StoreOp, StoreReply, UnixTime, Verdict,
+    Want,
 };
 
 use crate::{Page, Put, Reader, Scan, Store, StoreError, StoredRecord};
@@ -19,7 +21,7 @@ use crate::{Page, Put, Reader, Scan, Store, StoreError, StoredRecord};
 const MAX_DUE_PAGES: usize = 1024;
 
 /// Carries out any operation of the core, on the calling thread. Writes are durable when it returns, and unreadable
-/// records are removed. Own signed records are not renewed, as that takes their key.
+/// records are removed. Pinned signed records are not [renewed](kad_core::record::renew), as that takes their key.
 ///
 /// # Errors
 /// Errors of the backend. Pass [`StoreReply::Failed`] to the core then.
@@ -29,30 +31,26 @@ pub fn execute(
     rules: &Rules,
     now: UnixTime,
 ) -> Result<StoreReply, StoreError> {
+    store.set_time(now);
     let reply = match op {
-        StoreOp::Put {
-            entries,
-            due,
-            own,
-            source,
-            sender,
-        } => {
+        StoreOp::Put { entries, origin } => {
             let put = |StoreEntry { record, expected }| match &record {
-                Ok(record) => {
-                    let put = Put {
+                Ok(record) => store
+                    .put(Put {
                         record,
                         expected,
-                        due,
-                        own: own.then(|| Duration::from_secs(record.expiry().secs_since(now))),
-                        source,
-                        sender,
-                    };
-                    store.put(put).unwrap_or(Verdict::Failed)
-                }
+                        origin,
+                    })
+                    .unwrap_or(Verdict::Failed),
                 Err(error) => Verdict::Refused(*error),
             };
             StoreReply::Put(entries.into_iter().map(put).collect())
         }
+        StoreOp::Renew { values, source } => {
+            let renew = |(key, expiry)| store.renew(key, expiry, source).unwrap_or(Verdict::Failed);
+            StoreReply::Put(values.into_iter().map(renew).collect())
+        }
+        StoreOp::Space { source } => return Ok(StoreReply::Space(store.space(source))),
         StoreOp::Expire { now, limit } => StoreReply::Expired {
             more: store.expire(now, limit)? == limit,
         },
@@ -74,9 +72,9 @@ pub fn execute(
     Ok(reply)
 }
 
-/// Answers an operation that only reads, for drivers that write on another thread. The reply to [`StoreOp::Put`] and
-/// [`StoreOp::Expire`] is [`StoreReply::Failed`]. Own immutable values that are due get the lifetime that they were
-/// published with; the driver renews signed records.
+/// Answers an operation that only reads, for drivers that write on another thread. The reply to [`StoreOp::Put`],
+/// [`StoreOp::Renew`], [`StoreOp::Space`] and [`StoreOp::Expire`] is [`StoreReply::Failed`]. Pinned immutable values that
+/// are due get the lifetime that they were published with; the driver renews signed records.
 ///
 /// # Errors
 /// Errors of the reader.
@@ -87,6 +85,7 @@ pub fn read(
     now: UnixTime,
     mut damaged: impl FnMut(&Slot, Damage),
 ) -> Result<StoreReply, StoreError> {
+    reader.set_time(now, rules.max_lifetime);
     let mut verifier = Verifier {
         reader,
         rules,
@@ -107,13 +106,13 @@ pub fn read(
             summaries.map(StoreReply::Summaries)
         }
         StoreOp::Compare { parts } => compare(reader, parts),
-        StoreOp::Missing { segment, marks } => {
-            let stored = reader.marks(*segment, usize::MAX)?;
-            let stored: BTreeSet<u128> = stored.into_iter().map(|(_, mark)| mark).collect();
-            let missing = marks.iter().filter(|mark| !stored.contains(mark));
-            Ok(StoreReply::Missing(missing.copied().collect()))
+        StoreOp::Missing { segment, marks } => reader.missing(*segment, marks).map(StoreReply::Missing),
+        StoreOp::List { segment, pinned_only } => reader
+            .list(*segment, *pinned_only, MAX_LISTED)
+            .map(StoreReply::Listed),
+        StoreOp::Put { .. } | StoreOp::Renew { .. } | StoreOp::Space { .. } | StoreOp::Expire { .. } => {
+            Ok(StoreReply::Failed)
         }
-        StoreOp::Put { .. } | StoreOp::Expire { .. } => Ok(StoreReply::Failed),
     }
 }
 
@@ -157,7 +156,7 @@ impl Verifier<'_> {
 
     /// A page of providers within [`MAX_RECORD_BYTES`], and the one after which the next page starts.
     fn providers(&mut self, query: &FindValue) -> Result<(Vec<Record>, Option<NodeId>), StoreError> {
-        let (page, more) = provider_page(self.reader, query)?;
+        let (page, more) = provider_page(self.reader, query, self.now)?;
         self.report(&page.damaged);
         let (mut records, mut bytes, mut read) = (Vec::new(), 0, Vec::new());
         for stored in page.records {
@@ -169,7 +168,7 @@ impl Verifier<'_> {
             records.extend(self.verify(stored));
         }
         let is_cut = bytes > MAX_RECORD_BYTES;
-        // The next page begins after all records read, including expired and damaged ones.
+        // The next page begins after all records read, including damaged records.
         read.extend(page.damaged.into_iter().filter(|_| !is_cut));
         let providers = read.into_iter().map(|slot| slot.provider);
         let last = providers.max_by_key(|provider| query.page_position(*provider));
@@ -181,21 +180,22 @@ impl Verifier<'_> {
             after: query.after,
             due_by: Some(query.due_by),
             or_due_from: Some(query.or_due_from),
+            unexpired_at: Some(self.now),
             ..Scan::keys(query.within.first(), query.within.last(), query.limit)
         };
         let mut due = Vec::new();
-        // Records that no longer verify stay due until they expire. Read further pages, so that they do not hide
+        // Records that no longer verify stay due until they are removed. Read further pages, so that they do not hide
         // others.
         for _ in 0..MAX_DUE_PAGES {
             let page = self.reader.scan(&scan)?;
             self.report(&page.damaged);
-            let is_wanted = |stored: &StoredRecord| stored.own.is_some() || !query.own;
-            due.extend(page.records.into_iter().filter(is_wanted).filter_map(|stored| {
+            due.extend(page.records.into_iter().filter_map(|stored| {
                 let (due, own) = (stored.due, stored.own);
-                let record = self.verify(stored)?;
+                // A pinned signed record is still valid after its expiry, so that its owner can sign it again.
+                let record = self.verify_at(stored.valid_at(self.now), stored)?;
                 let renewed = self.now + own.unwrap_or_default().min(self.rules.max_lifetime);
-                let (record, own) = (record.with_expiry(record.expiry().max(renewed)), own.is_some());
-                Some(DueRecord { record, due, own })
+                let record = record.with_expiry(record.expiry().max(renewed));
+                Some(DueRecord { record, due })
             }));
             scan.after = page.next;
             if page.next.is_none() || due.len() >= query.limit {
@@ -209,13 +209,20 @@ impl Verifier<'_> {
     /// Considers only the first [`MAX_LISTED`] records of the segment, as [`compare`] lists no others, so that peers
     /// cannot make the node read its whole store.
     fn fetch(&mut self, segment: Segment, marks: &[u128], listed: bool) -> Result<StoreReply, StoreError> {
-        let is_wanted = |mark: u128| marks.binary_search(&mark).is_ok() == listed;
-        let stored = self.reader.marks(segment, MAX_LISTED)?.into_iter();
-        let wanted = stored.filter(|&(_, mark)| is_wanted(mark));
+        let mut wanted = self.reader.list(segment, false, MAX_LISTED)?;
+        wanted.retain(|held| match find_record(marks, held.mark()) {
+            Some(index) => listed || !covers(marks[index], held.mark()),
+            None => !listed,
+        });
+        let wanted_marks: BTreeSet<u128> = wanted
+            .iter()
+            .map(|held| listed_mark(held.mark(), false))
+            .collect();
+        let is_wanted = |mark: u128| wanted_marks.contains(&listed_mark(mark, false));
         let (mut records, mut bytes) = (Vec::new(), 0);
-        for key in wanted.map(|(key, _)| key).collect::<BTreeSet<u64>>() {
+        for key in wanted.iter().map(|held| held.key()).collect::<BTreeSet<u64>>() {
             let keys = Prefix::new(key, MAX_PREFIX_BITS);
-            let mut scan = Scan::keys(keys.first(), keys.last(), MAX_RECORDS);
+            let mut scan = Scan::keys(keys.first(), keys.last(), MAX_RECORDS).unexpired_at(self.now);
             // An attacker can create any number of keys with the same first 64 bits.
             for _ in 0..MAX_LISTED / MAX_RECORDS {
                 let page = self.reader.scan(&scan)?;
@@ -241,11 +248,15 @@ impl Verifier<'_> {
     }
 
     fn verify(&mut self, stored: StoredRecord) -> Option<Record> {
+        self.verify_at(self.now, stored)
+    }
+
+    fn verify_at(&mut self, time: UnixTime, stored: StoredRecord) -> Option<Record> {
         let (slot, raw) = (
             stored.slot,
             stored.with_valid_expiry(self.rules.max_lifetime, self.now),
         );
-        match Record::verify(raw, self.rules, self.now) {
+        match Record::verify(raw, self.rules, time) {
             Ok(record) if record.slot() == slot => return Some(record),
             Ok(_) => (self.damaged)(&slot, Damage::Misplaced),
             Err(RecordError::Expired) => {}
@@ -262,15 +273,16 @@ impl Verifier<'_> {
 }
 
 /// At most [`MAX_RECORDS`] providers after `query.after`, continued from the smallest id, and whether there are more.
-fn provider_page(reader: &Reader, query: &FindValue) -> Result<(Page, bool), StoreError> {
-    let mut page = reader.scan(&Scan::slots_of(query.key, query.kind, query.after, MAX_RECORDS))?;
+fn provider_page(reader: &Reader, query: &FindValue, now: UnixTime) -> Result<(Page, bool), StoreError> {
+    let scan = |after, limit| Scan::slots_of(query.key, query.kind, after, limit).unexpired_at(now);
+    let mut page = reader.scan(&scan(query.after, MAX_RECORDS))?;
     let read = page.records.len() + page.damaged.len();
     let Some(after) = query.after.filter(|_| page.next.is_none()) else {
         let more = page.next.is_some();
         return Ok((page, more));
     };
     // Scan at least one record, to know whether there are more.
-    let mut before = Scan::slots_of(query.key, query.kind, None, (MAX_RECORDS - read).max(1));
+    let mut before = scan(None, (MAX_RECORDS - read).max(1));
     before.last.provider = after;
     let rest = reader.scan(&before)?;
     if read == MAX_RECORDS {
@@ -299,8 +311,8 @@ fn compare(reader: &Reader, parts: &[(Segment, Fingerprint)]) -> Result<StoreRep
                 Difference::Parts(Box::new(fingerprints))
             }
             None => {
-                let marks = reader.marks(segment, MAX_LISTED.min(remaining))?;
-                let mut marks: Vec<u128> = marks.into_iter().map(|(_, mark)| mark).collect();
+                let marks = reader.list(segment, false, MAX_LISTED.min(remaining))?;
+                let mut marks: Vec<u128> = marks.into_iter().map(|held| held.mark()).collect();
                 marks.sort_unstable();
                 remaining -= marks.len();
                 Difference::Listed(marks)

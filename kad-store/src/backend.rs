@@ -1,7 +1,7 @@
 //! The interface between a store and its database.
 //!
 //! Implement [`Backend`] to keep records in another database, or [`AsyncBackend`] if its client is asynchronous, and
-//! test it with [`conformance::run`](crate::conformance::run). Versions, limits, eviction and expiry are the same for
+//! test it with [`conformance::run`](crate::conformance::run). Versions, limits and expiry are the same for
 //! every backend: [`Store`](crate::Store) implements them.
 
 use std::ops::Range;
@@ -54,7 +54,7 @@ pub enum Table {
     Bodies,
     /// An index of the records by expiry. All values are empty.
     ByExpiry,
-    /// An index of the records by the time at which they are due for republishing. All values are empty.
+    /// An index of the pinned records by the time at which they are due for republishing. All values are empty.
     ByDue,
 }
 

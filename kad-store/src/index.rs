@@ -1,341 +1,197 @@
-//! An index in memory of the hashes of all records. It returns the [`Fingerprint`] of any segment, in logarithmic time.
+//! An index in memory of the marks of all records, as they are listed to peers at the current time.
 //!
-//! The index is the Merkle tree that [`kad_core::summary`] defines: a binary tree over the positions of the records, in
-//! which each inner node has more than 32 records and two children that are not empty. A change to a record discards
-//! the hashes from its leaf up to the root. The next request for a fingerprint computes them again, so opening a store
-//! or writing a batch hashes nothing. Each record takes about 40 bytes.
+//! How a record is listed depends on its expiry ([`Clock::listing`]). When the time changes, in either direction, only the
+//! records whose expiry lies between the old and the new boundaries move. Each record takes about 90 bytes.
 
-use std::sync::OnceLock;
+mod tree;
 
-use kad_core::summary::{LEAF, Position};
-use kad_core::{Fingerprint, Key, Prefix, ReplicaClass, Segment};
+use std::collections::BTreeSet;
 
+use kad_core::summary::{EXPIRING_LIFETIME, Position, covers, listed_mark};
+use kad_core::{Duration, Fingerprint, Kind, Prefix, ReplicaClass, Segment, Slot, UnixTime};
+
+use self::tree::Node;
 use crate::Entry;
 
-/// Records by which a full leaf grows. Doubling its capacity would waste a third of the memory.
-const LEAF_GROWTH: usize = 8;
-
-/// The [`mark`](kad_core::RawRecord::mark)s of all records of a store, in one tree for each replica class.
+/// The marks of all records of a store.
 #[derive(Debug, Default)]
-pub(crate) struct Index([Node; ReplicaClass::EACH.len()]);
+pub(crate) struct Index {
+    clock: Clock,
+    by_expiry: BTreeSet<Indexed>,
+    trees: Trees,
+}
 
-/// A set of records, with its fingerprint if that was computed.
 #[derive(Debug, Default)]
-struct Node {
-    fingerprint: OnceLock<Fingerprint>,
-    records: Records,
+struct Trees {
+    /// The records that this node serves, for each replica class.
+    listed: [Node; ReplicaClass::EACH.len()],
+    /// The pinned records among `listed`.
+    pinned: [Node; ReplicaClass::EACH.len()],
+    /// All other records.
+    expired: Node,
 }
 
-#[derive(Debug)]
-enum Records {
-    /// At most [`LEAF`] records, ascending.
-    Leaf(Vec<Position>),
-    /// More than [`LEAF`] records.
-    Inner(Box<Inner>),
+/// What the index needs of a record, in 32 bytes.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Indexed {
+    expiry: UnixTime,
+    key: u64,
+    mark: [u32; 3],
+    replicas: ReplicaClass,
+    is_immutable: bool,
+    is_pinned: bool,
 }
 
-#[derive(Debug)]
-struct Inner {
-    count: usize,
-    /// The first bit in which the positions of the records differ.
-    bit: u8,
-    /// A position that equals those of all records before that bit. Its record may have been removed.
-    position: Position,
-    /// The records with bit 0 and those with bit 1; neither is empty.
-    halves: [Node; 2],
+/// The expiries at which the listing of a record changes. By default all records are lasting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Clock {
+    now: UnixTime,
+    expiring_until: UnixTime,
+    /// A later expiry was recorded while the clock was wrong.
+    valid_until: UnixTime,
 }
 
-impl Default for Records {
+impl Default for Clock {
     fn default() -> Self {
-        Self::Leaf(Vec::new())
+        Self {
+            valid_until: UnixTime::from_secs(u64::MAX),
+            ..Self::new(UnixTime::default(), Duration::ZERO)
+        }
+    }
+}
+
+impl Clock {
+    pub(crate) fn new(now: UnixTime, max_lifetime: Duration) -> Self {
+        Self {
+            now,
+            expiring_until: now + EXPIRING_LIFETIME,
+            valid_until: now + max_lifetime,
+        }
+    }
+
+    const fn boundaries(self) -> [UnixTime; 3] {
+        [self.now, self.expiring_until, self.valid_until]
+    }
+
+    /// Whether a record is listed as expiring; `None` if it is not listed. This follows the expiry with which it is served
+    /// ([`StoredRecord::with_valid_expiry`](crate::StoredRecord::with_valid_expiry)). No peer accepts an expired signed
+    /// record, so that is not listed even if it is pinned.
+    fn listing(self, record: &Indexed) -> Option<bool> {
+        let is_served = record.expiry > self.now || (record.is_immutable && record.is_pinned);
+        let is_expiring = record.expiry <= self.expiring_until || record.expiry > self.valid_until;
+        is_served.then_some(record.is_immutable && is_expiring)
+    }
+}
+
+impl Indexed {
+    fn new(slot: &Slot, entry: &Entry) -> Self {
+        Self {
+            expiry: entry.expiry,
+            key: slot.key.to_limbs()[0],
+            mark: [96, 64, 32].map(|shift| (entry.mark >> shift) as u32),
+            replicas: entry.replicas,
+            is_immutable: slot.kind == Kind::Immutable,
+            is_pinned: entry.own.is_some(),
+        }
+    }
+
+    fn position(&self, is_expiring: bool) -> Position {
+        let mark = self
+            .mark
+            .iter()
+            .fold(0, |mark, part| (mark | u128::from(*part)) << 32);
+        Position::new(self.key, listed_mark(mark, is_expiring))
+    }
+}
+
+impl Trees {
+    /// Applies [`Node::insert`] or [`Node::remove`] to the trees in which a record belongs at this time.
+    fn apply(&mut self, record: &Indexed, clock: Clock, change: fn(&mut Node, Position) -> bool) {
+        let Some(is_expiring) = clock.listing(record) else {
+            change(&mut self.expired, record.position(false));
+            return;
+        };
+        let (class, position) = (record.replicas as usize, record.position(is_expiring));
+        change(&mut self.listed[class], position);
+        if record.is_pinned {
+            change(&mut self.pinned[class], position);
+        }
     }
 }
 
 impl Index {
-    /// Adds a record unless the index has it.
-    pub(crate) fn insert(&mut self, key: Key, replicas: ReplicaClass, mark: u128) {
-        self.0[replicas as usize].insert(Position::new(key.to_limbs()[0], mark));
+    /// Replaces the record of a slot.
+    pub(crate) fn replace(&mut self, slot: &Slot, before: Option<Entry>, after: Option<Entry>) {
+        let [before, after] = [before, after].map(|entry| entry.map(|entry| Indexed::new(slot, &entry)));
+        if before == after {
+            return;
+        }
+        if let Some(record) = before {
+            self.by_expiry.remove(&record);
+            self.trees.apply(&record, self.clock, Node::remove);
+        }
+        if let Some(record) = after {
+            self.by_expiry.insert(record);
+            self.trees.apply(&record, self.clock, Node::insert);
+        }
     }
 
-    /// Removes a record if the index has it.
-    fn remove(&mut self, key: Key, replicas: ReplicaClass, mark: u128) {
-        self.0[replicas as usize].remove(Position::new(key.to_limbs()[0], mark));
+    pub(crate) const fn clock(&self) -> Clock {
+        self.clock
     }
 
-    /// Replaces the record of a slot under this key.
-    pub(crate) fn replace(&mut self, key: Key, before: Option<Entry>, after: Option<Entry>) {
-        let [before, after] = [before, after].map(|entry| entry.map(|entry| (entry.replicas, entry.mark)));
-        if before != after {
-            if let Some((replicas, mark)) = before {
-                self.remove(key, replicas, mark);
-            }
-            if let Some((replicas, mark)) = after {
-                self.insert(key, replicas, mark);
+    pub(crate) fn set_clock(&mut self, clock: Clock) {
+        let previous = std::mem::replace(&mut self.clock, clock);
+        for (old, new) in previous.boundaries().into_iter().zip(clock.boundaries()) {
+            let first = Indexed {
+                expiry: old.min(new) + Duration::from_secs(1),
+                ..Indexed::default()
+            };
+            let passed = self
+                .by_expiry
+                .range(first..)
+                .take_while(|record| record.expiry <= old.max(new));
+            // A record that passes several boundaries moves once: the later moves change nothing.
+            for record in passed.filter(|record| previous.listing(record) != clock.listing(record)) {
+                self.trees.apply(record, previous, Node::remove);
+                self.trees.apply(record, clock, Node::insert);
             }
         }
     }
 
-    /// Whether there are records of any class under a prefix.
+    /// Whether there are records under a prefix, expired records included.
     pub(crate) fn has(&self, prefix: Prefix) -> bool {
-        ReplicaClass::EACH
-            .into_iter()
-            .any(|replicas| !self.marks(Segment { replicas, prefix }, 1).is_empty())
+        let mut trees = self.trees.listed.iter().chain([&self.trees.expired]);
+        trees.any(|tree| !tree.list(prefix, 1).is_empty())
     }
 
-    /// The fingerprint of the records of a segment.
     pub(crate) fn fingerprint(&self, Segment { replicas, prefix }: Segment) -> Fingerprint {
-        let Some(node) = self.0[replicas as usize].subtree(prefix) else {
-            return Fingerprint::default();
-        };
-        match &node.records {
-            Records::Leaf(positions) => match with_prefix(positions, prefix) {
-                matching if matching.len() < positions.len() => Fingerprint::leaf(matching),
-                _ => node.fingerprint(),
-            },
-            Records::Inner(_) => node.fingerprint(),
-        }
+        self.trees.listed[replicas as usize].fingerprint_of(prefix)
     }
 
-    /// The first 64 bits of the keys and the marks of at most `limit` records of a segment, in the order of the keys.
-    pub(crate) fn marks(&self, Segment { replicas, prefix }: Segment, limit: usize) -> Vec<(u64, u128)> {
-        let mut marks = Vec::new();
-        if let Some(node) = self.0[replicas as usize].subtree(prefix) {
-            node.each_leaf(&mut |positions| {
-                let matching = with_prefix(positions, prefix).iter().take(limit - marks.len());
-                marks.extend(matching.map(|position| (position.key(), position.mark())));
-                marks.len() < limit
-            });
-        }
+    pub(crate) fn list(&self, segment: Segment, pinned_only: bool, limit: usize) -> Vec<Position> {
+        let trees = match pinned_only {
+            true => &self.trees.pinned,
+            false => &self.trees.listed,
+        };
+        trees[segment.replicas as usize].list(segment.prefix, limit)
+    }
+
+    /// The marks that no record of a segment covers. The memory needed is that of `marks`, however large the segment is.
+    pub(crate) fn missing(&self, Segment { replicas, prefix }: Segment, marks: &[u128]) -> Vec<u128> {
+        let mut missing: BTreeSet<u128> = marks.iter().copied().collect();
+        self.trees.listed[replicas as usize].visit(prefix, |held| {
+            for wanted in [false, true].map(|is_expiring| listed_mark(held.mark(), is_expiring)) {
+                if covers(held.mark(), wanted) {
+                    missing.remove(&wanted);
+                }
+            }
+            !missing.is_empty()
+        });
         marks
-    }
-}
-
-impl Node {
-    fn leaf(positions: Vec<Position>) -> Self {
-        Self {
-            fingerprint: OnceLock::new(),
-            records: Records::Leaf(positions),
-        }
-    }
-
-    fn len(&self) -> usize {
-        match &self.records {
-            Records::Leaf(positions) => positions.len(),
-            Records::Inner(inner) => inner.count,
-        }
-    }
-
-    /// Adds a record; returns false if the node has it already.
-    fn insert(&mut self, position: Position) -> bool {
-        let is_new = match &mut self.records {
-            Records::Leaf(positions) => match positions.binary_search(&position) {
-                Ok(_) => false,
-                Err(index) => {
-                    if positions.len() == positions.capacity() {
-                        positions.reserve_exact(LEAF_GROWTH);
-                    }
-                    positions.insert(index, position);
-                    if positions.len() > LEAF {
-                        self.records = split(positions);
-                    }
-                    true
-                }
-            },
-            Records::Inner(inner) => {
-                let bit = inner.position.common_bits(position);
-                if bit < inner.bit {
-                    self.insert_sibling(position, bit);
-                    true
-                } else {
-                    let is_new = inner.halves[usize::from(position.bit(inner.bit))].insert(position);
-                    inner.count += usize::from(is_new);
-                    is_new
-                }
-            }
-        };
-        if is_new {
-            self.fingerprint.take();
-        }
-        is_new
-    }
-
-    /// Replaces this node by a parent of its old value and of a new record, whose position differs at this bit.
-    fn insert_sibling(&mut self, position: Position, bit: u8) {
-        let (rest, single) = (std::mem::take(self), Self::leaf(vec![position]));
-        self.records = Records::Inner(Box::new(Inner {
-            count: rest.len() + 1,
-            bit,
-            position,
-            halves: match position.bit(bit) {
-                true => [rest, single],
-                false => [single, rest],
-            },
-        }));
-    }
-
-    /// Removes a record; returns false if the node does not have it.
-    fn remove(&mut self, position: Position) -> bool {
-        let was_present = match &mut self.records {
-            Records::Leaf(positions) => {
-                let index = positions.binary_search(&position);
-                index.map(|index| positions.remove(index)).is_ok()
-            }
-            Records::Inner(inner) => {
-                let half = usize::from(position.bit(inner.bit));
-                let was_present = inner.halves[half].remove(position);
-                inner.count -= usize::from(was_present);
-                if inner.count <= LEAF {
-                    let mut positions = Vec::with_capacity(inner.count);
-                    self.each_leaf(&mut |leaf| {
-                        positions.extend(leaf);
-                        true
-                    });
-                    self.records = Records::Leaf(positions);
-                } else if inner.halves[half].len() == 0 {
-                    *self = std::mem::take(&mut inner.halves[1 - half]);
-                    return true;
-                }
-                was_present
-            }
-        };
-        if was_present {
-            self.fingerprint.take();
-        }
-        was_present
-    }
-
-    fn fingerprint(&self) -> Fingerprint {
-        *self.fingerprint.get_or_init(|| match &self.records {
-            Records::Leaf(positions) => Fingerprint::leaf(positions),
-            Records::Inner(inner) => {
-                let [zeros, ones] = &inner.halves;
-                Fingerprint::inner(zeros.fingerprint(), ones.fingerprint())
-            }
-        })
-    }
-
-    /// The smallest node with all records under a prefix; `None` if there are none. A leaf may have other records too.
-    fn subtree(&self, prefix: Prefix) -> Option<&Self> {
-        let first = Position::new(prefix.bits(), 0);
-        let mut node = self;
-        while let Records::Inner(inner) = &node.records {
-            if inner.position.common_bits(first) < inner.bit.min(prefix.len()) {
-                return None;
-            }
-            if prefix.len() <= inner.bit {
-                break;
-            }
-            node = &inner.halves[usize::from(first.bit(inner.bit))];
-        }
-        Some(node)
-    }
-
-    /// Calls `visit` with the positions of each leaf, in ascending order, until it returns false.
-    fn each_leaf(&self, visit: &mut impl FnMut(&[Position]) -> bool) -> bool {
-        match &self.records {
-            Records::Leaf(positions) => visit(positions),
-            Records::Inner(inner) => inner.halves.iter().all(|half| half.each_leaf(visit)),
-        }
-    }
-}
-
-/// Splits more than [`LEAF`] records at the first bit in which they differ.
-fn split(positions: &[Position]) -> Records {
-    let (position, last) = (positions[0], positions[positions.len() - 1]);
-    let bit = position.common_bits(last);
-    let (zeros, ones) = positions.split_at(positions.partition_point(|position| !position.bit(bit)));
-    Records::Inner(Box::new(Inner {
-        count: positions.len(),
-        bit,
-        position,
-        halves: [zeros, ones].map(|half| Node::leaf(half.to_vec())),
-    }))
-}
-
-/// The positions of a leaf that have a prefix.
-fn with_prefix(positions: &[Position], prefix: Prefix) -> &[Position] {
-    let last = prefix.last().to_limbs()[0];
-    let from = positions.partition_point(|position| position.key() < prefix.bits());
-    let to = positions.partition_point(|position| position.key() <= last);
-    &positions[from..to]
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn key(bits: u64) -> Key {
-        Key::from_limbs([bits, 1, 2, 3])
-    }
-
-    /// Clustered keys, so that parts of the tree are deep.
-    fn bits() -> impl Strategy<Value = u64> {
-        prop_oneof![
-            any::<u64>(),
-            (0u64..200).prop_map(|low| 0xabcd_ef01_2345_0000 | low),
-            Just(7u64)
-        ]
-    }
-
-    /// Nearly always the same class, so that its tree is deep.
-    fn class(mark: u128) -> ReplicaClass {
-        match mark >> 32 & 63 {
-            1 => ReplicaClass::All,
-            2 => ReplicaClass::Half,
-            _ => ReplicaClass::Quarter,
-        }
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(200))]
-
-        #[test]
-        fn each_prefix_has_the_fingerprint_and_the_marks_of_its_records(
-            steps in prop::collection::vec((bits(), 0u128..50, prop::bool::weighted(0.7)), 0..600),
-            parts in prop::collection::vec((bits(), 0u8..=64), 1..40),
-        ) {
-            let (mut index, mut oracle) = (Index::default(), BTreeSet::new());
-            for (bits, mark, insert) in steps {
-                // Compute hashes while the tree grows.
-                if mark == 0 {
-                    let _ = index.fingerprint(Prefix::new(bits, 8).into());
-                }
-                // A mark belongs to one key only.
-                let mark = u128::from(bits) << 64 | mark << 32;
-                if insert {
-                    index.insert(key(bits), class(mark), mark);
-                    oracle.insert((class(mark), bits, mark));
-                } else {
-                    index.remove(key(bits), class(mark), mark);
-                    oracle.remove(&(class(mark), bits, mark));
-                }
-            }
-            for ((bits, length), replicas) in parts.into_iter().zip(ReplicaClass::EACH.into_iter().cycle()) {
-                let segment = Segment { replicas, prefix: Prefix::new(bits, length) };
-                let is_in = |&(class, bits, _): &(_, u64, _)| class == replicas && segment.prefix.contains(key(bits));
-                let held: Vec<_> = oracle.iter().filter(|held| is_in(held)).map(|&(_, bits, mark)| (bits, mark)).collect();
-                prop_assert_eq!(index.fingerprint(segment), Fingerprint::of(held.iter().copied()));
-                prop_assert_eq!(index.marks(segment, usize::MAX), held.clone());
-                prop_assert_eq!(index.marks(segment, 5), held.into_iter().take(5).collect::<Vec<_>>());
-            }
-        }
-    }
-
-    #[test]
-    fn ten_thousand_records_of_one_key_can_be_added_and_removed() {
-        let mut index = Index::default();
-        (0..10_000).for_each(|mark| index.insert(key(9), ReplicaClass::Half, mark << 32));
-        let segment = |prefix| Segment {
-            replicas: ReplicaClass::Half,
-            prefix,
-        };
-        assert_eq!(index.fingerprint(segment(Prefix::new(9, 64))).count, 10_000);
-        (0..10_000).for_each(|mark| index.remove(key(9), ReplicaClass::Half, mark << 32));
-        assert_eq!(index.fingerprint(segment(Prefix::ALL)), Fingerprint::default());
-        assert!(matches!(index.0[1].records, Records::Leaf(_)));
+            .iter()
+            .copied()
+            .filter(|mark| missing.contains(mark))
+            .collect()
     }
 }

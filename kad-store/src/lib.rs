@@ -6,7 +6,7 @@
 //! [`kad_core`](kad_core#terms) defines the terms *verdict*, *own*, *due*, *source* and *mark*.
 //!
 //! ```text
-//! put, remove, expire ──► Store: versions, limits, eviction ──flush──► Backend::commit
+//! put, remove, expire ──► Store: versions, limits, expiry ────flush──► Backend::commit
 //!           get, scan ──► Reader: checks for damage ─────────────────► Backend::get, range
 //!                                                                      MemoryBackend, RedbBackend, yours
 //! ```
@@ -15,8 +15,10 @@
 //! - A [`Backend`] is a database: three methods on ordered bytes, without any knowledge of records.
 //! - [`conformance`] tests a backend, also after unclean stops.
 //!
-//! The store has no clock and no background tasks: the caller passes the time, and calls [`Store::expire`] to remove
-//! expired records. It does not verify signatures: a put takes a verified [`Record`](kad_core::Record), and a read
+//! The store has no clock and no background tasks: the caller passes the time with [`Store::set_time`], and calls
+//! [`Store::expire`] to delete expired records. A store never deletes a record before it expires.
+//!
+//! The store does not verify signatures: a put takes a verified [`Record`](kad_core::Record), and a read
 //! returns a [`RawRecord`](kad_core::RawRecord) that the caller verifies again, because disks fail.
 //!
 //! # Example
@@ -32,7 +34,8 @@
 //! let mut store = Store::in_memory(Limits::default());
 //! let reader = store.reader();
 //! let due = now + Duration::from_secs(600);
-//! assert_eq!(store.put(Put::new(&record, due))?, Verdict::Stored);
+//! store.set_time(now);
+//! assert_eq!(store.put(Put::pinned(&record, due))?, Verdict::Stored);
 //! assert!(reader.get(&record.slot())?.is_none(), "not flushed yet");
 //!
 //! store.flush()?;
@@ -78,7 +81,7 @@ pub use self::backend::{AsyncBackend, Backend, Change, Pair, Table};
 pub use self::error::StoreError;
 pub use self::memory::MemoryBackend;
 pub use self::reader::{EntryPage, Reader};
-pub use self::record::{Entry, EvictionStats, Limits, Put, StoredRecord, Usage};
+pub use self::record::{DiskBudget, Entry, Limits, MIN_COUNTED_BYTES, Put, Refusals, StoredRecord, Usage};
 #[cfg(feature = "redb")]
 pub use self::redb::{RedbBackend, RedbConfig};
 pub use self::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, Page, Scan};

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use kad_core::summary::MAX_PREFIX_BITS;
-use kad_core::{Fingerprint, Key, Prefix, Segment, Slot, UnixTime};
+use kad_core::summary::{MAX_PREFIX_BITS, Position};
+use kad_core::{Duration, Fingerprint, Key, Prefix, Segment, Slot, UnixTime};
 
-use crate::index::Index;
+use crate::index::{Clock, Index};
 use crate::tables::Tables;
 use crate::{Entry, MAX_PAGE_BYTES, Page, Scan, StoreError, StoredRecord, Table};
 
@@ -27,7 +27,7 @@ pub(crate) struct Shared {
 }
 
 impl Reader {
-    /// Returns the record in a slot.
+    /// Returns the record in a slot, even if it has expired and waits for its deletion.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] if the record is damaged, and errors of the backend.
@@ -94,7 +94,7 @@ impl Reader {
         }
         let page_size = scan.page_size();
         let all = tables.entries_in(scan, page_size + 1);
-        let is_wanted = |entry: &Entry| entry.own.is_some() || !scan.own;
+        let is_wanted = |entry: &Entry| scan.matches(entry);
         let Some(until) = scan.due_by else {
             let wanted = all.filter(|item| item.as_ref().map_or(true, |(_, entry)| is_wanted(entry)));
             let mut entries: Vec<_> = wanted.take(page_size + 1).collect::<Result<_, _>>()?;
@@ -107,7 +107,7 @@ impl Reader {
             .or_due_from
             .map(|from| due(from, UnixTime::from_secs(u64::MAX)));
         let by_due = due(UnixTime::default(), until).chain(ahead.into_iter().flatten());
-        let by_slot = all.map(|entry| entry.map(|(slot, entry)| (slot, entry.due)));
+        let by_slot = all.map(|entry| entry.map(|(slot, entry)| (slot, is_wanted(&entry))));
         let mut slots = scan.choose(by_slot, by_due.map(|due| due.map(|(_, slot)| slot)))?;
         let next = (slots.len() > page_size).then(|| slots[page_size - 1]);
         slots.truncate(page_size);
@@ -122,6 +122,15 @@ impl Reader {
         self.0.may_hold(key)
     }
 
+    /// Sets the time for the fingerprints and lists of all readers: expired records are left out, and expiring records get
+    /// their [listed mark](kad_core::summary::listed_mark). The time may go back. `max_lifetime` is that of the network.
+    pub fn set_time(&self, now: UnixTime, max_lifetime: Duration) {
+        let clock = Clock::new(now, max_lifetime);
+        if self.0.index().clock() != clock {
+            self.0.index_mut().set_clock(clock);
+        }
+    }
+
     /// The [`Fingerprint`] of the records of a segment, with which nodes compare their stores. Answered from memory.
     ///
     /// # Errors
@@ -131,14 +140,27 @@ impl Reader {
         Ok(self.0.index().fingerprint(segment))
     }
 
-    /// The first 64 bits of the keys and the [`mark`](kad_core::RawRecord::mark)s of at most `limit` records of a
-    /// segment, in the order of the keys. Answered from memory.
+    /// The positions of the first `limit` records of a segment, or of its pinned records, ascending. Answered from memory.
     ///
     /// # Errors
     /// [`StoreError::Closed`].
-    pub fn marks(&self, segment: Segment, limit: usize) -> Result<Vec<(u64, u128)>, StoreError> {
+    pub fn list(
+        &self,
+        segment: Segment,
+        pinned_only: bool,
+        limit: usize,
+    ) -> Result<Vec<Position>, StoreError> {
         self.0.tables()?;
-        Ok(self.0.index().marks(segment, limit))
+        Ok(self.0.index().list(segment, pinned_only, limit))
+    }
+
+    /// The marks that no record of a segment [`covers`](kad_core::summary::covers). Answered from memory.
+    ///
+    /// # Errors
+    /// [`StoreError::Closed`].
+    pub fn missing(&self, segment: Segment, marks: &[u128]) -> Result<Vec<u128>, StoreError> {
+        self.0.tables()?;
+        Ok(self.0.index().missing(segment, marks))
     }
 }
 

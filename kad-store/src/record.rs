@@ -1,6 +1,6 @@
 //! Input and output of a store, and its limits.
 
-use kad_core::{Duration, Kind, NodeId, RawRecord, Record, ReplicaClass, Slot, Source, UnixTime};
+use kad_core::{Duration, Kind, Origin, RawRecord, Record, ReplicaClass, Slot, Source, UnixTime};
 
 /// A record to store.
 #[derive(Debug, Clone, Copy)]
@@ -9,29 +9,35 @@ pub struct Put<'a> {
     pub record: &'a Record,
     /// Store the record only if the store has no later version than this; 0 stands for none.
     pub expected: Option<u64>,
-    /// When an own record has to be republished, or another one compared with the copies of its closest nodes.
-    pub due: UnixTime,
-    /// The lifetime of a record that this node publishes; an immutable value is renewed with it. `None` for records of
-    /// other nodes. A slot stays own, with the longest lifetime it was given, until the record is removed.
-    pub own: Option<Duration>,
-    /// The address group that sent the record; [`Source::UNKNOWN`] for own records.
-    pub source: Source,
-    /// The node that sent the record, if any. A record that its author sends counts towards the author's limits, even
-    /// if another peer sent the same bytes before.
-    pub sender: Option<NodeId>,
+    /// Where it comes from. A slot stays pinned until its record is removed, and an immutable value is renewed with the
+    /// longest lifetime that it was pinned with.
+    pub origin: Origin,
 }
 
 impl<'a> Put<'a> {
-    /// A record of another node without a known sender.
+    /// A record that this node stores without pinning it.
     #[must_use]
-    pub const fn new(record: &'a Record, due: UnixTime) -> Self {
+    pub const fn new(record: &'a Record) -> Self {
+        Self::sent_by(record, Source::UNKNOWN)
+    }
+
+    /// A record from an address group.
+    #[must_use]
+    pub const fn sent_by(record: &'a Record, source: Source) -> Self {
         Self {
             record,
             expected: None,
-            due,
-            own: None,
-            source: Source::UNKNOWN,
-            sender: None,
+            origin: Origin::Peer(source),
+        }
+    }
+
+    /// A record that this node pins, and republishes at `due`.
+    #[must_use]
+    pub const fn pinned(record: &'a Record, due: UnixTime) -> Self {
+        Self {
+            record,
+            expected: None,
+            origin: Origin::Pin { due },
         }
     }
 }
@@ -43,15 +49,24 @@ pub struct StoredRecord {
     pub slot: Slot,
     /// Its bytes and its expiry.
     pub raw: RawRecord,
-    /// When it is due; see [`Put::due`].
+    /// When a pinned record has to be republished; 0 for other records.
     pub due: UnixTime,
     /// The lifetime of a record that this node publishes; `None` for records of other nodes.
     pub own: Option<Duration>,
-    /// The address group that sent it; [`Source::UNKNOWN`] for own records.
+    /// The address group that stored or last renewed it; [`Source::UNKNOWN`] for own records.
     pub source: Source,
 }
 
 impl StoredRecord {
+    /// The time for which to verify a pinned record: `now`, or its last valid second if it is signed and has expired.
+    #[must_use]
+    pub fn valid_at(&self, now: UnixTime) -> UnixTime {
+        match self.own.is_some() && self.slot.kind != Kind::Immutable && !self.raw.is_tombstone() {
+            true => now.min(self.raw.expiry() - Duration::from_secs(1)),
+            false => now,
+        }
+    }
+
     /// The record with an expiry that is valid at `now`.
     ///
     /// The bytes of immutable values have no dates, so the expiry is the one that this node recorded. It may be in the
@@ -60,7 +75,7 @@ impl StoredRecord {
     #[must_use]
     pub fn with_valid_expiry(self, max_lifetime: Duration, now: UnixTime) -> RawRecord {
         let Self { slot, raw, own, .. } = self;
-        let has_ended = is_pinned(slot.kind, own) && raw.expiry() <= now;
+        let has_ended = own.is_some() && raw.expiry() <= now;
         let is_ahead = slot.kind == Kind::Immutable && raw.expiry() > now + max_lifetime;
         match has_ended || is_ahead {
             true => raw.with_expiry(now + FALLBACK_LIFETIME.min(max_lifetime)),
@@ -74,7 +89,7 @@ impl StoredRecord {
 pub struct Entry {
     /// When it expires.
     pub expiry: UnixTime,
-    /// When it is due; see [`Put::due`].
+    /// When a pinned record has to be republished; 0 for other records.
     pub due: UnixTime,
     /// The lifetime of a record that this node publishes, in whole seconds; `None` for records of other nodes.
     pub own: Option<Duration>,
@@ -86,84 +101,111 @@ pub struct Entry {
     pub length: u64,
     /// Its [`mark`](RawRecord::mark), a hash that reveals damage to the record.
     pub mark: u128,
-    /// The address group that sent it; [`Source::UNKNOWN`] for own records.
+    /// The address group that stored or last renewed it; [`Source::UNKNOWN`] for own records.
     pub source: Source,
 }
 
 /// The remaining lifetime of an immutable value whose recorded expiry is invalid.
 const FALLBACK_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Whether a record stays until it is removed, whatever its expiry: own immutable values do.
-pub(crate) const fn is_pinned(kind: Kind, own: Option<Duration>) -> bool {
-    own.is_some() && matches!(kind, Kind::Immutable)
+impl Entry {
+    /// Whether the record stays until it is removed, whatever its expiry: pinned records do, except for tombstones.
+    pub(crate) const fn is_permanent(&self) -> bool {
+        self.own.is_some() && !self.is_tombstone
+    }
+
+    /// Whether the record counts as absent at this time.
+    #[must_use]
+    pub fn has_expired(&self, now: UnixTime) -> bool {
+        self.expiry <= now && !self.is_permanent()
+    }
+
+    /// The bytes that count towards [`Limits::max_bytes`].
+    pub(crate) fn counted_bytes(&self) -> u64 {
+        self.length.max(MIN_COUNTED_BYTES)
+    }
 }
 
-/// How much a store may hold. Lowered limits remove nothing at once: records beyond them stay until they expire or are
-/// evicted.
+/// Each record counts as at least 2 KiB, which is what a small record takes in the file of redb. So
+/// [`Limits::max_bytes`] also bounds the number of records.
+pub const MIN_COUNTED_BYTES: u64 = 2048;
+
+/// The largest reserve: 64 MB, or 31,000 small signed records.
+const MAX_RESERVE: u64 = 64_000_000;
+
+/// How much a store may hold. A store at a limit refuses new records, and a lowered limit removes no record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Records of other nodes, tombstones included. Default 1,000,000, which with 1 KiB each is the default of
-    /// `max_bytes`. Besides its bytes, a record takes about 700 bytes of memory in the memory backend, and in redb 2
-    /// KiB of the file and 70 bytes of memory.
-    pub max_records: u64,
-    /// Bytes of the records of other nodes. Default 1 GiB, which a leaving node hands off in minutes. The file of
-    /// redb is up to three times as large, because it rounds record sizes up to powers of two and reuses pages late.
+    /// Bytes of all unexpired records, pinned records included, each counted as at least [`MIN_COUNTED_BYTES`]. Default
+    /// 1 GB. The file of redb can be twice as large, because it rounds record sizes up to powers of two.
     pub max_bytes: u64,
-    /// Records from one sender. Default 500,000, half of `max_records`, so that no sender fills the store alone. Does
-    /// not apply to [`Source::UNKNOWN`].
-    pub max_records_per_source: u64,
-    /// Bytes of the records from one sender. Default 512 MiB, half of `max_bytes`.
-    pub max_bytes_per_source: u64,
-    /// Provider records of other nodes under one key. Default 256: readers need fewer, and a popular key must not fill
-    /// the store.
+    /// Unpinned provider records under one key. Default 256: readers need fewer, and a popular key must not fill the
+    /// store.
     pub max_providers_per_key: u32,
-    /// Own records. Default 1,000,000, as `max_records`.
-    pub max_own_records: u64,
-    /// Bytes of own records. Default 1 GiB, as `max_bytes`.
-    pub max_own_bytes: u64,
-    /// The id of this node: a full store evicts the records farthest from it. Default `None`: a full store evicts
-    /// nothing and refuses new records.
-    pub local_id: Option<NodeId>,
+    /// Whether each address group gets only its [share](kad_core::Shares) of both limits, as an open network requires.
+    /// Default false: a sender may use the whole store.
+    pub has_shares: bool,
+}
+
+impl Limits {
+    /// The part of `max_bytes` that only signed records of at most [`MIN_COUNTED_BYTES`] may use: 1 %, at most 64 MB. So
+    /// peer records, names and announcements still work when files have filled the store.
+    #[must_use]
+    pub fn reserve(&self) -> u64 {
+        (self.max_bytes / 100).min(MAX_RESERVE)
+    }
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            max_records: 1_000_000,
-            max_bytes: 1 << 30,
-            max_records_per_source: 500_000,
-            max_bytes_per_source: 1 << 29,
+            max_bytes: 1_000_000_000,
             max_providers_per_key: 256,
-            max_own_records: 1_000_000,
-            max_own_bytes: 1 << 30,
-            local_id: None,
+            has_shares: false,
         }
     }
 }
 
-/// Number and size of stored records.
+/// Bytes by which a store may grow before its disk is nearly full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskBudget {
+    /// For any record.
+    pub data: u64,
+    /// For signed records of at most [`MIN_COUNTED_BYTES`]; at least `data`.
+    pub small_signed: u64,
+}
+
+impl DiskBudget {
+    /// The budget of a store without a disk.
+    pub const UNLIMITED: Self = Self {
+        data: u64::MAX,
+        small_signed: u64::MAX,
+    };
+}
+
+/// Number and size of the records that have not expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Usage {
     /// Records of all kinds, tombstones included.
     pub records: u64,
     /// Their bytes.
     pub bytes: u64,
+    /// Their bytes as they count towards [`Limits::max_bytes`].
+    pub counted_bytes: u64,
+    /// The part of `counted_bytes` that is pinned.
+    pub pinned_bytes: u64,
 }
 
-/// Records that a store refused or evicted because of its [`Limits`].
+/// Records that a store has refused with [`Verdict::Full`](kad_core::Verdict::Full), by reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub struct EvictionStats {
-    /// Records evicted because the store was full.
-    pub evicted: u64,
-    /// Provider records evicted because their key was full.
-    pub displaced: u64,
-    /// Records refused because the store was full and could evict nothing for them.
+pub struct Refusals {
+    /// [`Limits::max_bytes`] was reached.
     pub full_store: u64,
-    /// Records refused because their sender had reached its limit.
+    /// The disk was nearly full.
+    pub full_disk: u64,
+    /// The address group had used its share.
     pub full_source: u64,
-    /// Provider records refused because their key was full.
+    /// The key had the most providers that it may have from this address group.
     pub full_key: u64,
-    /// Own records refused because they had reached their limit.
-    pub full_own: u64,
 }

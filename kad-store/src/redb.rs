@@ -433,7 +433,7 @@ mod tests {
 
     fn put(store: &mut Store, number: u64) -> Result<Verdict, StoreError> {
         let record = record(number);
-        store.put(Put::new(&record, NOW))
+        store.put(Put::new(&record))
     }
 
     fn holds(store: &Store, number: u64) -> bool {

@@ -10,7 +10,7 @@ use std::ops::Bound;
 
 use kad_core::{Key, Kind, NodeId, Slot, UnixTime};
 
-use crate::{StoreError, StoredRecord};
+use crate::{Entry, StoreError, StoredRecord};
 
 /// The most records of a page. Larger pages would hardly be faster, and delay other readers of the database.
 pub const MAX_PAGE_RECORDS: usize = 1024;
@@ -27,13 +27,15 @@ pub struct Scan {
     pub last: Slot,
     /// Start after this slot: [`Page::next`] of the previous page.
     pub after: Option<Slot>,
-    /// Only records that are due at this time or earlier.
+    /// Only pinned records that are due at this time or earlier.
     pub due_by: Option<UnixTime>,
     /// With [`due_by`](Self::due_by): also records that are due at this time or later, because the clock was wrong when
     /// they were written.
     pub or_due_from: Option<UnixTime>,
     /// Only own records.
     pub own: bool,
+    /// Only records that have not [expired](crate::Entry::has_expired) at this time.
+    pub unexpired_at: Option<UnixTime>,
     /// The most records of the page, from 1 to [`MAX_PAGE_RECORDS`]; other values are clamped.
     pub limit: usize,
 }
@@ -72,6 +74,7 @@ impl Scan {
             due_by: None,
             or_due_from: None,
             own: false,
+            unexpired_at: None,
             limit,
         }
     }
@@ -108,6 +111,25 @@ impl Scan {
         self
     }
 
+    /// Sets [`unexpired_at`](Self::unexpired_at).
+    #[must_use]
+    pub const fn unexpired_at(mut self, time: UnixTime) -> Self {
+        self.unexpired_at = Some(time);
+        self
+    }
+
+    /// Whether a record in the range matches the other conditions.
+    pub(crate) fn matches(&self, entry: &Entry) -> bool {
+        let is_due = entry.own.is_some() && self.is_due(entry.due);
+        (is_due || self.due_by.is_none())
+            && (entry.own.is_some() || !self.own)
+            && self.unexpired_at.is_none_or(|now| !entry.has_expired(now))
+    }
+
+    fn is_due(&self, due: UnixTime) -> bool {
+        self.due_by.is_some_and(|until| due <= until) || self.or_due_from.is_some_and(|from| due >= from)
+    }
+
     /// Sets [`after`](Self::after).
     #[must_use]
     pub const fn after(mut self, slot: Slot) -> Self {
@@ -130,17 +152,14 @@ impl Scan {
 
     /// Returns the slots of a page of due records, and the one after it if there are more.
     ///
-    /// `by_slot` yields the slots of the range with their due times, in order; `by_due` yields all due slots, in any
+    /// `by_slot` yields the slots of the range in order, each with whether it is due; `by_due` yields all due slots, in any
     /// order.
     pub(crate) fn choose(
         &self,
-        mut by_slot: impl Iterator<Item = Result<(Slot, UnixTime), StoreError>>,
+        mut by_slot: impl Iterator<Item = Result<(Slot, bool), StoreError>>,
         mut by_due: impl Iterator<Item = Result<Slot, StoreError>>,
     ) -> Result<Vec<Slot>, StoreError> {
         let enough = self.page_size() + 1;
-        let is_due = |due| {
-            self.due_by.is_some_and(|until| due <= until) || self.or_due_from.is_some_and(|from| due >= from)
-        };
         let is_within = |slot: &Slot| {
             self.first <= *slot && *slot <= self.last && self.after.is_none_or(|after| *slot > after)
         };
@@ -158,7 +177,7 @@ impl Scan {
                 None => return Ok(found_by_due.into_iter().collect()),
             }
             match by_slot.next().transpose()? {
-                Some((slot, due)) if is_due(due) => found_by_slot.push(slot),
+                Some((slot, true)) => found_by_slot.push(slot),
                 Some(_) => {}
                 None => return Ok(found_by_slot),
             }
@@ -185,7 +204,7 @@ mod tests {
     fn chosen(n: u64, due: impl Fn(u64) -> bool + Copy, scan: Scan) -> (Vec<Slot>, usize) {
         let steps = std::cell::Cell::new(0);
         let count = || steps.set(steps.get() + 1);
-        let all = (0..n).map(|i| (numbered(i), UnixTime::from_secs(u64::from(!due(i)) * 100)));
+        let all = (0..n).map(|i| (numbered(i), due(i)));
         let by_slot = all
             .filter(|(slot, _)| scan.after.is_none_or(|after| *slot > after))
             .map(Ok)

@@ -3,8 +3,7 @@
 //! Writes stay in memory until [`Store::flush`] commits them, so that records that arrive together share one commit.
 //! Later writes see them at once.
 
-mod eviction;
-mod providers;
+mod admission;
 mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,19 +12,19 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use kad_core::record::put_status;
-use kad_core::{RawRecord, Record, Slot, Source, UnixTime, Verdict};
+use kad_core::{Duration, Key, Kind, NodeId, Origin, RawRecord, Record, Slot, Source, UnixTime, Verdict};
 
-pub use self::eviction::{MAX_EVICTED, MAX_EXAMINED, MAX_EXAMINED_PER_PUT};
+use self::admission::Full;
 use self::totals::Totals;
 use crate::backend::SLOT_BYTES;
 use crate::index::Index;
 use crate::layout::{slot_to_bytes, timed_to_bytes};
 use crate::reader::Shared;
-use crate::record::is_pinned;
 use crate::scan::LAST_SLOT;
 use crate::tables::{SlotContent, Tables};
 use crate::{
-    Backend, Change, Entry, EvictionStats, Limits, MemoryBackend, Put, Reader, Scan, StoreError, Table, Usage,
+    Backend, Change, DiskBudget, Entry, Limits, MemoryBackend, Put, Reader, Refusals, Scan, StoreError,
+    Table, Usage,
 };
 
 /// The most slots that may change between two flushes: four times the 256 STOREs of 64 records that a node flushes
@@ -39,17 +38,24 @@ pub const MAX_BATCH_BYTES: usize = 64 << 20;
 /// disk with space for one or two.
 const CHECK_BYTES: usize = 1_000_000;
 
+/// Expired records that a put deletes if the stored bytes exceed twice the limit: at least the bytes of one record.
+const EXPIRED_PER_PUT: usize = 64;
+
+/// Entries of an earlier release that are rewritten in one commit.
+const UPGRADE_BATCH: usize = 8192;
+
 /// The records of a node in a [`Backend`].
 ///
 /// One thread writes. It should apply all waiting writes, flush once, and then acknowledge them. Any number of threads
 /// read with a [`reader`](Self::reader) meanwhile.
 ///
 /// # Expiry
-/// The store has no clock: an expired record counts, and supersedes older versions, until [`expire`](Self::expire)
-/// removes it. Call that regularly.
+/// The store has no clock: call [`set_time`](Self::set_time) before writes. A record that has expired at that time is absent
+/// for every decision, and returns if the time goes back. [`expire`](Self::expire) deletes its bytes; call that regularly.
+/// A put deletes expired records only if the stored bytes exceed twice [`Limits::max_bytes`].
 ///
-/// Own immutable values never expire, so that a node still has them after it was off for longer than their lifetime.
-/// Their expiry is that of the copies on other nodes, and changes whenever the node republishes them.
+/// Pinned records never expire, except for tombstones, so that a node still has them after it was off for longer than
+/// their lifetime. Their expiry is that of the copies on other nodes, and changes whenever the node republishes them.
 pub struct Store {
     tables: Tables,
     shared: Arc<Shared>,
@@ -57,7 +63,8 @@ pub struct Store {
     limits: Limits,
     /// Includes the changes since the last flush.
     totals: Totals,
-    eviction_stats: EvictionStats,
+    disk: DiskBudget,
+    refusals: Refusals,
     /// The slots that were changed since the last flush.
     changes: BTreeMap<Slot, PendingChange>,
     /// The records in `changes` that expire, by expiry.
@@ -92,18 +99,27 @@ impl PendingChange {
 }
 
 impl Store {
-    /// Opens the store in a backend. Reads the metadata of all records, but no record.
+    /// Opens the store in a backend. Reads the metadata of all records, but no record. A damaged entry counts as
+    /// absent.
     ///
     /// # Errors
     /// Errors of the backend.
     pub fn open(backend: impl Backend, limits: Limits) -> Result<Self, StoreError> {
         let tables = Tables(Arc::new(backend));
-        let (mut index, mut totals) = (Index::default(), Totals::new(limits.local_id));
+        let (mut index, mut totals, mut upgrade) = (Index::default(), Totals::default(), Vec::new());
         for item in tables.entries_in(&Scan::all(0), usize::MAX) {
             let (slot, entry) = item?;
-            index.insert(slot.key, entry.replicas, entry.mark);
-            totals.add(slot.key, &entry);
+            index.replace(&slot, None, Some(entry));
+            totals.replace(None, Some(entry));
+            // Earlier releases gave unpinned records a due time, which would hide due pins from a scan.
+            if entry.own.is_none() && entry.due != UnixTime::default() {
+                upgrade.push((slot, entry));
+            }
+            if upgrade.len() == UPGRADE_BATCH {
+                clear_due_times(&tables, &std::mem::take(&mut upgrade));
+            }
         }
+        clear_due_times(&tables, &upgrade);
         let shared = Shared {
             tables: RwLock::new(Some(tables.clone())),
             index: RwLock::new(index),
@@ -114,7 +130,8 @@ impl Store {
             put_rule: Arc::new(put_status),
             limits,
             totals,
-            eviction_stats: EvictionStats::default(),
+            disk: DiskBudget::UNLIMITED,
+            refusals: Refusals::default(),
             changes: BTreeMap::new(),
             by_expiry: BTreeSet::new(),
             bytes: 0,
@@ -136,67 +153,116 @@ impl Store {
         self
     }
 
+    /// Sets the time by which writes, [`usage`](Self::usage) and [`space`](Self::space) decide what has expired. Readers
+    /// have [their own](Reader::set_time).
+    pub fn set_time(&mut self, now: UnixTime) {
+        self.totals.set_time(now);
+    }
+
+    /// Sets by how much the store may still grow on its disk. Each admitted record reduces the budget.
+    pub const fn set_disk_budget(&mut self, budget: DiskBudget) {
+        self.disk = budget;
+    }
+
     /// Stores a record if [`put_status`] and the [`Limits`] allow it. Later puts see it at once, readers after the next
     /// flush.
     ///
-    /// | verdict | bytes | expiry | due | own lifetime | source |
-    /// |---|---|---|---|---|---|
-    /// | `Stored` | new | new | new (1) | the longer one | new (2) |
-    /// | `Unchanged` | old | the later one | new (1) | the longer one | new (2) |
-    /// | `Full`, `Stale`, `Conflict` | old | old | old | old | old |
-    ///
-    /// 1. A put of another node's copy never delays an own record, which has to be renewed in time.
-    /// 2. Own records have no source. The old source stays if the put has none, if the new one has reached its limits,
-    ///    or if the bytes are the same and the sender is not their author. Otherwise peers could claim the records of
-    ///    others by sending copies, and then evict them with more records of their own.
+    /// A `Stored` record counts for the address group that sent it, unless the slot is pinned. An `Unchanged` record stays
+    /// as it is, but [`Origin::Pin`] pins it, and both that and [`Origin::Republished`] set its due time.
     ///
     /// # When a limit is reached
-    /// - Own records have separate limits, and are never evicted.
-    /// - A record from a sender beyond its limit is refused with `Full`.
-    /// - A key with the maximum number of providers evicts a withdrawal, or else a provider of the sender that has the
-    ///   most there; if that is the new record, it is refused.
-    /// - A full store evicts up to [`MAX_EVICTED`] records from the address group with the largest share, those
-    ///   farthest from [`Limits::local_id`] first. If the group of the new record has the largest share, only farther
-    ///   records are evicted. If that does not suffice, the new record is refused, and nothing is evicted.
-    /// - A record that replaces a larger one, or one of the same size, is always accepted.
+    /// The verdict is `Full`, and the slot does not change. No unexpired record is deleted for a new record, except that a
+    /// withdrawal gives way to an announcement at a full key.
+    ///
+    /// | record | needs |
+    /// |---|---|
+    /// | new, or larger than the stored version | free space outside of the [reserve](Limits::reserve), disk space, a [share](kad_core::Shares::admits) |
+    /// | new, signed, and at most 2 KiB | the same, but it may use the reserve |
+    /// | a later expiry, or a version that is not larger | a [share for renewals](kad_core::Shares::admits_renewal) |
+    /// | a tombstone for a stored record | nothing |
+    ///
+    /// Shares apply only with [`Limits::has_shares`], and not to this node.
     ///
     /// # Errors
     /// [`StoreError::BatchFull`] requires a flush first; other errors come from the backend. The slot does not change.
     pub fn put(&mut self, put: Put<'_>) -> Result<Verdict, StoreError> {
-        let slot = put.record.slot();
-        let old = self.content_of(&slot)?;
-        let old_raw = old.as_ref().and_then(|old| old.raw.as_ref());
-        let verdict = (self.put_rule)(old_raw, put.record, put.expected);
-        let old_own = old.as_ref().and_then(|old| old.entry.own);
-        let own = put.own.max(old_own);
-        let changes_owner = verdict == Verdict::Unchanged && own.is_some() != old_own.is_some();
-        let mut victims = Vec::new();
-        if verdict == Verdict::Stored || changes_owner {
-            victims = match self.victims_for(&put, old.as_ref(), own.is_some()) {
-                Ok(victims) => victims,
-                Err(refusal) => return self.refuse(refusal),
-            };
+        let (slot, now) = (put.record.slot(), self.totals.now());
+        if self.totals.stored_bytes() / 2 > self.limits.max_bytes {
+            self.expire(now, EXPIRED_PER_PUT)?;
         }
-        let raw = match (verdict, old_raw) {
-            (Verdict::Stored, _) => copy_of(put.record)?,
-            (Verdict::Unchanged, Some(old)) => old.clone(),
+        let stored = self.content_of(&slot)?;
+        let old = stored.as_ref().filter(|old| !old.entry.has_expired(now));
+        if matches!(put.origin, Origin::Republished { .. }) && old.is_none_or(|old| old.entry.own.is_none()) {
+            return Ok(Verdict::Unchanged);
+        }
+        // A pinned version stops older versions of peers even after its expiry. The application cannot read it any more,
+        // so it must not stop the application.
+        let is_local = matches!(put.origin, Origin::Pin { .. } | Origin::Peer(Source::UNKNOWN));
+        let is_hidden = |raw: &&RawRecord| is_local && slot.kind != Kind::Immutable && raw.expiry() <= now;
+        let old_raw = old.and_then(|old| old.raw.as_ref()).filter(|raw| !is_hidden(raw));
+        let verdict = (self.put_rule)(old_raw, put.record, put.expected);
+        let raw = match (verdict, old_raw, put.origin) {
+            (Verdict::Stored, ..) => copy_of(put.record)?,
+            (Verdict::Unchanged, Some(old), Origin::Pin { .. } | Origin::Republished { .. }) => old.clone(),
             _ => return Ok(verdict),
         };
-        let is_rewritten = old_raw.is_none_or(|old| old.as_bytes() != raw.as_bytes());
-        // Otherwise peers that send copies of an own record could delay its renewal for ever.
-        let due = match &old {
-            Some(old) if old_own.is_some() && put.own.is_none() => old.entry.due.min(put.due),
-            _ => put.due,
+        let is_written = self.write(slot, stored, raw, put.origin, put.record.expiry())?;
+        Ok(if is_written { verdict } else { Verdict::Full })
+    }
+
+    /// Extends the lifetime of an immutable value, like a [`put`](Self::put) of the value with this expiry. The verdict is
+    /// `Wanted` if the value is absent, expired or damaged.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn renew(&mut self, key: Key, expiry: UnixTime, source: Source) -> Result<Verdict, StoreError> {
+        let (kind, provider) = (Kind::Immutable, NodeId::default());
+        let slot = Slot { key, kind, provider };
+        let stored = self.content_of(&slot)?;
+        let old = stored
+            .as_ref()
+            .filter(|old| !old.entry.has_expired(self.totals.now()));
+        let raw = match old.and_then(|old| old.raw.as_ref()) {
+            None => return Ok(Verdict::Wanted),
+            Some(raw) if raw.expiry() >= expiry => return Ok(Verdict::Unchanged),
+            Some(raw) => raw.with_expiry(expiry),
         };
-        let source = match own {
-            Some(_) => Source::UNKNOWN,
-            None => self.source_for(&put, old.as_ref()),
+        let is_written = self.write(slot, stored, raw, Origin::Peer(source), expiry)?;
+        Ok(if is_written {
+            Verdict::Stored
+        } else {
+            Verdict::Full
+        })
+    }
+
+    /// Replaces the `stored` content of a slot; returns false if a limit prevents that. `requested` is the expiry that the
+    /// writer has asked for.
+    fn write(
+        &mut self,
+        slot: Slot,
+        stored: Option<SlotContent>,
+        raw: RawRecord,
+        origin: Origin,
+        requested: UnixTime,
+    ) -> Result<bool, StoreError> {
+        let (now, before) = (self.totals.now(), stored.as_ref().map(|stored| stored.entry));
+        let old = before.filter(|old| !old.has_expired(now));
+        let pin = old.and_then(|old| old.own.map(|lifetime| (lifetime, old)));
+        let lifetime = Duration::from_secs(requested.secs_since(now).min(u32::MAX.into()));
+        let (own, due, source) = match (origin, pin) {
+            (Origin::Pin { due } | Origin::Republished { due }, _) => {
+                let longest = pin.map_or(lifetime, |(pinned, _)| pinned.max(lifetime));
+                (Some(longest), due, Source::UNKNOWN)
+            }
+            // A peer never delays the republishing of a pin, and a version that expires sooner advances it.
+            (Origin::Peer(_), Some((pinned, old))) if requested < old.expiry => {
+                (Some(pinned), old.due.min(now + lifetime / 2), Source::UNKNOWN)
+            }
+            (Origin::Peer(_), Some((pinned, old))) => (Some(pinned), old.due, Source::UNKNOWN),
+            (Origin::Peer(source), None) => (None, UnixTime::default(), source),
         };
-        let before = old.map(|old| old.entry);
-        let is_same = |old: Entry| (old.due, old.own, old.source) == (due, own, source);
-        if verdict != Verdict::Stored && before.is_some_and(is_same) {
-            return Ok(verdict);
-        }
+        let stored_raw = stored.and_then(|stored| stored.raw);
+        let is_rewritten = stored_raw.is_none_or(|stored| stored.as_bytes() != raw.as_bytes());
         let (length, unchanged) = (raw.as_bytes().len(), before.filter(|_| !is_rewritten));
         let entry = Entry {
             expiry: raw.expiry(),
@@ -208,16 +274,36 @@ impl Store {
             mark: unchanged.map_or_else(|| raw.mark(), |old| old.mark),
             source,
         };
-        self.check_batch(victims.iter().map(|(slot, _)| slot).chain([&slot]), length)?;
-        for (victim, entry) in victims {
-            match victim.key == slot.key {
-                true => self.eviction_stats.displaced += 1,
-                false => self.eviction_stats.evicted += 1,
-            }
-            self.delete(victim, entry);
+        if unchanged == Some(entry) {
+            return Ok(true);
         }
+        let obsolete = match self.admit(&slot, old, &entry)? {
+            Ok(obsolete) => obsolete,
+            Err(full) => {
+                self.count_refusal(full);
+                return Ok(false);
+            }
+        };
+        self.check_batch(obsolete.iter().map(|(slot, _)| slot).chain([&slot]), length)?;
+        for (slot, entry) in obsolete {
+            self.delete(slot, entry);
+        }
+        let growth = entry
+            .counted_bytes()
+            .saturating_sub(before.map_or(0, |old| old.counted_bytes()));
+        self.disk.data = self.disk.data.saturating_sub(growth);
+        self.disk.small_signed = self.disk.small_signed.saturating_sub(growth);
         self.change(slot, before, Some((entry, raw)), is_rewritten);
-        Ok(verdict)
+        Ok(true)
+    }
+
+    const fn count_refusal(&mut self, full: Full) {
+        match full {
+            Full::Store => self.refusals.full_store += 1,
+            Full::Disk => self.refusals.full_disk += 1,
+            Full::Share => self.refusals.full_source += 1,
+            Full::Key => self.refusals.full_key += 1,
+        }
     }
 
     /// Removes a record; returns false if there was none. Leaves no tombstone, so older versions can be stored again.
@@ -245,8 +331,8 @@ impl Store {
         }
     }
 
-    /// Removes up to `limit` expired records, those that expired first before others, and returns their number. Own
-    /// immutable values stay. The cost depends only on the number of removed records.
+    /// Removes up to `limit` expired records, those that expired first before others, and returns their number. Pinned
+    /// records stay. The cost depends only on the number of removed records.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -264,13 +350,26 @@ impl Store {
         let committed = self
             .tables
             .by_time(Table::ByExpiry, UnixTime::default(), now, limit);
-        let committed = committed.map(|item| item.map(|(_, slot)| slot));
-        let slots: Vec<Slot> = committed
-            .filter(|slot| !slot.as_ref().is_ok_and(|slot| self.changes.contains_key(slot)))
+        let committed: Vec<(UnixTime, Slot)> = committed
+            .filter(|item| {
+                !item
+                    .as_ref()
+                    .is_ok_and(|(_, slot)| self.changes.contains_key(slot))
+            })
             .take(limit)
             .collect::<Result<_, _>>()?;
-        let entries = slots.iter().zip(self.tables.entries(&slots)?);
-        expired.extend(entries.filter_map(|(slot, entry)| Some((*slot, entry?))));
+        let slots: Vec<Slot> = committed.iter().map(|(_, slot)| *slot).collect();
+        let mut orphans = Vec::new();
+        for ((time, slot), entry) in committed.into_iter().zip(self.tables.entries(&slots)?) {
+            match entry {
+                Some(entry) if entry.expiry == time && !entry.is_permanent() => expired.push((slot, entry)),
+                // The entry was damaged, or an earlier release let this pinned record expire.
+                _ => orphans.push(unindex(Table::ByExpiry, time, &slot)),
+            }
+        }
+        if !orphans.is_empty() {
+            self.tables.0.commit(&orphans)?;
+        }
         expired.sort_unstable_by_key(|(slot, entry)| (entry.expiry, *slot));
         expired.truncate(limit);
         for &(slot, entry) in &expired {
@@ -296,11 +395,11 @@ impl Store {
         if committed.is_ok() {
             let mut index = self.shared.index_mut();
             for (slot, changed) in &changes {
-                index.replace(slot.key, changed.before, changed.entry());
+                index.replace(slot, changed.before, changed.entry());
             }
         } else {
             for (slot, changed) in changes {
-                self.totals.replace(slot.key, changed.entry(), changed.before);
+                self.totals.replace(changed.entry(), changed.before);
                 self.uncertain.insert(slot, changed.before);
             }
         }
@@ -328,17 +427,28 @@ impl Store {
         Reader(Arc::clone(&self.shared))
     }
 
-    /// Number and size of the records, including changes since the last flush.
+    /// Number and size of the unexpired records, including changes since the last flush.
     #[must_use]
     pub fn usage(&self) -> Usage {
         self.totals.usage()
     }
 
-    /// Records refused and evicted because of the limits, since the store was opened. Includes changes that a failed
-    /// flush has dropped.
+    /// The counted bytes of all records, including expired records that wait for their deletion.
     #[must_use]
-    pub const fn eviction_stats(&self) -> EvictionStats {
-        self.eviction_stats
+    pub const fn stored_bytes(&self) -> u64 {
+        self.totals.stored_bytes()
+    }
+
+    /// The limits with which the store was opened.
+    #[must_use]
+    pub const fn limits(&self) -> Limits {
+        self.limits
+    }
+
+    /// Records refused because of the limits, since the store was opened.
+    #[must_use]
+    pub const fn refusals(&self) -> Refusals {
+        self.refusals
     }
 
     /// The changes to all tables, record by record.
@@ -347,11 +457,12 @@ impl Store {
         for (slot, changed) in &self.changes {
             let key = slot_to_bytes(slot);
             let (before, after) = (changed.before, changed.entry());
-            let expiry = |entry: Entry| (!is_pinned(slot.kind, entry.own)).then_some(entry.expiry);
-            let due = |entry: Entry| entry.due;
+            let expiry = |entry: Entry| (!entry.is_permanent()).then_some(entry.expiry);
+            let due =
+                |entry: Entry| (entry.own.is_some() || entry.due != UnixTime::default()).then_some(entry.due);
             let times = [
                 (Table::ByExpiry, before.and_then(expiry), after.and_then(expiry)),
-                (Table::ByDue, before.map(due), after.map(due)),
+                (Table::ByDue, before.and_then(due), after.and_then(due)),
             ];
             let mut push = |table, key: &[u8], value| {
                 let key = Bytes::copy_from_slice(key);
@@ -386,8 +497,8 @@ impl Store {
         let entries = self.tables.entries(&slots)?;
         let mut index = self.shared.index_mut();
         for ((slot, before), after) in std::mem::take(&mut self.uncertain).into_iter().zip(entries) {
-            self.totals.replace(slot.key, before, after);
-            index.replace(slot.key, before, after);
+            self.totals.replace(before, after);
+            index.replace(&slot, before, after);
         }
         Ok(())
     }
@@ -455,11 +566,11 @@ impl Store {
         }
         if let Some((entry, raw)) = &changed.after {
             self.bytes += raw.as_bytes().len();
-            if !is_pinned(slot.kind, entry.own) {
+            if !entry.is_permanent() {
                 self.by_expiry.insert((entry.expiry, slot));
             }
         }
-        self.totals.replace(slot.key, old, changed.entry());
+        self.totals.replace(old, changed.entry());
     }
 
     fn delete(&mut self, slot: Slot, entry: Entry) {
@@ -479,6 +590,33 @@ impl fmt::Debug for Store {
         f.debug_struct("Store")
             .field("usage", &self.usage())
             .finish_non_exhaustive()
+    }
+}
+
+/// The change that removes a slot from an index by time.
+fn unindex(table: Table, time: UnixTime, slot: &Slot) -> Change {
+    let key = Bytes::copy_from_slice(&timed_to_bytes(time, &slot_to_bytes(slot)));
+    Change {
+        table,
+        key,
+        value: None,
+    }
+}
+
+/// Removes the due times of unpinned records.
+fn clear_due_times(tables: &Tables, entries: &[(Slot, Entry)]) {
+    let changes = entries.iter().flat_map(|(slot, entry)| {
+        let due = UnixTime::default();
+        let rewritten = Change {
+            table: Table::Entries,
+            key: Bytes::copy_from_slice(&slot_to_bytes(slot)),
+            value: Some(Entry { due, ..*entry }.to_bytes()),
+        };
+        [unindex(Table::ByDue, entry.due, slot), rewritten]
+    });
+    if !entries.is_empty() {
+        // A store on a full disk must still open. The next start tries again.
+        let _ = tables.0.commit(&changes.collect::<Vec<_>>());
     }
 }
 

@@ -24,12 +24,10 @@ pub(crate) struct SlotContent {
 }
 
 impl Tables {
-    /// The metadata of the records in these slots.
+    /// The metadata of the records in these slots. A damaged entry counts as absent, so that repair replaces it.
     pub(crate) fn entries(&self, slots: &[Slot]) -> Result<Vec<Option<Entry>>, StoreError> {
         let entries = self.get(Table::Entries, slots)?.into_iter();
-        entries
-            .map(|entry| entry.map(|entry| Entry::from_bytes(&entry)).transpose())
-            .collect()
+        Ok(entries.map(|entry| Entry::from_bytes(&entry?).ok()).collect())
     }
 
     /// The record in a slot.
@@ -94,7 +92,7 @@ impl Tables {
     }
 
     /// The slots in the range of a scan, with their entries. `expected` is the number that the caller is likely to
-    /// need.
+    /// need. Damaged entries are left out.
     pub(crate) fn entries_in(
         &self,
         scan: &Scan,
@@ -107,10 +105,8 @@ impl Tables {
             _ => end.clone(),
         };
         let pairs = self.pairs(Table::Entries, start..end, expected);
-        pairs.map(|pair| {
-            let (slot, entry) = pair?;
-            Ok((slot_from_bytes(&slot)?, Entry::from_bytes(&entry)?))
-        })
+        let parse = |(slot, entry): Pair| slot_from_bytes(&slot).ok().zip(Entry::from_bytes(&entry).ok());
+        pairs.filter_map(move |pair| pair.map(parse).transpose())
     }
 
     /// The slots of an index by time, earliest first. Both times are included.
@@ -127,7 +123,7 @@ impl Tables {
         };
         let range = first.as_secs().to_be_bytes().to_vec()..end;
         let pairs = self.pairs(table, range, expected);
-        pairs.map(|pair| timed_from_bytes(&pair?.0))
+        pairs.filter_map(|pair| pair.map(|(key, _)| timed_from_bytes(&key).ok()).transpose())
     }
 
     /// The pairs of a range, read on demand. Each call of the backend requests four times as many as the previous one.

@@ -76,7 +76,7 @@ fn write_until_killed(folder: &Path) {
     for batch in first..first + MAX_BATCHES {
         for i in 0..BATCH {
             let record = record(batch, i);
-            store.put(Put::new(&record, NOW)).unwrap();
+            store.put(Put::new(&record)).unwrap();
         }
         store.flush().unwrap();
         // Written to the pipe in one piece; when the parent is gone this fails and so ends the child.

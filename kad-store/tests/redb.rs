@@ -31,7 +31,7 @@ fn record(number: u64, size: usize) -> Record {
 }
 
 fn put(record: &Record) -> Put<'_> {
-    Put::new(record, NOW)
+    Put::pinned(record, NOW)
 }
 
 #[test]
@@ -368,10 +368,7 @@ fn a_new_due_time_does_not_write_the_value_again() {
     for turn in 1..20 {
         for record in &records {
             store
-                .put(Put {
-                    due: NOW + Duration::from_secs(turn),
-                    ..put(record)
-                })
+                .put(Put::pinned(record, NOW + Duration::from_secs(turn)))
                 .unwrap();
         }
         store.flush().unwrap();

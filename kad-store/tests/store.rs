@@ -1,13 +1,11 @@
 //! The rules that a store keeps: which record stays, which quotas apply, what a flush does. Each of them is tested in
 //! memory and in redb; where a test opens its store again, it was dropped without a flush, as by a crash.
 
-mod eviction;
 mod fingerprints;
 mod flushing;
 mod limits;
 mod ordering;
 mod paging;
-mod quotas;
 mod samples;
 mod timing;
 
@@ -83,22 +81,6 @@ rules! {
         a_key_refuses_providers_beyond_its_limit: providers,
         lowered_limits_remove_no_records: lowered,
     }
-    quotas {
-        own_records_have_separate_limits: own_limits,
-        own_records_have_a_limit_of_bytes: own_bytes,
-        each_sender_has_a_limit_of_records: senders,
-        each_sender_has_a_limit_of_bytes: sender_bytes,
-        refusals_and_evictions_are_counted_by_reason: eviction_stats,
-        totals_are_the_same_after_reopening: after_reopening,
-    }
-    eviction {
-        a_full_store_evicts_the_farthest_record_for_a_closer_one: farthest,
-        of_one_key_the_record_that_expires_first_is_evicted: expires_first,
-        a_full_store_evicts_enough_bytes_or_nothing: bytes,
-        own_records_are_never_evicted: own_never_evicted,
-        a_sender_beyond_its_share_evicts_only_its_own_records: shares,
-        senders_share_a_full_key_evenly: fair_shares,
-    }
 }
 
 fn run_in_memory(test: fn(&Samples, Open<'_>)) {
@@ -134,14 +116,9 @@ fn same<T: PartialEq + std::fmt::Debug>(found: &T, right: &T, rule: &str) {
 
 const fn unlimited() -> Limits {
     Limits {
-        max_records: u64::MAX,
         max_bytes: u64::MAX,
-        max_records_per_source: u64::MAX,
-        max_bytes_per_source: u64::MAX,
         max_providers_per_key: u32::MAX,
-        max_own_records: u64::MAX,
-        max_own_bytes: u64::MAX,
-        local_id: None,
+        has_shares: false,
     }
 }
 
@@ -150,7 +127,7 @@ struct Tested(Store);
 
 impl Tested {
     fn put(&mut self, record: &Record) -> Verdict {
-        self.put_with(Put::new(record, samples::DUE))
+        self.put_with(Put::new(record))
     }
 
     #[track_caller]

@@ -14,7 +14,8 @@
 //!    the record lately (`write_limits.rs`);
 //! 3. the driver's writer thread: the disk has failed, the deny list has changed meanwhile, or the validator does not
 //!    let the record replace the stored version (`kad-node/src/storage/writer.rs`);
-//! 4. the store: the order of versions (`record/precedence.rs`), then the quotas (`kad-store/src/store.rs`).
+//! 4. the store: the order of versions (`record/precedence.rs`), then space and shares
+//!    (`kad-store/src/store/admission.rs`).
 //!
 //! If the queue of the writer thread is full, or the store fails or does not reply in time,
 //! the verdict is [`Verdict::Failed`].
@@ -105,8 +106,7 @@ impl<A: Address> Kademlia<A> {
             return self.respond(reply_to, response);
         }
         let purpose = Purpose::Serve(from.clone(), reply_to, Deferred::Store(pending));
-        let due = self.next_stray_check();
-        self.put_others(purpose, writes, due, Some(from));
+        self.put_others(purpose, writes, Some(from));
     }
 
     /// Decides whether an entry of a STORE goes to the store. The entries that were `admitted` before it count towards

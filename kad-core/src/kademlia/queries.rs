@@ -19,8 +19,8 @@ use crate::slab::Handle;
 use crate::task::{QueryAction, record_query};
 use crate::timers::Timer;
 use crate::{
-    Address, Command, Contact, Duration, Event, Finished, Key, Kind, MAX_BULK, MAX_SEEDS, NodeId,
-    QUERY_TIMEOUT, QueryError, QueryId, QueryStats, Read, Record, Request, Want,
+    Address, Command, Contact, Duration, Event, Finished, Key, Kind, MAX_BULK, MAX_SEEDS, NodeId, Origin,
+    QUERY_TIMEOUT, QueryError, QueryId, QueryStats, Read, Record, Request, StoreOp, Want,
 };
 
 /// How long a query waits before it retries contacts that may not be dialled yet.
@@ -114,13 +114,20 @@ impl<A: Address> Kademlia<A> {
             match query.next() {
                 QueryAction::Ask(contact, request) => self.ask_peer(handle, contact, request),
                 QueryAction::Store(op) => self.ask_store(Purpose::Query(handle), op),
-                QueryAction::PutOwn { entries, when } => {
+                QueryAction::PutOwn {
+                    entries,
+                    when,
+                    is_first,
+                } => {
                     let due = self.schedule_republish(when, &entries);
-                    self.put_own(Purpose::Query(handle), entries, due);
+                    let origin = match is_first {
+                        true => Origin::Pin { due },
+                        false => Origin::Republished { due },
+                    };
+                    self.ask_store(Purpose::Query(handle), StoreOp::Put { entries, origin });
                 }
                 QueryAction::PutOthers { entries, from } => {
-                    let due = self.next_stray_check();
-                    self.put_others(Purpose::Query(handle), entries, due, from.as_ref());
+                    self.put_others(Purpose::Query(handle), entries, from.as_ref());
                 }
                 QueryAction::AnnounceJoined => self.announce_joined(handle),
                 QueryAction::NextBucket => match self.next_bucket(handle) {

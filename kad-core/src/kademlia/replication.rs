@@ -11,8 +11,7 @@ use crate::lookup::Lookup;
 use crate::query::{FindValueTask, Query, StoreReason, StoreTask, Task};
 use crate::replication::{
     AntiEntropy, Direction, MAX_REPUBLISH_BYTES, PlacementPolicy, Planner, Publish,
-    REPUBLISH_OFFER_THRESHOLD, RETRY_DELAY, Republish, max_due_time, stray_check_interval,
-    stray_recheck_interval,
+    REPUBLISH_OFFER_THRESHOLD, RETRY_DELAY, Republish, max_due_time,
 };
 use crate::task::{NextRepublish, record_query};
 use crate::{
@@ -62,7 +61,6 @@ impl<A: Address> Kademlia<A> {
         let due = Due {
             within: Prefix::ALL,
             after: None,
-            own: false,
             due_by: self.now.unix,
             or_due_from: max_due_time(&self.config, self.now.unix),
             limit: DUE_BATCH,
@@ -73,14 +71,9 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn on_scanned(&mut self, due: Vec<DueRecord>) {
         self.replication.is_scanning = false;
         self.replication.more_due = due.len() >= MAX_REPUBLISHED_REGIONS;
-        let mut others = Vec::new();
-        for DueRecord { record, own, .. } in due {
-            match own {
-                true => self.republish(record),
-                false => others.push(record),
-            }
+        for DueRecord { record, .. } in due {
+            self.republish(record);
         }
-        self.check_stray_records(others);
     }
 
     /// How many more queries may republish records of this node at the same time.
@@ -108,7 +101,6 @@ impl<A: Address> Kademlia<A> {
         let due = Due {
             within: region,
             after: None,
-            own: true,
             due_by: now + self.config.republish_interval.min(lifetime) / EARLY_DIVISOR,
             or_due_from: max_due_time(&self.config, now),
             limit: MAX_RECORDS,
@@ -164,8 +156,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn on_refetched(&mut self, newest: Option<&Record>) {
         if let Some(newest) = newest {
             let entries = vec![StoreEntry::from(newest.clone())];
-            let due = self.schedule_republish(NextRepublish::Normal, &entries);
-            self.put_others(Purpose::Reschedule, entries, due, None);
+            self.put_others(Purpose::Refetched, entries, None);
         }
         self.continue_scan(true);
     }
@@ -230,40 +221,6 @@ impl<A: Address> Kademlia<A> {
             let task = self.planner().repair(thorough);
             self.start(None, Task::AntiEntropy(task), None);
         }
-    }
-
-    /// Reschedules due records of others. Those for which this node is not responsible are offered to a node that is.
-    fn check_stray_records(&mut self, records: Vec<Record>) {
-        // A client is responsible for no records.
-        let segments = match self.client_mode {
-            true => Vec::new(),
-            false => self.planner().responsibilities(),
-        };
-        let is_responsible = |record: &Record| segments.iter().any(|segment| segment.contains(record));
-        let (held, mut strays): (Vec<_>, Vec<_>) = records.into_iter().partition(is_responsible);
-        if !strays.is_empty() && self.is_handing_off() {
-            // They stay due until the next scan.
-            self.replication.more_due = false;
-            strays.clear();
-        }
-        if let Some(task) = self.planner().push_strays(&strays) {
-            self.start(None, Task::AntiEntropy(task), None);
-        }
-        self.reschedule(held, stray_check_interval(&self.config));
-        self.reschedule(strays, stray_recheck_interval(&self.config));
-    }
-
-    fn reschedule(&mut self, records: Vec<Record>, interval: Duration) {
-        if !records.is_empty() {
-            let entries = records.into_iter().map(StoreEntry::from).collect();
-            let due = self.now.unix + self.rng.with_jitter(interval);
-            self.put_others(Purpose::Reschedule, entries, due, None);
-        }
-    }
-
-    /// The due time of a record of others that is stored now.
-    pub(super) fn next_stray_check(&mut self) -> UnixTime {
-        self.now.unix + self.rng.with_jitter(stray_check_interval(&self.config))
     }
 
     /// Whether this node is sending records to their new holders of its own accord.

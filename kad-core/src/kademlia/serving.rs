@@ -48,7 +48,7 @@ impl<A: Address> Kademlia<A> {
             // An empty STORE asks whether this node can store records. The store answers.
             Request::Store { entries } if entries.is_empty() => {
                 let purpose = Purpose::Serve(from, reply_to, Deferred::StoreProbe);
-                return self.put_others(purpose, entries, self.now.unix, None);
+                return self.put_others(purpose, entries, None);
             }
             Request::Store { entries } => return self.on_store_request(&from, reply_to, entries),
             Request::Offer { entries } => return self.on_offer(from, reply_to, entries),

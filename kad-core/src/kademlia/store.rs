@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use crate::slab::Handle;
 use crate::{
-    Address, Contact, FindValue, Instant, Key, Output, QUERY_TIMEOUT, ReplyId, Slot, Source, StoreEntry,
-    StoreId, StoreOp, StoreReply, UnixTime, Verdict,
+    Address, Contact, FindValue, Instant, Key, Origin, Output, QUERY_TIMEOUT, ReplyId, Slot, Source,
+    StoreEntry, StoreId, StoreOp, StoreReply, Verdict,
 };
 
 /// Operations that fail at once for lack of a reply; further ones fail a minute later.
@@ -27,8 +27,8 @@ pub(super) enum Purpose<A> {
     Serve(Contact<A>, ReplyId, Deferred),
     /// Reading due records.
     Scan,
-    /// Writing when records are due next.
-    Reschedule,
+    /// Writing the newest version of a pinned record.
+    Refetched,
     /// Removing expired records.
     Expire,
 }
@@ -68,34 +68,15 @@ impl<A: Address> Kademlia<A> {
         self.out.push(Output::Store { id, op });
     }
 
-    /// Writes records that this node republishes.
-    pub(super) fn put_own(&mut self, purpose: Purpose<A>, entries: Vec<StoreEntry>, due: UnixTime) {
-        let op = StoreOp::Put {
-            entries,
-            due,
-            own: true,
-            source: Source::UNKNOWN,
-            sender: None,
-        };
-        self.ask_store(purpose, op);
-    }
-
-    /// Writes records that other nodes republish. They count towards the quota of the peer `from`, if it chose them.
+    /// Writes records without pinning them. They count towards the share of the peer `from`.
     pub(super) fn put_others(
         &mut self,
         purpose: Purpose<A>,
         entries: Vec<StoreEntry>,
-        due: UnixTime,
         from: Option<&Contact<A>>,
     ) {
-        let op = StoreOp::Put {
-            entries,
-            due,
-            own: false,
-            source: from.map_or(Source::UNKNOWN, Source::of),
-            sender: from.map(|from| from.id),
-        };
-        self.ask_store(purpose, op);
+        let origin = Origin::Peer(from.map_or(Source::UNKNOWN, Source::of));
+        self.ask_store(purpose, StoreOp::Put { entries, origin });
     }
 
     pub(super) fn on_store_reply(&mut self, handle: Handle, reply: StoreReply) {
@@ -114,7 +95,7 @@ impl<A: Address> Kademlia<A> {
                 self.respond(reply_to, response);
             }
             Purpose::Scan => self.on_scanned(reply.into_due()),
-            Purpose::Reschedule => self.continue_scan(reply.has_stored()),
+            Purpose::Refetched => self.continue_scan(reply.has_stored()),
             Purpose::Expire if matches!(reply, StoreReply::Expired { more: true }) => self.expire(),
             Purpose::Expire => {}
         }

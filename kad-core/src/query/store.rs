@@ -180,7 +180,11 @@ impl<A: Address> StoreTask<A> {
         let entries = vec![self.entry(self.expected.filter(|_| self.replicas.is_local_holder))];
         let when = NextRepublish::Normal;
         match self.is_own() {
-            true => QueryAction::PutOwn { entries, when },
+            true => QueryAction::PutOwn {
+                entries,
+                when,
+                is_first: self.pins(),
+            },
             false => QueryAction::PutOthers { entries, from: None },
         }
     }

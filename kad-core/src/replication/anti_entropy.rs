@@ -19,7 +19,7 @@ use core::mem;
 
 use crate::lookup::Lookup;
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
-use crate::summary::{MAX_COMPARED, MAX_LISTED};
+use crate::summary::{MAX_COMPARED, MAX_LISTED, find_record, listed_mark};
 use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Difference, Duration, Event, Fingerprint, Instant, MAX_RECORD, NodeId, Record, Request,
@@ -236,8 +236,8 @@ impl<A: Clone> AntiEntropy<A> {
                     session.state = State::Writing(fetching);
                     self.storing = Some(session.peer.id);
                     let entries = records.into_iter().map(StoreEntry::from).collect();
-                    // The peer did not choose them, so they do not count towards its quota.
-                    return Some(QueryAction::PutOthers { entries, from: None });
+                    let from = Some(session.peer.clone());
+                    return Some(QueryAction::PutOthers { entries, from });
                 }
                 State::ReadyToSend(mut part, records, more) => {
                     part.offer(&records);
@@ -256,7 +256,7 @@ impl<A: Clone> AntiEntropy<A> {
     fn choose(&self, index: usize, marks: Vec<u128>) -> (Vec<u128>, Vec<u128>) {
         // The session itself has no request in flight.
         let incoming: Vec<&[u128]> = self.sessions.iter().filter_map(Session::incoming).collect();
-        let is_incoming = |mark: &u128| incoming.iter().any(|marks| marks.binary_search(mark).is_ok());
+        let is_incoming = |mark: &u128| incoming.iter().any(|marks| find_record(marks, *mark).is_some());
         let mut capacity = self.sessions[index].fetch_size;
         marks.into_iter().partition(|mark| {
             let is_asked = capacity > 0 && !is_incoming(mark);
@@ -418,8 +418,8 @@ impl<A: Clone> Session<A> {
     /// Only records that the peer was asked for count. Missing ones are requested again, unless all are missing.
     fn on_fetched(&mut self, mut fetching: Fetching, mut records: Vec<Record>) {
         let mut missing = fetching.asked.clone();
-        records.retain(|record| match missing.binary_search(&record.as_raw().mark()) {
-            Ok(index) if fetching.segment.contains(record) => {
+        records.retain(|record| match find_record(&missing, record.as_raw().mark()) {
+            Some(index) if fetching.segment.contains(record) => {
                 missing.remove(index);
                 true
             }
@@ -517,8 +517,8 @@ impl Listed {
     /// The peer is offered these: they need not be offered again.
     fn offer(&mut self, records: &[Record]) {
         self.offered += records.len();
-        self.marks
-            .extend(records.iter().map(|record| record.as_raw().mark()));
+        let marks = records.iter().map(|record| listed_mark(record.mark(), false));
+        self.marks.extend(marks);
         self.marks.sort_unstable();
     }
 }

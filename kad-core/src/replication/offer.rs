@@ -1,9 +1,9 @@
 //! Answers an OFFER: extends the lifetime of the values that this node has, and fetches the others from their holders.
 //!
 //! ```text
-//!   read the local store ───► it is there: store it with its new expiry ─────────────► Stored, Unchanged
-//!                     └─► it is not: FIND_VALUE at a named holder ─► store it
-//!                                    └─► no holder sends it ───────────────────────► Wanted
+//!   renew all values in the local store ───► it is there ───────────────────────────────────► Stored, Unchanged
+//!                                       └─► it is not: FIND_VALUE at a named holder ─► store it
+//!                                                      └─► no holder sends it ──────────────► Wanted
 //! ```
 
 use alloc::vec::Vec;
@@ -12,8 +12,8 @@ use crate::lookup::Lookup;
 use crate::message::MAX_RECORD_BYTES;
 use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryTask, record_query};
 use crate::{
-    Address, Contact, Found, Key, Kind, NodeId, Record, ReplyId, Request, Response, StoreEntry, StoreOp,
-    StoreReply, UnixTime, Verdict,
+    Address, Contact, Found, Key, Kind, NodeId, Record, ReplyId, Request, Response, Source, StoreEntry,
+    StoreOp, StoreReply, UnixTime, Verdict,
 };
 
 /// Values that are fetched at a time.
@@ -44,8 +44,8 @@ pub(crate) struct OfferedValue<A> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum State {
     Offered,
-    /// The local store is reading it.
-    Reading,
+    /// The local store is extending its lifetime.
+    Renewing,
     /// The local store does not have it.
     Missing,
     /// A holder is being asked for it.
@@ -88,7 +88,7 @@ impl<A: Address> IncomingOffer<A> {
 
 impl<A: Address> QueryTask<A> for IncomingOffer<A> {
     fn next(&mut self, _: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
-        let is_at_store = |value: &OfferedValue<A>| matches!(value.state, State::Reading | State::Storing);
+        let is_at_store = |value: &OfferedValue<A>| matches!(value.state, State::Renewing | State::Storing);
         if self.values.iter().any(is_at_store) {
             return QueryAction::Wait;
         }
@@ -100,10 +100,14 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
         if ready >= MAX_BUFFERED_BYTES {
             return self.store_found();
         }
-        if let Some(value) = self.in_state(State::Offered).next() {
-            value.state = State::Reading;
-            let query = record_query(value.key, Kind::Immutable);
-            return QueryAction::Store(StoreOp::Get { query });
+        let mut values = Vec::new();
+        for value in self.in_state(State::Offered) {
+            value.state = State::Renewing;
+            values.push((value.key, value.expiry));
+        }
+        if !values.is_empty() {
+            let source = Source::of(&self.from);
+            return QueryAction::Store(StoreOp::Renew { values, source });
         }
         let fetching = |value: &OfferedValue<A>| match value.state {
             State::Fetching(id) => Some(id),
@@ -163,8 +167,11 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {
-        if let Some(value) = self.in_state(State::Reading).next() {
-            return value.on_result(reply.into_records().next());
+        for (value, verdict) in self.in_state(State::Renewing).zip(reply.verdicts()) {
+            value.state = match verdict {
+                Verdict::Wanted => State::Missing,
+                verdict => State::Done(verdict),
+            };
         }
         for (value, verdict) in self.in_state(State::Storing).zip(reply.verdicts()) {
             value.state = State::Done(verdict);
@@ -216,7 +223,7 @@ mod tests {
             values: vec![OfferedValue::new(Key::default(), expiry, vec![holder], None)],
         };
         assert!(matches!(task.next(None, true), QueryAction::Store(_)));
-        task.on_store_reply(StoreReply::Failed);
+        task.on_store_reply(StoreReply::Put(vec![Verdict::Wanted]));
         assert!(matches!(task.next(None, true), QueryAction::Ask(..)));
         let response = Response::Values {
             found: vec![Found::Record(other)],

@@ -186,7 +186,11 @@ impl<A: Address> Publish<A> {
         self.storing = indexes;
         match self.origin {
             Origin::Application { pin: false } => QueryAction::PutOthers { entries, from: None },
-            Origin::Application { pin: true } | Origin::Due(_) => QueryAction::PutOwn { entries, when },
+            Origin::Application { pin: true } | Origin::Due(_) => QueryAction::PutOwn {
+                entries,
+                when,
+                is_first: self.state == State::Pinning,
+            },
         }
     }
 

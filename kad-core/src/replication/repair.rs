@@ -5,9 +5,7 @@
 //! new, returns, or replaces a dead holder gets each record once, from one peer and not from k. If nothing has changed,
 //! a repair costs a hundred bytes for each peer, whatever the number of records.
 //!
-//! Two cases are left. A node that leaves *hands off* its records to the nodes that replace it. And a *stray* record,
-//! for which its holder is not responsible, may be the last replica if all holders changed while this one was offline.
-//! So it is compared with one of the closest nodes from time to time, and sent if it is missing there.
+//! A node that leaves *hands off* its records to the nodes that replace it.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -15,15 +13,12 @@ use alloc::vec::Vec;
 
 use super::anti_entropy::{AntiEntropy, Assignment, Direction};
 use crate::rng::Rng;
-use crate::summary::{MAX_PREFIX_BITS, PARTS};
+use crate::summary::PARTS;
 use crate::table::{ClosestScratch, RoutingTable};
-use crate::{Address, Contact, Key, NodeId, Prefix, Record, ReplicaClass, Segment};
+use crate::{Address, Contact, Key, NodeId, ReplicaClass, Segment};
 
 /// Holders with which a repair compares each segment: one may have no records, and one may lie.
 const REPAIR_PEERS: usize = 3;
-
-/// A stray record is compared with one of the 3 closest nodes.
-const STRAY_CANDIDATES: usize = 3;
 
 /// Random keys of each part for which a handoff determines the new holder, which may differ within the part.
 const HANDOFF_SAMPLES: usize = 2;
@@ -103,21 +98,6 @@ impl<A: Address> Planner<'_, A> {
             }
         }
         push_to(targets)
-    }
-
-    /// Sends each stray record to a node that is responsible for it; `None` if there is no such record or node.
-    pub(crate) fn push_strays(&mut self, strays: &[Record]) -> Option<AntiEntropy<A>> {
-        let mut targets = Vec::new();
-        for record in strays {
-            let closest = self.closest(record.key(), STRAY_CANDIDATES);
-            let chosen = self.rng.next_u64() as usize % closest.len().max(1);
-            let segment = Segment {
-                replicas: record.replicas(),
-                prefix: Prefix::new(record.key().to_limbs()[0], MAX_PREFIX_BITS),
-            };
-            targets.extend(closest.into_iter().nth(chosen).map(|peer| (peer, segment)));
-        }
-        (!targets.is_empty()).then(|| push_to(targets))
     }
 
     /// The closest contacts whose last request did not fail.

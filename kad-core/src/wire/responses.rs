@@ -3,6 +3,7 @@
 use super::body::{BodyReader, BodyWriter};
 use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
 use super::{DecodeError, EncodeAddress, EncodeError, Scope, address, contacts, kind, summaries};
+use crate::summary::is_same_record;
 use crate::{
     FindValue, Found, ID_BYTES, Kind, MAX_PEER_RECORD_BYTES, MAX_RECORDS, NodeId, RawRecord, Record,
     RecordError, Rejection, Request, Response, UnixTime, Verdict, Want,
@@ -210,7 +211,10 @@ pub(super) fn read<A: EncodeAddress>(
                 .elements(count, |body| cx.read_record(body))?
                 .into_iter()
                 .flatten();
-            let is_requested = |record: &Record| segment.contains(record) && marks.contains(&record.mark());
+            let is_requested = |record: &Record| {
+                let mark = record.mark();
+                segment.contains(record) && marks.iter().any(|asked| is_same_record(*asked, mark))
+            };
             let records = verified.filter(is_requested).collect();
             Ok(Response::Fetched { records })
         }

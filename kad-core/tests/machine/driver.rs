@@ -348,7 +348,6 @@ impl Choices<'_> {
         DueRecord {
             record: self.record(),
             due: UnixTime::from_secs(self.below(9) as u64),
-            own: self.below(2) == 0,
         }
     }
 
@@ -360,6 +359,11 @@ impl Choices<'_> {
             },
             StoreReply::Put(_) => StoreReply::Put(self.verdicts()),
             StoreReply::Due(_) => StoreReply::Due((0..self.below(6)).map(|_| self.due_record()).collect()),
+            StoreReply::Space(_) => StoreReply::Space(self.below(3) as u64 * 100_000),
+            StoreReply::Listed(_) => {
+                let position = |n| kad_core::summary::Position::new(n << 56, u128::from(n) << 32);
+                StoreReply::Listed((0..self.below(100) as u64).map(position).collect())
+            },
             StoreReply::Expired { .. } => StoreReply::Expired { more: self.below(2) == 0 },
             StoreReply::Summaries(_) => {
                 StoreReply::Summaries((0..self.below(70)).map(|_| self.fingerprint()).collect())

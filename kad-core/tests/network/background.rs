@@ -1,8 +1,8 @@
 //! Background work ends on slow links and with failing stores, and starts no more queries than needed.
 
 use kad_core::{
-    Announcement, Command, Config, Duration, FindValue, Keypair, Kind, Record, Rejection, Request, Response,
-    Source, StoreOp, StoreReply, Want, outcome,
+    Announcement, Command, Config, Duration, FindValue, Keypair, Kind, Origin, Record, Rejection, Request,
+    Response, Source, StoreOp, StoreReply, Want, outcome,
 };
 
 use crate::network::records::{DAY, holds, immutable, put, rules};
@@ -25,10 +25,7 @@ fn pin_due(world: &mut Simulation, node: u32, records: &[Record]) {
     let now = world.unix();
     let op = StoreOp::Put {
         entries: records.iter().cloned().map(Into::into).collect(),
-        due: now,
-        own: true,
-        source: Source::UNKNOWN,
-        sender: None,
+        origin: Origin::Pin { due: now },
     };
     let reply = world.nodes[node as usize].store.carry_out(op, now);
     assert!(matches!(reply, StoreReply::Put(_)));
@@ -106,10 +103,11 @@ fn a_store_that_refuses_each_write_is_asked_for_due_records_once_a_minute() {
     for (own, records) in [(false, &records[..4]), (true, &records[4..])] {
         let op = StoreOp::Put {
             entries: records.iter().cloned().map(Into::into).collect(),
-            due,
-            own,
-            source: Source::UNKNOWN,
-            sender: None,
+            origin: if own {
+                Origin::Pin { due }
+            } else {
+                Origin::Peer(Source::UNKNOWN)
+            },
         };
         world.nodes[5].store.carry_out(op, due);
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kad_core::{
-    Command, Config, Duration, Key, MAX_BULK, MAX_REPUBLISHED_REGIONS, Placement, Prefix, QueryStats, Record,
-    Source, StoreOp, Verdict, outcome,
+    Command, Config, Duration, Key, MAX_BULK, MAX_REPUBLISHED_REGIONS, Origin, Placement, Prefix, QueryStats,
+    Record, Source, StoreOp, Verdict, outcome,
 };
 
 use crate::network::records::{DAY, holds, immutable, put, version};
@@ -353,10 +353,7 @@ fn republishing_in_a_network_that_has_grown_since_reaches_all_holders() {
     let now = world.unix();
     let op = StoreOp::Put {
         entries: records.iter().cloned().map(Into::into).collect(),
-        due: now,
-        own: true,
-        source: Source::UNKNOWN,
-        sender: None,
+        origin: Origin::Pin { due: now },
     };
     world.nodes[3].store.carry_out(op, now);
     // Due records are checked once a minute, and apparent Sybil clusters need some more lookups after that.
@@ -484,10 +481,11 @@ fn a_node_that_pins_many_older_versions_catches_up_with_a_few_at_a_time() {
         let records = versions(if own { 1 } else { 2 });
         let op = StoreOp::Put {
             entries: records.map(Into::into).collect(),
-            due: if own { now } else { now + DAY },
-            own,
-            source: Source::UNKNOWN,
-            sender: None,
+            origin: if own {
+                Origin::Pin { due: now }
+            } else {
+                Origin::Peer(Source::UNKNOWN)
+            },
         };
         world.nodes[node].store.carry_out(op, now);
     }

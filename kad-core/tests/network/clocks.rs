@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Event, Kind, Read, Record, RecordError, Source, StoreOp, outcome};
+use kad_core::{
+    Command, Config, Duration, Event, Kind, Origin, Read, Record, RecordError, Source, StoreOp, outcome,
+};
 
 use crate::network::records::{DAY, holds, immutable, put, rules, version};
 use crate::network::simulation::Simulation;
@@ -228,10 +230,7 @@ fn a_node_that_starts_without_a_network_and_years_ahead_removes_no_record() {
     let record = immutable(b"of a day", now, DAY);
     let op = StoreOp::Put {
         entries: vec![record.clone().into()],
-        due: now + DAY,
-        own: false,
-        source: Source::UNKNOWN,
-        sender: None,
+        origin: Origin::Peer(Source::UNKNOWN),
     };
     world.nodes[node as usize].store.carry_out(op, now);
     world.run_for(duration);

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use kad_core::{
-    Command, Config, Contact, Keypair, Kind, MAX_PEER_RECORD_BYTES, MutableVersion, Read, Record, Request,
-    Response, Source, StoreEntry, StoreOp, outcome,
+    Command, Config, Contact, Keypair, Kind, MAX_PEER_RECORD_BYTES, MutableVersion, Origin, Read, Record,
+    Request, Response, Source, StoreEntry, StoreOp, outcome,
 };
 
 use crate::network::records::{DAY, holds, put, rules};
@@ -46,10 +46,7 @@ fn insert_directly(world: &mut Simulation, node: u32, record: &Record) {
     let now = world.unix();
     let op = StoreOp::Put {
         entries: vec![StoreEntry::from(record.clone())],
-        due: now + DAY,
-        own: false,
-        source: Source::UNKNOWN,
-        sender: None,
+        origin: Origin::Peer(Source::UNKNOWN),
     };
     world.nodes[node as usize].store.carry_out(op, now);
 }

@@ -3,8 +3,8 @@
 use std::slice::from_ref;
 
 use kad_core::{
-    Announcement, Command, Config, Duration, Keypair, Kind, MutableVersion, NetworkId, Parameters, Read,
-    Record, Rules, Source, StoreOp, UnixTime, Verdict, outcome,
+    Announcement, Command, Config, Duration, Keypair, Kind, MutableVersion, NetworkId, Origin, Parameters,
+    Read, Record, Rules, Source, StoreOp, UnixTime, Verdict, outcome,
 };
 
 use crate::network::simulation::Simulation;
@@ -162,10 +162,7 @@ fn found_at_a_late_holder(seed: u64, providers: u8) -> usize {
     for number in 0..providers {
         let op = StoreOp::Put {
             entries: vec![announcement(number, &file, now).into()],
-            due: now + DAY,
-            own: false,
-            source: Source::UNKNOWN,
-            sender: None,
+            origin: Origin::Peer(Source::UNKNOWN),
         };
         holder.store.carry_out(op, now);
     }
@@ -254,10 +251,7 @@ fn a_read_repairs_holders_of_an_older_version() {
     };
     let op = kad_core::StoreOp::Put {
         entries: vec![entry],
-        due: now + DAY,
-        own: false,
-        source: kad_core::Source::UNKNOWN,
-        sender: None,
+        origin: Origin::Peer(Source::UNKNOWN),
     };
     world.nodes[near[0] as usize].store.carry_out(op, now);
     let reader = *world.closest(key).last().expect("sixty nodes");

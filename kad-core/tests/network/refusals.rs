@@ -4,8 +4,8 @@ use std::slice::from_ref;
 use std::sync::Arc;
 
 use kad_core::{
-    Command, Config, Duration, NodeId, Parameters, Record, Request, Response, StoreEntry, StoreOp, Verdict,
-    outcome,
+    Command, Config, Duration, NodeId, Origin, Parameters, Record, Request, Response, Source, StoreEntry,
+    StoreOp, Verdict, outcome,
 };
 
 use crate::network::records::{DAY, holds, immutable, put, version};
@@ -263,10 +263,7 @@ fn records_from_repair_are_not_rate_limited() {
     // The newer one came to one of them in another way.
     let put = StoreOp::Put {
         entries: vec![new.clone().into()],
-        due: now + DAY,
-        own: false,
-        source: kad_core::Source::UNKNOWN,
-        sender: None,
+        origin: Origin::Peer(Source::UNKNOWN),
     };
     world.nodes[0].store.carry_out(put, now);
     world.run_for(Duration::from_secs(1800));

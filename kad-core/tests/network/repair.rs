@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Record, Source, Stats, StoreEntry, StoreOp, outcome};
+use kad_core::{Command, Config, Duration, Origin, Record, Source, Stats, StoreEntry, StoreOp, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put, version};
 use crate::network::simulation::Simulation;
@@ -47,10 +47,7 @@ pub(crate) fn insert_directly(world: &mut Simulation, node: u32, record: &Record
     let now = world.unix();
     let op = StoreOp::Put {
         entries: vec![entry],
-        due: now + HOUR,
-        own: false,
-        source: Source::UNKNOWN,
-        sender: None,
+        origin: Origin::Peer(Source::UNKNOWN),
     };
     world.nodes[node as usize].store.carry_out(op, now);
 }
@@ -133,34 +130,28 @@ fn a_newcomer_has_all_of_1500_large_records_ten_minutes_after_its_start() {
     assert!(gave.count() >= 3, "one neighbour gave all");
 }
 
-/// The peer that delivers a fetched record did not choose it.
 #[test]
-fn fetched_records_count_against_no_quota_and_pushed_ones_against_the_senders() {
+fn fetched_and_pushed_records_count_against_the_peer_that_sent_them() {
     let (mut world, records) = filled(506, 60, 100);
     let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let contacts = vec![world.contact(0)];
     let _ = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
     world.run_for(Duration::from_secs(700));
-    let of = |node: u32| Source::of(&world.contact(node));
-    let giver = |id| (0..newcomer).find(|&node| world.contact(node).id == id).map(of);
+    let peers: Vec<Source> = (0..newcomer)
+        .map(|node| Source::of(&world.contact(node)))
+        .collect();
     let store = &world.nodes[newcomer as usize].store;
-    let fetched = store.all().filter(|held| held.source.is_unknown());
-    let fetched = fetched.inspect(|held| assert_eq!(held.sender, None)).count();
-    assert!(fetched > 10, "{fetched} of {}", store.len());
+    assert!(store.len() > 10, "{} were fetched", store.len());
+    assert!(store.all().all(|held| peers.contains(&held.source)));
     // What was sent to the others counts for the sender, but for the copies of those that have put it.
     let others = world.nodes[..newcomer as usize].iter();
     let mut sent = 0;
     for held in others
         .flat_map(|node| node.store.all())
-        .filter(|held| held.sender.is_some())
+        .filter(|held| !held.source.is_unknown())
     {
-        assert_eq!(
-            held.sender.and_then(giver),
-            Some(held.source),
-            "{:?}",
-            held.record
-        );
+        assert!(peers.contains(&held.source), "{:?}", held.record);
         sent += 1;
     }
     assert!(sent > records.len(), "{sent}");

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::record::put_status;
+use kad_core::record::{put_status, renew};
+use kad_core::summary::{EXPIRING_LIFETIME, MAX_LISTED, Position, covers, is_same_record, listed_mark};
 use kad_core::{
-    Announcement, Difference, DueRecord, Duration, FindValue, Fingerprint, Found, Keypair, MAX_RECORD_BYTES,
-    MAX_RECORDS, NodeId, Record, Segment, Slot, Source, StoreOp, StoreReply, UnixTime, Verdict, Want,
+    Difference, DueRecord, Duration, FindValue, Fingerprint, Found, Key, Keypair, Kind, MAX_RECORD_BYTES,
+    MAX_RECORDS, NodeId, Origin, Record, Segment, Slot, Source, StoreOp, StoreReply, UnixTime, Verdict, Want,
 };
 
 use crate::network::records::rules;
@@ -26,6 +27,8 @@ pub(crate) struct TestStore {
     pub(crate) owner: Option<Keypair>,
     /// How often it was asked for records that are due.
     pub(crate) scans: u64,
+    /// The time of the current operation.
+    now: UnixTime,
 }
 
 /// One record.
@@ -33,9 +36,23 @@ pub(crate) struct Held {
     pub(crate) record: Record,
     pub(crate) due: UnixTime,
     pub(crate) own: bool,
-    /// The first sender of these bytes.
+    /// The group that stored or last renewed it.
     pub(crate) source: Source,
-    pub(crate) sender: Option<NodeId>,
+}
+
+impl Held {
+    fn has_expired(&self, now: UnixTime) -> bool {
+        self.record.expiry() <= now && (!self.own || self.record.is_tombstone())
+    }
+
+    /// The record as it is sent to peers; `None` if it has expired.
+    fn served(&self, now: UnixTime) -> Option<Record> {
+        match self.record.expiry() > now {
+            true => Some(self.record.clone()),
+            false => (self.own && self.record.kind() == Kind::Immutable)
+                .then(|| self.record.with_expiry(now + Duration::from_secs(3600))),
+        }
+    }
 }
 
 impl TestStore {
@@ -56,41 +73,48 @@ impl TestStore {
 
     /// Carries out one operation.
     pub(crate) fn carry_out(&mut self, op: StoreOp, now: UnixTime) -> StoreReply {
+        self.now = now;
         match op {
             StoreOp::Get { query } => self.find(&query, now),
-            StoreOp::Put { .. } if self.broken => StoreReply::Failed,
+            StoreOp::Put { .. } | StoreOp::Renew { .. } if self.broken => StoreReply::Failed,
             StoreOp::Put { entries, .. } if self.refuses => {
                 StoreReply::Put(vec![Verdict::Failed; entries.len()])
             }
-            StoreOp::Put {
-                entries,
-                due,
-                own,
-                source,
-                sender,
-            } => {
+            StoreOp::Renew { values, .. } if self.refuses => {
+                StoreReply::Put(vec![Verdict::Failed; values.len()])
+            }
+            StoreOp::Put { entries, origin } => {
                 let put = |entry: kad_core::StoreEntry| match entry.record {
-                    Ok(record) if !own && self.settled.contains(&record.slot()) => {
-                        Verdict::Refused(kad_core::RecordError::Denied)
-                    }
-                    Ok(record) => self.put(record, entry.expected, (due, own), (source, sender)),
+                    Ok(record) => self.put(record, entry.expected, origin),
                     Err(error) => Verdict::Refused(error),
                 };
                 StoreReply::Put(entries.into_iter().map(put).collect())
+            }
+            StoreOp::Renew { values, source } => {
+                let renew = |(key, expiry)| self.extend(key, expiry, source);
+                StoreReply::Put(values.into_iter().map(renew).collect())
+            }
+            StoreOp::Space { .. } if self.broken || self.refuses || self.full => StoreReply::Space(0),
+            StoreOp::Space { .. } => StoreReply::Space(1 << 40),
+            StoreOp::List { segment, pinned_only } => {
+                let listed = self.part(segment).filter(|(held, _)| held.own || !pinned_only);
+                let mut positions: Vec<_> = listed.map(|(_, position)| position).collect();
+                positions.sort_unstable();
+                positions.truncate(MAX_LISTED);
+                StoreReply::Listed(positions)
             }
             StoreOp::Due(asked) => {
                 self.scans += 1;
                 let due = self.records.iter().filter(|(slot, held)| {
                     asked.within.contains(slot.key)
                         && asked.after.is_none_or(|after| **slot > after)
-                        && (held.own || !asked.own)
+                        && held.own
                         && held.due <= asked.due_by
-                        && held.record.expiry() > now
+                        && !held.has_expired(now)
                 });
                 let due = due.take(asked.limit).map(|(_, held)| DueRecord {
                     record: self.renewed(held, now),
                     due: held.due,
-                    own: held.own,
                 });
                 StoreReply::Due(due.collect())
             }
@@ -105,15 +129,22 @@ impl TestStore {
             ),
             StoreOp::Missing { segment, marks } => {
                 let held = self.marks(segment);
-                StoreReply::Missing(marks.into_iter().filter(|mark| !held.contains(mark)).collect())
+                let is_missing = |mark: &u128| !held.iter().any(|held| covers(*held, *mark));
+                StoreReply::Missing(marks.into_iter().filter(is_missing).collect())
             }
             StoreOp::Fetch {
                 segment,
                 marks,
                 listed,
             } => {
-                let wanted = |record: &&Record| marks.contains(&record.as_raw().mark()) == listed;
-                let mut records: Vec<_> = self.part(segment).filter(wanted).cloned().collect();
+                let is_wanted = |held: u128| match listed {
+                    true => marks.iter().any(|mark| is_same_record(*mark, held)),
+                    false => !marks.iter().any(|mark| covers(*mark, held)),
+                };
+                let wanted = self
+                    .part(segment)
+                    .filter(|(_, position)| is_wanted(position.mark()));
+                let mut records: Vec<_> = wanted.filter_map(|(held, _)| held.served(now)).collect();
                 let mut bytes = 0;
                 let fits = |record: &&Record| {
                     bytes += record.as_bytes().len();
@@ -125,10 +156,7 @@ impl TestStore {
                 StoreReply::Fetched { records, more }
             }
             StoreOp::Expire { now, limit } => {
-                let over = self
-                    .records
-                    .iter()
-                    .filter(|(_, held)| held.record.expiry() <= now);
+                let over = self.records.iter().filter(|(_, held)| held.has_expired(now));
                 let over: Vec<_> = over.map(|(slot, _)| *slot).take(limit).collect();
                 over.iter().for_each(|slot| drop(self.records.remove(slot)));
                 StoreReply::Expired {
@@ -143,33 +171,42 @@ impl TestStore {
         if *own && record.issued().is_none() {
             return record.with_expiry(record.expiry().max(now + Duration::from_secs(86_400)));
         }
-        let (Some(owner), Some(issued)) = (&self.owner, record.issued()) else {
-            return record.clone();
-        };
-        let lifetime = Duration::from_secs(record.expiry().secs_since(issued));
-        let announcement = Announcement {
-            key: record.key(),
-            issued: now,
-            expiry: now + lifetime,
-            payload: Some(&record.value()),
-        };
-        Record::provider(owner, &announcement, &rules(), now).expect("a fair record")
+        let renewed = self
+            .owner
+            .as_ref()
+            .and_then(|owner| renew(record, owner, &rules(), now));
+        renewed.unwrap_or_else(|| record.clone())
     }
 
-    fn part(&self, segment: Segment) -> impl Iterator<Item = &Record> {
-        let records = self.records.values().map(|held| &held.record);
-        records.filter(move |record| segment.contains(record))
+    /// The listed records of a segment.
+    fn part(&self, segment: Segment) -> impl Iterator<Item = (&Held, Position)> {
+        let held = self
+            .records
+            .values()
+            .filter(move |held| segment.contains(&held.record));
+        held.filter_map(|held| {
+            let record = held.served(self.now)?;
+            let is_expiring =
+                record.kind() == Kind::Immutable && record.expiry() <= self.now + EXPIRING_LIFETIME;
+            Some((
+                held,
+                Position::new(
+                    record.key().to_limbs()[0],
+                    listed_mark(record.mark(), is_expiring),
+                ),
+            ))
+        })
     }
 
     fn sum(&self, segment: Segment) -> Fingerprint {
         Fingerprint::of(
             self.part(segment)
-                .map(|record| (record.key().to_limbs()[0], record.as_raw().mark())),
+                .map(|(_, position)| (position.key(), position.mark())),
         )
     }
 
     fn marks(&self, segment: Segment) -> Vec<u128> {
-        let marks = self.part(segment).map(|record| record.as_raw().mark());
+        let marks = self.part(segment).map(|(_, position)| position.mark());
         let mut marks: Vec<_> = marks.collect();
         marks.sort_unstable();
         marks
@@ -185,41 +222,46 @@ impl TestStore {
         }
     }
 
-    fn put(
-        &mut self,
-        record: Record,
-        expected: Option<u64>,
-        (due, own): (UnixTime, bool),
-        (source, sender): (Source, Option<NodeId>),
-    ) -> Verdict {
-        let held = self.records.get_mut(&record.slot());
-        if self.full && held.is_none() && !own {
-            return Verdict::Full;
+    fn extend(&mut self, key: Key, expiry: UnixTime, source: Source) -> Verdict {
+        let (kind, provider) = (Kind::Immutable, NodeId::default());
+        let held = self.records.get(&Slot { key, kind, provider });
+        match held.and_then(|held| held.served(self.now)) {
+            Some(record) => self.put(record.with_expiry(expiry), None, Origin::Peer(source)),
+            None => Verdict::Wanted,
         }
-        let verdict = put_status(held.as_ref().map(|held| held.record.as_raw()), &record, expected);
-        // A put of others does not put off an own record.
-        let due = match &held {
-            Some(held) if held.own && !own => held.due.min(due),
-            _ => due,
+    }
+
+    fn put(&mut self, record: Record, expected: Option<u64>, origin: Origin) -> Verdict {
+        let held = self
+            .records
+            .get(&record.slot())
+            .filter(|held| !held.has_expired(self.now));
+        let pinned_due = held.filter(|held| held.own).map(|held| held.due);
+        let (due, source) = match origin {
+            Origin::Republished { .. } if pinned_due.is_none() => return Verdict::Unchanged,
+            Origin::Pin { due } | Origin::Republished { due } => (Some(due), Source::UNKNOWN),
+            Origin::Peer(_) if self.settled.contains(&record.slot()) => {
+                return Verdict::Refused(kad_core::RecordError::Denied);
+            }
+            Origin::Peer(_) if self.full && held.is_none() => return Verdict::Full,
+            Origin::Peer(source) => (pinned_due, source),
         };
-        match (verdict, held) {
-            (Verdict::Stored, held) => {
-                let own = own || held.is_some_and(|held| held.own);
-                let held = Held {
-                    record,
-                    due,
-                    own,
-                    source,
-                    sender,
-                };
-                self.records.insert(held.record.slot(), held);
-            }
-            (Verdict::Unchanged, Some(held)) => {
-                held.due = due;
-                held.own |= own;
-            }
-            _ => {}
-        }
+        let verdict = put_status(held.map(|held| held.record.as_raw()), &record, expected);
+        let (record, source) = match (verdict, held) {
+            (Verdict::Stored, _) => (record, source),
+            (Verdict::Unchanged, Some(held)) => (held.record.clone(), held.source),
+            _ => return verdict,
+        };
+        let (due, own) = (due.unwrap_or_default(), due.is_some());
+        self.records.insert(
+            record.slot(),
+            Held {
+                record,
+                due,
+                own,
+                source,
+            },
+        );
         verdict
     }
 
@@ -228,7 +270,7 @@ impl TestStore {
             slot.key == query.key
                 && slot.kind == query.kind
                 && held.record.seq() >= query.min_seq
-                && held.record.expiry() > now
+                && held.served(now).is_some()
         });
         let mut page: Vec<_> = of_key.collect();
         page.sort_by_key(|(slot, _)| query.page_position(slot.provider));
@@ -236,7 +278,7 @@ impl TestStore {
         page.truncate(MAX_RECORDS);
         let next: Option<NodeId> = page.last().filter(|_| more).map(|(slot, _)| slot.provider);
         let found = page.into_iter().map(|(_, held)| match query.want {
-            Want::Record => Found::Record(held.record.clone()),
+            Want::Record => Found::Record(held.served(now).expect("the page has only served records")),
             Want::Digest => Found::Digest {
                 seq: held.record.seq(),
                 digest: held.record.digest(),

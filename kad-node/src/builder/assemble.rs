@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
-use kad_core::{Config, Kademlia, Keypair, NodeId, Rules};
+use kad_core::{Config, Kademlia, Keypair, Rules};
 use kad_net::Transport;
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
-use kad_store::{Limits, Reader, RedbBackend, RedbConfig, Store, StoreError};
+use kad_store::{Reader, RedbBackend, RedbConfig, Store, StoreError};
 use tokio::sync::{broadcast, mpsc, watch};
 
 use super::Builder;
@@ -58,7 +58,7 @@ impl Builder {
         let deny_list = self.deny_list.take().unwrap_or_default();
         let policy = Arc::new(Policy::new(rules, self.validator.clone(), deny_list));
         let records_file = files.as_ref().map(|files| files.path("records.redb"));
-        let (storage, reader) = self.start_storage(id, records_file, policy.clone()).await?;
+        let (storage, reader) = self.start_storage(records_file, policy.clone()).await?;
 
         let clock = Clock::new();
         let (command_sender, commands) = mpsc::channel(MAX_COMMANDS);
@@ -219,18 +219,14 @@ impl Builder {
     /// Opens the store, starts its thread, and removes records on the deny-list.
     async fn start_storage(
         &self,
-        id: NodeId,
         file: Option<PathBuf>,
         policy: Arc<Policy>,
     ) -> Result<(Arc<Storage>, Reader), SpawnError> {
-        let limits = Limits {
-            local_id: Some(id),
-            ..self.limits
-        };
+        let (limits, file) = (self.limits, file.filter(|_| self.store.0.is_none()));
         let (backend, put_rule) = (self.store.0.clone(), self.put_rule.0.clone());
         // Opening reads an index entry of each record, which takes a second for a million of them.
         let started = tokio::task::spawn_blocking(move || {
-            let mut store = match (backend, file) {
+            let mut store = match (backend, file.clone()) {
                 (Some(backend), _) => Store::open(backend, limits)?,
                 (None, Some(path)) => Store::open(open_redb(path)?, limits)?,
                 (None, None) => Store::in_memory(limits),
@@ -239,7 +235,7 @@ impl Builder {
                 store = store.with_put_rule(put_rule);
             }
             let reader = store.reader();
-            let storage = Storage::start(store, policy.clone()).map_err(SpawnError::System)?;
+            let storage = Storage::start(store, file, policy.clone()).map_err(SpawnError::System)?;
             let removed = storage::purge(&reader, &storage, &policy)?;
             if removed > 0 {
                 tracing::info!(removed, "records on the deny list were removed");

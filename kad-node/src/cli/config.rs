@@ -120,13 +120,7 @@ struct ParametersTable {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct LimitsTable {
-    records: u64,
     bytes: u64,
-    /// Default: half of `records`, and of `bytes`.
-    records_per_source: Option<u64>,
-    bytes_per_source: Option<u64>,
-    own_records: u64,
-    own_bytes: u64,
     providers_per_key: u32,
     connections: usize,
     queries: usize,
@@ -136,12 +130,7 @@ impl Default for LimitsTable {
     fn default() -> Self {
         let (store, core) = (Limits::default(), Config::default());
         Self {
-            records: store.max_records,
             bytes: store.max_bytes,
-            records_per_source: None,
-            bytes_per_source: None,
-            own_records: store.max_own_records,
-            own_bytes: store.max_own_bytes,
             providers_per_key: store.max_providers_per_key,
             connections: QuicLimits::default().connections,
             queries: core.max_queries,
@@ -220,12 +209,7 @@ impl Settings {
             return Err("parameters.max_value must be 1 to 65536");
         }
         let positive = [
-            limits.records,
             limits.bytes,
-            limits.records_per_source.unwrap_or(1),
-            limits.bytes_per_source.unwrap_or(1),
-            limits.own_records,
-            limits.own_bytes,
             limits.providers_per_key.into(),
             limits.connections as u64,
             limits.queries as u64,
@@ -273,17 +257,10 @@ impl Settings {
 
     pub(crate) fn limits(&self) -> Limits {
         let limits = &self.limits;
-        let half = |of: u64| of.div_ceil(2);
         Limits {
-            max_records: limits.records,
             max_bytes: limits.bytes,
-            max_records_per_source: limits.records_per_source.unwrap_or_else(|| half(limits.records)),
-            max_bytes_per_source: limits.bytes_per_source.unwrap_or_else(|| half(limits.bytes)),
             max_providers_per_key: limits.providers_per_key,
-            max_own_records: limits.own_records,
-            max_own_bytes: limits.own_bytes,
-            // The builder sets it to the node's id.
-            local_id: None,
+            ..Limits::default()
         }
     }
 
@@ -429,7 +406,7 @@ mod tests {
             "[parameters]\nk = 33",
             "[parameters]\nk = 0",
             "[parameters]\nmax_value = 65537",
-            "[limits]\nrecords = 0",
+            "[limits]\nqueries = 0",
         ] {
             assert!(
                 toml::from_str::<Settings>(text).unwrap().check().is_err(),

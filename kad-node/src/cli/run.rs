@@ -196,7 +196,7 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
             };
             tasks.spawn(control.serve(data.to_owned()));
             if let Some(pinner) = pinner {
-                tasks.spawn(pinner.run(settings.limits().max_own_bytes));
+                tasks.spawn(pinner.run(settings.limits().max_bytes));
             }
         }
         wait_for_stop(&node, signals.recv()).await

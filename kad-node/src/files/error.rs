@@ -215,11 +215,11 @@ pub enum GetFileError {
         /// The bytes that would fit.
         available: u64,
     },
-    /// The node's own records reached their limits (`Limits::max_own_records` and `max_own_bytes`) before the whole
+    /// The node's store reached `Limits::max_bytes`, or its disk became nearly full, before the whole
     /// file was pinned. Records pinned until then stay pinned; the rest was not fetched.
     #[error(
         "this node's own records reached their limits before all of the file was stored; remove something with \
-         'kad-node pin rm', or raise own_records and own_bytes"
+         'kad-node pin rm', or raise --max-storage"
     )]
     PinLimit {
         /// The key of the file.

@@ -161,8 +161,8 @@ impl<'a> OwnRecords<'a> {
             let page = reader.scan(&scan)?;
             own.damaged += page.damaged.len() as u64;
             for stored in page.records {
-                let slot = stored.slot;
-                match Record::verify(stored.with_valid_expiry(rules.max_lifetime, now), rules, now) {
+                let (slot, time) = (stored.slot, stored.valid_at(now));
+                match Record::verify(stored.with_valid_expiry(rules.max_lifetime, now), rules, time) {
                     Ok(record) if record.slot() == slot => own.add(&record),
                     Err(RecordError::Expired) => {}
                     _ => own.damaged += 1,

@@ -8,10 +8,22 @@ use kad_store::StoreError;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StorageStats {
-    /// Records in the store, tombstones included.
+    /// Unexpired records in the store, tombstones included.
     pub records: u64,
     /// Bytes of these records.
     pub bytes: u64,
+    /// Their bytes as they count towards `max_bytes`: at least 2 KiB for each record.
+    pub counted_bytes: u64,
+    /// The limit, [`Limits::max_bytes`](kad_store::Limits::max_bytes).
+    pub max_bytes: u64,
+    /// The part of `counted_bytes` that this node has pinned.
+    pub pinned_bytes: u64,
+    /// Bytes of new data that still fit, given the limit, its reserve and the disk.
+    pub free_bytes: u64,
+    /// Size of the database file; 0 for a store that is not in a data directory.
+    pub disk_bytes: u64,
+    /// Whether the disk is so full that the store refuses chunks of files.
+    pub is_disk_full: bool,
     /// Records written.
     pub puts: u64,
     /// Flushes to disk. Puts per flush show the effect of group commit.
@@ -24,18 +36,14 @@ pub struct StorageStats {
     pub is_failing: bool,
     /// Damaged records that were removed, so that the next comparison with other holders restores them.
     pub discarded: u64,
-    /// Records removed from the full store for closer ones.
-    pub evicted: u64,
-    /// Provider records removed from a full key for others.
-    pub displaced: u64,
-    /// Records refused because the store was full of records closer to this node.
+    /// Records refused because the store had reached its limit.
     pub full_store: u64,
-    /// Records refused because their sender had reached its limit.
+    /// Records refused because the disk was nearly full.
+    pub full_disk: u64,
+    /// Records refused because their address group had used its share.
     pub full_source: u64,
     /// Provider records refused because their key was full.
     pub full_key: u64,
-    /// Own records refused because the limits for them were reached.
-    pub full_own: u64,
 }
 
 /// Shared by the store's thread and its handle. The lock is never held during I/O of the store.

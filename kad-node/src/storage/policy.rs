@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use kad_core::record::precedence;
+use kad_core::summary::listed_mark;
 use kad_core::{Found, Key, RawRecord, Record, RecordError, Request, Response, Rules, StoreReply, UnixTime};
 
 use crate::DenyList;
@@ -224,7 +225,7 @@ impl Policy {
             // Do not fetch refused records again.
             StoreReply::Missing(marks) => {
                 let refused = self.refused();
-                marks.retain(|mark| !refused.has(*mark, now));
+                marks.retain(|mark| !refused.has(listed_mark(*mark, false), now));
             }
             _ => {}
         }
@@ -233,7 +234,7 @@ impl Policy {
 
     /// Prevents repair from fetching a record before `until`.
     pub(crate) fn mark_refused(&self, record: &Record, until: UnixTime) {
-        self.refused().insert(record.as_raw().mark(), until);
+        self.refused().insert(listed_mark(record.mark(), false), until);
     }
 
     fn refused(&self) -> MutexGuard<'_, RefusedRecords> {

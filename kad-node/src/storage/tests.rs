@@ -45,28 +45,29 @@ fn storage(validator: OptionalValidator) -> (Storage, Reader, Arc<Policy>) {
         Policy::new(rules(), validator, DenyList::default()),
     );
     let policy = Arc::new(policy);
-    (Storage::start(store, policy.clone()).unwrap(), reader, policy)
+    (
+        Storage::start(store, None, policy.clone()).unwrap(),
+        reader,
+        policy,
+    )
 }
 
 /// The verdicts on records of one write.
 fn put(storage: &Storage, records: &[Record], own: bool) -> Vec<Verdict> {
     let (done, replies) = sync_channel(1);
     let entries = records.iter().cloned().map(StoreEntry::from).collect();
-    assert!(storage.put(
-        entries,
-        UnixTime::system(),
-        own,
-        (Source::UNKNOWN, None),
-        move |reply| {
-            done.send(reply).unwrap();
-        }
-    ));
+    let due = UnixTime::system();
+    let origin = if own { Origin::Pin { due } } else { UNPINNED };
+    assert!(storage.put(entries, origin, move |reply| {
+        done.send(reply).unwrap();
+    }));
     match replies.recv().unwrap() {
         StoreReply::Put(verdicts) => verdicts,
         other => panic!("{other:?}"),
     }
 }
 
+const UNPINNED: Origin = Origin::Peer(Source::UNKNOWN);
 const DENIED: Verdict = Verdict::Refused(RecordError::Denied);
 
 #[test]
@@ -122,18 +123,14 @@ fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
         opened.recv().unwrap();
     };
     let entries = vec![version(2, 1, b"other").into()];
-    assert!(storage.put(entries, UnixTime::system(), false, (Source::UNKNOWN, None), wait));
+    assert!(storage.put(entries, UNPINNED, wait));
     is_answering.recv().unwrap();
     let slots = vec![held.slot()];
     assert!(storage.send(Write::new(move |writer| writer.remove(&slots), |_| ())));
     let (done, replies) = sync_channel(1);
-    let sent = storage.put(
-        vec![newer.into()],
-        UnixTime::system(),
-        false,
-        (Source::UNKNOWN, None),
-        move |reply| done.send(reply).unwrap(),
-    );
+    let sent = storage.put(vec![newer.into()], UNPINNED, move |reply| {
+        done.send(reply).unwrap();
+    });
     assert!(sent);
     open.send(()).unwrap();
     let reply = replies.recv().unwrap();
@@ -257,6 +254,24 @@ fn purge_removes_exactly_the_records_on_the_new_deny_list_and_they_are_refused_f
     ));
 }
 
+fn space(storage: &Storage) -> u64 {
+    let (done, replies) = sync_channel(1);
+    assert!(storage.space(Source::UNKNOWN, move |reply| done.send(reply).unwrap()));
+    match replies.recv().unwrap() {
+        StoreReply::Space(bytes) => bytes,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_space_accounts_for_writes_that_are_still_queued() {
+    let (storage, ..) = storage(OptionalValidator::default());
+    assert_eq!(space(&storage), 990_000_000);
+    assert!(storage.put(vec![version(1, 1, b"x").into()], UNPINNED, drop));
+    assert_eq!(space(&storage), 990_000_000 - 2048);
+    storage.close();
+}
+
 #[test]
 fn a_store_accepts_records_again_once_its_disk_has_space() {
     let is_full = Arc::new(AtomicBool::new(false));
@@ -272,22 +287,20 @@ fn a_store_accepts_records_again_once_its_disk_has_space() {
     let backend = Arc::default();
     let store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
     let policy = Arc::new(Policy::new(rules(), OptionalValidator(None), DenyList::default()));
-    let storage = Storage::start(store, policy).unwrap();
+    let storage = Storage::start(store, None, policy).unwrap();
     let takes = |number: u8| {
         let (done, replies) = sync_channel(1);
         let entries = vec![version(number, 1, b"value").into()];
-        let source = (Source::UNKNOWN, None);
-        assert!(
-            storage.put(entries, UnixTime::system(), false, source, move |reply| {
-                done.send(reply).unwrap();
-            })
-        );
+        assert!(storage.put(entries, UNPINNED, move |reply| {
+            done.send(reply).unwrap();
+        }));
         matches!(replies.recv().unwrap(), StoreReply::Put(verdicts) if verdicts == [Verdict::Stored])
     };
     assert!(takes(1) && storage.error().is_none());
     is_full.store(true, Ordering::SeqCst);
     assert!(!takes(2) && !takes(3));
     assert!(storage.stats().is_failing);
+    assert_eq!(space(&storage), 0);
     assert!(
         storage
             .error()

@@ -6,10 +6,12 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use kad_core::{
-    Kind, NodeId, RawRecord, RecordError, Slot, Source, StoreEntry, StoreReply, UnixTime, Verdict,
+    Key, Kind, MAX_RECORD, Origin, RawRecord, RecordError, Slot, Source, StoreEntry, StoreReply, UnixTime,
+    Verdict,
 };
 use kad_store::{Put, Reader, Store, StoreError};
 
+use super::disk::DatabaseFile;
 use super::health::{Health, is_lasting};
 use super::policy::Policy;
 
@@ -30,6 +32,8 @@ const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(10);
 pub(super) enum Write {
     /// A change, with a callback that gets its result after the next flush.
     Change(Change, Callback),
+    /// Ask for the space that an address group has. The callback gets it without a flush.
+    Space(Source, Callback),
     /// Remove a damaged record.
     Discard(Slot),
     /// Check whether the store works, after a failed read.
@@ -52,6 +56,9 @@ impl Write {
 pub(super) struct Writer {
     store: Store,
     reader: Reader,
+    file: Option<DatabaseFile>,
+    /// Whether the log has said that the store refuses records, and the store has had little space since.
+    has_warned: bool,
     policy: Arc<Policy>,
     health: Arc<Health>,
     /// Changes since the last flush, which `reader` does not see; `None` for removed records. Filled only if the
@@ -66,10 +73,17 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(store: Store, policy: Arc<Policy>, health: Arc<Health>) -> Self {
-        let writer = Self {
+    pub(super) fn new(
+        store: Store,
+        file: Option<DatabaseFile>,
+        policy: Arc<Policy>,
+        health: Arc<Health>,
+    ) -> Self {
+        let mut writer = Self {
             reader: store.reader(),
             store,
+            file,
+            has_warned: false,
             policy,
             health,
             unflushed: HashMap::new(),
@@ -77,6 +91,7 @@ impl Writer {
             replies: Vec::new(),
             retry: None,
         };
+        writer.begin_batch();
         writer.update_stats();
         writer
     }
@@ -84,11 +99,16 @@ impl Writer {
     /// Runs until all senders are dropped.
     pub(super) fn run(mut self, waiting: &Receiver<Write>) {
         while let Ok(first) = waiting.recv() {
+            self.begin_batch();
             for write in std::iter::once(first).chain(waiting.try_iter().take(MAX_BATCH - 1)) {
                 match write {
                     Write::Change(change, done) => {
                         let reply = self.apply(change);
                         self.replies.push((done, reply));
+                    }
+                    Write::Space(source, done) => {
+                        let space = if self.works() { self.store.space(source) } else { 0 };
+                        done(StoreReply::Space(space));
                     }
                     Write::Discard(slot) => {
                         // In a batch of its own: if the removal fails, other writes must not fail with it.
@@ -103,6 +123,19 @@ impl Writer {
                 }
             }
             self.flush();
+        }
+    }
+
+    /// Reads the clock and measures the disk.
+    fn begin_batch(&mut self) {
+        self.store.set_time(UnixTime::system());
+        if let Some(file) = &mut self.file {
+            let (disk_bytes, budget) = file.measure(self.store.stored_bytes());
+            self.store.set_disk_budget(budget);
+            self.health.count(|stats| {
+                stats.disk_bytes = disk_bytes;
+                stats.is_disk_full = budget.data < MAX_RECORD as u64;
+            });
         }
     }
 
@@ -144,13 +177,7 @@ impl Writer {
         self.retry = Some((now + delay, delay));
     }
 
-    pub(super) fn put(
-        &mut self,
-        entries: Vec<StoreEntry>,
-        due: UnixTime,
-        own: bool,
-        (source, sender): (Source, Option<NodeId>),
-    ) -> StoreReply {
+    pub(super) fn put(&mut self, entries: Vec<StoreEntry>, origin: Origin) -> StoreReply {
         let mut verdicts = Vec::with_capacity(entries.len());
         for entry in entries {
             let record = match &entry.record {
@@ -163,33 +190,53 @@ impl Writer {
             let put = Put {
                 record,
                 expected: entry.expected,
-                due,
-                own: own.then(|| Duration::from_secs(record.expiry().secs_since(UnixTime::system()))),
-                source,
-                sender,
+                origin,
             };
             if !self.admits(&put) {
                 verdicts.push(Verdict::Refused(RecordError::Denied));
                 continue;
             }
-            let mut verdict = self.store.put(put);
-            if matches!(verdict, Err(StoreError::BatchFull)) {
-                if !self.flush() {
-                    verdicts.fill(Verdict::Failed);
-                }
-                verdict = self.store.put(put);
-            }
-            if matches!(verdict, Ok(Verdict::Stored)) {
+            if self.write(&mut verdicts, |store| store.put(put)) == Verdict::Stored {
                 self.track_change(record.slot(), Some(record.as_raw()));
             }
-            verdicts.push(verdict.unwrap_or_else(|error| {
-                self.on_error(&error);
-                self.health.count(|stats| stats.failures += 1);
-                Verdict::Failed
-            }));
-            self.health.count(|stats| stats.puts += 1);
         }
         StoreReply::Put(verdicts)
+    }
+
+    pub(super) fn renew(&mut self, values: &[(Key, UnixTime)], source: Source) -> StoreReply {
+        let mut verdicts = Vec::with_capacity(values.len());
+        for &(key, expiry) in values {
+            if self.policy.denies_key(key) {
+                verdicts.push(Verdict::Refused(RecordError::Denied));
+            } else {
+                self.write(&mut verdicts, |store| store.renew(key, expiry, source));
+            }
+        }
+        StoreReply::Put(verdicts)
+    }
+
+    /// Writes one record, and appends its verdict to those of the same operation.
+    fn write(
+        &mut self,
+        verdicts: &mut Vec<Verdict>,
+        write: impl Fn(&mut Store) -> Result<Verdict, StoreError>,
+    ) -> Verdict {
+        let mut result = write(&mut self.store);
+        if matches!(result, Err(StoreError::BatchFull)) {
+            if !self.flush() {
+                verdicts.fill(Verdict::Failed);
+            }
+            result = write(&mut self.store);
+        }
+        let verdict = result.unwrap_or_else(|error| {
+            self.on_error(&error);
+            self.health.count(|stats| stats.failures += 1);
+            Verdict::Failed
+        });
+        self.health
+            .count(|stats| stats.puts += u64::from(verdict != Verdict::Wanted));
+        verdicts.push(verdict);
+        verdict
     }
 
     fn admits(&self, put: &Put<'_>) -> bool {
@@ -203,7 +250,7 @@ impl Writer {
             None => self.reader.get(&slot).ok().flatten().map(|stored| stored.raw),
         };
         // The validator does not apply to the application's own records.
-        if put.own.is_none()
+        if matches!(put.origin, Origin::Peer(_))
             && let Err(until) = self.policy.may_replace(stored, put.record, UnixTime::system())
         {
             // Otherwise each comparison with a holder of this version would fetch it again. If the current record is
@@ -278,18 +325,36 @@ impl Writer {
         flushed
     }
 
-    /// Copies the counters of the store.
-    fn update_stats(&self) {
-        let (usage, evictions) = (self.store.usage(), self.store.eviction_stats());
+    /// Copies the counters of the store, and warns when it begins to refuse records.
+    fn update_stats(&mut self) {
+        let (usage, refusals, before) = (self.store.usage(), self.store.refusals(), self.health.stats());
+        let (max_bytes, free_bytes) = (self.store.limits().max_bytes, self.store.space(Source::UNKNOWN));
+        if refusals.full_store > before.full_store || refusals.full_disk > before.full_disk {
+            let remedy = match refusals.full_disk > before.full_disk {
+                true => "its disk is nearly full; free some space",
+                false => "it has reached its limit; raise the limit with --max-storage",
+            };
+            if !std::mem::replace(&mut self.has_warned, true) {
+                tracing::warn!(
+                    used = usage.counted_bytes,
+                    limit = max_bytes,
+                    "the store refuses new data: {remedy}"
+                );
+            }
+        } else if free_bytes > usage.counted_bytes / 10 + MAX_RECORD as u64 {
+            self.has_warned = false;
+        }
         self.health.count(|stats| {
             stats.records = usage.records;
             stats.bytes = usage.bytes;
-            stats.evicted = evictions.evicted;
-            stats.displaced = evictions.displaced;
-            stats.full_store = evictions.full_store;
-            stats.full_source = evictions.full_source;
-            stats.full_key = evictions.full_key;
-            stats.full_own = evictions.full_own;
+            stats.counted_bytes = usage.counted_bytes;
+            stats.pinned_bytes = usage.pinned_bytes;
+            stats.max_bytes = max_bytes;
+            stats.free_bytes = free_bytes;
+            stats.full_store = refusals.full_store;
+            stats.full_disk = refusals.full_disk;
+            stats.full_source = refusals.full_source;
+            stats.full_key = refusals.full_key;
         });
     }
 }

@@ -1,6 +1,5 @@
 //! What a batch bounds, and what it does not write.
 
-mod eviction;
 #[path = "../../tests/backends/observed.rs"]
 mod observed;
 
@@ -8,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kad_core::{Duration, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Prefix, Rules};
+use kad_core::{Keypair, MutableVersion, NetworkId, Parameters, Prefix, Rules};
 
 use self::observed::{Call, Observed};
 use super::*;
@@ -25,7 +24,7 @@ fn record(number: u64, size: usize) -> Record {
 }
 
 fn put(record: &Record) -> Put<'_> {
-    Put::new(record, NOW)
+    Put::new(record)
 }
 
 #[test]
@@ -76,29 +75,6 @@ fn a_batch_of_too_many_slots_asks_for_a_flush() {
 }
 
 #[test]
-fn one_sender_fills_at_most_half_of_a_store() {
-    let mut store = Store::in_memory(Limits {
-        max_records: 100,
-        max_records_per_source: 50,
-        local_id: Some(NodeId::default()),
-        ..Limits::default()
-    });
-    let verdicts = (0..80).map(|number| {
-        let record = record(number, 8);
-        let source = Source::new(1);
-        store
-            .put(Put {
-                source,
-                ..put(&record)
-            })
-            .unwrap()
-    });
-    let verdicts: Vec<_> = verdicts.collect();
-    assert!(verdicts[..50].iter().all(|&verdict| verdict == Verdict::Stored));
-    assert!(verdicts[50..].iter().all(|&verdict| verdict == Verdict::Full));
-}
-
-#[test]
 fn a_stored_record_does_not_keep_its_received_frame_in_memory() {
     let frame = Bytes::from([[1, 0, 0].as_slice(), &[7; 100], &[0; 60_000]].concat());
     let parameters = Parameters::default();
@@ -122,15 +98,12 @@ fn unchanged_records_are_not_written() {
     store.flush().unwrap();
     assert_eq!(store.put(put(&record)).unwrap(), Verdict::Unchanged);
     assert!(store.to_commit().is_empty());
-    let own = Put {
-        own: Some(Duration::from_secs(60)),
-        ..put(&record)
-    };
+    let own = Put::pinned(&record, NOW);
     store.put(own).unwrap();
     let tables: Vec<Table> = store.to_commit().iter().map(|change| change.table).collect();
     assert_eq!(
         tables,
-        [Table::ByExpiry, Table::Entries],
+        [Table::ByExpiry, Table::ByDue, Table::Entries],
         "the record itself is as it was"
     );
 }

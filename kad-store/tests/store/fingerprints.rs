@@ -1,5 +1,6 @@
 //! The fingerprints and marks of segments, compared with scans of the segments.
 
+use kad_core::summary::listed_mark;
 use kad_core::{Fingerprint, Prefix};
 
 use super::samples::{END, Samples, at, key};
@@ -21,7 +22,12 @@ fn agree(store: &Tested) {
     let reader = store.0.reader();
     for prefix in parts() {
         let held = store.scan(Scan::keys(prefix.first(), prefix.last(), 100));
-        let mark = |stored: &StoredRecord| (stored.slot.key.to_limbs()[0], stored.raw.mark());
+        let mark = |stored: &StoredRecord| {
+            (
+                stored.slot.key.to_limbs()[0],
+                listed_mark(stored.raw.mark(), false),
+            )
+        };
         let mut marks: Vec<_> = held.iter().map(mark).collect();
         let found = reader.fingerprint(prefix.into()).expect("fingerprint failed");
         same(
@@ -29,7 +35,11 @@ fn agree(store: &Tested) {
             &Fingerprint::of(marks.iter().copied()),
             "a fingerprint is that of what a scan of the part gives",
         );
-        let mut found = reader.marks(prefix.into(), usize::MAX).expect("marks failed");
+        let list = |limit| -> Vec<_> {
+            let listed = reader.list(prefix.into(), false, limit).expect("list failed");
+            listed.iter().map(|held| (held.key(), held.mark())).collect()
+        };
+        let mut found = list(usize::MAX);
         rule(
             found.is_sorted_by_key(|&(key, _)| key),
             "marks come in the order of their keys",
@@ -37,7 +47,7 @@ fn agree(store: &Tested) {
         found.sort_unstable();
         marks.sort_unstable();
         same(&found, &marks, "marks are those of what a scan of the part gives");
-        let some = reader.marks(prefix.into(), 3).expect("marks failed");
+        let some = list(3);
         rule(some.len() <= 3, "no more marks are returned than requested");
         rule(
             some.iter().all(|mark| marks.contains(mark)),

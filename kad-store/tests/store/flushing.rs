@@ -2,7 +2,7 @@
 
 use kad_core::Verdict;
 
-use super::samples::{DAY, END, Samples, at, key};
+use super::samples::{END, Samples, at, key};
 use super::{Open, Put, Scan, Tested, Usage, rule, same, scan_pages, unlimited};
 
 pub(super) fn visibility(samples: &Samples, open: Open<'_>) {
@@ -60,6 +60,8 @@ pub(super) fn usage(samples: &Samples, open: Open<'_>) {
     let of = |records: &[&kad_core::Record]| Usage {
         records: records.len() as u64,
         bytes: records.iter().map(|record| record.as_bytes().len() as u64).sum(),
+        counted_bytes: 2048 * records.len() as u64,
+        pinned_bytes: 0,
     };
     let mut check = |step: &dyn Fn(&mut Tested), right: Usage| {
         step(&mut store);
@@ -110,10 +112,7 @@ pub(super) fn reopen(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let flushed = samples.mutable(b"reopen", 1, Some(b"flushed"));
     let due = at(7);
-    store.put_with(Put {
-        own: Some(DAY),
-        ..Put::new(&flushed, due)
-    });
+    store.put_with(Put::pinned(&flushed, due));
     store.flush();
     let before = store.get(&flushed.slot());
     let usage = store.usage();
@@ -190,16 +189,17 @@ pub(super) fn indexes(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     for i in 0..30u64 {
         let record = samples.immutable(&i.to_be_bytes(), at(1000 + i));
-        store.put_with(Put {
-            own: (i % 2 == 0).then_some(DAY),
-            ..Put::new(&record, at(i))
+        store.put_with(if i % 2 == 0 {
+            Put::pinned(&record, at(i))
+        } else {
+            Put::new(&record)
         });
     }
     store.flush();
     drop(store);
     let mut store = Tested(open(unlimited()));
     let due = store.scan(Scan::all(4).due_by(at(9)));
-    same(&due.len(), &10, "the due index comes back");
+    same(&due.len(), &5, "the due index comes back");
     rule(
         due.iter()
             .all(|record| record.own.is_some() == (record.due.as_secs() % 2 == at(0).as_secs() % 2)),
@@ -216,7 +216,7 @@ pub(super) fn indexes(samples: &Samples, open: Open<'_>) {
     same(&store.scan(Scan::all(100)).len(), &28, "what expired stays away");
     same(
         &store.scan(Scan::all(100).due_by(at(9))).len(),
-        &8,
-        "what expired is not due",
+        &5,
+        "pinned records stay due",
     );
 }

@@ -7,7 +7,7 @@ use super::{Limits, Open, Scan, Tested, rule, same, unlimited};
 
 pub(super) fn records(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(Limits {
-        max_records: 3,
+        max_bytes: 3 * 2048 + 100,
         ..unlimited()
     }));
     let version = |seq| samples.mutable(b"one of three", seq, Some(b"value"));
@@ -64,10 +64,11 @@ pub(super) fn records(samples: &Samples, open: Open<'_>) {
 }
 
 pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
-    let version = |salt: &[u8], seq, size| samples.mutable(salt, seq, Some(&vec![0; size]));
+    let version = |salt: &[u8], seq, size: usize| samples.mutable(salt, seq, Some(&vec![0; size + 3000]));
     let size = version(b"a", 1, 1000).as_bytes().len() as u64;
     let mut store = Tested(open(Limits {
-        max_bytes: 2 * size,
+        // A hundredth is the reserve.
+        max_bytes: 2 * size + 2 * size / 99,
         ..unlimited()
     }));
     store.keep(&version(b"a", 1, 1000));
@@ -127,11 +128,7 @@ pub(super) fn providers(samples: &Samples, open: Open<'_>) {
         max_providers_per_key: 3,
         ..unlimited()
     }));
-    // A key is shared among senders and by distance; the closest providers of one sender come first here, and stay.
-    let provided = |number, issued| samples.provider(number, key(5), issued, Some(b"here"));
-    let mut numbers = [1, 2, 3, 4, 5];
-    numbers.sort_by_key(|&number| provided(number, 0).slot().provider.distance(key(5)));
-    let says = |place: usize, issued| provided(numbers[place - 1], issued);
+    let says = |number, issued| samples.provider(number, key(5), issued, Some(b"here"));
     store.keep(&says(1, 0));
     store.keep(&says(2, 0));
     store.flush();
@@ -180,7 +177,7 @@ pub(super) fn providers(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn lowered(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let version = |seq, size| samples.mutable(b"lowered", seq, Some(&vec![0; size]));
+    let version = |seq, size: usize| samples.mutable(b"lowered", seq, Some(&vec![0; size + 3000]));
     store.keep(&version(1, 100));
     for i in 0..9 {
         store.keep(&samples.numbered(i));
@@ -188,7 +185,6 @@ pub(super) fn lowered(samples: &Samples, open: Open<'_>) {
     store.flush();
     drop(store);
     let mut store = Tested(open(Limits {
-        max_records: 2,
         max_bytes: 100,
         max_providers_per_key: 1,
         ..unlimited()

@@ -1,6 +1,6 @@
 //! Which record stays in a slot, and what else the slot remembers.
 
-use kad_core::{MAX_RECORD, MAX_SALT, MAX_VALUE, Record, RecordError, Source, Verdict};
+use kad_core::{MAX_RECORD, MAX_SALT, MAX_VALUE, Origin, Record, RecordError, Verdict};
 
 use super::samples::{DAY, END, NOW, Samples, at, key};
 use super::{Open, Put, Tested, rule, same, unlimited};
@@ -32,7 +32,12 @@ pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
         &Verdict::Unchanged,
         "the same record again changes nothing",
     );
-    let put = Put::new(&short, at(55));
+    same(
+        &store.expire(at(199), 10),
+        &0,
+        "the shorter lifetime is removed from the index of expiries",
+    );
+    let put = Put::pinned(&short, at(55));
     same(
         &store.put_with(put),
         &Verdict::Unchanged,
@@ -54,11 +59,6 @@ pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
         &1,
         "the same value with another expiry is no second record",
     );
-    same(
-        &store.expire(at(199), 10),
-        &0,
-        "the shorter lifetime is removed from the index of expiries",
-    );
 }
 
 pub(super) fn mutable(samples: &Samples, open: Open<'_>) {
@@ -72,10 +72,7 @@ pub(super) fn mutable(samples: &Samples, open: Open<'_>) {
         "a greater sequence number is stored",
     );
     let stale = Verdict::Stale { current: 6 };
-    let put = Put {
-        own: Some(DAY),
-        ..Put::new(&old, at(1))
-    };
+    let put = Put::pinned(&old, at(1));
     same(
         &store.put_with(put),
         &stale,
@@ -198,12 +195,8 @@ pub(super) fn expected(samples: &Samples, open: Open<'_>) {
     let mut swap = |seq, expected| {
         let record = version(seq);
         store.put_with(Put {
-            record: &record,
             expected: Some(expected),
-            due: NOW,
-            own: None,
-            source: Source::UNKNOWN,
-            sender: None,
+            ..Put::new(&record)
         })
     };
     same(
@@ -231,65 +224,72 @@ pub(super) fn expected(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn own(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let version = |seq| samples.mutable(b"own", seq, Some(b"value"));
-    let (first, second) = (version(1), version(2));
-    let put = |record, own| Put {
-        own,
-        ..Put::new(record, NOW)
+    store.0.set_time(NOW);
+    let version = |seq, lifetime| samples.mutable_until(b"own", seq, Some(b"value"), NOW + lifetime);
+    let (first, second, third) = (version(1, DAY), version(2, DAY), version(3, DAY / 2));
+    let state = |store: &mut Tested| {
+        let stored = store.flushed(&first);
+        (stored.own, stored.due)
     };
-    store.put_with(put(&first, None));
-    rule(
-        store.flushed(&first).own.is_none(),
-        "a record of others is not own",
+    let republished = |record, due| Put {
+        origin: Origin::Republished { due },
+        ..Put::new(record)
+    };
+    store.keep(&first);
+    store.put_with(republished(&first, at(9)));
+    same(
+        &state(&mut store),
+        &(None, Default::default()),
+        "only a pin makes a record own, and gives it a due time",
     );
     same(
-        &store.put_with(put(&first, Some(DAY))),
+        &store.put_with(Put::pinned(&first, at(1))),
         &Verdict::Unchanged,
         "the same version changes nothing",
     );
-    rule(
-        store.flushed(&first).own == Some(DAY),
-        "a put of our own makes an unchanged record own",
+    same(
+        &state(&mut store),
+        &(Some(DAY), at(1)),
+        "a pin makes an unchanged record own",
     );
-    store.put_with(put(&first, None));
-    rule(
-        store.flushed(&first).own == Some(DAY),
-        "a record once own stays own",
+    store.put(&first);
+    store.keep(&second);
+    same(
+        &state(&mut store),
+        &(Some(DAY), at(1)),
+        "a put of others neither unpins nor postpones a record",
     );
-    store.put_with(put(&first, Some(DAY / 2)));
-    rule(
-        store.flushed(&first).own == Some(DAY),
+    store.put_with(republished(&second, END));
+    same(
+        &state(&mut store),
+        &(Some(DAY), END),
+        "republishing moves the due time",
+    );
+    store.keep(&third);
+    same(
+        &state(&mut store).1,
+        &(NOW + DAY / 4),
+        "a version that expires sooner is due before it expires",
+    );
+    store.put_with(Put::pinned(&third, at(5)));
+    same(
+        &state(&mut store),
+        &(Some(DAY), at(5)),
         "an own record keeps the longest lifetime",
     );
-    let later = Put {
-        due: at(5),
-        ..put(&first, None)
-    };
-    store.put_with(later);
-    rule(
-        store.flushed(&first).due == NOW,
-        "a put of others does not postpone an own record",
+    store.remove(&third.slot());
+    same(
+        &store.put_with(republished(&third, END)),
+        &Verdict::Unchanged,
+        "republishing a removed pin changes nothing",
     );
-    store.put_with(Put {
-        own: Some(DAY),
-        ..later
-    });
+    store.flush();
     rule(
-        store.flushed(&first).due == at(5),
-        "a put of our own moves the due time of an own record",
+        store.get(&third.slot()).is_none(),
+        "republishing does not undo the removal of a pin",
     );
-    store.put_with(put(&first, Some(DAY)));
-    store.put_with(put(&second, None));
-    rule(
-        store.flushed(&second).own.is_some(),
-        "own goes over to the next version",
-    );
-    store.remove(&second.slot());
-    store.put_with(put(&second, None));
-    rule(
-        store.flushed(&second).own.is_none(),
-        "own ends when the slot is removed",
-    );
+    store.keep(&third);
+    rule(state(&mut store).0.is_none(), "own ends when the slot is removed");
 }
 
 pub(super) fn remove(samples: &Samples, open: Open<'_>) {

@@ -153,7 +153,7 @@ pub(super) fn pages(samples: &Samples, open: Open<'_>) {
     for i in 0..60 {
         let record = samples.numbered(i);
         let due = at(if i % 3 == 0 { 0 } else { 100 });
-        store.put_with(Put::new(&record, due));
+        store.put_with(Put::pinned(&record, due));
         slots.insert(record.slot());
     }
     store.flush();
@@ -224,7 +224,7 @@ pub(super) fn while_writing(samples: &Samples, open: Open<'_>) {
         let mut store = Tested(open(unlimited()));
         let there: Vec<_> = (0..40).map(|i| samples.numbered(i)).collect();
         for record in &there {
-            store.put_with(Put::new(record, at(50)));
+            store.put_with(Put::pinned(record, at(50)));
         }
         store.flush();
         let scan = Scan {
@@ -241,12 +241,12 @@ pub(super) fn while_writing(samples: &Samples, open: Open<'_>) {
                 samples.numbered(1000 + 2 * turn),
                 samples.numbered(1001 + 2 * turn),
             ];
-            store.put_with(Put::new(&new[0], at(turn % 100)));
-            store.put_with(Put::new(&new[1], at(turn % 100)));
+            store.put_with(Put::pinned(&new[0], at(turn % 100)));
+            store.put_with(Put::pinned(&new[1], at(turn % 100)));
             store.flush();
             store.remove(&new[1].slot());
             for (i, record) in there.iter().enumerate() {
-                store.put_with(Put::new(record, at((turn * 31 + i as u64) % 100)));
+                store.put_with(Put::pinned(record, at((turn * 31 + i as u64) % 100)));
             }
             for record in &page.records {
                 rule(record.due <= at(100), "what is not due is not found");

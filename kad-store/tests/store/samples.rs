@@ -7,9 +7,6 @@ use kad_core::{
 /// The time at which the samples are made.
 pub(super) const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
-/// The default time at which records are due.
-pub(super) const DUE: UnixTime = UnixTime::from_secs(1_800_003_600);
-
 /// The default expiry of records.
 pub(super) const END: UnixTime = UnixTime::from_secs(1_800_086_400);
 

@@ -96,20 +96,19 @@ pub(super) fn expiry_of_own(samples: &Samples, open: Open<'_>) {
         samples.immutable(b"other", at(10)),
     );
     let signed = samples.mutable(b"signed", 1, Some(b"value"));
-    let own = |record| Put {
-        own: Some(DAY),
-        ..Put::new(record, NOW)
-    };
+    let deleted = samples.mutable(b"deleted", 1, None);
+    let own = |record| Put::pinned(record, NOW);
     store.put_with(own(&kept));
     store.put_with(own(&signed));
-    store.put_with(Put::new(&of_others, NOW));
+    store.put_with(own(&deleted));
+    store.put_with(Put::new(&of_others));
     let late = signed.expiry();
     same(
         &store.expire(late, 9),
         &2,
-        "own values do not expire before a flush",
+        "own records do not expire before a flush, except for tombstones",
     );
-    store.put_with(Put::new(&of_others, NOW));
+    store.put_with(Put::new(&of_others));
     store.flush();
     same(
         &store.expire(late, 9),
@@ -127,8 +126,8 @@ pub(super) fn expiry_of_own(samples: &Samples, open: Open<'_>) {
     store.flush();
     same(&store.expire(late, 9), &0, "a renewed own value does not expire");
     store.remove(&kept.slot());
-    store.put_with(Put::new(&of_others, NOW));
-    store.put_with(Put::new(&kept, NOW));
+    store.put_with(Put::new(&of_others));
+    store.put_with(Put::new(&kept));
     store.flush();
     same(
         &store.expire(late, 9),
@@ -141,10 +140,8 @@ pub(super) fn renewal(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let week = samples.longest();
     let value = samples.immutable(b"published", NOW + week);
-    store.put_with(Put {
-        own: Some(week),
-        ..Put::new(&value, NOW + DAY)
-    });
+    store.0.set_time(NOW);
+    store.put_with(Put::pinned(&value, NOW + DAY));
     // Each day the node republishes it, and notes the new expiry and due time some seconds later.
     for day in 1..=10 {
         store.flush();
@@ -155,7 +152,6 @@ pub(super) fn renewal(samples: &Samples, open: Open<'_>) {
             due_by: now,
             or_due_from: now + week,
             limit: 10,
-            own: true,
         };
         let reply = answer::read(
             &store.0.reader(),
@@ -173,10 +169,8 @@ pub(super) fn renewal(samples: &Samples, open: Open<'_>) {
             &(now + week),
             "an own value is renewed with the lifetime that it was published with",
         );
-        store.put_with(Put {
-            own: Some(week - Duration::from_secs(5)),
-            ..Put::new(&due[0].record, now + DAY)
-        });
+        store.0.set_time(now + Duration::from_secs(5));
+        store.put_with(Put::pinned(&due[0].record, now + DAY));
     }
 }
 
@@ -184,7 +178,7 @@ pub(super) fn due(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let records: Vec<_> = (0..50).map(|i| samples.numbered(i)).collect();
     for (record, i) in records.iter().zip(0..) {
-        store.put_with(Put::new(record, at(i)));
+        store.put_with(Put::pinned(record, at(i)));
     }
     store.flush();
     let scan = |store: &Tested, secs| store.scan(Scan::all(7).due_by(at(secs)));
@@ -220,12 +214,12 @@ pub(super) fn due(samples: &Samples, open: Open<'_>) {
     );
     for record in &records[..10] {
         same(
-            &store.put_with(Put::new(record, at(1000))),
+            &store.put_with(Put::pinned(record, at(1000))),
             &Verdict::Unchanged,
             "the same record changes nothing",
         );
     }
-    store.put_with(Put::new(&records[49], at(1)));
+    store.put_with(Put::pinned(&records[49], at(1)));
     store.flush();
     let due = scan(&store, 19);
     same(

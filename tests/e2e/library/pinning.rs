@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use kad_core::{Config, Key, Keypair, NetworkId, Parameters, Record, Rules, UnixTime};
 use kad_net::memory::{Conditions, Network};
 use kad_node::{DEFAULT_NETWORK, MutableOptions, Node, NodeError, PutOptions};
-use kad_store::{Limits, MemoryBackend, Put, Store};
+use kad_store::{Limits, MIN_COUNTED_BYTES, MemoryBackend, Put, Store};
 
 const PIN: fn() -> PutOptions = || PutOptions::default().pin(true);
 
@@ -34,7 +34,7 @@ async fn pair(own: u64) -> (Node<SocketAddr>, Node<SocketAddr>) {
     let network = Network::new(1, Conditions::default());
     let other = node(&network, 1, Limits::default()).await;
     let limits = Limits {
-        max_own_records: own,
+        max_bytes: own * MIN_COUNTED_BYTES + 100,
         ..Limits::default()
     };
     (node(&network, 2, limits).await, other)
@@ -95,10 +95,8 @@ fn backend_with_pins(values: &[(&str, UnixTime)]) -> Arc<MemoryBackend> {
     for &(value, expiry) in values {
         let written = UnixTime::from_secs(expiry.as_secs() - 3600);
         let record = Record::immutable(value.as_bytes(), expiry, &rules, written).unwrap();
-        let put = Put {
-            own: Some(Duration::from_secs(3600)),
-            ..Put::new(&record, UnixTime::from_secs(expiry.as_secs() - 1800))
-        };
+        store.set_time(written);
+        let put = Put::pinned(&record, written + Duration::from_secs(1800));
         assert!(store.put(put).unwrap().is_acknowledgement());
     }
     store.flush().unwrap();

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kad_core::{Config, Key, Keypair, Parameters, Source};
 use kad_net::memory::{Conditions, Network};
-use kad_node::{Node, PutOptions};
-use kad_store::{Limits, MemoryBackend, Scan, Store, StoredRecord};
+use kad_node::{Node, NodeError, PutOptions};
+use kad_store::{Limits, MIN_COUNTED_BYTES, MemoryBackend, Scan, Store, StoredRecord};
 
 /// Long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -52,12 +52,11 @@ fn held(backend: &Arc<MemoryBackend>) -> Vec<StoredRecord> {
 const LONG_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[tokio::test]
-async fn a_full_store_retains_the_closest_records_and_counts_evictions_and_refusals() {
+async fn a_full_store_retains_what_it_has_acknowledged_and_counts_its_refusals() {
     let network = Network::new(1, Conditions::default());
     let (first, _) = node(&network, 1, Limits::default(), LONG_INTERVAL).await;
-    let id = keypair(2).node_id();
     let small = Limits {
-        max_records: 5,
+        max_bytes: 5 * MIN_COUNTED_BYTES + 200,
         ..Limits::default()
     };
     let (second, backend) = node(&network, 2, small, LONG_INTERVAL).await;
@@ -67,13 +66,12 @@ async fn a_full_store_retains_the_closest_records_and_counts_evictions_and_refus
         let stored = first.put(format!("value {n}"), options).await.unwrap();
         keys.push(stored.key);
     }
-    keys.sort_by_key(|key| id.distance(*key));
-    let mut closest = keys[..5].to_vec();
-    closest.sort_unstable();
+    let mut earliest = keys[..5].to_vec();
+    earliest.sort_unstable();
     let records = held(&backend);
     assert_eq!(
         records.iter().map(|record| record.slot.key).collect::<Vec<_>>(),
-        closest
+        earliest
     );
     let sender = Source::of(first.local());
     assert!(
@@ -83,21 +81,15 @@ async fn a_full_store_retains_the_closest_records_and_counts_evictions_and_refus
     );
     let storage = second.stats().await.unwrap().storage;
     assert_eq!(storage.records, 5);
-    assert_eq!(storage.evicted + storage.full_store, 15, "{storage:?}");
-    assert!(storage.evicted > 0 && storage.full_store > 0, "{storage:?}");
+    assert_eq!((storage.full_store, storage.free_bytes), (15, 0), "{storage:?}");
 
-    // A pinned record is stored nevertheless, and has no sender.
-    let pinned = second
-        .put("its own", PutOptions::default().pin(true))
-        .await
-        .unwrap();
-    let own: Vec<_> = held(&backend)
-        .into_iter()
-        .filter(|record| record.own.is_some())
-        .collect();
-    assert_eq!(own.len(), 1);
-    assert_eq!((own[0].slot.key, own[0].source), (pinned.key, Source::UNKNOWN));
-    assert_eq!(second.stats().await.unwrap().storage.records, 6);
+    // Pins count against the limit, but pinning a stored record takes no space.
+    let pin = PutOptions::default().pin(true);
+    let refused = second.put("its own", pin).await;
+    assert!(matches!(refused, Err(NodeError::StoreFull)), "{refused:?}");
+    second.put("value 0", pin).await.unwrap();
+    let storage = second.stats().await.unwrap().storage;
+    assert_eq!((storage.records, storage.pinned_bytes), (5, MIN_COUNTED_BYTES));
 }
 
 #[tokio::test]
@@ -105,7 +97,8 @@ async fn an_address_group_at_its_limit_is_refused_and_others_are_not() {
     let network = Network::new(2, Conditions::default());
     let (first, _) = node(&network, 1, Limits::default(), LONG_INTERVAL).await;
     let limits = Limits {
-        max_records_per_source: 3,
+        max_bytes: 10 * MIN_COUNTED_BYTES,
+        has_shares: true,
         ..Limits::default()
     };
     let (second, backend) = node(&network, 2, limits, LONG_INTERVAL).await;
@@ -128,10 +121,10 @@ async fn an_address_group_at_its_limit_is_refused_and_others_are_not() {
 }
 
 #[tokio::test]
-async fn fetched_records_do_not_count_towards_the_limit_of_their_source() {
+async fn fetched_records_count_towards_the_share_of_the_peer_that_served_them() {
     let network = Network::new(3, Conditions::default());
     let (first, _) = node(&network, 1, Limits::default(), LONG_INTERVAL).await;
-    let (_second, _) = node(&network, 2, Limits::default(), LONG_INTERVAL).await;
+    let (second, _) = node(&network, 2, Limits::default(), LONG_INTERVAL).await;
     for n in 0..5 {
         let options = PutOptions::default().wait_for_all(true);
         first.put(format!("value {n}"), options).await.unwrap();
@@ -142,5 +135,6 @@ async fn fetched_records_do_not_count_towards_the_limit_of_their_source() {
     tokio::time::timeout(TIMEOUT, waiting)
         .await
         .expect("it never fetches them");
-    assert!(held(&backend).iter().all(|record| record.source.is_unknown()));
+    let peers = [&first, &second].map(|node| Source::of(node.local()));
+    assert!(held(&backend).iter().all(|record| peers.contains(&record.source)));
 }

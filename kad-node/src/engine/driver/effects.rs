@@ -4,10 +4,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kad_core::record::renew;
 use kad_core::{
-    Announcement, Contact, DueRecord, Event, Input, Keypair, Kind, MutableVersion, Now, Output,
-    RENEWED_LIFETIME, Record, ReplyId, Request, RequestId, Response, Rules, Slot, Source, StoreId, StoreOp,
-    StoreReply, UnixTime, Verdict,
+    Contact, Event, Input, Kind, Now, Origin, Output, Record, ReplyId, Request, RequestId, Response, Slot,
+    StoreId, StoreOp, StoreReply, UnixTime, Verdict,
 };
 use kad_net::{Reply as _, Transport};
 use kad_store::StoreError;
@@ -96,14 +96,16 @@ impl<T: Transport> Driver<T> {
                 let (found, next) = (Vec::new(), None);
                 Some(StoreReply::Found { found, next })
             }
-            StoreOp::Put {
-                entries,
-                due,
-                own,
-                source,
-                sender,
-            } => {
-                let is_queued = storage.put(entries, due, own, (source, sender), self.on_written(id));
+            StoreOp::Put { entries, origin } => {
+                let is_queued = storage.put(entries, origin, self.on_written(id));
+                (!is_queued).then_some(StoreReply::Failed)
+            }
+            StoreOp::Renew { values, source } => {
+                let is_queued = storage.renew(values, source, self.on_written(id));
+                (!is_queued).then_some(StoreReply::Failed)
+            }
+            StoreOp::Space { source } => {
+                let is_queued = storage.space(source, self.on_written(id));
                 (!is_queued).then_some(StoreReply::Failed)
             }
             StoreOp::Expire { now, limit } => {
@@ -117,7 +119,9 @@ impl<T: Transport> Driver<T> {
                     let mut reply = answer::read(&reader, &op, &rules, now.unix, on_damage)?;
                     if let StoreReply::Due(records) = &mut reply {
                         for due in records {
-                            renew(due, &keypair, &rules, now.unix);
+                            if let Some(renewed) = renew(&due.record, &keypair, &rules, now.unix) {
+                                due.record = renewed;
+                            }
                         }
                     }
                     Ok(reply)
@@ -150,9 +154,9 @@ impl<T: Transport> Driver<T> {
             // The caller may have dropped the future.
             let _ = answer.send(verdict.unwrap_or(Verdict::Failed));
         };
-        let (entries, origin) = (vec![record.into()], (Source::UNKNOWN, None));
+        let (entries, origin) = (vec![record.into()], Origin::Pin { due });
         // If the store's queue is full, `answer` is dropped, which the caller treats as a failure.
-        let _ = self.parts.storage.put(entries, due, true, origin, on_written);
+        let _ = self.parts.storage.put(entries, origin, on_written);
     }
 
     /// Returns the callback with which the store's thread answers the state machine.
@@ -271,86 +275,5 @@ impl<T: Transport> Driver<T> {
         self.own_id_dialled = Some(Instant::now());
         let transport = self.parts.rpc.transport.clone();
         tokio::spawn(async move { identify_at(&*transport, &address).await });
-    }
-}
-
-/// Signs a record of this node again, for its original lifetime. Records of other keys cannot be renewed here; an event
-/// notifies the application.
-fn renew(due: &mut DueRecord, keypair: &Keypair, rules: &Rules, now: UnixTime) {
-    let record = &due.record;
-    let is_ours = due.own && record.author() == Some(keypair.public()) && !record.is_tombstone();
-    let Some(last_issued) = record.issued().filter(|_| is_ours) else {
-        return;
-    };
-    let lifetime = Duration::from_secs(record.expiry().secs_since(last_issued));
-    let (issued, expiry, value) = (now, now + lifetime, record.value());
-    // A long-lived record need not be signed each time that it is republished.
-    if record.expiry() >= expiry.min(now + RENEWED_LIFETIME) {
-        return;
-    }
-    let renewed = match record.kind() {
-        Kind::Immutable => return,
-        Kind::Mutable => {
-            let version = MutableVersion {
-                salt: record.salt(),
-                seq: record.seq(),
-                issued,
-                expiry,
-                value: Some(&value),
-            };
-            Record::mutable(keypair, &version, rules, now)
-        }
-        Kind::Provider => {
-            let announcement = Announcement {
-                key: record.key(),
-                issued,
-                expiry,
-                payload: Some(&value),
-            };
-            Record::provider(keypair, &announcement, rules, now)
-        }
-    };
-    match renewed {
-        Ok(record) => due.record = record,
-        Err(error) => tracing::error!(key = %record.key(), %error, "a record could not be renewed"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use kad_core::{Key, NetworkId, Parameters};
-
-    use super::*;
-
-    /// The remaining lifetime of an announcement that is renewed `age` seconds after it was signed.
-    fn renewed(lifetime: u64, age: u64) -> u64 {
-        let parameters = Parameters::default();
-        let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-        let (keypair, made) = (Keypair::from_secret(&[1; 32]), UnixTime::from_secs(1_000_000));
-        let announcement = Announcement {
-            key: Key::default(),
-            issued: made,
-            expiry: made + Duration::from_secs(lifetime),
-            payload: Some(b"here"),
-        };
-        let record = Record::provider(&keypair, &announcement, &rules, made).unwrap();
-        let now = made + Duration::from_secs(age);
-        let mut due = DueRecord {
-            record,
-            due: now,
-            own: true,
-        };
-        renew(&mut due, &keypair, &rules, now);
-        due.record.expiry().secs_since(now)
-    }
-
-    #[test]
-    fn a_record_is_renewed_for_its_original_lifetime() {
-        const DAY: u64 = 24 * 3600;
-        for lifetime in [10, 120, 3600, DAY, 2 * DAY] {
-            assert_eq!(renewed(lifetime, lifetime / 2 + 1), lifetime);
-        }
-        assert_eq!(renewed(7 * DAY, DAY), 6 * DAY, "it lives long enough");
-        assert_eq!(renewed(7 * DAY, 6 * DAY + 1), 7 * DAY);
     }
 }

@@ -1,6 +1,6 @@
 //! Listings of a node's own records.
 
-use kad_core::{Duration, Keypair, MutableVersion, NetworkId, Parameters};
+use kad_core::{Keypair, MutableVersion, NetworkId, Parameters};
 use kad_store::{Limits, MemoryBackend, Put, Store};
 
 use super::*;
@@ -21,9 +21,10 @@ fn listing(store: &Store, network: &str) -> PinListing {
 }
 
 fn put(store: &mut Store, record: &Record, own: bool) {
-    let put = Put {
-        own: own.then_some(Duration::from_secs(3600)),
-        ..Put::new(record, END)
+    let put = if own {
+        Put::pinned(record, END)
+    } else {
+        Put::new(record)
     };
     assert!(store.put(put).unwrap().is_acknowledgement());
 }

@@ -119,7 +119,6 @@ fn denied_records_still_in_the_store_are_neither_returned_nor_published() {
     let due = |record: &Record| DueRecord {
         record: record.clone(),
         due: NOW,
-        own: true,
     };
     let due = policy.filter_reply(StoreReply::Due(records.iter().map(due).collect()), NOW);
     assert!(matches!(due, StoreReply::Due(due) if due.len() == 1 && due[0].record == fine));

@@ -1,0 +1,144 @@
+//! Decides whether a store has space for a record. An admitted record stays until it expires.
+
+use kad_core::{Kind, MAX_RECORD, Shares, Slot, Source};
+
+use super::Store;
+use crate::{Entry, MIN_COUNTED_BYTES, Scan, StoreError};
+
+/// The limit that a record does not fit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Full {
+    Store,
+    Disk,
+    Share,
+    Key,
+}
+
+/// Records that are deleted for an admitted provider: expired records of its key, and at most one withdrawal.
+pub(super) type Obsolete = Vec<(Slot, Entry)>;
+
+impl Store {
+    /// Bytes of new data that the store would admit from an address group now. [`Source::UNKNOWN`] is this node.
+    #[must_use]
+    pub fn space(&self, source: Source) -> u64 {
+        let (shares, capacity) = (
+            self.totals.shares(),
+            self.limits.max_bytes - self.limits.reserve(),
+        );
+        let source = self.share_of(source);
+        let first_record = (MAX_RECORD as u64).min(capacity.saturating_sub(shares.total()));
+        let available = match shares.admits(source, first_record, capacity) {
+            true => shares.available(source, capacity).max(first_record),
+            false => shares.available(source, capacity),
+        };
+        let space = available.min(self.disk.data);
+        if space < MIN_COUNTED_BYTES { 0 } else { space }
+    }
+
+    /// Decides about a record that replaces `old`, the unexpired record of its slot.
+    pub(super) fn admit(
+        &mut self,
+        slot: &Slot,
+        old: Option<Entry>,
+        new: &Entry,
+    ) -> Result<Result<Obsolete, Full>, StoreError> {
+        // A removal is never refused, and neither is a tombstone larger than the record that it removes.
+        if new.is_tombstone && old.is_some_and(|old| !old.is_tombstone) {
+            return Ok(Ok(Vec::new()));
+        }
+        self.totals.replace(old, None);
+        let admitted = self.admit_bytes(slot, old, new);
+        self.totals.replace(None, old);
+        match admitted {
+            Ok(()) if slot.kind == Kind::Provider && new.own.is_none() => self.admit_provider(slot, old, new),
+            admitted => Ok(admitted.map(|()| Vec::new())),
+        }
+    }
+
+    /// The totals must not include `old`.
+    fn admit_bytes(&self, slot: &Slot, old: Option<Entry>, new: &Entry) -> Result<(), Full> {
+        let (shares, source, bytes) = (
+            self.totals.shares(),
+            self.share_of(new.source),
+            new.counted_bytes(),
+        );
+        let growth = bytes.saturating_sub(old.map_or(0, |old| old.counted_bytes()));
+        let (capacity, disk) = match slot.kind != Kind::Immutable && bytes == MIN_COUNTED_BYTES {
+            true => (self.limits.max_bytes, self.disk.small_signed),
+            false => (self.limits.max_bytes - self.limits.reserve(), self.disk.data),
+        };
+        if growth == 0 {
+            let is_admitted = shares.admits_renewal(source, bytes, self.limits.max_bytes);
+            is_admitted.then_some(()).ok_or(Full::Share)
+        } else if !shares.admits(Source::UNKNOWN, bytes, capacity) {
+            Err(Full::Store)
+        } else if growth > disk {
+            Err(Full::Disk)
+        } else {
+            shares
+                .admits(source, bytes, capacity)
+                .then_some(())
+                .ok_or(Full::Share)
+        }
+    }
+
+    /// Address groups share the providers of a key like the bytes of the store. Withdrawals do not count against an
+    /// announcement: at a full key, the withdrawal that expires first is deleted for it.
+    fn admit_provider(
+        &self,
+        slot: &Slot,
+        old: Option<Entry>,
+        new: &Entry,
+    ) -> Result<Result<Obsolete, Full>, StoreError> {
+        let (source, max) = (self.share_of(new.source), self.limits.max_providers_per_key);
+        let is_renewal = old.is_some_and(|old| old.is_tombstone == new.is_tombstone);
+        if is_renewal && source.is_unknown() {
+            return Ok(Ok(Vec::new()));
+        }
+        let (mut shares, mut others, mut expired) = (Shares::default(), Vec::new(), Vec::new());
+        for item in self.entries(Scan::slots_of(slot.key, slot.kind, None, max as usize)) {
+            match item? {
+                (other, Some(entry)) if other != *slot && entry.own.is_none() => {
+                    match entry.has_expired(self.totals.now()) {
+                        true => expired.push((other, entry)),
+                        false => others.push((other, entry)),
+                    }
+                }
+                _ => {}
+            }
+        }
+        for (_, entry) in others
+            .iter()
+            .filter(|(_, entry)| new.is_tombstone || !entry.is_tombstone)
+        {
+            shares.add(entry.source, 1);
+        }
+        let is_admitted = match is_renewal {
+            true => shares.admits_renewal(source, 1, max.into()),
+            false => shares.admits(source, 1, max.into()),
+        };
+        if !is_admitted {
+            return Ok(Err(Full::Key));
+        }
+        // Expired providers wait for `Store::expire`, unless they would make this scan ever longer.
+        let mut obsolete = if expired.len() > max as usize {
+            expired
+        } else {
+            Vec::new()
+        };
+        if old.is_none() && others.len() >= max as usize {
+            let withdrawals = others.into_iter().filter(|(_, entry)| entry.is_tombstone);
+            obsolete.extend(withdrawals.min_by_key(|(slot, entry)| (entry.expiry, *slot)));
+        }
+        Ok(Ok(obsolete))
+    }
+
+    /// The group whose share applies to a sender.
+    const fn share_of(&self, source: Source) -> Source {
+        if self.limits.has_shares {
+            source
+        } else {
+            Source::UNKNOWN
+        }
+    }
+}
