@@ -26,7 +26,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within three days"
-          description: "Make space, or lower limits.bytes in the config file of the node."
+          description: "Make space, or lower max_storage in the config file of the node."
       - alert: KadNodeClockOff
         expr: abs(kad_clock_offset_seconds) > 60
         for: 15m

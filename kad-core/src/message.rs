@@ -180,10 +180,12 @@ pub enum Response<A> {
 
 impl<A> Response<A> {
     /// The contacts in the response.
-    pub fn contacts_mut(&mut self) -> &mut [Contact<A>] {
+    pub fn contacts_mut(&mut self) -> Option<&mut Vec<Contact<A>>> {
         match self {
-            Self::Nodes { closer, .. } | Self::Values { closer, .. } | Self::Stored { closer, .. } => closer,
-            Self::Pong { .. } | Self::Compared { .. } | Self::Fetched { .. } | Self::Rejected(_) => &mut [],
+            Self::Nodes { closer, .. } | Self::Values { closer, .. } | Self::Stored { closer, .. } => {
+                Some(closer)
+            }
+            Self::Pong { .. } | Self::Compared { .. } | Self::Fetched { .. } | Self::Rejected(_) => None,
         }
     }
 }

@@ -23,6 +23,7 @@ mod responses;
 mod summaries;
 
 use alloc::sync::Arc;
+use core::net::SocketAddr;
 use core::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
@@ -31,7 +32,7 @@ pub use self::address::{
     EncodeAddress, MAX_ADDRESS_BYTES, MAX_SOCKETS, MIN_SOCKET_BYTES, Scope, read_socket, read_sockets,
     write_socket, write_sockets,
 };
-use self::body::BodyWriter;
+use self::body::{BodyReader, BodyWriter};
 pub use self::contacts::{MIN_CONTACT_BYTES, read_contact, write_contact};
 pub use self::datagrams::{DATAGRAM_OVERHEAD, Datagrams};
 pub use self::error::{DecodeError, EncodeError};
@@ -68,6 +69,9 @@ const FLAGS_MUST_UNDERSTAND: u8 = 0xf0;
 /// Number of the extension that requests the target's peer record in FIND_NODE and carries it in NODES.
 const EXTENSION_PEER_RECORD: u16 = 1;
 
+/// Number of the extension of any request that carries the external address of its sender.
+const EXTENSION_EXTERNAL_ADDRESS: u16 = 2;
+
 /// Kinds of frames. The kind of a response is that of its request with the top bit set; OFFER is answered with STORED.
 mod kind {
     pub(super) const PING: u8 = 0x01;
@@ -92,6 +96,9 @@ mod kind {
 pub struct IncomingRequest {
     /// Whether the sender is in client mode and must not enter routing tables.
     pub client_mode: bool,
+    /// The address at which the sender claims to be reachable, in place of the source address of its packets. It is
+    /// not verified, and may be out of scope.
+    pub external_address: Option<SocketAddr>,
     /// The request. The records of a STORE are verified, each with its own result.
     pub request: Request,
 }
@@ -101,6 +108,7 @@ pub struct IncomingRequest {
 pub struct Codec {
     rules: Rules,
     scope: Scope,
+    external_address: Option<SocketAddr>,
     dropped: Arc<AtomicUsize>,
 }
 
@@ -111,8 +119,16 @@ impl Codec {
         Self {
             rules,
             scope,
+            external_address: None,
             dropped: Arc::default(),
         }
+    }
+
+    /// Adds this address to each request, as the one under which peers should list the sender. Default none.
+    #[must_use]
+    pub const fn with_external_address(mut self, address: Option<SocketAddr>) -> Self {
+        self.external_address = address;
+        self
     }
 
     /// The rules by which records are verified.
@@ -141,7 +157,15 @@ impl Codec {
         let mut body = BodyWriter::new(requests::kind(request), flags, INITIAL_CAPACITY);
         requests::write(&mut body, now, request)?;
         let wants_peer_record = matches!(request, Request::FindNode { peer_record, .. } if *peer_record);
-        body.finish_with(wants_peer_record.then_some((EXTENSION_PEER_RECORD, &[])))
+        let external_address = self.external_address.map(|address| {
+            let mut part = BodyWriter::part();
+            write_socket(&mut part, address).map(|()| part.into_part())
+        });
+        let external_address = external_address.transpose()?;
+        body.finish_with(&[
+            wants_peer_record.then_some((EXTENSION_PEER_RECORD, &[])),
+            (external_address.as_deref()).map(|address| (EXTENSION_EXTERNAL_ADDRESS, address)),
+        ])
     }
 
     /// Whether a frame claims to be a response, not a request.
@@ -164,12 +188,17 @@ impl Codec {
     pub fn decode_request(&self, now: UnixTime, frame: Bytes) -> Result<IncomingRequest, DecodeError> {
         let (header, mut body) = body::open(&frame)?;
         let mut request = requests::read(&mut Context::new(self, now, &frame), header.kind, &mut body)?;
-        let extension = body.finish_with(Some(EXTENSION_PEER_RECORD))?;
+        let [extension, address] = body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_EXTERNAL_ADDRESS])?;
         if let Request::FindNode { peer_record, .. } = &mut request {
             *peer_record = extension.is_some();
         }
         let client_mode = header.flags & FLAG_CLIENT_MODE != 0;
-        Ok(IncomingRequest { client_mode, request })
+        let external_address = address.and_then(|address| read_socket(&mut BodyReader::new(address)).ok());
+        Ok(IncomingRequest {
+            client_mode,
+            external_address,
+            request,
+        })
     }
 
     /// Encodes a response without the records that have expired by `now`.
@@ -184,7 +213,7 @@ impl Codec {
         let mut body = BodyWriter::new(responses::kind(response), 0, INITIAL_CAPACITY);
         responses::write(&mut body, now, response)?;
         let peer_record = responses::peer_record(now, response)?;
-        body.finish_with(peer_record.map(|peer_record| (EXTENSION_PEER_RECORD, peer_record)))
+        body.finish_with(&[peer_record.map(|peer_record| (EXTENSION_PEER_RECORD, peer_record))])
     }
 
     /// Decodes and verifies the response to `request`. Records share the memory of the frame.
@@ -200,7 +229,7 @@ impl Codec {
         let (header, mut body) = body::open(&frame)?;
         let mut cx = Context::new(self, now, &frame);
         let mut response = responses::read(&mut cx, header.kind, &mut body, request)?;
-        let extension = body.finish_with(Some(EXTENSION_PEER_RECORD))?;
+        let [extension] = body.finish_with([EXTENSION_PEER_RECORD])?;
         if let (Response::Nodes { peer_record, .. }, Some(bytes)) = (&mut response, extension) {
             *peer_record = responses::read_peer_record(&cx, bytes, request)?;
         }

@@ -80,6 +80,7 @@ use crate::quic::state::{Request, TransportState};
 use crate::quic::tasks::TaskToken;
 use crate::quic::{accept, tls};
 use crate::semaphore::FairSemaphore;
+use crate::wire::Scope;
 
 /// Requests about NAT traversal that wait for the service, which answers most of them at once. Full: refused as busy.
 pub(crate) const MAX_NAT_REQUESTS: usize = 256;
@@ -124,7 +125,7 @@ impl PeerNetwork {
             transport: transport.clone(),
             path_config,
             sideband: extension.sideband.clone(),
-            reachability: ReachabilityHandle::new(mode),
+            reachability: ReachabilityHandle::new(mode, config.scope),
             circuits,
             connector: Connector::new(&config),
             endpoints: Mutex::new(vec![server.clone(), relayed]),
@@ -233,6 +234,10 @@ impl Extension for PeerExtension {
                 .spawn(session::accept::accept_connection(network, connection, peer, id));
             return None;
         }
+        if Scope::Global.admits_host(from.ip()) {
+            // The first node of a public network may never dial.
+            network.connector.enter_global_scope();
+        }
         if !is_virtual(from.ip()) {
             self.sideband.report_connection(from, is_unsolicited);
             self.sideband.mark_contacted(from.ip());
@@ -253,7 +258,7 @@ impl Extension for PeerExtension {
 
     fn dialled(&self, host: IpAddr) {
         if let Some(network) = self.network() {
-            network.reachability.on_dialled(host, network.connector.scope());
+            network.reachability.on_dialled(host);
         }
     }
 

@@ -321,6 +321,13 @@ impl QuicTransport {
         &self.peers.reachability
     }
 
+    /// Asks up to four connected peers to probe this node from a port to which it has sent nothing, and returns the
+    /// address at which a probe has arrived. Only public addresses of the machine, and those that its router forwards,
+    /// are tested. The result justifies [`ReachabilityHandle::assume_reachable`] in a network too small for a proof.
+    pub async fn test_firewall(&self) -> Option<SocketAddr> {
+        peer::reachability::firewall::test(&self.peers).await
+    }
+
     /// Statistics beyond [`TransportStats`].
     #[must_use]
     pub fn quic_stats(&self) -> QuicStats {

@@ -1,9 +1,11 @@
 //! Configures, assembles and stops a node.
 
 mod assemble;
+mod bootstrap;
 mod local_network;
 mod mainline;
-mod scope;
+mod network_kind;
+mod recorded;
 mod shutdown;
 
 use std::fmt;
@@ -13,19 +15,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kad_core::{Config, Keypair, NetworkId, Parameters};
-use kad_net::Transport;
+use kad_core::{Config, Keypair, NetworkId, NetworkKind, Parameters};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{
     DatagramSocket, NatConfig, NetworkSecret, QuicAddress, QuicConfig, QuicLimits, QuicTransport,
 };
 use kad_net::wire::Scope;
+use kad_net::{Transport, WireAddress as _};
 use kad_store::store::PutRule;
 use kad_store::{Backend, Limits};
 
+use self::bootstrap::BootstrapAddresses;
 pub use self::local_network::Mdns;
+use self::local_network::is_loopback;
 use self::mainline::MainlineSettings;
-use self::scope::automatic_scope;
+use self::recorded::Recorded;
 use crate::connectivity::join::CHECK_TIMEOUT;
 use crate::connectivity::mode::Reachability;
 use crate::connectivity::saved_contacts;
@@ -58,8 +62,12 @@ pub struct Builder {
     keypair: Option<Keypair>,
     network: String,
     network_secret: Option<NetworkSecret>,
+    network_kind: Option<NetworkKind>,
+    /// At the start of the node, it is removed unless the node is standalone.
+    standalone_secret: Option<NetworkSecret>,
     parameters: Parameters,
     listen: Vec<SocketAddr>,
+    external_address: Option<SocketAddr>,
     socket: Option<Arc<dyn DatagramSocket>>,
     peers: Vec<Peer>,
     data: Option<PathBuf>,
@@ -72,6 +80,7 @@ pub struct Builder {
     deny_list: Option<DenyList>,
     scope: Option<Scope>,
     limits: Limits,
+    max_storage: Option<u64>,
     store: Opaque<Arc<dyn Backend>>,
     put_rule: Opaque<PutRule>,
     quic: QuicLimits,
@@ -89,8 +98,11 @@ impl Default for Builder {
             keypair: None,
             network: DEFAULT_NETWORK.to_owned(),
             network_secret: None,
+            network_kind: None,
+            standalone_secret: None,
             parameters: Parameters::default(),
             listen: Vec::new(),
+            external_address: None,
             socket: None,
             peers: Vec::new(),
             data: None,
@@ -103,6 +115,7 @@ impl Default for Builder {
             deny_list: None,
             scope: None,
             limits: Limits::default(),
+            max_storage: None,
             store: Opaque(None),
             put_rule: Opaque(None),
             quic: QuicLimits::default(),
@@ -147,6 +160,27 @@ impl Builder {
         self
     }
 
+    /// Whether the peers are one's own machines, which may use the whole store, or strangers, which get shares. A data
+    /// directory records the kind at the first start, and only this setting changes it.
+    ///
+    /// Default: [`NetworkKind::Own`] with a [secret](Self::network_secret), or if the network has a name, a bootstrap
+    /// node or a listening address, and all its addresses are private. A wildcard address counts as the addresses of
+    /// the machine. Otherwise, and with [`spawn_with`](Self::spawn_with), [`NetworkKind::Open`].
+    #[must_use]
+    pub fn network_kind(mut self, kind: NetworkKind) -> Self {
+        self.network_kind = Some(kind);
+        self
+    }
+
+    /// Makes the node standalone, unless a setting or the data directory selects a network. A standalone node listens on
+    /// loopback, uses no mDNS, and accepts only nodes with this secret, which it trusts with its whole store. It records
+    /// no kind of network. Default: such a node is a member of the open network [`DEFAULT_NETWORK`].
+    #[must_use]
+    pub fn standalone_by_default(mut self, secret: NetworkSecret) -> Self {
+        self.standalone_secret = Some(secret);
+        self
+    }
+
     /// The parameters on which all members of the network agree. Other parameters make another network, even under the
     /// same name.
     #[must_use]
@@ -160,6 +194,15 @@ impl Builder {
     #[must_use]
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.listen.push(address);
+        self
+    }
+
+    /// The address at which peers reach this node, if a router or a container host forwards it to the listening
+    /// address. Peers list the node there, [`ModePolicy::Auto`] becomes server mode, and no port mapping is requested.
+    /// Default: peers list the source address of the node's packets.
+    #[must_use]
+    pub fn external_address(mut self, address: SocketAddr) -> Self {
+        self.external_address = Some(address);
         self
     }
 
@@ -187,9 +230,9 @@ impl Builder {
     }
 
     /// Server or client mode. A client is in no routing table, and stores nothing for others. Default
-    /// [`ModePolicy::Auto`]: the node is a server while nodes that it has never contacted can reach it. In private
-    /// networks ([`Scope::Any`]) it is a server until it dials an address of the internet, and with a transport that
-    /// does not detect reachability always.
+    /// [`ModePolicy::Auto`]: the node is a server while nodes that it has never contacted can reach it, or while it has
+    /// a public address that no firewall filters. In private networks it is a server until it dials a public address,
+    /// and with a transport that does not detect reachability always.
     #[must_use]
     pub fn mode(mut self, choice: ModePolicy) -> Self {
         self.mode = choice;
@@ -244,19 +287,35 @@ impl Builder {
         self
     }
 
-    /// The addresses that this node accepts from others. Default [`Scope::Any`] if all listening addresses are
-    /// private, or if no bootstrap node has a public address, otherwise [`Scope::Global`]. With
-    /// [`spawn_with`](Self::spawn_with) the default is [`Scope::Any`].
+    /// The addresses that this node accepts from all peers. Default: [`Scope::Any`] from a peer at a private address,
+    /// and [`Scope::Global`] from a peer at a public address. [`Node::ignored_addresses`] lists what is refused.
     #[must_use]
     pub fn scope(mut self, scope: Scope) -> Self {
         self.scope = Some(scope);
         self
     }
 
-    /// The limits of the store.
+    /// The providers that the store accepts for one key. Default 256.
     #[must_use]
-    pub fn limits(mut self, limits: Limits) -> Self {
-        self.limits = limits;
+    pub fn max_providers_per_key(mut self, providers: u32) -> Self {
+        self.limits.max_providers_per_key = providers;
+        self
+    }
+
+    /// Sets [`max_storage`](Self::max_storage) and [`max_providers_per_key`](Self::max_providers_per_key). The store has
+    /// shares exactly if the [kind of network](Self::network_kind) is open.
+    #[must_use]
+    pub fn limits(self, limits: Limits) -> Self {
+        self.max_storage(limits.max_bytes)
+            .max_providers_per_key(limits.max_providers_per_key)
+    }
+
+    /// The space for all records, pinned ones included, in bytes. The default is recorded when the data directory is
+    /// created: half of the free disk, and at most 5 GB in an open network. Without a data directory, or with another
+    /// [`store`](Self::store), it is 1 GB.
+    #[must_use]
+    pub fn max_storage(mut self, bytes: u64) -> Self {
+        self.max_storage = Some(bytes);
         self
     }
 
@@ -284,7 +343,8 @@ impl Builder {
     }
 
     /// The configuration of the state machine; start from [`Config::for_network`] with the same parameters. Its
-    /// `client_mode` is replaced by [`mode`](Self::mode).
+    /// `client_mode` is replaced by [`mode`](Self::mode), and its `network_kind` by
+    /// [`network_kind`](Self::network_kind).
     #[must_use]
     pub fn config(mut self, config: Config) -> Self {
         self.config = Some(config);
@@ -292,7 +352,7 @@ impl Builder {
     }
 
     /// Whether to request a port mapping from the router, so that others can reach a node behind a NAT. Default true.
-    /// It applies only in [`Scope::Global`], to nodes that listen at a private address or at all addresses, and needs
+    /// It applies only to nodes with public peers that listen at a private address or at all addresses, and needs
     /// the feature `port-mapping`.
     #[must_use]
     pub fn port_mapping(mut self, port_mapping: bool) -> Self {
@@ -364,19 +424,43 @@ impl Builder {
             self.listen = vec![socket.local_addr()];
             (self.mdns, self.port_mapping, self.mainline) = (Mdns::Off, false, MainlineSettings::default());
         }
+        let network = self.network_id();
+        let contacts = saved_contacts::load::<QuicAddress>(files.as_ref(), &network);
+        let contacts: Vec<_> = contacts
+            .iter()
+            .flat_map(|contact| contact.address.sockets())
+            .copied()
+            .collect();
+        let bootstrap = BootstrapAddresses::resolve(&self.peers, &self.mainline).await;
+        let recorded = files
+            .as_ref()
+            .map(Recorded::open)
+            .transpose()?
+            .unwrap_or_default();
+        let kind_to_record = self.choose_network_kind(recorded, &bootstrap, &contacts);
+        if let (Some(kind), None, None) = (self.network_kind, self.max_storage, &self.store.0) {
+            self.max_storage = recorded.max_storage(kind);
+        }
         let has_default_listen = self.listen.is_empty();
         if has_default_listen {
             self.listen = DEFAULT_LISTEN.into();
         }
-        let network = self.network_id();
-        let automatic = || automatic_scope(&self.listen, &self.peers, &self.mainline.entry_points());
-        let scope = *self.scope.get_or_insert_with(automatic);
-        let has_contacts = !saved_contacts::load::<QuicAddress>(files.as_ref(), &network).is_empty();
+        if !self.mdns.is_wanted(&self.listen, &bootstrap.addresses) {
+            self.mdns = Mdns::Off;
+        }
+        if self.external_address.is_some() && self.mode == ModePolicy::Auto {
+            self.mode = ModePolicy::Server;
+        }
+        let scope =
+            match self.scope == Some(Scope::Global) || bootstrap.is_public && !is_loopback(&self.listen) {
+                true => Scope::Global,
+                false => Scope::Any,
+            };
         let mut config = QuicConfig {
             secret: self.network_secret.clone(),
             socket: self.socket.clone(),
             limits: self.quic.clone(),
-            nat: self.nat_config(scope, has_contacts),
+            nat: self.nat_config(scope, !contacts.is_empty()),
             ..QuicConfig::new(keypair.clone(), network, self.listen.clone())
         };
         let transport = Arc::new(match QuicTransport::bind(config.clone()) {
@@ -388,11 +472,44 @@ impl Builder {
             }
             bound => bound?,
         });
+        // A start that fails at a wrong listening address records nothing.
+        if let (Some(files), Some(kind)) = (&files, kind_to_record) {
+            recorded.record_network_kind(files, kind);
+        }
+        if let Some(address) = self.external_address {
+            transport.reachability().set_mapped(vec![address]);
+        }
         let reachability = self
             .nat
             .then(|| Reachability::follow(transport.reachability().network_report()));
         self.assemble(keypair, transport.clone(), files, reachability, Some(transport))
             .await
+    }
+
+    /// Sets the kind of network, and makes the node standalone if it has no network. Returns the kind if it is final: a
+    /// bootstrap name without an address may still turn out to be public.
+    fn choose_network_kind(
+        &mut self,
+        recorded: Recorded,
+        bootstrap: &BootstrapAddresses,
+        contacts: &[SocketAddr],
+    ) -> Option<NetworkKind> {
+        self.network_kind = self.network_kind.or_else(|| recorded.network_kind());
+        if self.has_chosen_network(contacts) {
+            self.standalone_secret = None;
+        }
+        if let Some(secret) = &self.standalone_secret {
+            (self.network_secret, self.network_kind) = (Some(secret.clone()), Some(NetworkKind::Own));
+            self.listen = vec![(Ipv4Addr::LOCALHOST, 0).into()];
+            return None;
+        }
+        if self.network_kind.is_some() {
+            return self.network_kind;
+        }
+        let kind = self.default_network_kind(bootstrap, contacts, &network_kind::interfaces());
+        self.network_kind = Some(kind);
+        let is_final = kind == NetworkKind::Open || self.network_secret.is_some() || !bootstrap.is_incomplete;
+        is_final.then_some(kind)
     }
 
     /// Starts a node with another transport, which must belong to `keypair` and to the network of this builder. The
@@ -406,7 +523,7 @@ impl Builder {
     /// # Panics
     /// Outside of a tokio runtime.
     pub async fn spawn_with<T: Transport>(
-        self,
+        mut self,
         keypair: Keypair,
         transport: T,
     ) -> Result<Node<T::Address>, SpawnError> {
@@ -423,6 +540,7 @@ impl Builder {
         {
             return Err(SpawnError::OtherNetwork);
         }
+        self.standalone_secret = None;
         self.assemble(keypair, Arc::new(transport), None, None, None)
             .await
     }

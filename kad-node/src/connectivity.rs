@@ -1,6 +1,7 @@
 //! How a node reaches its network, and how others reach it.
 
 mod backoff;
+pub(crate) mod firewall;
 pub(crate) mod interfaces;
 pub(crate) mod join;
 #[cfg(feature = "mainline")]

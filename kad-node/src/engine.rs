@@ -1,5 +1,7 @@
 //! The engine of a node: the task that drives the state machine of `kad-core`, and the handle for its other tasks.
 
+pub(crate) mod address_filter;
+pub(crate) mod claims;
 pub(crate) mod driver;
 pub(crate) mod handle;
 pub(crate) mod membership;

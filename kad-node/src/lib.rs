@@ -94,6 +94,7 @@ pub use self::connectivity::mdns::fuzzing as mdns_fuzzing;
 pub use self::connectivity::mode::{Mode, ModePolicy};
 pub use self::crawl::{CrawlOptions, CrawlReport};
 pub use self::disk::DiskSpace;
+pub use self::engine::address_filter::IgnoredAddress;
 pub use self::engine::membership::JoinState;
 pub use self::error::{JoinError, NodeError, SpawnError};
 pub use self::node::{
@@ -108,9 +109,9 @@ pub use self::storage::policy::{Refusal, Validator};
 
 // Types of the other crates in signatures of this one.
 pub use kad_core::{
-    Config, Contact, Event, Failure, Finished, Holder, Key, Keypair, Kind, NetworkId, NodeId, Parameters,
-    PublicKey, QueryError, QueryId, QueryStats, Record, RecordError, Rejection, ReplicaClass, Rules, Stats,
-    UnixTime,
+    Config, Contact, Event, Failure, Finished, Holder, Key, Keypair, Kind, NetworkId, NetworkKind, NodeId,
+    Parameters, PublicKey, QueryError, QueryId, QueryStats, Record, RecordError, Rejection, ReplicaClass,
+    Rules, Stats, UnixTime,
 };
 pub use kad_net::peer_record::PeerRecord;
 pub use kad_net::quic::ConnectError as DialError;

@@ -15,15 +15,18 @@ mod watch;
 mod write;
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kad_core::{Command, Contact, Event, Kademlia, Key, Keypair, NetworkId, NodeId, Rules, Stats, outcome};
+use kad_core::{
+    Command, Contact, Event, Kademlia, Key, Keypair, NetworkId, NetworkKind, NodeId, Rules, Stats, outcome,
+};
 use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{QuicAddress, QuicTransport};
-use kad_net::wire::Scope;
+use kad_net::wire::{Codec, Scope};
 use kad_net::{BoxFuture, TransportStats};
 use kad_store::Reader;
 use tokio::sync::broadcast;
@@ -42,6 +45,7 @@ pub(crate) use self::version_cache::VersionCache;
 pub use self::watch::{Change, Watch, WatchOptions};
 pub use self::write::PutOptions;
 use crate::connectivity::mode::Reachability;
+use crate::engine::address_filter::{AddressFilter, IgnoredAddress};
 use crate::engine::driver::DriverCommand;
 use crate::engine::handle::DriverHandle;
 use crate::engine::membership::JoinState;
@@ -90,8 +94,12 @@ pub(crate) struct Inner<A> {
     pub(crate) version_cache: Mutex<VersionCache>,
     pub(crate) stores: bool,
     pub(crate) policy: Arc<Policy>,
-    /// The addresses that this node accepts from others.
-    pub(crate) scope: Scope,
+    pub(crate) codec: Codec,
+    pub(crate) addresses: Arc<AddressFilter>,
+    /// The external address that the user has given.
+    pub(crate) external_address: Option<SocketAddr>,
+    pub(crate) network_kind: NetworkKind,
+    pub(crate) is_standalone: bool,
     pub(crate) local: Contact<A>,
     pub(crate) events: broadcast::Sender<Event<A>>,
     pub(crate) join: Receiver<JoinState>,
@@ -202,10 +210,29 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.inner.network
     }
 
-    /// The addresses that this node accepts from others.
+    /// Whether the peers are one's own machines or strangers; see [`Builder::network_kind`](crate::Builder::network_kind).
+    #[must_use]
+    pub fn network_kind(&self) -> NetworkKind {
+        self.inner.network_kind
+    }
+
+    /// Whether the node belongs to no network; see [`Builder::standalone_by_default`](crate::Builder::standalone_by_default).
+    #[must_use]
+    pub fn is_standalone(&self) -> bool {
+        self.inner.is_standalone
+    }
+
+    /// The addresses that this node accepts in peer records and provider records: the scope that was
+    /// [chosen](crate::Builder::scope), or else [`Scope::Global`] from the first message of a peer at a public address on.
     #[must_use]
     pub fn scope(&self) -> Scope {
-        self.inner.scope
+        self.inner.addresses.record_scope()
+    }
+
+    /// The latest addresses that peers have returned and this node does not use: at most 8, of the last two hours.
+    #[must_use]
+    pub fn ignored_addresses(&self) -> Vec<IgnoredAddress> {
+        self.inner.addresses.ignored()
     }
 
     /// The key pair of this node, for [`put_mutable`](Self::put_mutable) under its own key.

@@ -2,6 +2,7 @@
 //!
 //! No test sleeps to synchronise. Tests wait for output of a process, up to a deadline.
 
+mod addresses;
 mod churn;
 mod clients;
 mod clocks;
@@ -14,6 +15,7 @@ mod forwarding;
 mod hostile;
 mod isolation;
 mod lists;
+mod network_kind;
 mod outcome;
 mod pinning;
 mod pipes;

@@ -1,5 +1,6 @@
 //! Tests of the library through its public interface.
 
+mod addresses;
 mod connecting;
 mod crawl;
 mod damage;

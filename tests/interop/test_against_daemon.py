@@ -208,6 +208,14 @@ class TestRouting(AgainstDaemons):
         assert [contact.id for contact in found] == self.sorted([n.contact.id for n in self.daemons.nodes], target)
         assert {contact.address for contact in found} == {node.contact.address for node in self.daemons.nodes}
 
+    async def test_a_node_sees_the_sender_at_its_external_address(self):
+        connection = await Connection.open(self.node.socket, Identity(), NETWORK)
+        external = wire.Socket.of("127.0.0.1", 14000)
+        ping = wire.encode(wire.Ping(), client_mode=True, external_address=external)
+        pong = wire.decode_answer(await connection.exchange(transport.REQUEST_STREAM + ping))
+        await connection.end()
+        assert pong.observed == (external,)
+
     async def test_a_node_in_client_mode_enters_no_routing_table(self):
         other = Client(Identity(), NETWORK)
         await self.cleanup.enter_async_context(other)

@@ -110,20 +110,24 @@ impl<'a> BodyReader<'a> {
     /// # Errors
     /// If bytes follow, or the extensions exceed their limits.
     pub fn finish(self) -> Result<(), DecodeError> {
-        self.finish_with(None).map(drop)
+        self.finish_with([]).map(drop)
     }
 
-    /// Like [`finish`](Self::finish), but returns the payload of the extension with the number `known`.
+    /// Like [`finish`](Self::finish), but returns the payloads of the extensions with the numbers `known`.
     ///
     /// # Errors
-    /// As [`finish`](Self::finish), and if that extension occurs twice.
-    pub fn finish_with(mut self, known: Option<u16>) -> Result<Option<&'a [u8]>, DecodeError> {
-        let (mut bytes, mut found) = (0, None);
+    /// As [`finish`](Self::finish), and if a known extension occurs twice.
+    pub fn finish_with<const N: usize>(
+        mut self,
+        known: [u16; N],
+    ) -> Result<[Option<&'a [u8]>; N], DecodeError> {
+        let (mut bytes, mut found) = (0, [None; N]);
         for _ in 0..self.count("extensions", MAX_EXTENSIONS, 2)? {
             let number = self.value::<u16>()?;
             let payload = self.bytes()?;
             bytes += payload.len();
-            if Some(number) == known && found.replace(payload).is_some() {
+            let index = known.iter().position(|known| *known == number);
+            if index.is_some_and(|index| found[index].replace(payload).is_some()) {
                 return Err(DecodeError::TooManyElements("extensions of one number"));
             }
         }
@@ -224,17 +228,17 @@ impl BodyWriter {
     /// # Errors
     /// If the frame is full.
     pub fn finish(self) -> Result<Bytes, EncodeError> {
-        self.finish_with(None)
+        self.finish_with(&[])
     }
 
-    /// Ends the frame with this extension.
+    /// Ends the frame with those of the extensions that are `Some`.
     ///
     /// # Errors
     /// If the frame is full.
-    pub fn finish_with(mut self, extension: Option<(u16, &[u8])>) -> Result<Bytes, EncodeError> {
-        self.count(usize::from(extension.is_some()))?;
-        if let Some((number, payload)) = extension {
-            self.value(&number)?;
+    pub fn finish_with(mut self, extensions: &[Option<(u16, &[u8])>]) -> Result<Bytes, EncodeError> {
+        self.count(extensions.iter().flatten().count())?;
+        for (number, payload) in extensions.iter().flatten() {
+            self.value(number)?;
             self.bytes(payload)?;
         }
         Ok(self.0.into_writer().0.into())

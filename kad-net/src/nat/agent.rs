@@ -350,7 +350,8 @@ impl Agent {
                     Err(reason) => Err(reason),
                 }
             }
-            NatRequest::DialBack { address: to, nonce } if is_server => {
+            // Clients test firewalls too: after a power cut, a small network may have no server.
+            NatRequest::DialBack { address: to, nonce } if is_server || to.ip() == from.address.ip() => {
                 let accepted = self
                     .dial_back
                     .dial_back(now, from.peer, Probe { to, nonce }, bytes);

@@ -11,6 +11,7 @@
 
 pub(crate) mod circuits;
 mod client;
+pub(crate) mod firewall;
 mod report;
 pub(crate) mod service;
 
@@ -42,9 +43,9 @@ pub struct ReachabilityHandle {
 }
 
 impl ReachabilityHandle {
-    pub(crate) fn new(mode: Mode) -> Self {
+    pub(crate) fn new(mode: Mode, scope: Scope) -> Self {
         Self {
-            network_report: watch::Sender::new(NetworkReport::new(mode)),
+            network_report: watch::Sender::new(NetworkReport::new(mode, scope)),
             local_network: Mutex::default(),
             wakeup: Notify::new(),
             needs_servers: AtomicBool::new(false),
@@ -75,7 +76,7 @@ impl ReachabilityHandle {
         });
     }
 
-    /// Makes this node the first of its network, as [`is_first_node`](crate::nat::NatConfig::is_first_node) does at the
+    /// Presumes that this node is reachable, as [`is_first_node`](crate::nat::NatConfig::is_first_node) does at the
     /// start: it is a server until checks show that it is unreachable, or its network changes. Has no effect with a
     /// fixed mode.
     pub fn assume_reachable(&self) {
@@ -88,8 +89,9 @@ impl ReachabilityHandle {
         self.wakeup.notify_one();
     }
 
-    /// This node, whose addresses have this scope, has dialled a host.
-    pub(crate) fn on_dialled(&self, host: IpAddr, scope: Scope) {
+    /// This node has dialled a host.
+    pub(crate) fn on_dialled(&self, host: IpAddr) {
+        let scope = self.network_report.borrow().scope;
         let leaves_private_network = scope == Scope::Any && Scope::Global.admits_host(host);
         if leaves_private_network || self.needs_servers.load(Ordering::Relaxed) {
             self.wakeup.notify_one();

@@ -31,14 +31,14 @@ use std::sync::{Arc, OnceLock, Weak};
 use kad_core::Instant;
 use quinn::AsyncUdpSocket;
 use quinn::udp::{RecvMeta, Transmit};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
-pub(crate) use self::packet::{Packet, PunchKey, Side};
+pub(crate) use self::packet::{MAX_PACKET, Packet, PunchKey, Side};
 pub(crate) use self::punches::{PunchEvent, PunchReceiver};
 
 use self::inboxes::Inboxes;
 use self::krpc::{MAX_KRPC_QUEUED, is_krpc};
-use self::packet::{FIXED_BIT, MAX_PACKET};
+use self::packet::FIXED_BIT;
 use self::punches::PunchTable;
 use self::routes::RouteTable;
 use crate::mutex::Mutex;
@@ -86,6 +86,8 @@ pub(crate) struct Sideband {
     pub(crate) punches: Arc<PunchTable>,
     probe_sender: mpsc::Sender<ReceivedProbe>,
     probes: Mutex<Option<mpsc::Receiver<ReceivedProbe>>>,
+    /// The nonce of the running firewall test, and the channel for the source address of its probe.
+    expected_probe: Mutex<Option<([u8; 16], oneshot::Sender<SocketAddr>)>>,
     connection_sender: mpsc::Sender<AcceptedConnection>,
     connections: Mutex<Option<mpsc::Receiver<AcceptedConnection>>>,
     krpc: OnceLock<mpsc::Sender<(SocketAddr, Vec<u8>)>>,
@@ -109,6 +111,7 @@ impl Sideband {
             relay: OnceLock::new(),
             probe_sender,
             probes: Mutex::new(Some(probes)),
+            expected_probe: Mutex::default(),
             connection_sender,
             connections: Mutex::new(Some(connections)),
             krpc: OnceLock::new(),
@@ -231,6 +234,13 @@ impl Sideband {
         self.probes.lock().take()
     }
 
+    /// Resolves to the source address of the probe with this nonce. A later call cancels an earlier one.
+    pub(crate) fn expect_probe(&self, nonce: [u8; 16]) -> oneshot::Receiver<SocketAddr> {
+        let (sender, arrival) = oneshot::channel();
+        *self.expected_probe.lock() = Some((nonce, sender));
+        arrival
+    }
+
     /// Inbound connections. Only the first call returns them.
     pub(crate) fn connections(&self) -> Option<mpsc::Receiver<AcceptedConnection>> {
         self.connections.lock().take()
@@ -272,6 +282,14 @@ impl Sideband {
                 self.counters.count(self.punches.take(circuit, mac, from));
             }
             Some(Packet::Probe { nonce }) => {
+                let expected = self
+                    .expected_probe
+                    .lock()
+                    .take_if(|(expected, _)| *expected == nonce);
+                if let Some((_, arrival)) = expected {
+                    // The test may have timed out.
+                    let _ = arrival.send(from);
+                }
                 let is_unsolicited = !self.has_contacted(from.ip());
                 let probe = ReceivedProbe {
                     from,

@@ -17,7 +17,7 @@ proptest! {
     fn every_request_comes_back(request in request(), client_mode: bool) {
         let frame = codec().encode_request(NOW, client_mode, &request).unwrap();
         prop_assert!(frame.len() <= MAX_FRAME);
-        let expected = IncomingRequest { client_mode, request };
+        let expected = IncomingRequest { client_mode, external_address: None, request };
         prop_assert_eq!(codec().decode_request(NOW, frame), Ok(expected));
     }
 
@@ -211,4 +211,19 @@ fn contacts_outside_of_the_scope_are_dropped_and_counted() {
     assert_eq!(clone.decode_response(NOW, frame, &asked), Ok(expected));
     assert_eq!(clone.contacts_dropped(), 2);
     assert_eq!(global.contacts_dropped(), 2, "clones share the counter");
+}
+
+#[test]
+fn a_request_carries_the_external_address_of_its_sender_beside_other_extensions() {
+    let address = "192.0.2.7:14000".parse().ok();
+    let codec = Codec::new(rules(), Scope::Global).with_external_address(address);
+    let ping = codec.encode_request(NOW, false, &Request::Ping).unwrap();
+    assert_eq!(ping[3..], [1, 2, 8, 0, 192, 0, 2, 7, 0xfb, 0xb0, 0x36]);
+    let request = Request::FindNode {
+        target: kad_core::Key::default(),
+        peer_record: true,
+    };
+    let frame = codec.encode_request(NOW, false, &request).unwrap();
+    let decoded = codec.decode_request(NOW, frame).unwrap();
+    assert_eq!((decoded.external_address, decoded.request), (address, request));
 }

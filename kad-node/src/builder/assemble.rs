@@ -1,27 +1,32 @@
 //! Starts the tasks of a node.
 
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
-use kad_core::{Config, Kademlia, Keypair, Rules};
+use kad_core::table::GroupLimits;
+use kad_core::{Config, Kademlia, Keypair, NetworkKind, Rules};
 use kad_net::Transport;
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
-use kad_store::{Reader, RedbBackend, RedbConfig, Store, StoreError};
+use kad_store::{Limits, Reader, RedbBackend, RedbConfig, Store, StoreError};
 use tokio::sync::{broadcast, mpsc, watch};
 
 use super::Builder;
 use super::local_network::LocalNetwork;
 use super::shutdown::Supervisor;
 use crate::clock::Clock;
+use crate::connectivity::firewall;
 use crate::connectivity::join::{Joiner, ReachabilityCheck};
 #[cfg(feature = "mainline")]
 use crate::connectivity::mainline::{Dht, Rendezvous, Search};
 use crate::connectivity::mode::{Reachability, initial_mode, update_mode};
 use crate::connectivity::peer_record::{MIN_WRITE_INTERVAL, PeerRecordPublisher};
 use crate::connectivity::saved_contacts;
+use crate::engine::address_filter::AddressFilter;
+use crate::engine::claims::Claims;
 use crate::engine::driver::{Driver, DriverParts};
 use crate::engine::handle::{DriverHandle, Startup};
 use crate::engine::membership::{JoinState, RecentContacts, TableState};
@@ -50,8 +55,8 @@ impl Builder {
     ) -> Result<Node<T::Address>, SpawnError> {
         let (id, network) = (keypair.node_id(), self.network_id());
         let rules = Rules::new(network, &self.parameters);
-        let scope = self.scope.unwrap_or(Scope::Any);
-        let codec = Codec::new(rules, scope);
+        let codec = Codec::new(rules, Scope::Any).with_external_address(self.external_address);
+        let addresses = Arc::new(AddressFilter::new(self.scope));
         let initial_mode = initial_mode(self.mode, reachability.as_ref());
         let config = Arc::new(self.core_config(initial_mode)?);
         let seed = getrandom::u64().map_err(|error| SpawnError::System(io::Error::other(error)))?;
@@ -74,6 +79,8 @@ impl Builder {
             rpc: Arc::new(Rpc {
                 transport: transport.clone(),
                 codec: codec.clone(),
+                addresses: addresses.clone(),
+                claims: Claims::default(),
                 policy: policy.clone(),
                 repair_bytes: repair_bytes.clone(),
             }),
@@ -103,6 +110,7 @@ impl Builder {
         #[cfg(feature = "mainline")]
         let bootstrap_failed = match (&quic, self.mainline.entry_points()) {
             (Some(quic), entry_points) if !entry_points.is_empty() => {
+                let scope = quic.reachability().network_report().borrow().scope;
                 let socket = quic.krpc_socket().expect("the transport is new");
                 let file = files.as_ref().map(|files| files.path("mainline.json"));
                 let (sender, bootstrap_failed) = watch::channel(false);
@@ -124,12 +132,14 @@ impl Builder {
             }
             _ => None,
         };
-        // Only a client that may become a server has to check its reachability before it joins.
-        let needs_check = self.mode == ModePolicy::Auto && initial_mode == Mode::Client;
+        // Only a client that may become a server has to check its reachability before it joins. A server becomes such a
+        // client if a bootstrap name resolves to a public address after the start.
+        let has_name = self.peers.iter().any(|peer| peer.host.parse::<IpAddr>().is_err());
+        let needs_check = self.mode == ModePolicy::Auto && (initial_mode == Mode::Client || has_name);
         let check = reachability.clone().filter(|_| needs_check);
         let check = check.map(|reachability| ReachabilityCheck {
             reachability,
-            codec: codec.clone(),
+            codec: Codec::new(rules, self.scope.unwrap_or(Scope::Global)),
             timeout: self.reachability_timeout,
         });
         let joiner = Joiner {
@@ -146,6 +156,15 @@ impl Builder {
         tokio::spawn(joiner.run(check, local_network.changes()));
         if let (ModePolicy::Auto, Some(reachability)) = (self.mode, &reachability) {
             tokio::spawn(update_mode(reachability.clone(), engine.downgrade(), mode_sender));
+            if let Some(quic) = &quic {
+                let (quic, engine) = (Arc::downgrade(quic), engine.downgrade());
+                tokio::spawn(firewall::test_while_client(
+                    quic,
+                    engine,
+                    mode.clone(),
+                    join.clone(),
+                ));
+            }
         }
         let publisher = reachability.clone().filter(|_| self.peer_record);
         let publisher = publisher.map(|reachability| PeerRecordPublisher {
@@ -168,7 +187,7 @@ impl Builder {
             engine: engine.downgrade(),
             transport: transport.clone(),
             storage: storage.clone(),
-            codec,
+            codec: codec.clone(),
             network,
             files,
         };
@@ -189,7 +208,11 @@ impl Builder {
             stores: config.stores,
             policy,
             version_cache: Mutex::default(),
-            scope,
+            codec,
+            addresses,
+            external_address: self.external_address,
+            network_kind: config.network_kind,
+            is_standalone: self.standalone_secret.is_some(),
             events,
             join,
             storage,
@@ -208,6 +231,11 @@ impl Builder {
         let mut config = self.config.clone().unwrap_or_else(default);
         config.client_mode = mode == Mode::Client;
         config.stores &= self.stores;
+        config.network_kind = self.network_kind.unwrap_or_default();
+        if config.network_kind == NetworkKind::Own {
+            // One's own machines often share a subnet.
+            config.table.groups = GroupLimits::NONE;
+        }
         if config.k != usize::from(self.parameters.k) {
             return Err(SpawnError::Parameters(
                 "k of the core's config is not k of the network, or is not 1 to 32",
@@ -222,7 +250,12 @@ impl Builder {
         file: Option<PathBuf>,
         policy: Arc<Policy>,
     ) -> Result<(Arc<Storage>, Reader), SpawnError> {
-        let (limits, file) = (self.limits, file.filter(|_| self.store.0.is_none()));
+        let limits = Limits {
+            max_bytes: self.max_storage.unwrap_or(self.limits.max_bytes),
+            has_shares: self.network_kind.unwrap_or_default() == NetworkKind::Open,
+            ..self.limits
+        };
+        let file = file.filter(|_| self.store.0.is_none());
         let (backend, put_rule) = (self.store.0.clone(), self.put_rule.0.clone());
         // Opening reads an index entry of each record, which takes a second for a million of them.
         let started = tokio::task::spawn_blocking(move || {

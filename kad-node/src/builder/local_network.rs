@@ -14,10 +14,10 @@ use crate::connectivity::interfaces::Interfaces;
 use crate::connectivity::mdns::{Announcement, Dialer, Discovery, MDNS_PORT};
 use crate::connectivity::mode::Mode;
 #[cfg(feature = "port-mapping")]
-use crate::connectivity::port_mapping::{LocalPort, PortMapping};
+use crate::connectivity::port_mapping::PortMapping;
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::TableState;
-use crate::peer::{MdnsAddresses, Peer};
+use crate::peer::MdnsAddresses;
 
 /// Whether a node announces itself over mDNS, and joins through nodes that do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -34,14 +34,10 @@ pub enum Mdns {
     Always,
 }
 
-#[cfg_attr(not(feature = "mdns"), allow(dead_code, reason = "only for mDNS"))]
 impl Mdns {
     /// Whether to run mDNS. A network on one machine, as in tests, must not connect to others by accident.
-    fn is_wanted(self, listen: &[SocketAddr], peers: &[Peer]) -> bool {
-        let is_local = |peer: &Peer| {
-            peer.host == "localhost" || peer.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-        };
-        let is_on_one_machine = is_loopback(listen) || !peers.is_empty() && peers.iter().all(is_local);
+    pub(super) fn is_wanted(self, listen: &[SocketAddr], bootstrap: &[SocketAddr]) -> bool {
+        let is_on_one_machine = is_loopback(listen) || !bootstrap.is_empty() && is_loopback(bootstrap);
         match self {
             Self::Off => false,
             Self::ListenOnly | Self::Auto => !is_on_one_machine,
@@ -50,8 +46,8 @@ impl Mdns {
     }
 }
 
-fn is_loopback(listen: &[SocketAddr]) -> bool {
-    listen.iter().all(|address| address.ip().is_loopback())
+pub(super) fn is_loopback(addresses: &[SocketAddr]) -> bool {
+    addresses.iter().all(|address| address.ip().is_loopback())
 }
 
 /// A change in the local network.
@@ -91,7 +87,7 @@ impl LocalNetwork {
         let uses_interfaces = builder.socket.is_none() && !is_loopback(listen);
         let interfaces = uses_interfaces.then(|| Interfaces::watch(listen));
         #[cfg(feature = "mdns")]
-        let discovery = builder.mdns.is_wanted(listen, &builder.peers).then(|| {
+        let discovery = (builder.mdns != Mdns::Off).then(|| {
             let announcement = Announcement {
                 id: local.id,
                 network: builder.network_id(),
@@ -107,10 +103,15 @@ impl LocalNetwork {
             Discovery::start(MDNS_PORT, announcement, mode.clone(), table_state.clone(), dialer)
         });
         #[cfg(feature = "port-mapping")]
-        let mapping = match (&interfaces, builder.scope) {
-            (Some(interfaces), Some(scope)) if builder.port_mapping && builder.nat => {
-                let port = LocalPort::of(listen, bound, scope);
-                port.map(|port| PortMapping::start(port, interfaces.changes.clone()))
+        let mapping = match (&interfaces, builder.external_address) {
+            (Some(interfaces), None) if builder.port_mapping && builder.nat => {
+                let (report, changes) = (quic.reachability().network_report(), interfaces.changes.clone());
+                Some(PortMapping::start(
+                    listen.clone(),
+                    bound.to_vec(),
+                    report,
+                    changes,
+                ))
             }
             _ => None,
         };
@@ -210,21 +211,21 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    fn peers(texts: &[&str]) -> Vec<Peer> {
-        texts.iter().map(|text| text.parse().unwrap()).collect()
-    }
-
     #[test]
     fn a_network_on_one_machine_is_announced_only_with_mdns_always() {
         let loopback = addresses(&["127.0.0.1:0", "[::1]:0"]);
         let wildcard = addresses(&["0.0.0.0:0"]);
         for (listen, bootstrap, expected) in [
-            (&loopback, peers(&[]), false),
-            (&loopback, peers(&["192.168.1.7:4001"]), false),
-            (&wildcard, peers(&[]), true),
-            (&wildcard, peers(&["127.0.0.1:4001", "localhost:4002"]), false),
-            (&wildcard, peers(&["127.0.0.1:4001", "192.168.1.7:4001"]), true),
-            (&wildcard, peers(&["example.org:4001"]), true),
+            (&loopback, addresses(&[]), false),
+            (&loopback, addresses(&["192.168.1.7:4001"]), false),
+            (&wildcard, addresses(&[]), true),
+            (&wildcard, addresses(&["127.0.0.1:4001", "[::1]:4002"]), false),
+            (
+                &wildcard,
+                addresses(&["127.0.0.1:4001", "192.168.1.7:4001"]),
+                true,
+            ),
+            (&wildcard, addresses(&["192.0.2.7:4001"]), true),
         ] {
             assert_eq!(
                 Mdns::Auto.is_wanted(listen, &bootstrap),

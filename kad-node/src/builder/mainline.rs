@@ -22,6 +22,11 @@ pub(super) struct MainlineSettings {
 }
 
 impl MainlineSettings {
+    /// Whether the node uses the Mainline DHT.
+    pub(super) const fn is_used(&self) -> bool {
+        self.announces || !self.operators.is_empty()
+    }
+
     /// The entry points in use; none if the Mainline DHT is not used.
     pub(super) fn entry_points(&self) -> Vec<Peer> {
         let public = |(host, port): (&str, u16)| Peer {
@@ -30,7 +35,7 @@ impl MainlineSettings {
             port,
         };
         match self.entry_points.as_slice() {
-            _ if !self.announces && self.operators.is_empty() => Vec::new(),
+            _ if !self.is_used() => Vec::new(),
             [] => PUBLIC_ENTRY_POINTS.map(public).into(),
             configured => configured.to_vec(),
         }

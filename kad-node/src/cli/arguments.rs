@@ -8,11 +8,11 @@ use clap::Args;
 use kad_core::{Contact, Keypair, NodeId};
 use kad_net::WireAddress as _;
 use kad_net::quic::QuicAddress;
-use kad_node::{Node, NodeError, Peer, PutOptions, Scope};
+use kad_node::{Node, NodeError, Peer, PutOptions};
 use serde::{Deserialize, Serialize};
 
 use super::bootstrap::Bootstrap;
-use super::config::{Settings, given_or};
+use super::config::{KindSetting, Settings, given_or};
 use super::control::{self, ControlClient, Request};
 use super::key::read_key;
 use super::output::{Failure, notice};
@@ -31,6 +31,17 @@ pub(crate) struct NetworkArgs {
     /// Secret of a closed network, which only nodes with the same file can join; make one with 'kad-node key new'
     #[arg(long, value_name = "FILE")]
     network_secret_file: Option<PathBuf>,
+    /// Whose machines the peers are; a data directory records it [default: own with a secret, or in a private network
+    /// that has a name, a bootstrap node or a listening address; else open]
+    #[arg(long, value_enum, value_name = "KIND")]
+    network_kind: Option<KindSetting>,
+    /// Use private addresses that peers at public addresses return; such peers can then direct packets at your local
+    /// network
+    #[arg(long)]
+    allow_private_addresses: bool,
+    /// The secret with which a standalone node admits its commands.
+    #[arg(skip)]
+    standalone_secret: Option<[u8; 32]>,
     /// Config file (TOML); flags and environment variables override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -102,8 +113,6 @@ impl SignerArgs {
 pub(crate) struct Membership {
     /// The options with which the node was started.
     pub(crate) network: NetworkArgs,
-    /// Whether the node accepts only public addresses from peers.
-    pub(crate) is_global: bool,
     /// Whether the first of the contacts is the node itself. A node in client mode answers no requests.
     pub(crate) is_server: bool,
     contacts: Vec<([u8; 32], SocketAddr)>,
@@ -118,7 +127,6 @@ impl Membership {
         let contacts = peers.map(|peer| (peer.id.to_bytes(), peer.address.sockets()[0]));
         Ok(Self {
             network,
-            is_global: node.scope() == Scope::Global,
             is_server,
             contacts: contacts.collect(),
         })
@@ -171,7 +179,6 @@ impl ClientArgs {
         let membership = self.membership(&mut node, Request::Join).await?;
         let data = data.display();
         notice(&format!("joining through the node running in {data}"));
-        // The addresses of the contacts also show whether the network is private.
         let peers = membership
             .contacts()
             .map(|peer| format!("{}@{}", peer.id, peer.address).parse());
@@ -192,15 +199,21 @@ impl NetworkArgs {
         let mut settings = file.unwrap_or_default();
         settings.network = self.network.clone().unwrap_or(settings.network);
         settings.network_secret_file = self.network_secret_file.clone().or(settings.network_secret_file);
+        settings.network_kind = self.network_kind.or(settings.network_kind);
+        settings.allow_private_addresses |= self.allow_private_addresses;
+        settings.standalone_secret = self.standalone_secret;
         Ok(settings)
     }
 
-    /// The arguments that select the same network in another process on this machine.
-    pub(crate) fn resolved(&self, settings: &Settings) -> Self {
+    /// The arguments that select the network of `node` in another process on this machine.
+    pub(crate) fn resolved(&self, settings: &Settings, node: &Node, standalone_secret: [u8; 32]) -> Self {
         let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
         Self {
             network: Some(settings.network.clone()),
             network_secret_file: settings.network_secret_file.as_ref().map(absolute),
+            network_kind: Some(node.network_kind().into()),
+            allow_private_addresses: settings.allow_private_addresses,
+            standalone_secret: node.is_standalone().then_some(standalone_secret),
             config: self.config.as_ref().map(absolute),
         }
     }

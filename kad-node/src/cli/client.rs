@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::{Key, Keypair, NodeId, PublicKey};
-use kad_node::{Builder, Mdns, Mode, ModePolicy, Node, Scope};
+use kad_node::{Builder, Mdns, Mode, ModePolicy, Node};
 
 use super::arguments::ClientArgs;
 use super::config::Settings;
@@ -106,12 +106,8 @@ async fn spawn_proxied(
     let data = data.display();
     notice(&format!("using the node running in {data}"));
     let (proxy, connection) = Proxy::start(id, control.stream);
-    let scope = match membership.is_global {
-        true => Scope::Global,
-        false => Scope::Any,
-    };
     let builder = client(membership.network.settings()?.network_builder()?, keypair.clone());
-    let node = builder.scope(scope).spawn_with(keypair, proxy).await?;
+    let node = builder.spawn_with(keypair, proxy).await?;
     // A server returns further contacts from its routing table.
     let count = if membership.is_server { 1 } else { usize::MAX };
     let ping = |contact| {

@@ -11,24 +11,37 @@ use std::time::Duration;
 use clap::ValueEnum;
 use kad_core::{Config, MAX_CLOSER, MAX_VALUE, Parameters};
 use kad_net::quic::{NetworkSecret, QuicLimits};
-use kad_node::{Builder, DEFAULT_NETWORK, Mdns, ModePolicy, Node, Peer};
+use kad_node::{Builder, DEFAULT_NETWORK, Mdns, ModePolicy, NetworkKind, Node, Peer, Scope};
 use kad_store::Limits;
-use serde::{Deserialize, Deserializer, de};
+use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::bootstrap::Bootstrap;
 use super::forward::spec::{AllowedPeer, Target};
 use super::key::read_secret;
 use super::output::Failure;
-use super::parse::parse_duration;
+use super::parse::{parse_duration, parse_external_address, parse_max_storage};
 
 /// Limit on the size of the file. The example with all its comments has 6 KB.
 const MAX_BYTES: u64 = 1 << 20;
+
+/// Keys of `[limits]` in version 0.3, which `max_storage` replaces.
+const REMOVED_LIMITS: [&str; 6] = [
+    "records",
+    "bytes",
+    "records_per_source",
+    "bytes_per_source",
+    "own_records",
+    "own_bytes",
+];
 
 /// The keys of the config file. The `settings` methods of the arguments apply the flags to them.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Settings {
     pub(crate) listen: Vec<SocketAddr>,
+    #[serde(deserialize_with = "external_address")]
+    pub(crate) external_address: Option<SocketAddr>,
+    pub(crate) allow_private_addresses: bool,
     #[serde(deserialize_with = "parsed_list")]
     pub(crate) bootstrap: Vec<Bootstrap>,
     pub(crate) mainline: bool,
@@ -38,6 +51,12 @@ pub(crate) struct Settings {
     pub(crate) key: Option<PathBuf>,
     pub(crate) network: String,
     pub(crate) network_secret_file: Option<PathBuf>,
+    pub(crate) network_kind: Option<KindSetting>,
+    /// The secret of the standalone node that a command joins.
+    #[serde(skip)]
+    pub(crate) standalone_secret: Option<[u8; 32]>,
+    #[serde(deserialize_with = "max_storage")]
+    pub(crate) max_storage: Option<u64>,
     pub(crate) mode: ModeSetting,
     pub(crate) peer_record: bool,
     pub(crate) stores: bool,
@@ -61,6 +80,8 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             listen: Vec::new(),
+            external_address: None,
+            allow_private_addresses: false,
             bootstrap: Vec::new(),
             mainline: false,
             mainline_entry: Vec::new(),
@@ -68,6 +89,9 @@ impl Default for Settings {
             key: None,
             network: DEFAULT_NETWORK.to_owned(),
             network_secret_file: None,
+            network_kind: None,
+            standalone_secret: None,
+            max_storage: None,
             mode: ModeSetting::Auto,
             peer_record: true,
             stores: true,
@@ -107,6 +131,33 @@ impl From<ModeSetting> for ModePolicy {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum KindSetting {
+    /// Your own machines: a peer may use all the space of this node
+    Own,
+    /// Strangers: each subnet gets a share of the space and of the copies
+    Open,
+}
+
+impl From<KindSetting> for NetworkKind {
+    fn from(kind: KindSetting) -> Self {
+        match kind {
+            KindSetting::Own => Self::Own,
+            KindSetting::Open => Self::Open,
+        }
+    }
+}
+
+impl From<NetworkKind> for KindSetting {
+    fn from(kind: NetworkKind) -> Self {
+        match kind {
+            NetworkKind::Own => Self::Own,
+            NetworkKind::Open => Self::Open,
+        }
+    }
+}
+
 /// The fields of [`Parameters`], which all nodes of a network share.
 #[derive(Deserialize)]
 #[serde(remote = "Parameters", deny_unknown_fields, default = "Parameters::default")]
@@ -120,7 +171,6 @@ struct ParametersTable {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct LimitsTable {
-    bytes: u64,
     providers_per_key: u32,
     connections: usize,
     queries: usize,
@@ -130,7 +180,6 @@ impl Default for LimitsTable {
     fn default() -> Self {
         let (store, core) = (Limits::default(), Config::default());
         Self {
-            bytes: store.max_bytes,
             providers_per_key: store.max_providers_per_key,
             connections: QuicLimits::default().connections,
             queries: core.max_queries,
@@ -168,6 +217,26 @@ fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::E
     parse_duration(&String::deserialize(deserializer)?).map_err(de::Error::custom)
 }
 
+fn external_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<SocketAddr>, D::Error> {
+    let address = parse_external_address(&String::deserialize(deserializer)?);
+    address
+        .map(Some)
+        .map_err(|error| de::Error::custom(format!("external_address: {error}")))
+}
+
+/// A text with a unit, or a number of bytes.
+fn max_storage<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    let text = match toml::Value::deserialize(deserializer)? {
+        toml::Value::String(text) => text,
+        toml::Value::Integer(bytes) => bytes.to_string(),
+        _ => String::new(),
+    };
+    let bytes = parse_max_storage(&text);
+    bytes
+        .map(Some)
+        .map_err(|error| de::Error::custom(format!("max_storage: {error}")))
+}
+
 fn parsed_list<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -195,7 +264,8 @@ impl Settings {
             return Err(unreadable(format!("it has {size} bytes, more than {MAX_BYTES}")));
         }
         let text = fs::read_to_string(path).map_err(|e| unreadable(e.to_string()))?;
-        let file: Self = toml::from_str(&text).map_err(|e| unreadable(located(&text, &e)))?;
+        let explain = |error| removed_limit(&text).unwrap_or_else(|| located(&text, &error));
+        let file: Self = toml::from_str(&text).map_err(|error| unreadable(explain(error)))?;
         file.check().map_err(|e| unreadable(e.to_owned()))?;
         Ok(file)
     }
@@ -209,27 +279,33 @@ impl Settings {
             return Err("parameters.max_value must be 1 to 65536");
         }
         let positive = [
-            limits.bytes,
             limits.providers_per_key.into(),
             limits.connections as u64,
             limits.queries as u64,
         ];
         if positive.contains(&0) {
-            return Err(
-                "limits must be at least 1; a node with stores = false stores nothing for other nodes",
-            );
+            return Err("limits must be at least 1");
         }
         Ok(())
     }
 
     /// A node of this network with these limits, without bootstrap nodes.
     pub(crate) fn network_builder(&self) -> Result<Builder, Failure> {
-        let builder = Node::builder()
+        let mut builder = Node::builder()
             .network(&self.network)
             .parameters(self.parameters)
             .config(self.core())
             .quic_limits(self.quic())
-            .limits(self.limits());
+            .max_providers_per_key(self.limits.providers_per_key);
+        if let Some(kind) = self.network_kind {
+            builder = builder.network_kind(kind.into());
+        }
+        if self.allow_private_addresses {
+            builder = builder.scope(Scope::Any);
+        }
+        if let Some(secret) = self.standalone_secret {
+            builder = builder.network_secret(NetworkSecret::new(secret));
+        }
         let Some(path) = &self.network_secret_file else {
             return Ok(builder);
         };
@@ -255,15 +331,6 @@ impl Settings {
         Ok(builder)
     }
 
-    pub(crate) fn limits(&self) -> Limits {
-        let limits = &self.limits;
-        Limits {
-            max_bytes: limits.bytes,
-            max_providers_per_key: limits.providers_per_key,
-            ..Limits::default()
-        }
-    }
-
     fn quic(&self) -> QuicLimits {
         QuicLimits {
             connections: self.limits.connections,
@@ -286,6 +353,16 @@ impl Settings {
         core.stores = self.stores;
         core
     }
+}
+
+/// The error for a file with one of the [`REMOVED_LIMITS`].
+fn removed_limit(text: &str) -> Option<String> {
+    let file: toml::Table = toml::from_str(text).ok()?;
+    let limits = file.get("limits")?.as_table()?;
+    let key = REMOVED_LIMITS.iter().find(|key| limits.contains_key(**key))?;
+    Some(format!(
+        "limits.{key} was removed; set the space for all records with max_storage = \"500GB\" at the top of the file"
+    ))
 }
 
 /// Formats an error of the parser in one line, with its line number.
@@ -326,7 +403,10 @@ mod tests {
         let file: Settings = toml::from_str(&all()).unwrap();
         file.check().unwrap();
         let default = Settings::default();
-        assert_eq!(format!("{:?}", file.limits()), format!("{:?}", Limits::default()));
+        assert_eq!(
+            file.limits.providers_per_key,
+            Limits::default().max_providers_per_key
+        );
         assert_eq!(format!("{:?}", file.core()), format!("{:?}", Config::default()));
         for (shown, default) in [
             (

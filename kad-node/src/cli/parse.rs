@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use kad_core::{Key, NodeId, PublicKey};
-use kad_node::Protocol;
+use kad_node::{Protocol, Scope};
 
 pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
@@ -22,9 +23,29 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(duration)
 }
 
+/// A size with a decimal or binary unit, or a number of bytes.
 pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
-    text.parse()
-        .map_err(|_| "give a number of bytes without a unit, such as 1000000000 for 1 GB".to_owned())
+    let size = text.parse::<ByteSize>().map(|size| size.as_u64());
+    size.map_err(|_| "give a size such as 500GB, 1.5TB or 64MiB, or a number of bytes".to_owned())
+}
+
+/// The space of a store.
+pub(crate) fn parse_max_storage(text: &str) -> Result<u64, String> {
+    match parse_bytes(text)? {
+        0 => {
+            Err("the size must be above 0; a node with --no-store stores nothing for other nodes".to_owned())
+        }
+        bytes => Ok(bytes),
+    }
+}
+
+/// An address that peers can dial.
+pub(crate) fn parse_external_address(text: &str) -> Result<SocketAddr, String> {
+    let address = text.parse().ok().filter(|address| Scope::Any.admits(*address));
+    let address = address.ok_or(
+        "give the IP address and the UDP port at which peers reach this node, such as 192.0.2.7:14000",
+    )?;
+    Ok(SocketAddr::new(address.ip().to_canonical(), address.port()))
 }
 
 /// A number of at least 1.
@@ -82,6 +103,21 @@ mod tests {
         }
         for text in ["", "24", "0s", "10ms", "-1h", "soon"] {
             assert!(parse_duration(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn sizes_have_a_unit_or_are_bytes() {
+        for (text, bytes) in [
+            ("500GB", 500_000_000_000),
+            ("1.5 tb", 1_500_000_000_000),
+            ("64MiB", 64 << 20),
+            ("7", 7),
+        ] {
+            assert_eq!(parse_max_storage(text), Ok(bytes));
+        }
+        for text in ["", "0", "0GB", "-1GB", "GB", "5 apples"] {
+            assert!(parse_max_storage(text).is_err(), "{text}");
         }
     }
 

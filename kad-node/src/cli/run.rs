@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures::TryFutureExt as _;
 use kad_core::{Key, NetworkId};
 use kad_node::files::pin_list::{PinList, PinListError};
-use kad_node::{Builder, DenyList, JoinError, Mdns, Node};
+use kad_node::{Builder, DenyList, JoinError, Mdns, NetworkSecret, Node};
 use serde_json::{Map, json};
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::task::JoinSet;
@@ -23,13 +23,13 @@ use super::arguments::JoinArgs;
 use super::config::{ModeSetting, Settings, given_or};
 use super::control::given_directory;
 use super::forward::serve::ForwardPolicy;
-use super::key::read_key;
+use super::key::{client_key, read_key};
 use super::log::{Log, LogFormat};
 use super::output::{self, CommandResult, Failure, Output};
-use super::parse::{parse_duration, parse_listen};
+use super::parse::{parse_duration, parse_external_address, parse_listen, parse_max_storage};
 use super::pinner::Pinner;
 use super::signals::{Signals, catch_signal};
-use super::status::RunningNode;
+use super::status::{AddressSettings, RunningNode, STANDALONE_HINT};
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -37,6 +37,8 @@ use super::status::RunningNode;
                   kad-node run --listen 0.0.0.0:0 --bootstrap 192.0.2.7:4000\n  \
                   kad-node run --mainline --network NAME --data /var/lib/kad-node\n  \
                   kad-node run --config /etc/kad-node.toml --log-format json\n\n\
+                  Without --listen, --bootstrap, --network or a secret, a new node serves only the commands of this \
+                  machine.\n\n\
                   SIGINT or SIGTERM stops the node, which saves its data and hands its records over; a second signal ends it \
                   at once. SIGHUP reloads the deny list. With --json, the first line of standard output has the id, the \
                   addresses and the network, and the last line has what was saved, and which records were refused."
@@ -45,6 +47,14 @@ pub(crate) struct Args {
     /// Address to listen on, at most one IPv4 and one IPv6; port 0 is any free port [default: 0.0.0.0:0 and [::]:0]
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     listen: Vec<SocketAddr>,
+    /// Address at which peers reach this node, if a router or a container host forwards it to the listening address;
+    /// implies server mode [default: the address that peers see]
+    #[arg(long, value_name = "ADDR", value_parser = parse_external_address)]
+    external_address: Option<SocketAddr>,
+    /// Space for all records and pins, such as 500GB [default: half of the disk that was free when the data directory
+    /// was created, at most 5GB in an open network; 1GB without a directory]
+    #[arg(long, value_name = "SIZE", value_parser = parse_max_storage)]
+    max_storage: Option<u64>,
     /// Directory for identity, records and contacts; created if it does not exist [default: KAD_DATA; without a
     /// directory, nothing is saved]
     #[arg(long, value_name = "DIR")]
@@ -94,15 +104,18 @@ impl Args {
         let has_switch =
             self.no_store || self.no_peer_record || self.no_relay || self.no_port_mapping || self.mdns;
         let has_file = self.key.is_some() || self.deny.is_some();
-        let has_address = !self.listen.is_empty() || self.metrics.is_some();
-        let has_mode = self.mode.is_some() || self.report.is_some();
-        has_switch || has_file || has_address || has_mode || self.forward.is_given()
+        let has_address =
+            !self.listen.is_empty() || self.external_address.is_some() || self.metrics.is_some();
+        let has_value = self.mode.is_some() || self.report.is_some() || self.max_storage.is_some();
+        has_switch || has_file || has_address || has_value || self.forward.is_given()
     }
 
     /// The config file, or the defaults, overridden by these flags.
     fn settings(&self) -> Result<Settings, Failure> {
         let mut settings = self.join.settings()?;
         settings.listen = given_or(&self.listen, &settings.listen);
+        settings.external_address = self.external_address.or(settings.external_address);
+        settings.max_storage = self.max_storage.or(settings.max_storage);
         settings.data = given_directory(self.data.as_ref()).or(settings.data);
         settings.key = self.key.clone().or(settings.key);
         settings.deny = self.deny.clone().or(settings.deny);
@@ -123,6 +136,14 @@ impl Args {
             .relay(settings.relay)
             .port_mapping(settings.port_mapping);
         builder = settings.listen.iter().copied().fold(builder, Builder::listen);
+        builder = settings
+            .external_address
+            .into_iter()
+            .fold(builder, Builder::external_address);
+        builder = settings
+            .max_storage
+            .into_iter()
+            .fold(builder, Builder::max_storage);
         if let Some(path) = &settings.key {
             builder = builder.keypair(read_key(path)?);
         }
@@ -161,7 +182,10 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
     }
     let forward = args.forward.or(&settings);
     forward.check()?;
-    let builder = args.builder(&settings)?;
+    let secret = client_key(None)?.secret();
+    let builder = args
+        .builder(&settings)?
+        .standalone_by_default(NetworkSecret::new(secret));
     // A port in use is reported before the node starts.
     let metrics = match settings.metrics {
         Some(address) => Some(metrics::listen(address).await?),
@@ -176,7 +200,7 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
         tasks.spawn(reload(node.clone(), settings.deny.clone(), hangup));
         let running = RunningNode {
             node: node.clone(),
-            mode: settings.mode.into(),
+            addresses: AddressSettings::of(&settings),
             data: settings.data.clone(),
             started: Instant::now(),
         };
@@ -190,13 +214,13 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
             let pinner = open_pins(&node, data, pin)?;
             let control = Control {
                 running,
-                network: args.join.network.resolved(&settings),
+                network: args.join.network.resolved(&settings, &node, secret),
                 k: usize::from(settings.parameters.k),
                 pinner: pinner.clone(),
             };
             tasks.spawn(control.serve(data.to_owned()));
             if let Some(pinner) = pinner {
-                tasks.spawn(pinner.run(settings.limits().max_bytes));
+                tasks.spawn(pinner.run(node.stats().await?.storage.max_bytes));
             }
         }
         wait_for_stop(&node, signals.recv()).await
@@ -284,7 +308,9 @@ fn open_pins(node: &Node, data: &Path, pin: Vec<Key>) -> Result<Option<Arc<Pinne
 
 /// Logs once if there is no node to join. The node logs everything else itself.
 async fn watch_joining(node: Node) {
-    if node.joined().await == Err(JoinError::NoBootstrapNodes) {
+    if node.is_standalone() {
+        tracing::info!("{STANDALONE_HINT}");
+    } else if node.joined().await == Err(JoinError::NoBootstrapNodes) {
         tracing::info!("no other node is known yet: waiting for connections");
     }
 }

@@ -1,14 +1,15 @@
 //! `status` and `peers`: the health of a running node, and the contacts in its routing table.
 
+mod addresses;
+
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use indicatif::DecimalBytes;
-use kad_net::WireAddress as _;
-use kad_net::nat::candidates::CandidateKind;
-use kad_node::{DiskSpace, JoinError, JoinState, Mode, ModePolicy, Node, NodeError, PeerRecord};
+use kad_node::{DiskSpace, JoinError, JoinState, Mode, Node, NodeError};
 use serde_json::json;
 
+pub(crate) use self::addresses::{AddressSettings, STANDALONE_HINT};
 use super::format::{addresses, contact_list};
 use super::output::Output;
 
@@ -28,7 +29,7 @@ pub(crate) const PEERS_HELP: &str = "Example:\n  kad-node peers --data /var/lib/
 #[derive(Debug, Clone)]
 pub(crate) struct RunningNode {
     pub(crate) node: Node,
-    pub(crate) mode: ModePolicy,
+    pub(crate) addresses: AddressSettings,
     pub(crate) data: Option<PathBuf>,
     pub(crate) started: Instant,
 }
@@ -53,14 +54,16 @@ impl RunningNode {
         let key_warning = transport.has_duplicate_key.then(|| {
             "another node has used this node's key; stop the copy, then restart the original".to_owned()
         });
-        let warnings: Vec<String> = clock_warning.into_iter().chain(key_warning).collect();
+        let network = self.addresses.status(node).await?;
+        let mut warnings: Vec<String> = clock_warning.into_iter().chain(key_warning).collect();
+        warnings.extend(network.warnings);
         let (candidates, relays) = (reachability.candidates.iter(), reachability.relays.iter());
         let mut at = addresses(&node.local().address);
         at.extend(candidates.map(|candidate| candidate.address.to_string()));
         at.sort_unstable();
         at.dedup();
         let relays: Vec<_> = relays.map(|relay| relay.id.to_string()).collect();
-        let (mode, reason) = (mode_name(node), mode_reason(node, self.mode, &reachability));
+        let (mode, reason) = (mode_name(node), network.mode_reason);
         let size = core.network_size.map(|size| size.nodes);
         let uptime = Duration::from_secs(self.started.elapsed().as_secs());
         let version = env!("CARGO_PKG_VERSION");
@@ -75,6 +78,7 @@ impl RunningNode {
             row("warning", warning.clone());
         }
         row("mode", format!("{mode}: {reason}"));
+        row("network", network.network);
         row("node id", node.id().to_string());
         row("addresses", at.join(", "));
         if !relays.is_empty() {
@@ -103,7 +107,10 @@ impl RunningNode {
             "id": node.id().to_string(),
             "mode": mode,
             "mode_reason": reason,
+            "network_kind": network.network_kind,
+            "standalone": node.is_standalone(),
             "addresses": at,
+            "ignored_addresses": network.ignored,
             "relays": relays,
             "contacts": core.contacts,
             "connections": transport.connections,
@@ -146,11 +153,12 @@ pub(crate) fn problems(node: &Node, contacts: usize, disk: Option<DiskSpace>) ->
     } else if let Some(disk) = disk.filter(is_nearly_full) {
         let free = DecimalBytes(disk.free);
         problems.push(format!(
-            "the disk is nearly full, {free} are free; make space, or lower limits.bytes in the config file"
+            "the disk is nearly full, {free} are free; make space, or lower --max-storage"
         ));
     }
     if contacts == 0 {
         problems.push(match node.join_state() {
+            _ if node.is_standalone() => STANDALONE_HINT.to_owned(),
             JoinState::Failed(error @ (JoinError::NoMemberFound | JoinError::MainlineUnreachable(_))) => {
                 format!("the node has no peers: {error}")
             }
@@ -163,23 +171,6 @@ pub(crate) fn problems(node: &Node, contacts: usize, disk: Option<DiskSpace>) ->
         });
     }
     problems
-}
-
-/// Why the node is in its mode, and how to change that.
-fn mode_reason<A>(node: &Node, choice: ModePolicy, reachability: &PeerRecord<A>) -> String {
-    let mut candidates = reachability.candidates.iter();
-    let verified = candidates.find(|candidate| candidate.kind == CandidateKind::Verified);
-    match (choice, *node.mode().borrow(), verified) {
-        (ModePolicy::Server | ModePolicy::Client, ..) => "by configuration".to_owned(),
-        (_, Mode::Server, Some(verified)) => format!("peers have reached it at {}", verified.address),
-        (_, Mode::Server, None) => {
-            "it is presumed reachable, as the first node or in a private network".to_owned()
-        }
-        (_, Mode::Client, _) => format!(
-            "no new peer has reached it yet; to make it a server, forward UDP port {} to this machine",
-            node.local().address.sockets()[0].port()
-        ),
-    }
 }
 
 pub(crate) fn mode_name(node: &Node) -> &'static str {

@@ -93,7 +93,7 @@ fn explain<A>(reachability: &Reachability<A>) -> String {
             "switched to client mode: it is no longer proven that others can reach it".into()
         }
         (Mode::Server, "") => {
-            "switched to server mode: it is presumed reachable, as the first node or in a private network"
+            "switched to server mode: it is presumed reachable, as the first node, in a private network, or after a firewall test"
                 .into()
         }
         (Mode::Server, addresses) => {

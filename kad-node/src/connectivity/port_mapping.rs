@@ -21,6 +21,7 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use kad_core::AddressGroups;
+use kad_net::quic::NetworkReport;
 use kad_net::wire::Scope;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -65,20 +66,46 @@ pub(crate) struct PortMapping {
 }
 
 impl PortMapping {
-    /// Uses the router of the default route, and checks it again after each change of network.
-    pub(crate) fn start(local: LocalPort, network_changes: watch::Receiver<()>) -> Self {
-        Self::with(DefaultRouter::new(local.listen_ip), local.port, network_changes)
+    /// Starts once the node has a [`LocalPort`], which may be when it first dials a public address. Uses the router of
+    /// the default route, and checks it again after each change of network.
+    pub(crate) fn start(
+        listen: Vec<SocketAddr>,
+        bound: Vec<SocketAddr>,
+        mut report: watch::Receiver<NetworkReport>,
+        network_changes: watch::Receiver<()>,
+    ) -> Self {
+        let target = async move {
+            loop {
+                let scope = report.borrow_and_update().scope;
+                if let Some(local) = LocalPort::of(&listen, &bound, scope) {
+                    return Some((DefaultRouter::new(local.listen_ip), local.port));
+                }
+                report.changed().await.ok()?;
+            }
+        };
+        Self::with(target, network_changes)
     }
 
-    fn with(router: impl Router, port: NonZeroU16, network_changes: watch::Receiver<()>) -> Self {
-        let (stop, stopped) = oneshot::channel();
+    fn with<R: Router>(
+        target: impl Future<Output = Option<(R, NonZeroU16)>> + Send + 'static,
+        network_changes: watch::Receiver<()>,
+    ) -> Self {
+        let (stop, mut stopped) = oneshot::channel();
         let (sender, mapped) = watch::channel(None);
-        let mapper = Mapper {
-            router,
-            port,
-            mapped: sender,
-        };
-        let task = tokio::spawn(mapper.run(network_changes, stopped));
+        let task = tokio::spawn(async move {
+            let target = tokio::select! {
+                target = target => target,
+                _ = &mut stopped => None,
+            };
+            if let Some((router, port)) = target {
+                let mapper = Mapper {
+                    router,
+                    port,
+                    mapped: sender,
+                };
+                mapper.run(network_changes, stopped).await;
+            }
+        });
         Self { task, stop, mapped }
     }
 

@@ -1,20 +1,26 @@
 //! Requests and responses on their way between the driver and the transport: encoding, decoding and verification.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kad_core::{Contact, Failure, Request, Response, UnixTime};
 use kad_net::wire::Codec;
-use kad_net::{Inbound, Reply as _, Transport, TransportError as _};
+use kad_net::{Inbound, Reply as _, Transport, TransportError as _, WireAddress as _};
 use tokio::sync::{Semaphore, mpsc};
 
+use super::address_filter::AddressFilter;
+use super::claims::Claims;
 use crate::storage::policy::Policy;
 
 /// A transport that carries messages instead of frames. The policy filters the records in them.
 pub(crate) struct Rpc<T> {
     pub(crate) transport: Arc<T>,
+    /// Decodes all addresses; `addresses` filters them.
     pub(crate) codec: Codec,
+    pub(crate) addresses: Arc<AddressFilter>,
+    pub(crate) claims: Claims,
     pub(crate) policy: Arc<Policy>,
     /// Counts the bytes of comparisons and of the resulting fetches.
     pub(crate) repair_bytes: Arc<AtomicU64>,
@@ -26,6 +32,14 @@ pub(super) struct Incoming<T: Transport> {
     pub(super) client_mode: bool,
     pub(super) request: Request,
     pub(super) reply: T::Reply,
+}
+
+impl<T: Transport> Incoming<T> {
+    fn set_address(&mut self, socket: SocketAddr) {
+        if let Some(address) = T::Address::from_sockets(&[socket]) {
+            self.from.address = address;
+        }
+    }
 }
 
 /// A decoded response of a peer.
@@ -65,10 +79,11 @@ impl<T: Transport> Rpc<T> {
         let response = self
             .codec
             .decode_response(UnixTime::system(), answer.frame, request);
-        let response = response.map_err(|error| {
+        let mut response = response.map_err(|error| {
             tracing::debug!(peer = %to.id, %error, "a response could not be decoded");
             Failure::Malformed
         })?;
+        self.addresses.filter(&to.address, response.contacts_mut());
         // Only requests that are answered from memory measure the round-trip time.
         let measures_rtt = match request {
             Request::Ping => true,
@@ -102,7 +117,11 @@ impl<T: Transport> Rpc<T> {
     }
 
     /// Passes a valid request to the driver, and rejects an invalid one.
-    async fn decode(&self, inbound: Inbound<T::Address, T::Reply>, driver: &mpsc::Sender<Incoming<T>>) {
+    async fn decode(
+        self: &Arc<Self>,
+        inbound: Inbound<T::Address, T::Reply>,
+        driver: &mpsc::Sender<Incoming<T>>,
+    ) {
         let Inbound { from, frame, reply } = inbound;
         match self.codec.decode_request(UnixTime::system(), frame) {
             Ok(decoded) => {
@@ -112,8 +131,7 @@ impl<T: Transport> Rpc<T> {
                     request: self.policy.filter_request(decoded.request),
                     reply,
                 };
-                // If the driver has stopped, the reply is dropped, which notifies the peer.
-                let _ = driver.send(incoming).await;
+                self.deliver(incoming, decoded.external_address, driver).await;
             }
             Err(error) => {
                 tracing::debug!(peer = %from.id, %error, "a request could not be decoded");
@@ -125,6 +143,41 @@ impl<T: Transport> Rpc<T> {
                 }
             }
         }
+    }
+
+    /// Passes a request to the driver, as one from the external address of its sender if that address is credible. If
+    /// the driver has stopped, the reply is dropped, which notifies the peer.
+    async fn deliver(
+        self: &Arc<Self>,
+        mut incoming: Incoming<T>,
+        claimed: Option<SocketAddr>,
+        driver: &mpsc::Sender<Incoming<T>>,
+    ) {
+        let source = &incoming.from.address;
+        let scope = self.addresses.on_message(source);
+        let is_same_host =
+            |claimed: SocketAddr| source.sockets().iter().any(|socket| socket.ip() == claimed.ip());
+        match claimed.filter(|claimed| !source.sockets().contains(claimed)) {
+            None => {}
+            Some(claimed) if !scope.admits(claimed) => self.addresses.report(claimed, source),
+            Some(claimed) if is_same_host(claimed) => incoming.set_address(claimed),
+            Some(claimed) => {
+                let (rpc, driver) = (self.clone(), driver.clone());
+                // The handshake must not delay other peers. The transport limits the number of these tasks.
+                tokio::spawn(async move {
+                    if rpc
+                        .claims
+                        .confirm(&*rpc.transport, incoming.from.id, claimed)
+                        .await
+                    {
+                        incoming.set_address(claimed);
+                    }
+                    let _ = driver.send(incoming).await;
+                });
+                return;
+            }
+        }
+        let _ = driver.send(incoming).await;
     }
 }
 

@@ -364,7 +364,7 @@ impl Node<QuicAddress> {
         };
         // This node's own store may have a record that has been denied since.
         let record = record.filter(|record| self.inner.policy.admit(record).is_ok());
-        let published = record.and_then(|record| PeerRecord::of(&record, self.inner.scope));
+        let published = record.and_then(|record| PeerRecord::of(&record, self.scope()));
         let has_stopped = published.as_ref().is_some_and(PeerRecord::is_unreachable);
         let hosts = hosts(contact.as_ref());
         let peer_record = with_known_addresses(published.unwrap_or_default(), contact, &local);

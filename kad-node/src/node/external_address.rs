@@ -16,9 +16,12 @@ const OBSERVERS: usize = 3;
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// The addresses that most of the asked contacts see, and the listening addresses except loopback and wildcard
-    /// ones. `None` if there are none.
+    /// The address that the user has given. Otherwise the addresses that most of the asked contacts see, and the
+    /// listening addresses except loopback and wildcard ones. `None` if there are none.
     pub(super) async fn external_address(&self) -> Option<A> {
+        if let Some(given) = self.inner.external_address {
+            return A::from_sockets(&[given]);
+        }
         let contacts = self.contacts().await.unwrap_or_default();
         // Choose them from the whole table, so that no single part of the id space decides.
         let step = contacts.len().div_ceil(OBSERVERS).max(1);

@@ -31,7 +31,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let (outcome::Located { closest, peer_record }, stats) =
             self.inner.engine.ask(Command::Locate { id }).await?;
         let contact = closest.into_iter().find(|contact| contact.id == id);
-        let scope = self.inner.scope;
+        let scope = self.scope();
         let read = peer_record.and_then(|record| Some((PeerRecord::of(&record, scope)?, record.expiry())));
         let (peer_record, expires) = read.unzip();
         Ok(

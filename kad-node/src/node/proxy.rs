@@ -93,7 +93,7 @@ impl<A: WireAddress> Node<A> {
         })
     }
 
-    fn codec(&self) -> Codec {
-        Codec::new(self.inner.rules, self.inner.scope)
+    fn codec(&self) -> &Codec {
+        &self.inner.codec
     }
 }

@@ -77,7 +77,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let (found, _) = self.find(key, Kind::Provider, Read::Providers(count)).await?;
         let provider = |record: Record| {
             let public_key = record.author()?;
-            let (address, payload) = split_address(&record.value(), self.inner.scope);
+            let (address, payload) = split_address(&record.value(), self.scope());
             Some(Provider {
                 id: NodeId::from_public_key(&public_key),
                 address,

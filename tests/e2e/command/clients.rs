@@ -108,7 +108,7 @@ fn a_daemon_reads_its_config_file() {
     let dir = tempfile::tempdir().unwrap();
     let (config, data) = (dir.path().join("node.toml"), dir.path().join("data"));
     let text = format!(
-        "data = {data:?}\nnetwork = \"small\"\nlog = \"warn\"\n[parameters]\nk = 4\nmax_value = 1000\n[limits]\nrecords = 5\n\
+        "data = {data:?}\nnetwork = \"small\"\nlog = \"warn\"\n[parameters]\nk = 4\nmax_value = 1000\n[limits]\nqueries = 50\n\
          [intervals]\nrefresh = \"10m\"\n"
     );
     fs::write(&config, text).unwrap();

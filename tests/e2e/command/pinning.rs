@@ -224,7 +224,7 @@ fn pinned_files_are_listed_with_their_replicas_and_can_be_unpinned() {
 fn a_pinned_file_without_space_is_reported_and_delays_no_other() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("node.toml");
-    fs::write(&config, "[limits]\nbytes = 100000\n").unwrap();
+    fs::write(&config, "max_storage = 100000\n").unwrap();
     let holder = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", holder.address);
     let (large, _) = put(&at, &noise(8, 400_000), &[]);

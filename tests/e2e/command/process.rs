@@ -182,10 +182,18 @@ impl Daemon {
 
     /// Starts one with another command than `run`.
     pub(crate) fn command<S: AsRef<OsStr>>(command: &str, listen: &str, arguments: &[S]) -> Self {
-        let mut child = kad_node()
-            .args(command.split(' '))
-            .args(["--json", "--listen", listen])
-            .args(arguments)
+        Self::spawn(
+            kad_node()
+                .args(command.split(' '))
+                .args(["--listen", listen])
+                .args(arguments),
+        )
+    }
+
+    /// Starts a prepared command.
+    pub(crate) fn spawn(command: &mut Command) -> Self {
+        let mut child = command
+            .arg("--json")
             .env("RUST_LOG", "info,kad_node=debug")
             .spawn()
             .unwrap();

@@ -72,7 +72,7 @@ fn invalid_arguments() {
         &["cannot be resolved", "IP address"],
     );
     refused(&["connect", KEY, "22"], &["not a port", "--to 22"]);
-    refused(&["get", KEY, "--max-bytes", "1G"], &["without a unit"]);
+    refused(&["get", KEY, "--max-bytes", "much"], &["500GB"]);
     refused(
         &["get", KEY, "--bootstrap", "mainline:key"],
         &["64 hexadecimal digits"],

@@ -36,6 +36,9 @@ async fn node(
         builder = builder.bootstrap(address(1));
     }
     let backend = Arc::new(MemoryBackend::default());
+    if !limits.has_shares {
+        builder = builder.network_kind(kad_node::NetworkKind::Own);
+    }
     let builder = builder.limits(limits).store(backend.clone());
     let node = builder.spawn_with(keypair(n), transport).await.unwrap();
     if n > 1 {

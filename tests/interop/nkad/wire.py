@@ -35,6 +35,7 @@ MAX_EXTENSION_BYTES = 4096
 MAX_PEER_RECORD_BYTES = 2048
 
 EXTENSION_PEER_RECORD = 1
+EXTENSION_EXTERNAL_ADDRESS = 2
 
 
 class Malformed(Exception):
@@ -706,12 +707,16 @@ ANSWERS = {kind.KIND: kind for kind in (Pong, Nodes, Values, Stored, Compared, F
 # Sections 3 and 4: frames.
 
 
-def encode(message: Request | Answer, client_mode: bool = False) -> bytes:
-    """The frame of a message, with the extensions that it has."""
+def encode(message: Request | Answer, client_mode: bool = False, external_address: Socket | None = None) -> bytes:
+    """The frame of a message, with the extensions that it has. A request may name the external address of its sender."""
     to = Writer()
     to.fixed(bytes([VERSION, message.KIND, CLIENT_MODE if client_mode else 0]))
     message.write(to)
     extensions = getattr(message, "extensions", {})
+    if external_address is not None:
+        part = Writer()
+        external_address.write(part)
+        extensions = extensions | {EXTENSION_EXTERNAL_ADDRESS: bytes(part.bytes)}
     to.number(len(extensions))
     for number, payload in extensions.items():
         to.number(number)

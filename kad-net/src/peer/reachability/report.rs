@@ -8,6 +8,7 @@ use crate::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
 use crate::nat::observation::{Family, NatMapping};
 use crate::nat::reachability::{Mode, ProbeProgress};
 use crate::quic::address::QuicAddress;
+use crate::wire::Scope;
 use crate::wire::peer_record::PeerRecord;
 
 /// Interface addresses in a peer record, one of each address family; others are left out.
@@ -19,6 +20,8 @@ const MAX_LAN: usize = 2;
 pub struct NetworkReport {
     /// Server or client mode.
     pub mode: Mode,
+    /// [`Scope::Global`] once the node has dialled a public address, or was started with that scope.
+    pub scope: Scope,
     /// Mapping behaviour of its IPv4 NAT.
     pub mapping: NatMapping,
     /// Mapping behaviour for IPv6, which rarely has a NAT.
@@ -38,9 +41,10 @@ pub struct NetworkReport {
 }
 
 impl NetworkReport {
-    pub(crate) const fn new(mode: Mode) -> Self {
+    pub(crate) const fn new(mode: Mode, scope: Scope) -> Self {
         Self {
             mode,
+            scope,
             mapping: NatMapping::Unknown,
             mapping_v6: NatMapping::Unknown,
             observed: Vec::new(),
@@ -121,7 +125,7 @@ mod tests {
                 socket("10.0.0.1:4001"),
                 socket("10.0.0.2:4001"),
             ],
-            ..NetworkReport::new(Mode::Client)
+            ..NetworkReport::new(Mode::Client, Scope::Global)
         };
         let peer_record = network_report.peer_record();
         let described: Vec<_> = peer_record
@@ -138,9 +142,6 @@ mod tests {
         ];
         assert_eq!(described, expected.map(|(kind, text)| (kind, text.to_owned())));
         assert!(!peer_record.is_server);
-        assert!(
-            PeerRecord::decode(&peer_record.encode().unwrap(), crate::wire::Scope::Any).unwrap()
-                == peer_record
-        );
+        assert!(PeerRecord::decode(&peer_record.encode().unwrap(), Scope::Any).unwrap() == peer_record);
     }
 }

@@ -20,15 +20,15 @@ use tokio::sync::mpsc;
 use super::NetworkReport;
 use super::circuits::Closing;
 use super::client::{REQUEST_TIMEOUT, ask, ask_or_reconnect};
+use super::firewall::FirewallProber;
 use crate::mutex::Mutex;
 use crate::nat::NatConfig;
 use crate::nat::agent::{Action, Agent, Connection, Event, NoAnswer};
-use crate::nat::dial_back::Probe;
 use crate::nat::observation::Family;
 use crate::nat::reachability::Mode;
 use crate::nat::relay::Relay;
 use crate::peer::PeerNetwork;
-use crate::peer::sideband::{AcceptedConnection, Packet, ReceivedProbe};
+use crate::peer::sideband::{AcceptedConnection, ReceivedProbe};
 
 use crate::quic::address::{QuicAddress, is_virtual};
 use crate::quic::dial;
@@ -71,6 +71,7 @@ struct Completion {
 pub(crate) struct Service {
     network: Arc<PeerNetwork>,
     agent: Agent,
+    prober: FirewallProber,
     /// Connections to relays with a reservation. They stay in use.
     relays: BTreeMap<NodeId, ConnectionGuard>,
     /// Connections of peers with a reservation or a circuit here. They stay in use.
@@ -125,6 +126,7 @@ impl Service {
             closed_circuits,
             probes: network.sideband.probes().expect("there is one service"),
             connections: network.sideband.connections().expect("there is one service"),
+            prober: FirewallProber::new(&network, bound.clone()),
             agent: Agent::new(config, idle_timeout, bound, &seed),
             relays: BTreeMap::new(),
             clients: BTreeMap::new(),
@@ -258,7 +260,7 @@ impl Service {
             match action {
                 Action::Request { peer, request } => self.ask_peer(peer, request),
                 Action::Reserve { relay, address } => self.reserve(relay, address),
-                Action::Probe(Probe { to, nonce }) => self.network.sideband.send(to, Packet::Probe { nonce }),
+                Action::Probe(probe) => self.prober.send(&self.network, probe),
                 Action::Claimed { peer, address } => {
                     self.network
                         .transport
@@ -470,6 +472,7 @@ impl Service {
         };
         let network_report = NetworkReport {
             mode: agent.mode(),
+            scope: agent.scope(),
             mapping: agent.nat_mapping(Family::V4),
             mapping_v6: agent.nat_mapping(Family::V6),
             observed: agent.observed(),
@@ -493,7 +496,7 @@ impl Service {
         tracing::info!(
             servers = self.agent.servers(),
             "after {} minutes too few servers are known to find out whether others can reach this node, so it stays in \
-             client mode; if others can reach this machine, start it with --mode server",
+             client mode; 'kad-node status' says how to make it a server",
             UNDECIDED_HINT_DELAY.as_secs() / 60
         );
     }

@@ -51,8 +51,7 @@ impl NatResponse {
                     observed: read_socket(&mut body)?,
                     is_server: read_flag(&mut body)?,
                     relays: read_flag(&mut body)?,
-                    other_address: body
-                        .finish_with(Some(EXTENSION_OTHER_ADDRESS))?
+                    other_address: body.finish_with([EXTENSION_OTHER_ADDRESS])?[0]
                         .map(read_other_address)
                         .transpose()?,
                 });
@@ -103,7 +102,7 @@ fn encode(answer: &NatResponse, asked: u8) -> Result<Bytes, EncodeError> {
             if let Some(other_address) = other_address {
                 let mut extension = BodyWriter::part();
                 write_socket(&mut extension, *other_address)?;
-                return body.finish_with(Some((EXTENSION_OTHER_ADDRESS, &extension.into_part())));
+                return body.finish_with(&[Some((EXTENSION_OTHER_ADDRESS, &extension.into_part()))]);
             }
         }
         NatResponse::Done => {}

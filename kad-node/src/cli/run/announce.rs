@@ -20,7 +20,14 @@ pub(super) fn announce(node: &Node, settings: &Settings) {
         SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
     ];
-    let requested = &given_or(&settings.listen, &everywhere);
+    let requested = &given_or(
+        &settings.listen,
+        if node.is_standalone() {
+            sockets
+        } else {
+            &everywhere
+        },
+    );
     let texts = |addresses: Vec<SocketAddr>| addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
     let listen = texts(bound(requested, sockets));
     let addresses = texts(reachable(requested, sockets, &own_addresses()));
@@ -37,6 +44,10 @@ pub(super) fn announce(node: &Node, settings: &Settings) {
         "network_id": network_id.to_string(),
         "mode": mode_name(node),
     });
+    if let Some(address) = settings.external_address {
+        text += &format!("\nexternal {address}");
+        fields["external_address"] = address.to_string().into();
+    }
     // In server mode, such a node stores its peer record in the Mainline DHT.
     if settings.mainline && settings.peer_record && settings.mode != ModeSetting::Client {
         let bootstrap = format!("{MAINLINE_PREFIX}{}", node.keypair().public());

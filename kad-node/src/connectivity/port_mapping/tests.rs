@@ -75,7 +75,7 @@ impl Fixture {
             calls,
         };
         Self {
-            mapping: PortMapping::with(router, PORT, changes),
+            mapping: PortMapping::with(std::future::ready(Some((router, PORT))), changes),
             answer,
             is_same_router,
             calls: call_receiver,

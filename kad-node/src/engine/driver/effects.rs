@@ -66,7 +66,7 @@ impl<T: Transport> Driver<T> {
     }
 
     fn respond(&mut self, reply_to: ReplyId, mut response: Response<T::Address>) {
-        for contact in response.contacts_mut() {
+        for contact in response.contacts_mut().into_iter().flatten() {
             self.parts.rpc.transport.add_confirmed_addresses(contact);
         }
         match self.replies.remove(&reply_to) {

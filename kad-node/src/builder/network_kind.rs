@@ -1,0 +1,122 @@
+//! The default kind of network, and whether the user has chosen a network at all.
+
+use std::net::{IpAddr, SocketAddr};
+
+use kad_core::NetworkKind;
+
+use super::bootstrap::{BootstrapAddresses, is_public};
+use super::{Builder, DEFAULT_LISTEN, DEFAULT_NETWORK, Mdns};
+use crate::ModePolicy;
+
+impl Builder {
+    /// Whether the user has named the network, or given an address in it.
+    fn has_named_network(&self) -> bool {
+        let has_address =
+            !self.peers.is_empty() || !self.listen.is_empty() || self.external_address.is_some();
+        self.network != DEFAULT_NETWORK || has_address
+    }
+
+    /// Whether any setting shows that the user wants peers. `contacts` are those of the last run; on loopback, they may
+    /// be commands.
+    pub(super) fn has_chosen_network(&self, contacts: &[SocketAddr]) -> bool {
+        self.has_named_network()
+            || self.network_secret.is_some()
+            || self.network_kind.is_some()
+            || self.socket.is_some()
+            || self.mainline.is_used()
+            || self.mdns == Mdns::Always
+            || contacts.iter().any(|contact| !contact.ip().is_loopback())
+    }
+
+    /// The kind of a network for which none is given or recorded. `contacts` are those of the last run, and
+    /// `interfaces` the addresses of the machine.
+    pub(super) fn default_network_kind(
+        &self,
+        bootstrap: &BootstrapAddresses,
+        contacts: &[SocketAddr],
+        interfaces: &[IpAddr],
+    ) -> NetworkKind {
+        let listen = match self.listen.as_slice() {
+            // Peers send a client no records, so its interfaces do not matter.
+            [] if self.mode == ModePolicy::Client => &[],
+            [] => &DEFAULT_LISTEN[..],
+            listen => listen,
+        };
+        let is_exposed = |listen: &SocketAddr| {
+            let covered = |ip: &&IpAddr| listen.ip().is_unspecified() && ip.is_ipv4() == listen.is_ipv4();
+            is_public(listen)
+                || interfaces
+                    .iter()
+                    .filter(covered)
+                    .any(|ip| is_public(&(*ip, 0).into()))
+        };
+        let is_private = self.socket.is_none()
+            && !bootstrap.is_public
+            && !contacts.iter().chain(&self.external_address).any(is_public)
+            && !listen.iter().any(is_exposed);
+        match self.network_secret.is_some() || is_private && self.has_named_network() {
+            true => NetworkKind::Own,
+            false => NetworkKind::Open,
+        }
+    }
+}
+
+/// The addresses of this machine. If they cannot be read, a public one stands for them.
+pub(super) fn interfaces() -> Vec<IpAddr> {
+    let Ok(interfaces) = if_addrs::get_if_addrs() else {
+        return vec![[192, 0, 2, 1].into(), [0x2001, 0xdb8, 0, 0, 0, 0, 0, 1].into()];
+    };
+    interfaces.iter().map(if_addrs::Interface::ip).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use NetworkKind::{Open, Own};
+    use kad_net::quic::NetworkSecret;
+
+    use super::*;
+
+    fn at(text: &str) -> SocketAddr {
+        text.parse().unwrap()
+    }
+
+    fn kind(builder: &Builder, interfaces: &[&str]) -> NetworkKind {
+        let interfaces: Vec<_> = interfaces.iter().map(|ip| ip.parse().unwrap()).collect();
+        builder.default_network_kind(&BootstrapAddresses::default(), &[], &interfaces)
+    }
+
+    #[test]
+    fn a_private_address_alone_is_not_a_reason_for_trust() {
+        let (builder, home) = (Builder::default, ["127.0.0.1", "192.168.1.7"]);
+        assert_eq!(kind(&builder(), &home), Open);
+        assert_eq!(kind(&builder().mdns(Mdns::Always), &home), Open);
+        assert_eq!(kind(&builder().network("home"), &home), Own);
+        assert_eq!(kind(&builder().listen(at("0.0.0.0:4000")), &home), Own);
+        assert_eq!(kind(&builder().bootstrap(at("192.168.1.8:4000")), &home), Own);
+    }
+
+    #[test]
+    fn any_public_address_makes_a_network_without_a_secret_open() {
+        let named = || Builder::default().network("home");
+        let dual_stack = ["192.168.1.7", "2001:db8::7"];
+        assert_eq!(kind(&named(), &dual_stack), Open);
+        assert_eq!(kind(&named().mode(ModePolicy::Client), &dual_stack), Own);
+        assert_eq!(kind(&named().listen(at("0.0.0.0:4000")), &dual_stack), Own);
+        assert_eq!(kind(&named().listen(at("8.8.8.8:4000")), &[]), Open);
+        assert_eq!(kind(&named().external_address(at("8.8.8.8:4000")), &[]), Open);
+        let (private, public) = (
+            BootstrapAddresses::default(),
+            BootstrapAddresses {
+                is_public: true,
+                ..BootstrapAddresses::default()
+            },
+        );
+        assert_eq!(named().default_network_kind(&public, &[], &[]), Open);
+        assert_eq!(
+            named().default_network_kind(&private, &[at("8.8.8.8:4000")], &[]),
+            Open
+        );
+        let closed = Builder::default().network_secret(NetworkSecret::new([1; 32]));
+        assert_eq!(closed.default_network_kind(&public, &[], &[]), Own);
+    }
+}

@@ -1,0 +1,142 @@
+//! The kind of network, standalone nodes, and the setting for space.
+
+use std::fs;
+use std::path::Path;
+
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use crate::command::process::{Daemon, kad_node, noise, path, run, run_with_input, text, until};
+
+fn status(data: &Path) -> Value {
+    let mut status = Value::Null;
+    until("the node answers", || {
+        let printed = run(&["status", "--json", "--data", path(data)]).stdout;
+        status = serde_json::from_slice(&printed).unwrap_or_default();
+        status["id"].is_string()
+    });
+    status
+}
+
+fn start_without_address(data: &Path) -> Daemon {
+    Daemon::spawn(kad_node().args(["run", "--no-mdns", "--data", path(data)]))
+}
+
+#[test]
+fn the_kind_of_network_is_recorded_and_only_the_setting_changes_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, config) = (dir.path().join("node"), dir.path().join("node.toml"));
+    fs::write(&config, "network_kind = \"own\"").unwrap();
+    let kind = |options: &[&str]| {
+        let _daemon = Daemon::start(&[&["--data", path(&data)], options].concat());
+        text(&status(&data)["network_kind"])
+    };
+    assert_eq!(kind(&[]), "own", "it has a private listening address");
+    assert_eq!(kind(&["--bootstrap", "192.0.2.7:4000"]), "own");
+    assert_eq!(kind(&["--network-kind", "open"]), "open");
+    assert_eq!(kind(&[]), "open");
+    assert_eq!(kind(&["--config", path(&config)]), "own");
+}
+
+#[test]
+fn a_public_bootstrap_node_makes_a_network_open_unless_it_has_a_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    let secret = dir.path().join("secret");
+    run(&["key", "new", "--out", path(&secret)]).text();
+    for (kind, options) in [
+        ("open", vec![]),
+        ("own", vec!["--network-secret-file", path(&secret)]),
+    ] {
+        let data = dir.path().join(kind);
+        let _daemon =
+            Daemon::start(&[vec!["--data", path(&data), "--bootstrap=192.0.2.7:4000"], options].concat());
+        assert_eq!(status(&data)["network_kind"], kind);
+    }
+}
+
+#[test]
+fn a_node_without_a_network_serves_only_its_own_commands_until_it_gets_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = ["--data", path(dir.path())];
+    let alone = start_without_address(dir.path());
+    assert!(alone.address.starts_with("127.0.0.1:"), "{}", alone.address);
+    let shown = status(dir.path());
+    assert_eq!(
+        (&shown["standalone"], &shown["network_kind"]),
+        (&true.into(), &"own".into())
+    );
+    assert!(shown.to_string().contains("to add a second machine"), "{shown}");
+    let key = text(&run_with_input(&[&["put", "--json", "-"], &data[..]].concat(), b"hello").json()["key"]);
+    let crawl = run(&[&["crawl", "--json"], &data[..]].concat());
+    assert_eq!(
+        crawl.status.code(),
+        Some(0),
+        "a command with a node of its own: {crawl:?}"
+    );
+    assert_ne!(run(&["ping", &alone.address]).status.code(), Some(0));
+    alone.stop(Signal::SIGTERM);
+
+    let mut member = Daemon::with_data(dir.path(), None);
+    let second = Daemon::start(&["--bootstrap", &member.address]);
+    member.wait_for_contact(&second.id);
+    assert_eq!(status(dir.path())["network_kind"], "own");
+    assert_eq!(
+        run(&["get", &key, "--bootstrap", &second.address]).stdout,
+        b"hello"
+    );
+    member.stop(Signal::SIGTERM);
+
+    let _member = start_without_address(dir.path());
+    assert_eq!(
+        status(dir.path())["standalone"],
+        false,
+        "the directory belongs to a network"
+    );
+}
+
+#[test]
+fn max_storage_limits_the_store_as_a_flag_and_as_a_config_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let configs = ["unit.toml", "bytes.toml"].map(|name| dir.path().join(name));
+    fs::write(&configs[0], "max_storage = \"300kB\"").unwrap();
+    fs::write(&configs[1], "max_storage = 300000").unwrap();
+    for options in [
+        ["--max-storage", "0.3MB"],
+        ["--config", path(&configs[0])],
+        ["--config", path(&configs[1])],
+    ] {
+        let daemon = Daemon::start(&options);
+        let put = |seed| {
+            run_with_input(
+                &["put", "--bootstrap", &daemon.address, "-"],
+                &noise(seed, 200_000),
+            )
+        };
+        assert_eq!(put(1).status.code(), Some(0), "{options:?}");
+        assert_eq!(put(2).status.code(), Some(1), "{options:?}");
+    }
+}
+
+#[test]
+fn wrong_sizes_and_removed_limits_are_refused_with_the_setting_to_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("node.toml");
+    for content in [
+        "max_storage = \"lots\"",
+        "max_storage = -1",
+        "[limits]\nbytes = 1000",
+        "[limits]\nown_records = 1",
+    ] {
+        fs::write(&config, content).unwrap();
+        let error = run(&["run", "--config", path(&config)]).failure(2);
+        assert!(
+            error.contains("max_storage") && error.contains("500GB"),
+            "{error}"
+        );
+    }
+    let refused = run(&["run", "--max-storage", "lots"]);
+    assert!(
+        refused.status.code() == Some(2) && refused.stderr.contains("500GB"),
+        "{refused:?}"
+    );
+}
