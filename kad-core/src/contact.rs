@@ -23,6 +23,11 @@ pub trait Address: Clone + PartialEq + fmt::Debug {
         all[0] = self.groups();
         all
     }
+
+    /// Whether two addresses have an endpoint in common, so that only one node can answer at both.
+    fn overlaps(&self, other: &Self) -> bool {
+        self == other
+    }
 }
 
 /// Most hosts of one address: two of each IP family.

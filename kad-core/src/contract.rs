@@ -181,8 +181,8 @@ impl<A: Address> Checked<A> {
             "a request was lost"
         );
         assert!(self.running_queries.len() <= stats.queries, "a query was lost");
-        // Twice those of the application with the repairs of its reads, republishing, one refresh, 64 OFFERs.
-        let most = 2 * self.config.max_queries + MAX_REPUBLISHED_REGIONS + 1 + 64;
+        // Twice those of the application with the repairs of its reads, republishing, one refresh, one repair, 64 OFFERs.
+        let most = 2 * self.config.max_queries + MAX_REPUBLISHED_REGIONS + 2 + 64;
         assert!(stats.queries <= most, "{} queries", stats.queries);
         assert_eq!(
             stats.contacts as u64,
@@ -211,6 +211,9 @@ impl<A: Address> Checked<A> {
             }
             Input::Timeout
             | Input::SetMode { .. }
+            | Input::Repair
+            | Input::SetLeaving { .. }
+            | Input::Forget { .. }
             | Input::AddressVerified { .. }
             | Input::Progress { .. } => {}
         }

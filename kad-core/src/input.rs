@@ -4,8 +4,8 @@ use alloc::vec::Vec;
 
 use crate::record::{Record, Verdict};
 use crate::{
-    Contact, Difference, Duration, Failure, Fingerprint, Found, Key, Kind, NodeId, Request, Response,
-    UnixTime,
+    Contact, Difference, Duration, Failure, Fingerprint, Found, Key, Kind, NodeId, ReplicaClass, Request,
+    Response, UnixTime,
 };
 
 /// Something that happened outside of the core.
@@ -79,6 +79,22 @@ pub enum Input<A> {
         /// Whether the node is in client mode.
         client_mode: bool,
     },
+    /// Starts a repair now, or after the running one: the node fetches the records that it should hold, and sends
+    /// missing replicas if that is due. Ends in [`Event::Repaired`](crate::Event::Repaired). Without this input, a node
+    /// repairs when it has joined and once in each [`repair_interval`](crate::Config::repair_interval).
+    Repair,
+    /// Begins or ends leaving. A leaving node takes no records and counts as no holder, but serves reads. Its
+    /// [repairs](Self::Repair) send its records to the nodes that replace it.
+    SetLeaving {
+        /// Whether the node is leaving.
+        is_leaving: bool,
+    },
+    /// Stops counting one of the [storing nodes](crate::Kademlia::storing_nodes) until it answers again. Unknown ids
+    /// are ignored.
+    Forget {
+        /// The id of the node.
+        id: NodeId,
+    },
     /// The latest [`Output::Deadline`](crate::Output::Deadline) is reached.
     Timeout,
 }
@@ -106,9 +122,10 @@ pub enum Command<A> {
         /// When the read ends.
         read: Read,
     },
-    /// Stores a record at the k nodes closest to its key. Ends in [`Event::Stored`](crate::Event::Stored) once `quorum`
+    /// Stores a record at the first k nodes of its [order](crate::sort_holders) that accept it. Ends in [`Event::Stored`](crate::Event::Stored) once `quorum`
     /// of them have acknowledged it. The other requests continue in the background, and
-    /// [`Event::Placed`](crate::Event::Placed) has the final result.
+    /// [`Event::Placed`](crate::Event::Placed) has the final result. The outcome says whether the write
+    /// [is a success](crate::outcome::Stored::is_success).
     Store {
         /// The record.
         record: Record,
@@ -130,6 +147,17 @@ pub enum Command<A> {
         /// Whether this node keeps copies and republishes them.
         pin: bool,
     },
+    /// Extends the lifetimes of immutable values that their holders have already, as [`StoreMany`](Self::StoreMany)
+    /// would, but sends only keys. A node that lacks a value fetches it from another holder. Ends in
+    /// [`Event::StoredMany`](crate::Event::StoredMany).
+    Renew {
+        /// At most [`MAX_BULK`]; the others are ignored.
+        keys: Vec<Key>,
+        /// The replica class of the values.
+        replicas: ReplicaClass,
+        /// The new expiry.
+        expiry: UnixTime,
+    },
     /// Joins the network: looks up the node's own id, then fills the buckets. Ends in
     /// [`Event::Bootstrapped`](crate::Event::Bootstrapped).
     Bootstrap {
@@ -148,9 +176,24 @@ pub enum Command<A> {
         /// The key.
         target: Key,
     },
-    /// Sends the records of this node, which is about to leave, to the next closest nodes that lack them. Ends in
-    /// [`Event::HandedOff`](crate::Event::HandedOff). Cancel it when the time is up.
-    HandOff,
+    /// Sends one SPACE. Ends in [`Event::Space`](crate::Event::Space).
+    QuerySpace {
+        /// The peer.
+        contact: Contact<A>,
+    },
+    /// Sends one FORGET. Ends in [`Event::Space`](crate::Event::Space).
+    Forget {
+        /// The peer.
+        contact: Contact<A>,
+        /// The node that is gone.
+        id: NodeId,
+    },
+    /// Counts the records of this node that lack replicas at other nodes, and transfers none. Ends in
+    /// [`Event::Counted`](crate::Event::Counted).
+    CountCopies {
+        /// Whether to count only pinned records, in up to 16 random regions of the key space.
+        pins_only: bool,
+    },
 }
 
 impl<A> Command<A> {

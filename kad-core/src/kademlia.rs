@@ -9,7 +9,8 @@
 //! | `contacts.rs` | which peers enter and leave the routing table |
 //! | `serving.rs`, `admission.rs` | responses to peers; which requests and records are refused |
 //! | `store.rs` | operations on the local store |
-//! | `maintenance.rs`, `replication.rs` | periodic work for the routing table and for records |
+//! | `maintenance.rs`, `replication.rs` | periodic work for the routing table and for own records |
+//! | `repair.rs`, `storing_nodes.rs` | when a repair runs; which of one's own machines count |
 
 mod admission;
 mod contacts;
@@ -17,13 +18,16 @@ mod dial_limits;
 mod lookups;
 mod maintenance;
 mod queries;
+mod repair;
 mod replication;
 mod requests;
 mod serving;
 mod store;
+mod storing_nodes;
 mod timeouts;
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::mem;
 
 use self::store::PendingStoreOp;
@@ -36,6 +40,7 @@ use crate::replication::Replication;
 use crate::requests::{Requests, TimeoutEstimator};
 use crate::rng::Rng;
 use crate::slab::{Handle, Slab};
+use crate::storing_nodes::StoringNodes;
 use crate::table::{ClosestScratch, RoutingTable};
 use crate::timers::{Timer, Timers};
 use crate::write_limits::WriteLimits;
@@ -53,6 +58,7 @@ const MAX_TIMERS_PER_INPUT: usize = 64;
 pub struct Kademlia<A> {
     config: Arc<Config>,
     client_mode: bool,
+    is_leaving: bool,
     /// The clock readings passed to the latest call of `handle` or `query`.
     now: Now,
     /// The driver's outbox during such a call, and empty otherwise.
@@ -75,6 +81,7 @@ pub struct Kademlia<A> {
     liveness: PeerCache<A, Liveness>,
     maintenance: Maintenance,
     replication: Replication,
+    storing_nodes: StoringNodes<A>,
     samples: Samples,
     write_limits: WriteLimits,
     clocks: Clocks,
@@ -89,6 +96,8 @@ impl<A: Address> Kademlia<A> {
         let mut rng = Rng::new(seed);
         let mut node = Self {
             client_mode: config.client_mode,
+            is_leaving: false,
+            storing_nodes: StoringNodes::new(Vec::new()),
             now,
             out: Outbox::new(),
             table: RoutingTable::new(local, config.table.clone()),
@@ -165,6 +174,9 @@ impl<A: Address> Kademlia<A> {
             Input::Failure { id, failure } => self.end_request(Handle::from_u64(id.0), failure.into()),
             Input::Store { id, reply } => self.on_store_reply(Handle::from_u64(id.0), reply),
             Input::SetMode { client_mode } => self.set_mode(client_mode),
+            Input::Repair => self.repair(),
+            Input::SetLeaving { is_leaving } => self.set_leaving(is_leaving),
+            Input::Forget { id } => self.forget(id),
             Input::Timeout => self.on_timeout(),
         }
     }
@@ -199,6 +211,18 @@ impl<A: Address> Kademlia<A> {
         self.client_mode
     }
 
+    /// Whether this node is [leaving](Input::SetLeaving).
+    #[must_use]
+    pub const fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
+    /// The configuration.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
     /// The routing table.
     #[must_use]
     pub const fn table(&self) -> &RoutingTable<A> {
@@ -215,7 +239,7 @@ impl<A: Address> Kademlia<A> {
             pending: self.store_ops.len(),
             network_size: self.network_size(),
             clock_offset: self.clocks.offset(self.now, self.table.len()),
-            ..self.stats
+            ..self.stats_with_running_repair()
         }
     }
 
@@ -239,7 +263,12 @@ impl<A: Address> Kademlia<A> {
 
     /// This node's id, if this node stores records for others.
     fn holder_id(&self) -> Option<NodeId> {
-        (self.config.stores && !self.client_mode).then(|| self.local_id())
+        (self.takes_records() && !self.client_mode).then(|| self.local_id())
+    }
+
+    /// Whether this node takes records of others while it is a server.
+    fn takes_records(&self) -> bool {
+        self.config.stores && !self.is_leaving
     }
 
     fn emit(&mut self, event: Event<A>) {

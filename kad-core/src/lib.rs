@@ -3,8 +3,8 @@
 //! A node keeps a table of contacts that have answered it: many near its own id, few far away. A **lookup** asks the
 //! closest known contacts for closer ones until the k closest have answered. **Reading** is a lookup that asks for the
 //! value and stops when it has it. **Writing** is a lookup that sends STORE to the k closest it finds. If a response is
-//! late, the lookup asks another contact as well; a contact that misses two PINGs leaves the table. Once an hour a node
-//! compares hashes of its records with its neighbours and fetches the difference. It stores its own records again once
+//! late, the lookup asks another contact as well; a contact that misses two PINGs leaves the table. When it joins, and
+//! then once an hour, a node compares hashes of its records with its neighbours and fetches the difference. It stores its own records again once
 //! a day, or after half of their lifetime if that is sooner.
 //!
 //! All of this is one function from an [`Input`] to [`Output`]s, and one timer. Its caller, the *driver*, owns the
@@ -23,7 +23,7 @@
 //!
 //! | term | meaning |
 //! |---|---|
-//! | holder | a node that stores a replica of a record |
+//! | holder | a node that stores a replica of a record; [`sort_holders`] says which nodes should |
 //! | [slot](Slot) | key, kind and provider of a record; a store keeps one version per slot |
 //! | [verdict](Verdict) | the result of storing one record at one node: an acknowledgement, or the reason of a refusal |
 //! | own record | a record that this node has pinned: it is republished and never expires there |
@@ -143,6 +143,7 @@ mod contact;
 pub mod contract;
 pub mod crypto;
 mod density;
+mod holders;
 mod id;
 mod input;
 mod kademlia;
@@ -164,6 +165,7 @@ mod shares;
 mod slab;
 mod source;
 mod stats;
+mod storing_nodes;
 pub mod summary;
 pub mod table;
 mod task;
@@ -180,6 +182,7 @@ pub use self::config::{
 pub use self::contact::{Address, AddressGroups, Contact, MAX_HOSTS};
 pub use self::crypto::{Keypair, PublicKey};
 pub use self::density::NetworkSize;
+pub use self::holders::sort_holders;
 pub use self::id::{Distance, ID_BITS, ID_BYTES, Key, NodeId, ParseIdError};
 pub use self::input::{
     Command, DueRecord, Input, MAX_BULK, MAX_SEEDS, QueryId, Read, ReplyId, RequestId, StoreId, StoreReply,
@@ -187,7 +190,7 @@ pub use self::input::{
 pub use self::kademlia::Kademlia;
 pub use self::message::{
     Failure, FindValue, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES, MAX_RECORD_BYTES,
-    MAX_RECORDS, Offered, Rejection, Request, Response, StoreEntry, Want,
+    MAX_RECORDS, Offered, Rejection, Request, Response, Space, StoreEntry, Want,
 };
 pub use self::network::{NetworkId, Parameters};
 pub use self::outcome::{Finished, Holder, Placement, QueryError, QueryStats};
@@ -199,6 +202,7 @@ pub use self::record::{
 pub use self::shares::{Shares, eviction_victim, is_within_share};
 pub use self::source::Source;
 pub use self::stats::{Refused, Stats};
+pub use self::storing_nodes::{FORGET_AFTER, MAX_STORING_NODES, StoringNode};
 pub use self::summary::{Difference, Fingerprint, Prefix, Segment};
 pub use self::time::{Duration, Instant, Now, UnixTime};
 pub use self::token_bucket::TokenBucket;

@@ -3,6 +3,9 @@
 //! It has no clock and sends nothing: the caller reports responses and failures, and [`Lookup::next`] returns the next
 //! peer. So a lookup can be tested against a simulated network.
 //!
+//! A lookup for records ranks its candidates in the order of holders (`holders.rs`), which in an open network differs
+//! from that by distance. *Closest* then means first in that order.
+//!
 //! A request without a response first becomes *late*: the lookup *hedges*, that is, asks another peer as well. Then it
 //! is *abandoned*: the lookup no longer waits for it, but still uses its *overdue* response. Finally it *fails*.
 //! `kademlia/timeouts.rs` has these deadlines.
@@ -33,7 +36,7 @@ use alloc::vec::Vec;
 use self::paths::PathCheck;
 pub(crate) use self::referrers::Referrers;
 use self::shortlist::{Candidate, Hint, Shortlist, State};
-use crate::{Address, Contact, Distance, Duration, Key, NodeId};
+use crate::{Address, Contact, Distance, Duration, Key, NetworkKind, NodeId, Prefix};
 
 /// The parameters of a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +62,10 @@ pub(crate) struct LookupConfig {
     pub(crate) eager: bool,
     /// The median response time. It weighs a hop against a faster contact.
     pub(crate) median_rtt: Duration,
+    /// Decides the order of holders; [`NetworkKind::Own`] ranks by distance alone.
+    pub(crate) order: NetworkKind,
+    /// The number of first nodes in that order that may become results if others refuse a record.
+    pub(crate) reach: usize,
 }
 
 impl LookupConfig {
@@ -74,6 +81,8 @@ impl LookupConfig {
             parallelism_far: parallelism,
             eager: true,
             median_rtt: Duration::ZERO,
+            order: NetworkKind::Own,
+            reach: usize::MAX,
         }
     }
 }
@@ -135,7 +144,13 @@ impl<A: Address> Lookup<A> {
         let capacity = config.results.saturating_mul(SHORTLIST_PER_RESULT);
         let mut lookup = Self {
             config,
-            shortlist: Shortlist::new(local, target, capacity.max(MIN_SHORTLIST)),
+            shortlist: Shortlist::new(
+                local,
+                target,
+                capacity.max(MIN_SHORTLIST),
+                config.order,
+                config.reach,
+            ),
             paths: alloc::vec![PathState::default()],
             check: PathCheck::new(),
         };
@@ -145,6 +160,7 @@ impl<A: Address> Lookup<A> {
             }
             lookup.add_seed(seed, 0);
         }
+        lookup.shortlist.settle();
         lookup
     }
 
@@ -181,12 +197,49 @@ impl<A: Address> Lookup<A> {
         in_time.count() < self.config.results
     }
 
-    /// The live candidates that are closer than a peer.
+    /// The live candidates that come before a peer, or are closer than another node.
     fn closer(&self, id: NodeId) -> impl Iterator<Item = &Candidate<A>> {
         let distance = id.distance(self.target());
+        let is_listed = self
+            .shortlist
+            .get(id)
+            .is_some_and(|listed| listed.state == State::Answered);
         self.shortlist
             .live()
-            .take_while(move |candidate| candidate.distance < distance)
+            .take_while(move |candidate| match is_listed {
+                true => candidate.distance != distance,
+                false => candidate.distance < distance,
+            })
+    }
+
+    /// Whether this number of candidates is neither late nor out, so that the lookup can do without the late ones.
+    pub(crate) fn has_punctual(&self, count: usize) -> bool {
+        let punctual = self
+            .shortlist
+            .live()
+            .filter(|candidate| candidate.state != State::Late);
+        punctual.take(count).count() == count
+    }
+
+    /// Continues until it has this number of results, without opening further paths. False if it already does.
+    pub(crate) fn widen(&mut self, results: usize) -> bool {
+        self.config.max_paths = self.paths.len();
+        core::mem::replace(&mut self.config.results, results) < results
+    }
+
+    /// The part of a region whose holders are known from a lookup of `results` nodes around one of its keys.
+    ///
+    /// If the network has grown, the region may have more nodes than expected. If even the last node found is in the
+    /// region, only the holders of the part up to that node are known.
+    pub(crate) fn known_part(&self, region: Prefix, results: usize) -> Prefix {
+        let last = self.answered().nth(results.saturating_sub(1));
+        match last.map(|last| last.distance.leading_zeros()) {
+            Some(in_common) if in_common >= u32::from(region.len()) => {
+                let bits = u8::try_from(in_common + 1).unwrap_or(u8::MAX);
+                Prefix::new(self.target().to_limbs()[0], bits)
+            }
+            _ => region,
+        }
     }
 
     /// How many hops away a candidate is: 1 for a seed, one more than the peer that returned it for the others.
@@ -280,6 +333,11 @@ impl<A: Address> Lookup<A> {
         let Some((path, referrer_hint)) = self.end_request(from.id, State::Answered) else {
             return;
         };
+        if self.config.order == NetworkKind::Open
+            && let Some(candidate) = self.shortlist.get_mut(from.id)
+        {
+            candidate.set_verified(from.address.clone());
+        }
         let referrer = Referrers::peer(&from.address);
         let before = self.shortlist.closest_on(path);
         let depth = referrer_hint.depth.saturating_add(1);
@@ -291,6 +349,7 @@ impl<A: Address> Lookup<A> {
                 .insert(contact, referrer, path, Hint { rtt, depth });
             rtt = rtt.saturating_add(step);
         }
+        self.shortlist.settle();
         let after = self.shortlist.closest_on(path);
         let progress = after.is_some_and(|after| before.is_none_or(|before| after < before));
         let path_state = &mut self.paths[usize::from(path)];
@@ -305,6 +364,7 @@ impl<A: Address> Lookup<A> {
         {
             candidate.state = State::New;
         }
+        self.shortlist.settle();
     }
 
     /// The peer cannot be dialled yet. [`next`](Self::next) returns it again once another request of this lookup has
@@ -332,15 +392,17 @@ impl<A: Address> Lookup<A> {
     pub(crate) fn discard_address(&mut self, id: NodeId) {
         if self.end_request(id, State::New).is_some() {
             self.shortlist.remove_address(id);
+            self.shortlist.settle();
         }
     }
 
     /// The peer must not be among the results, even if it answered before: it refused the record.
     pub(crate) fn exclude(&mut self, id: NodeId) {
-        self.end_request(id, State::Failed);
+        self.end_request(id, State::Refused);
         if let Some(candidate) = self.shortlist.get_mut(id) {
-            candidate.state = State::Failed;
+            candidate.state = State::Refused;
         }
+        self.shortlist.settle();
     }
 
     /// Whether the peer has answered.
@@ -350,7 +412,7 @@ impl<A: Address> Lookup<A> {
 
     /// Whether the response of one of the closest is overdue and may still come.
     pub(crate) fn is_response_overdue(&self) -> bool {
-        let alive = |candidate: &&Candidate<A>| candidate.state != State::Failed;
+        let alive = |candidate: &&Candidate<A>| !matches!(candidate.state, State::Refused | State::Failed);
         let mut closest = self.shortlist.iter().filter(alive).take(self.config.results);
         closest.any(|candidate| candidate.state == State::Abandoned)
     }
@@ -381,6 +443,7 @@ impl<A: Address> Lookup<A> {
     /// The lookup continues as if the peer were dead. A response still counts.
     pub(crate) fn on_abandoned(&mut self, id: NodeId) {
         self.end_request(id, State::Abandoned);
+        self.shortlist.settle();
     }
 
     /// The closest peers that have answered, closest first, at most [`LookupConfig::results`].
@@ -392,7 +455,7 @@ impl<A: Address> Lookup<A> {
     fn answered(&self) -> impl Iterator<Item = &Candidate<A>> {
         let answered = self
             .shortlist
-            .iter()
+            .live()
             .filter(|candidate| candidate.state == State::Answered);
         answered.take(self.config.results)
     }
@@ -431,7 +494,9 @@ impl<A: Address> Lookup<A> {
         if !self.config.eager {
             return k + slow.div_ceil(2);
         }
-        let out = self.shortlist.count(&[State::Abandoned, State::Failed]);
+        let out = self
+            .shortlist
+            .count(&[State::Abandoned, State::Refused, State::Failed]);
         let answered = self.shortlist.count(&[State::Answered]);
         // As if half of k had answered already: the first few responses say little.
         let expected = k * out / (answered + slow + out + k / 2).max(1);
@@ -445,7 +510,7 @@ impl<A: Address> Lookup<A> {
         match candidate.state {
             State::Waiting => path.pending = path.pending.saturating_sub(1),
             State::Late | State::Abandoned => {}
-            State::New | State::Deferred | State::Answered | State::Failed => return None,
+            State::New | State::Deferred | State::Answered | State::Refused | State::Failed => return None,
         }
         candidate.state = state;
         let ended = (candidate.path, candidate.hint);

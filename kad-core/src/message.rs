@@ -39,7 +39,7 @@ pub enum Request {
     FindValue(FindValue),
     /// Stores records. The response has one verdict for each, in order.
     Store {
-        /// At most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`].
+        /// At least one, at most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`].
         entries: Vec<StoreEntry>,
     },
     /// Stores immutable values by key, without their bytes. The receiver extends the lifetime of those that it has,
@@ -63,6 +63,24 @@ pub enum Request {
         /// Their marks, ascending, at most [`MAX_RECORDS`].
         marks: Vec<u128>,
     },
+    /// Asks whether the peer stores records, and how much it would accept from the sender.
+    Space,
+    /// Says that a storing node is gone for good: the sender itself, or a node that the operator has named. Only valid
+    /// among one's own machines. The response is that of SPACE.
+    Forget {
+        /// The id of the node.
+        id: NodeId,
+    },
+}
+
+/// The response to SPACE.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Space {
+    /// Bytes of new records that the node would accept from the requester now.
+    pub free: u64,
+    /// The number of storing nodes that the node counts among one's own machines, including itself and unreachable
+    /// ones; 1 in an open network.
+    pub storing_nodes: u8,
 }
 
 /// The fields of FIND_VALUE.
@@ -174,6 +192,8 @@ pub enum Response<A> {
         /// [`MAX_RECORD_BYTES`]. The first always fits, so repeated requests for the remaining ones come to an end.
         records: Vec<Record>,
     },
+    /// To SPACE and FORGET.
+    Space(Space),
     /// The request was refused.
     Rejected(Rejection),
 }
@@ -185,7 +205,11 @@ impl<A> Response<A> {
             Self::Nodes { closer, .. } | Self::Values { closer, .. } | Self::Stored { closer, .. } => {
                 Some(closer)
             }
-            Self::Pong { .. } | Self::Compared { .. } | Self::Fetched { .. } | Self::Rejected(_) => None,
+            Self::Pong { .. }
+            | Self::Compared { .. }
+            | Self::Fetched { .. }
+            | Self::Space(_)
+            | Self::Rejected(_) => None,
         }
     }
 }

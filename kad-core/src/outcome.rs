@@ -58,6 +58,26 @@ pub struct Stored<A> {
     pub pinned: Option<Verdict>,
     /// The nodes that refused the record, and the reasons.
     pub refused: Vec<(Contact<A>, Verdict)>,
+    /// The acknowledged replicas that count: all among one's own machines, one for each address group in an open
+    /// network.
+    pub counted: usize,
+    /// The replicas that the record should have, counted in the same way: those of its class, or the number of storing
+    /// nodes if that is smaller. Among one's own machines, full and unreachable nodes are storing nodes too.
+    pub wanted: usize,
+}
+
+impl<A> Stored<A> {
+    /// Whether the write has succeeded: it has made more than half of the wanted replicas.
+    #[must_use]
+    pub const fn is_success(&self) -> bool {
+        is_majority(self.counted, self.wanted)
+    }
+}
+
+/// The rule for the success of a write: more than half of the wanted replicas exist.
+#[must_use]
+pub const fn is_majority(replicas: usize, wanted: usize) -> bool {
+    replicas > wanted / 2
 }
 
 /// The verdicts on many records.
@@ -94,11 +114,31 @@ pub struct Contacts<A> {
     pub rtt: Duration,
 }
 
-/// What a leaving node has sent to others.
+/// The result of a census: how many records of this node lack replicas at other nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Copies {
+    /// Records with fewer replicas than they should have, or without one at another node.
+    ///
+    /// Among one's own machines, a record should be at as many nodes as its class says, or at all storing nodes that
+    /// hold it, have space for it, or are unreachable. In an open network, more than half of its holders suffice.
+    pub under_replicated: u64,
+    /// Of these, the records that no other storing node holds.
+    pub only_here: u64,
+    /// Missing replicas that were sent to other nodes; they do not count as missing.
+    pub sent: u64,
+}
+
+/// The result of a repair, which fetches the records that this node should hold and then sends missing replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HandedOff {
-    /// Records that other nodes lacked and now have.
-    pub records: u64,
+#[non_exhaustive]
+pub struct Repaired {
+    /// The value of [`Stats::repairs`](crate::Stats::repairs) once this repair had begun.
+    pub number: u64,
+    /// False if a peer or the local store failed, so that records may be left to fetch or to count.
+    pub is_complete: bool,
+    /// What is missing at other nodes now. `None` if the repair has only fetched, as most do in an open network.
+    pub copies: Option<Copies>,
 }
 
 /// The result of storing one of many records.
@@ -137,6 +177,8 @@ pub enum QueryError {
     /// The request was not sent: dial limits of the peer's address group are reached, the transport of this node
     /// failed, or the contact is this node. It says nothing about the peer.
     NotAsked,
+    /// A census has not counted all records: the local store failed, or peers made no progress.
+    Incomplete,
 }
 
 impl core::fmt::Display for QueryError {
@@ -147,6 +189,7 @@ impl core::fmt::Display for QueryError {
             Self::Unanswered => "no node answered",
             Self::Refused => "the node refused the request",
             Self::NotAsked => "the node was not asked; try again later",
+            Self::Incomplete => "not all records could be compared",
         })
     }
 }

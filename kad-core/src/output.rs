@@ -111,8 +111,6 @@ pub enum StoreOp {
         segment: Segment,
         /// Marks, ascending.
         marks: Vec<u128>,
-        /// Whether to read the records with one of these marks, or all others.
-        listed: bool,
     },
     /// Remove expired records, at most `limit`.
     Expire {
@@ -170,7 +168,7 @@ pub enum Event<A> {
     Found(Finished<outcome::Found<A>>),
     /// A [`Command::Store`](crate::Command::Store) has ended.
     Stored(Finished<outcome::Stored<A>>),
-    /// A [`Command::StoreMany`](crate::Command::StoreMany) has ended.
+    /// A [`Command::StoreMany`](crate::Command::StoreMany) or [`Command::Renew`](crate::Command::Renew) has ended.
     StoredMany(Finished<outcome::StoredMany<A>>),
     /// A [`Command::Bootstrap`](crate::Command::Bootstrap) has ended.
     Bootstrapped(Finished<outcome::Bootstrapped>),
@@ -178,8 +176,14 @@ pub enum Event<A> {
     Pong(Finished<outcome::Pong<A>>),
     /// A [`Command::QueryPeer`](crate::Command::QueryPeer) has ended.
     Contacts(Finished<outcome::Contacts<A>>),
-    /// A [`Command::HandOff`](crate::Command::HandOff) has ended.
-    HandedOff(Finished<outcome::HandedOff>),
+    /// A [`Command::QuerySpace`](crate::Command::QuerySpace) or [`Command::Forget`](crate::Command::Forget) has ended.
+    Space(Finished<crate::Space>),
+    /// A [`Command::CountCopies`](crate::Command::CountCopies) has ended.
+    Counted(Finished<outcome::Copies>),
+    /// A repair has ended.
+    Repaired(outcome::Repaired),
+    /// A node was added to the [storing nodes](crate::Kademlia::storing_nodes) or removed, or has a new address.
+    StoringNodesChanged,
     /// The closest nodes have answered, so the node can find others and be found. Its far buckets may still be filling.
     Joined {
         /// Contacts in the table.
@@ -255,7 +259,8 @@ outcomes! {
     Bootstrapped: outcome::Bootstrapped,
     Pong: outcome::Pong<A>,
     Contacts: outcome::Contacts<A>,
-    HandedOff: outcome::HandedOff
+    Space: crate::Space,
+    Counted: outcome::Copies
 }
 
 /// A queue of outputs. The caller owns it, so that any number of nodes can share one.

@@ -16,7 +16,7 @@ pub(crate) use self::single::SingleRequest;
 pub(crate) use self::store::{StoreReason, StoreTask};
 use self::transfer_times::TransferTimes;
 use crate::lookup::{Lookup, Referrers};
-use crate::replication::{AntiEntropy, Direction, IncomingOffer, Publish};
+use crate::replication::{AntiEntropy, Census, IncomingOffer, Publish};
 use crate::requests::{OFFER_TIMEOUT, PendingRequest};
 use crate::slab::Handle;
 use crate::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
@@ -58,6 +58,7 @@ pub(crate) enum Task<A> {
     Bootstrap(Bootstrap),
     Single(SingleRequest<A>),
     AntiEntropy(AntiEntropy<A>),
+    Census(Census<A>),
     IncomingOffer(IncomingOffer<A>),
 }
 
@@ -71,6 +72,7 @@ impl<A: Address> Task<A> {
             Self::Bootstrap(task) => task,
             Self::Single(task) => task,
             Self::AntiEntropy(task) => task,
+            Self::Census(task) => task,
             Self::IncomingOffer(task) => task,
         }
     }
@@ -84,6 +86,7 @@ impl<A: Address> Task<A> {
             Self::Bootstrap(task) => task,
             Self::Single(task) => task,
             Self::AntiEntropy(task) => task,
+            Self::Census(task) => task,
             Self::IncomingOffer(task) => task,
         }
     }
@@ -219,8 +222,14 @@ impl<A: Address> Query<A> {
         }
     }
 
-    pub(crate) fn compares(&self, direction: Direction) -> bool {
-        matches!(&self.task, Task::AntiEntropy(task) if task.direction() == direction)
+    /// Whether it is one of the two halves of a repair.
+    pub(crate) const fn is_repair(&self) -> bool {
+        self.id.is_none() && matches!(self.task, Task::AntiEntropy(_) | Task::Census(_))
+    }
+
+    /// Whether it can do without a late peer.
+    pub(crate) fn can_replace_peer(&self) -> bool {
+        self.task.as_dyn().can_replace_peer(self.lookup.as_ref())
     }
 
     /// Whether a request of a bulk transfer takes much longer than the others.
@@ -229,8 +238,8 @@ impl<A: Address> Query<A> {
     }
 
     /// Whether enough peers hold its record, so that the application need not wait for the others.
-    pub(crate) fn has_quorum(&self) -> bool {
-        matches!((&self.task, &self.lookup), (Task::Store(task), Some(lookup)) if task.has_quorum(lookup))
+    pub(crate) fn has_quorum(&self, storing_nodes: usize) -> bool {
+        matches!((&self.task, &self.lookup), (Task::Store(task), Some(lookup)) if task.has_quorum(lookup, storing_nodes))
     }
 
     /// Whether most of the peers that were asked have answered.
@@ -254,7 +263,7 @@ impl<A: Address> Query<A> {
     }
 
     /// The event for the application, with the result so far. `contacts` is the size of the routing table.
-    pub(crate) fn event(&self, contacts: usize, now: Instant) -> Option<Event<A>> {
+    pub(crate) fn event(&self, contacts: usize, storing_nodes: usize, now: Instant) -> Option<Event<A>> {
         let end = QueryEnd {
             query: self.id?,
             stats: QueryStats {
@@ -263,6 +272,7 @@ impl<A: Address> Query<A> {
                 ..self.stats
             },
             contacts,
+            storing_nodes,
             rtt: self.last_rtt,
             error: match (&self.task, self.stats.requests) {
                 (Task::Single(_), 0) => QueryError::NotAsked,

@@ -5,8 +5,8 @@
 //! | publish | the application stores records | `query/store.rs` for one; `publish.rs` and `placement.rs` for many |
 //! | offer | an immutable value is large: holders fetch it from each other | `replicas.rs` sends, `offer.rs` receives |
 //! | republish | a record of this node is due | `publish.rs`, with all records of the region that are due soon |
-//! | repair | hourly: this node fetches the records that it should hold | `repair.rs` chooses the peers, `anti_entropy.rs` transfers |
-//! | handoff | this node leaves or becomes a client | the same |
+//! | fetch | first half of a repair: this node fetches the records that it should hold | `repair.rs` chooses the peers, `anti_entropy.rs` transfers |
+//! | census | second half of a repair: this node sends missing replicas of its records; also when it leaves | `census.rs` |
 //! | read repair | a read finds holders of an older version | `query/find_value.rs`, `query/store.rs` |
 //!
 //! Each pinned record has a *due time*. It is in the store, so replication continues after a restart where it was. A
@@ -14,6 +14,7 @@
 //! `kademlia/replication.rs` starts its queries.
 
 mod anti_entropy;
+mod census;
 mod offer;
 mod placement;
 mod publish;
@@ -22,7 +23,8 @@ pub(crate) mod replicas;
 
 use alloc::collections::BTreeSet;
 
-pub(crate) use self::anti_entropy::{AntiEntropy, Direction};
+pub(crate) use self::anti_entropy::AntiEntropy;
+pub(crate) use self::census::{Census, CensusGoal, CensusPolicy};
 pub(crate) use self::offer::{IncomingOffer, OfferedValue};
 pub(crate) use self::placement::PlacementPolicy;
 pub(crate) use self::publish::{Publish, Republish};
@@ -66,6 +68,8 @@ pub(crate) struct Replication {
     next_expiry: Instant,
     next_scan: Instant,
     next_repair: Instant,
+    /// When a repair in an open network next includes a census.
+    next_census: Instant,
     /// Additional scans for own records that are due within two scan intervals. They are at whole seconds, which bounds
     /// their number.
     early_scans: BTreeSet<Instant>,
@@ -75,6 +79,10 @@ pub(crate) struct Replication {
     pub(crate) more_due: bool,
     /// Whether a peer has ever sent records in a repair, or had the same ones.
     pub(crate) has_repaired: bool,
+    /// Whether another repair follows the running one.
+    pub(crate) is_repair_requested: bool,
+    /// Whether the latest repair has fetched all that it could.
+    pub(crate) has_fetched_all: bool,
 }
 
 impl Replication {
@@ -82,11 +90,14 @@ impl Replication {
         Self {
             next_expiry: now + rng.with_jitter(expiry_interval(config)),
             next_scan: now + rng.with_jitter(scan_interval(config)),
-            next_repair: now + rng.with_jitter(first_repair_delay(config)),
+            next_repair: now + rng.with_jitter(config.repair_interval),
+            next_census: now + rng.with_jitter(census_interval(config)),
             early_scans: BTreeSet::new(),
             is_scanning: false,
             more_due: false,
             has_repaired: false,
+            is_repair_requested: false,
+            has_fetched_all: false,
         }
     }
 
@@ -117,10 +128,19 @@ impl Replication {
         self.next_scan = now + RETRY_DELAY;
     }
 
-    /// Schedules the first repair of a node that has become a server.
-    pub(crate) fn repair_soon(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
-        let soon = now.after(rng.with_jitter(first_repair_delay(config)));
-        self.next_repair = self.next_repair.min(soon);
+    /// Whether the repair of a node in an open network includes a census.
+    pub(crate) fn poll_census(&mut self, config: &Config, rng: &mut Rng, now: Instant) -> bool {
+        poll(&mut self.next_census, census_interval(config), rng, now)
+    }
+
+    /// Schedules the next repair for this time at the latest.
+    pub(crate) fn repair_by(&mut self, time: Instant) {
+        self.next_repair = self.next_repair.min(time);
+    }
+
+    /// Adds a census to the next repair.
+    pub(crate) const fn request_census(&mut self) {
+        self.next_census = Instant::ZERO;
     }
 
     /// Returns when own records are due next: together, and before the first of them expires.
@@ -176,9 +196,10 @@ fn expiry_interval(config: &Config) -> Duration {
     config.repair_interval.min(EXPIRY_INTERVAL)
 }
 
-/// The time from the start to the first repair. With the default, a node has 1,000 large records after 10 min.
-fn first_repair_delay(config: &Config) -> Duration {
-    config.repair_interval / 12
+/// The interval of a census in an open network. There, holders differ all the time, and nearly every missing replica is
+/// fetched by its node.
+fn census_interval(config: &Config) -> Duration {
+    config.repair_interval.saturating_mul(12)
 }
 
 /// No record that is stored now is due later than this. A later due time was written while the clock was ahead.

@@ -198,6 +198,7 @@ pub(crate) enum RequestKind {
         parts: usize,
     },
     Fetch,
+    Space,
 }
 
 impl RequestKind {
@@ -215,6 +216,7 @@ impl RequestKind {
             },
             Request::Compare { parts } => Self::Compare { parts: parts.len() },
             Request::Fetch { .. } => Self::Fetch,
+            Request::Space | Request::Forget { .. } => Self::Space,
         }
     }
 
@@ -222,7 +224,7 @@ impl RequestKind {
     pub(crate) const fn waits_for_disk(&self) -> bool {
         matches!(
             self,
-            Self::Store { .. } | Self::Offer { .. } | Self::Compare { .. } | Self::Fetch
+            Self::Store { .. } | Self::Offer { .. } | Self::Compare { .. } | Self::Fetch | Self::Space
         )
     }
 
@@ -239,6 +241,7 @@ impl RequestKind {
             | (Self::Ping, Response::Pong { .. })
             | (Self::FindNode, Response::Nodes { .. })
             | (Self::FindValue, Response::Values { .. })
+            | (Self::Space, Response::Space(_))
             | (Self::Fetch, Response::Fetched { .. }) => true,
             (Self::Store { entries } | Self::Offer { entries, .. }, Response::Stored { verdicts, .. }) => {
                 verdicts.len() == *entries

@@ -40,6 +40,13 @@ impl Rng {
         Key::from_limbs([prefix.bits() | self.next_u64() & free, self.next_u64(), 0, 0])
     }
 
+    /// Puts a list into random order (Fisher and Yates).
+    pub(crate) fn shuffle<T>(&mut self, list: &mut [T]) {
+        for last in (1..list.len()).rev() {
+            list.swap(last, (self.next_u64() % (last as u64 + 1)) as usize);
+        }
+    }
+
     /// The duration, shortened at random by up to an eighth, so that timers armed together do not fire together.
     pub(crate) fn with_jitter(&mut self, duration: Duration) -> Duration {
         let eighth = u64::try_from(duration.as_micros() / 8).unwrap_or(u64::MAX);

@@ -65,7 +65,9 @@ pub struct Stats {
     pub records_republished: u64,
     /// Delay of the most overdue record in the last of these.
     pub republish_lag: Duration,
-    /// Comparisons of records with other holders.
+    /// An estimate of the records that repair has yet to fetch now.
+    pub left_to_fetch: u64,
+    /// Repairs that have begun.
     pub repairs: u64,
     /// Missing records that the node fetched in these.
     pub records_pulled: u64,

@@ -8,8 +8,9 @@ use alloc::vec::Vec;
 use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::{
-    Address, Contact, DueRecord, Duration, Event, FindValue, Finished, Found, Key, Kind, NodeId, QueryError,
-    QueryId, QueryStats, Record, Request, Response, StoreEntry, StoreOp, StoreReply, Verdict, Want,
+    Address, Contact, DueRecord, Duration, Event, FindValue, Finished, Found, Key, Kind, NodeId, Prefix,
+    QueryError, QueryId, QueryStats, Record, Request, Response, StoreEntry, StoreOp, StoreReply, Verdict,
+    Want,
 };
 
 /// What one kind of query does. The defaults are those of a plain lookup.
@@ -39,6 +40,11 @@ pub(crate) trait QueryTask<A: Address> {
 
     /// The local store has replied.
     fn on_store_reply(&mut self, _reply: StoreReply) {}
+
+    /// Whether the query can do without a late peer. If not, it waits until the request fails.
+    fn can_replace_peer(&self, _lookup: Option<&Lookup<A>>) -> bool {
+        true
+    }
 
     /// Whether most of the peers that were sent records have answered.
     fn is_mostly_answered(&self) -> bool {
@@ -78,6 +84,8 @@ pub(crate) enum QueryAction<A> {
     ProbePart(SybilDefence),
     /// Start the lookup of the region of this key.
     FindRegion(Key),
+    /// Start the lookup of the nodes that may hold records under this prefix.
+    FindNodesOf(Prefix),
     /// Nothing until the next response, failure or reply of the store.
     Wait,
     /// End the query.
@@ -156,6 +164,8 @@ pub(crate) struct QueryEnd {
     pub(crate) stats: QueryStats,
     /// Contacts in the routing table.
     pub(crate) contacts: usize,
+    /// The number of storing nodes that this node counts among one's own machines.
+    pub(crate) storing_nodes: usize,
     /// The round-trip time of the last response.
     pub(crate) rtt: Duration,
     /// The error if there is no result.

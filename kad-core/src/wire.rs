@@ -72,7 +72,8 @@ const EXTENSION_PEER_RECORD: u16 = 1;
 /// Number of the extension of any request that carries the external address of its sender.
 const EXTENSION_EXTERNAL_ADDRESS: u16 = 2;
 
-/// Kinds of frames. The kind of a response is that of its request with the top bit set; OFFER is answered with STORED.
+/// Kinds of frames. The kind of a response is that of its request with the top bit set; OFFER is answered with STORED,
+/// and FORGET like SPACE.
 mod kind {
     pub(super) const PING: u8 = 0x01;
     pub(super) const FIND_NODE: u8 = 0x02;
@@ -81,6 +82,8 @@ mod kind {
     pub(super) const COMPARE: u8 = 0x05;
     pub(super) const FETCH: u8 = 0x06;
     pub(super) const OFFER: u8 = 0x07;
+    pub(super) const SPACE: u8 = 0x08;
+    pub(super) const FORGET: u8 = 0x09;
     pub(super) const RESPONSE: u8 = 0x80;
     pub(super) const PONG: u8 = 0x81;
     pub(super) const NODES: u8 = 0x82;
@@ -88,6 +91,7 @@ mod kind {
     pub(super) const STORED: u8 = 0x84;
     pub(super) const COMPARED: u8 = 0x85;
     pub(super) const FETCHED: u8 = 0x86;
+    pub(super) const FREE_SPACE: u8 = 0x88;
     pub(super) const REJECTED: u8 = 0xff;
 }
 

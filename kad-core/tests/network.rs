@@ -15,6 +15,7 @@ mod neighbourhood;
 mod network_size;
 mod non_storing;
 mod offers;
+mod own_machines;
 mod peer_records;
 mod proximity;
 mod records;

@@ -98,9 +98,10 @@ pub use self::engine::address_filter::IgnoredAddress;
 pub use self::engine::membership::JoinState;
 pub use self::error::{JoinError, NodeError, SpawnError};
 pub use self::node::{
-    BatchReport, Change, Closest, ConnectError, DEFAULT_LIFETIME, Destination, KeyOutcome, MutableOptions,
-    MutableValue, Node, NodeAddresses, NodeStats, PeerContacts, Pong, Provider, ProxyError, PutOptions,
-    ShutdownReport, Stored, Value, Watch, WatchOptions, topic_key,
+    BatchReport, Change, Closest, ConnectError, DEFAULT_LIFETIME, Destination, ForgetError, Health,
+    HealthState, KeyOutcome, LeaveError, LeaveProgress, MutableOptions, MutableValue, Node, NodeAddresses,
+    NodeStats, PeerContacts, Pong, Problem, Provider, ProxyError, PutOptions, ShutdownReport, Stored, Value,
+    Watch, WatchOptions, topic_key,
 };
 pub use self::peer::Peer;
 pub use self::storage::StorageStats;
@@ -108,10 +109,11 @@ pub use self::storage::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED
 pub use self::storage::policy::{Refusal, Validator};
 
 // Types of the other crates in signatures of this one.
+pub use kad_core::outcome::Copies;
 pub use kad_core::{
     Config, Contact, Event, Failure, Finished, Holder, Key, Keypair, Kind, NetworkId, NetworkKind, NodeId,
     Parameters, PublicKey, QueryError, QueryId, QueryStats, Record, RecordError, Rejection, ReplicaClass,
-    Rules, Stats, UnixTime,
+    Rules, Space, Stats, StoringNode, UnixTime,
 };
 pub use kad_net::peer_record::PeerRecord;
 pub use kad_net::quic::ConnectError as DialError;

@@ -4,6 +4,8 @@ mod announcer;
 mod connect;
 mod dyn_transport;
 mod external_address;
+mod health;
+mod leave;
 mod locate;
 mod many;
 mod mutable;
@@ -36,6 +38,8 @@ pub(crate) use self::connect::PeerConnector;
 pub use self::connect::{ConnectError, Destination};
 use self::dyn_transport::DynTransport;
 pub use self::dyn_transport::ProxyError;
+pub use self::health::{Health, HealthState, Problem};
+pub use self::leave::{ForgetError, LeaveError, LeaveProgress};
 pub use self::locate::NodeAddresses;
 pub use self::many::{BatchReport, KeyOutcome};
 pub use self::mutable::MutableOptions;
@@ -386,24 +390,9 @@ impl<A: kad_net::WireAddress> Node<A> {
         })
     }
 
-    /// Copies the records that this node stores for others to the nodes that become responsible for them when it
-    /// leaves. Call it before the [`shutdown`](Self::shutdown) of a node that leaves for long. Returns the number of
-    /// records copied, or `None` if `timeout` was too short for all of them.
-    ///
-    /// Without it, a record survives while one of its other holders does. Thousands of records take a few seconds.
-    ///
-    /// # Errors
-    /// [`NodeError::Stopped`], or [`NodeError::Query`] if too many queries are running.
-    pub async fn hand_off(&self, timeout: Duration) -> Result<Option<u64>, NodeError> {
-        let result = tokio::time::timeout(timeout, self.inner.engine.ask(Command::HandOff)).await;
-        Ok(result
-            .ok()
-            .transpose()?
-            .map(|(outcome::HandedOff { records }, _)| records))
-    }
-
     /// Stops the node: withdraws its peer record, which takes a second at most, refuses new work, cancels queries,
-    /// flushes the store, saves the contacts, and closes the connections.
+    /// flushes the store, saves the contacts, and closes the connections. It hands no records over; a node that will
+    /// not return should [`leave`](Self::leave) first.
     ///
     /// # Errors
     /// [`NodeError::Stopped`] if it was called before.

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use kad_core::summary::{
-    LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS, covers, find_record, listed_mark,
+    LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS, find_record, listed_mark,
 };
 use kad_core::{
     Difference, Due, DueRecord, FindValue, Fingerprint, Found, Kind, MAX_RECORD_BYTES, MAX_RECORDS, NodeId,
@@ -95,11 +95,7 @@ pub fn read(
     match op {
         StoreOp::Get { query } => verifier.get(query),
         StoreOp::Due(due) => verifier.due(due),
-        StoreOp::Fetch {
-            segment,
-            marks,
-            listed,
-        } => verifier.fetch(*segment, marks, *listed),
+        StoreOp::Fetch { segment, marks } => verifier.fetch(*segment, marks),
         StoreOp::Summarize { segments } => {
             let segments = segments.iter().take(MAX_COMPARED);
             let summaries: Result<_, _> = segments.map(|&segment| reader.fingerprint(segment)).collect();
@@ -208,12 +204,9 @@ impl Verifier<'_> {
 
     /// Considers only the first [`MAX_LISTED`] records of the segment, as [`compare`] lists no others, so that peers
     /// cannot make the node read its whole store.
-    fn fetch(&mut self, segment: Segment, marks: &[u128], listed: bool) -> Result<StoreReply, StoreError> {
+    fn fetch(&mut self, segment: Segment, marks: &[u128]) -> Result<StoreReply, StoreError> {
         let mut wanted = self.reader.list(segment, false, MAX_LISTED)?;
-        wanted.retain(|held| match find_record(marks, held.mark()) {
-            Some(index) => listed || !covers(marks[index], held.mark()),
-            None => !listed,
-        });
+        wanted.retain(|held| find_record(marks, held.mark()).is_some());
         let wanted_marks: BTreeSet<u128> = wanted
             .iter()
             .map(|held| listed_mark(held.mark(), false))

@@ -68,8 +68,8 @@ impl SybilDefence {
         if self.k <= CLUSTER_THRESHOLD {
             return self.has_clustered_candidates(lookup);
         }
-        let farthest = lookup.results().enumerate().last();
-        farthest.is_some_and(|(before, last)| self.is_cluster(before as u64 + 1, last.id.distance(self.key)))
+        let farthest = lookup.results().map(|result| result.id.distance(self.key)).max();
+        farthest.is_some_and(|farthest| self.is_cluster(lookup.results().count() as u64, farthest))
     }
 
     /// Whether the candidates of a lookup of the key, asked or not, look like a cluster: the closest n of them, for any
@@ -78,12 +78,12 @@ impl SybilDefence {
         self.is_clustered(lookup.closest().take(self.k.saturating_mul(2)))
     }
 
-    /// Whether nodes at these distances, closest first, look like a cluster.
-    pub(crate) fn is_clustered(&self, mut closest_first: impl Iterator<Item = Distance>) -> bool {
-        let mut nodes = 0;
-        closest_first.any(|distance| {
-            nodes += 1;
-            self.is_cluster(nodes, distance)
+    /// Whether nodes at these distances, in the order of holders, look like a cluster.
+    pub(crate) fn is_clustered(&self, mut distances: impl Iterator<Item = Distance>) -> bool {
+        let (mut nodes, mut farthest) = (0, Distance::ZERO);
+        distances.any(|distance| {
+            (nodes, farthest) = (nodes + 1, farthest.max(distance));
+            self.is_cluster(nodes, farthest)
         })
     }
 

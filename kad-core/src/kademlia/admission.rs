@@ -29,9 +29,9 @@ use crate::query::Task;
 use crate::replication::{IncomingOffer, OfferedValue};
 use crate::summary::MAX_COMPARED;
 use crate::{
-    Address, Contact, Fingerprint, Key, Kind, MAX_OFFER_HOLDERS, MAX_RECORDS, NetworkSize, Offered, Record,
-    Rejection, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreReply, Verdict,
-    is_within_share,
+    Address, Contact, Fingerprint, Key, Kind, MAX_OFFER_HOLDERS, MAX_RECORDS, NetworkKind, NetworkSize,
+    Offered, Record, Rejection, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreReply,
+    Verdict, holders, is_within_share,
 };
 
 /// A node is not near a key if 8 times k nodes are expected to be closer.
@@ -60,15 +60,17 @@ impl<A: Address> Kademlia<A> {
             Request::Ping | Request::FindNode { .. } => None,
             _ if self.is_store_busy() => Some(Rejection::Busy),
             Request::FindValue(_) => None,
-            // An empty STORE has no record that could get a verdict.
-            Request::Store { entries } if entries.is_empty() && !self.config.stores => {
-                Some(Rejection::StoresNothing)
-            }
-            Request::Store { entries } => malformed_unless(entries.len() <= MAX_RECORDS),
+            Request::Store { entries } => malformed_unless((1..=MAX_RECORDS).contains(&entries.len())),
             Request::Offer { entries } => malformed_unless((1..=MAX_RECORDS).contains(&entries.len())),
-            Request::Compare { .. } | Request::Fetch { .. } if !self.config.stores => {
+            Request::Forget { .. } if self.config.network_kind == NetworkKind::Open => {
+                Some(Rejection::Unsupported)
+            }
+            // A leaving node completes the transfers that it has begun.
+            Request::Fetch { .. } if !self.config.stores => Some(Rejection::StoresNothing),
+            Request::Compare { .. } | Request::Space | Request::Forget { .. } if !self.takes_records() => {
                 Some(Rejection::StoresNothing)
             }
+            Request::Space | Request::Forget { .. } => None,
             Request::Compare { parts } => malformed_unless(is_valid_comparison(parts)),
             Request::Fetch { marks, .. } => malformed_unless((1..=MAX_RECORDS).contains(&marks.len())),
         }
@@ -128,7 +130,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     fn admit_key(&mut self, key: Key, size: Option<NetworkSize>) -> Result<(), Verdict> {
-        if !self.config.stores {
+        if !self.takes_records() {
             Err(Verdict::StoresNothing)
         } else if size.is_some_and(|size| self.is_far_from(key, size)) {
             Err(Verdict::NotNear)
@@ -146,7 +148,8 @@ impl<A: Address> Kademlia<A> {
     /// - In the smallest likely network (`size`), 8 k nodes are expected to be closer. So a network of fewer nodes
     ///   refuses nothing, and neither does a node without samples of the size. A writer that defends a key against
     ///   Sybil nodes (`density/sybil_defence.rs`) is refused only if its own estimate is an eighth of `size`.
-    /// - This node knows k live contacts that are closer. So a network that has shrunk keeps its holders.
+    /// - This node knows k live contacts that are closer, in an open network in k address groups. So a network that has
+    ///   shrunk keeps its holders.
     fn is_far_from(&mut self, key: Key, size: NetworkSize) -> bool {
         let (own, k) = (self.local_id().distance(key), self.config.k);
         if size.rank(own) <= NOT_NEAR_FACTOR.saturating_mul(k as u64).max(NOT_NEAR_MIN_RANK) {
@@ -154,7 +157,10 @@ impl<A: Address> Kademlia<A> {
         }
         let closest = self.table.closest(key, k.saturating_mul(2), &mut self.scratch);
         let closer = closest.take_while(|entry| entry.contact.id.distance(key) < own);
-        closer.filter(|entry| entry.failures == 0).take(k).count() == k
+        let closer = closer
+            .filter(|entry| entry.failures == 0)
+            .map(|entry| entry.contact);
+        holders::count(closer, self.config.network_kind) >= k
     }
 
     /// The store has decided about the admitted entries of a STORE.

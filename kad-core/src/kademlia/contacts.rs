@@ -122,11 +122,13 @@ impl<A: Address> Kademlia<A> {
     fn report_added(&mut self, contact: Contact<A>) {
         self.stats.contacts_added += 1;
         self.emit(Event::ContactAdded(contact));
+        self.repair_after_arrival();
     }
 
     fn report_removed(&mut self, id: NodeId) {
         self.stats.contacts_removed += 1;
         self.emit(Event::ContactRemoved(id));
+        self.repair_after_departure();
     }
 
     /// Whether a peer is in the table at this address, which it has therefore proven.

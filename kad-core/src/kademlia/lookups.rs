@@ -6,9 +6,9 @@ use super::Kademlia;
 use crate::density::Samples;
 use crate::lookup::{Lookup, LookupConfig, Seed};
 use crate::maintenance::first_sparse_bucket;
-use crate::{Address, Contact, Key};
+use crate::{Address, Contact, Key, NetworkKind, Prefix, holders};
 
-/// Contacts of the table that a lookup starts with for each result. If many nodes have just died, peers still name the
+/// Contacts of the table that a lookup starts with for each result, and for each of k if there are fewer. If many nodes have just died, peers still name the
 /// same dead contacts, and the lookup must not run out of candidates.
 const SEEDS_PER_RESULT: usize = 2;
 
@@ -22,14 +22,27 @@ const WRITE_PARALLELISM: usize = 2;
 pub(super) const MAINTENANCE_PARALLELISM: usize = 1;
 
 impl<A: Address> Kademlia<A> {
-    /// A lookup with `parallelism` requests in flight on the way, and `results` near the target.
+    /// A lookup of the k nodes closest to a key by distance alone.
+    pub(super) fn node_lookup(&mut self, target: Key, parallelism: usize) -> Lookup<A> {
+        let config = LookupConfig {
+            order: NetworkKind::Own,
+            ..self.lookup_config(self.config.k, parallelism)
+        };
+        self.lookup_with(target, config, Vec::new())
+    }
+
+    /// A lookup of the first `results` holders of a key, with `parallelism` requests in flight on the way.
     pub(super) fn lookup(&mut self, target: Key, results: usize, parallelism: usize) -> Lookup<A> {
         self.lookup_with(target, self.lookup_config(results, parallelism), Vec::new())
     }
 
     /// A lookup for a write of the application.
     pub(super) fn write_lookup(&mut self, target: Key, results: usize) -> Lookup<A> {
-        self.lookup(target, results, WRITE_PARALLELISM.min(self.config.alpha))
+        let config = LookupConfig {
+            reach: holders::reach(self.config.k),
+            ..self.lookup_config(results, WRITE_PARALLELISM.min(self.config.alpha))
+        };
+        self.lookup_with(target, config, self.late_storing_nodes())
     }
 
     /// A lookup with as few requests as possible.
@@ -38,9 +51,20 @@ impl<A: Address> Kademlia<A> {
             .without_path_check()
     }
 
+    /// A lookup of the nodes that may hold the records of a region.
+    pub(super) fn census_lookup(&mut self, region: Prefix) -> Lookup<A> {
+        let (target, results) = (self.rng.key_in(region), holders::reach(self.config.k));
+        self.lookup(target, results, self.config.alpha)
+            .without_path_check()
+    }
+
     /// A lookup of this node's id.
     pub(super) fn own_lookup(&mut self, parallelism: usize, seeds: Vec<Contact<A>>) -> Lookup<A> {
-        let config = self.lookup_config(self.config.k, parallelism);
+        let config = LookupConfig {
+            order: NetworkKind::Own,
+            ..self.lookup_config(self.config.k, parallelism)
+        };
+        let seeds = seeds.into_iter().map(Seed::from).collect();
         let lookup = self.lookup_with(self.local_id().to_key(), config, seeds);
         lookup.without_path_check()
     }
@@ -48,7 +72,8 @@ impl<A: Address> Kademlia<A> {
     /// A lookup of a random key of a bucket.
     pub(super) fn bucket_lookup(&mut self, bucket: u32) -> Lookup<A> {
         let target = self.local_id().to_key().at(self.rng.distance_in_bucket(bucket));
-        self.maintenance_lookup(target, self.config.k)
+        self.node_lookup(target, MAINTENANCE_PARALLELISM)
+            .without_path_check()
     }
 
     pub(super) fn lookup_config(&self, results: usize, parallelism: usize) -> LookupConfig {
@@ -62,6 +87,7 @@ impl<A: Address> Kademlia<A> {
             parallelism_far: parallelism,
             eager: parallelism == alpha,
             median_rtt: self.timeouts.median_rtt(&tuning.timeouts),
+            order: self.config.network_kind,
             ..LookupConfig::new(results, alpha)
         }
     }
@@ -72,7 +98,7 @@ impl<A: Address> Kademlia<A> {
         &mut self,
         target: Key,
         config: LookupConfig,
-        seeds: Vec<Contact<A>>,
+        seeds: Vec<Seed<A>>,
     ) -> Lookup<A> {
         let local = self.local_id();
         if let Some(sparse) = first_sparse_bucket(&self.table, self.config.k)
@@ -84,7 +110,7 @@ impl<A: Address> Kademlia<A> {
         }
         // Contacts that failed once are being pinged. If all have failed, this node was offline, and they may be alive.
         let all_failed = self.table.contacts().all(|entry| entry.failures > 0);
-        let count = config.results.saturating_mul(SEEDS_PER_RESULT);
+        let count = config.results.max(self.config.k).saturating_mul(SEEDS_PER_RESULT);
         let known = self
             .table
             .closest(target, count, &mut self.scratch)
@@ -93,7 +119,7 @@ impl<A: Address> Kademlia<A> {
                 contact: entry.contact.clone(),
                 rtt: entry.rtt,
             });
-        let seeds = seeds.into_iter().map(Seed::from).chain(known);
+        let seeds = seeds.into_iter().chain(known);
         Lookup::new(local, target, config, seeds)
     }
 

@@ -25,6 +25,7 @@ impl<A: Address> Kademlia<A> {
         if self.replication.poll_expiry(&self.config, &mut self.rng, now) {
             self.fail_lost_operations();
             self.expire();
+            self.check_storing_nodes();
             // Checked periodically instead of at every PONG, because the first few readings may come from wrong clocks.
             self.check_clock();
         }
@@ -63,12 +64,11 @@ impl<A: Address> Kademlia<A> {
             self.start_refresh(lookup);
             let now = self.now.monotonic;
             self.maintenance.restart(&self.config, &mut self.rng, now);
-            self.replication.repair_soon(&self.config, &mut self.rng, now);
-            self.set_maintenance_timer();
-        } else if was_holder && !self.is_handing_off() {
-            // The requests notify the new holders that this node is a client now.
-            let task = self.planner().handoff();
-            self.start(None, Task::AntiEntropy(task), None);
+            self.repair_after(Duration::ZERO);
+        } else if was_holder {
+            // The census sends the records to their new holders, and its requests say that this node is a client now.
+            self.replication.request_census();
+            self.repair();
         }
     }
 
@@ -142,7 +142,7 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    fn probe_all(&mut self, contacts: Vec<Contact<A>>) {
+    pub(super) fn probe_all(&mut self, contacts: Vec<Contact<A>>) {
         for contact in contacts {
             self.probe(contact);
         }

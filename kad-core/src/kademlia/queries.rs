@@ -8,19 +8,21 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::dial_limits::Dial;
+use super::repair::REPAIR_TIMEOUT;
 use super::store::Purpose;
 use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::maintenance::first_sparse_bucket;
 use crate::query::{Bootstrap, FindNode, FindValueTask, Query, SingleRequest, StoreReason, StoreTask, Task};
-use crate::replication::{MAX_BULK_BYTES, OFFER_THRESHOLD, Publish};
+use crate::replication::replicas::Payload;
+use crate::replication::{CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish};
 use crate::requests::{OFFER_TIMEOUT, RequestState};
 use crate::slab::Handle;
 use crate::task::{QueryAction, record_query};
 use crate::timers::Timer;
 use crate::{
-    Address, Command, Contact, Duration, Event, Finished, Key, Kind, MAX_BULK, MAX_SEEDS, NodeId, Origin,
-    QUERY_TIMEOUT, QueryError, QueryId, QueryStats, Read, Record, Request, StoreOp, Want,
+    Address, Command, Contact, Duration, Event, Finished, Key, Kind, MAX_BULK, MAX_SEEDS, NetworkKind,
+    NodeId, Origin, QUERY_TIMEOUT, QueryError, QueryId, QueryStats, Read, Request, StoreOp, Want, holders,
 };
 
 /// How long a query waits before it retries contacts that may not be dialled yet.
@@ -35,7 +37,7 @@ impl<A: Address> Kademlia<A> {
         let (k, alpha) = (self.config.k, self.config.alpha);
         let (task, lookup) = match command {
             Command::FindNode { target } => {
-                let lookup = self.lookup(target, k, alpha);
+                let lookup = self.node_lookup(target, alpha);
                 (Task::FindNode(FindNode::exact()), Some(lookup))
             }
             Command::Locate { id } => {
@@ -57,13 +59,20 @@ impl<A: Address> Kademlia<A> {
                 let task = StoreTask::new(record, expected, StoreReason::Publish { pin }, &policy, quorum);
                 (Task::Store(task), Some(lookup))
             }
-            Command::StoreMany { mut records, pin } => {
-                records.truncate(MAX_BULK);
-                let policy = self.policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
-                let (region, lookup) =
-                    self.bulk_lookup(records.first().map_or_else(Key::default, Record::key));
-                let task = Publish::for_application(region, records, pin, policy);
-                (Task::Publish(task), Some(lookup))
+            Command::StoreMany { records, pin } => {
+                self.bulk_write(records.into_iter().map(Payload::Record), pin)
+            }
+            Command::Renew {
+                keys,
+                replicas,
+                expiry,
+            } => {
+                let renewal = |key| Payload::Renewal {
+                    key,
+                    replicas,
+                    expiry,
+                };
+                self.bulk_write(keys.into_iter().map(renewal), false)
             }
             Command::Bootstrap { mut contacts } => {
                 contacts.truncate(MAX_SEEDS);
@@ -72,12 +81,34 @@ impl<A: Address> Kademlia<A> {
             }
             Command::Ping { contact } => (Task::Single(SingleRequest::ping(contact)), None),
             Command::QueryPeer { contact, target } => {
-                let task = SingleRequest::find_node(self.local_id(), contact, target);
-                (Task::Single(task), None)
+                let peer_record = false;
+                (
+                    self.single(contact, Request::FindNode { target, peer_record }),
+                    None,
+                )
             }
-            Command::HandOff => (Task::AntiEntropy(self.planner().handoff()), None),
+            Command::QuerySpace { contact } => (self.single(contact, Request::Space), None),
+            Command::Forget { contact, id } => (self.single(contact, Request::Forget { id }), None),
+            Command::CountCopies { pins_only: true } => (self.census(CensusGoal::CountPins), None),
+            Command::CountCopies { pins_only: false } => (self.census(CensusGoal::Count), None),
         };
         self.start(Some(id), task, lookup);
+    }
+
+    fn single(&self, contact: Contact<A>, request: Request) -> Task<A> {
+        Task::Single(SingleRequest::new(self.local_id(), contact, request))
+    }
+
+    fn bulk_write(
+        &mut self,
+        payloads: impl Iterator<Item = Payload>,
+        pin: bool,
+    ) -> (Task<A>, Option<Lookup<A>>) {
+        let mut payloads = payloads.take(MAX_BULK).peekable();
+        let policy = self.policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
+        let (region, lookup) = self.bulk_lookup(payloads.peek().map_or_else(Key::default, Payload::key));
+        let task = Publish::for_application(region, payloads, pin, policy);
+        (Task::Publish(task), Some(lookup))
     }
 
     fn read(&mut self, key: Key, kind: Kind, read: Read) -> (FindValueTask<A>, Lookup<A>) {
@@ -93,7 +124,9 @@ impl<A: Address> Kademlia<A> {
             _ => config.parallelism_near = self.config.alpha + 1,
         }
         let defence = SybilDefence::new(key, self.config.k, self.density().for_sybil_defence());
-        let task = FindValueTask::new(request, read, defence).with_holder_id(self.holder_id());
+        let task = FindValueTask::new(request, read, defence)
+            .with_holder_id(self.holder_id())
+            .with_reach(holders::reach(self.config.k));
         (task, self.lookup_with(key, config, Vec::new()))
     }
 
@@ -150,6 +183,9 @@ impl<A: Address> Kademlia<A> {
                         query.lookup = Some(lookup);
                     }
                 }
+                QueryAction::FindNodesOf(region) => {
+                    self.queries[handle].lookup = Some(self.census_lookup(region));
+                }
                 QueryAction::Wait => return,
                 QueryAction::Finish => return self.finish(handle),
             }
@@ -179,6 +215,7 @@ impl<A: Address> Kademlia<A> {
         {
             let contacts = self.table.len();
             self.emit(Event::Joined { contacts });
+            self.repair_after(Duration::ZERO);
         }
     }
 
@@ -206,6 +243,11 @@ impl<A: Address> Kademlia<A> {
             return;
         };
         if matches!(query.task, Task::IncomingOffer(_)) && query.started + OFFER_TIMEOUT <= now {
+            return self.finish(handle);
+        }
+        let has_time_limit =
+            query.is_repair() && self.config.network_kind == NetworkKind::Open && !self.is_leaving;
+        if has_time_limit && query.started + REPAIR_TIMEOUT <= now {
             return self.finish(handle);
         }
         if query.timeout_from + QUERY_TIMEOUT <= now {
@@ -243,17 +285,20 @@ impl<A: Address> Kademlia<A> {
             request.is_some_and(|request| query.is_straggler(request, now))
         });
         for request in stragglers {
-            self.abandon(request);
+            if self.is_replaceable(request) {
+                self.abandon(request);
+            }
         }
     }
 
     /// Notifies the application once a quorum of peers holds its record. The query continues in the background, unless
     /// too many queries are running.
     fn report_quorum(&mut self, handle: Handle) {
+        let storing_nodes = self.count_storing_nodes();
         if let Some(query) = self.queries.get_mut(handle)
             && !query.is_reported
-            && query.has_quorum()
-            && let Some(event) = query.event(self.table.len(), self.now.monotonic)
+            && query.has_quorum(storing_nodes)
+            && let Some(event) = query.event(self.table.len(), storing_nodes, self.now.monotonic)
         {
             query.is_reported = true;
             self.emit(event);
@@ -279,7 +324,7 @@ impl<A: Address> Kademlia<A> {
         };
         match (
             query.is_reported,
-            query.event(self.table.len(), self.now.monotonic),
+            query.event(self.table.len(), self.count_storing_nodes(), self.now.monotonic),
         ) {
             (false, Some(event)) => self.emit(event),
             (true, Some(Event::Stored(finished))) if finished.result.is_ok() => {
@@ -315,7 +360,8 @@ impl<A: Address> Kademlia<A> {
                     self.on_republished(republish);
                 }
             }
-            Task::AntiEntropy(task) => self.on_records_compared(task),
+            Task::AntiEntropy(task) => self.on_fetched(task),
+            Task::Census(task) => self.on_census(task),
             Task::IncomingOffer(task) => self.answer_offer(task),
             Task::FindNode(_) | Task::Store(_) | Task::Bootstrap(_) | Task::Single(_) => {}
         }
@@ -334,11 +380,12 @@ fn too_many<A>(query: QueryId, command: &Command<A>) -> Event<A> {
         Command::Locate { .. } => Event::Located(refused(query)),
         Command::FindValue { .. } => Event::Found(refused(query)),
         Command::Store { .. } => Event::Stored(refused(query)),
-        Command::StoreMany { .. } => Event::StoredMany(refused(query)),
+        Command::StoreMany { .. } | Command::Renew { .. } => Event::StoredMany(refused(query)),
         Command::Bootstrap { .. } => Event::Bootstrapped(refused(query)),
         Command::Ping { .. } => Event::Pong(refused(query)),
         Command::QueryPeer { .. } => Event::Contacts(refused(query)),
-        Command::HandOff => Event::HandedOff(refused(query)),
+        Command::QuerySpace { .. } | Command::Forget { .. } => Event::Space(refused(query)),
+        Command::CountCopies { .. } => Event::Counted(refused(query)),
     }
 }
 

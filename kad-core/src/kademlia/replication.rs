@@ -1,22 +1,21 @@
-//! Starts the queries that keep records at their holders. `src/replication.rs` has the overview.
+//! Starts the queries that keep own records at their holders. `src/replication.rs` has the overview.
 
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use super::lookups::MAINTENANCE_PARALLELISM;
 use super::store::Purpose;
 use crate::density::SybilDefence;
 use crate::lookup::Lookup;
-use crate::query::{FindValueTask, Query, StoreReason, StoreTask, Task};
+use crate::query::{FindValueTask, StoreReason, StoreTask, Task};
 use crate::replication::{
-    AntiEntropy, Direction, MAX_REPUBLISH_BYTES, PlacementPolicy, Planner, Publish,
-    REPUBLISH_OFFER_THRESHOLD, RETRY_DELAY, Republish, max_due_time,
+    MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, RETRY_DELAY, Republish,
+    max_due_time,
 };
 use crate::task::{NextRepublish, record_query};
 use crate::{
     Address, Due, DueRecord, Duration, Event, Key, Kind, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Prefix, Read,
-    Record, StoreEntry, StoreOp, UnixTime,
+    Record, StoreEntry, StoreOp, UnixTime, holders,
 };
 
 /// Expired records removed at once; if there are more, the next batch follows at once.
@@ -32,10 +31,6 @@ const EXTRA_PREFIX_BITS: u8 = 4;
 /// Records of a region are republished early if they are due within a quarter of the interval, or of the remaining
 /// lifetime of the record that is due. So records that were published one by one come together.
 const EARLY_DIVISOR: u32 = 4;
-
-/// A repair of this age is replaced by the next one, which chooses other peers and fetches the rest. Peers that send
-/// one useless record every few seconds could otherwise keep it running for seven hours.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl<A: Address> Kademlia<A> {
     /// Removes records that have expired by this node's clock and by those of the contacts, once these are reliable.
@@ -106,15 +101,15 @@ impl<A: Address> Kademlia<A> {
             limit: MAX_RECORDS,
         };
         let policy = self.policy(MAX_REPUBLISH_BYTES, REPUBLISH_OFFER_THRESHOLD);
-        let task = Publish::for_due_records(due, now, policy);
-        let lookup = self.maintenance_lookup(target, self.config.k.saturating_mul(2));
+        let task = Publish::for_due_records(due, record, now, policy);
+        let lookup = self.maintenance_lookup(target, holders::reach(self.config.k));
         self.start(None, Task::Publish(task), Some(lookup));
     }
 
     /// Republishes a record with a lookup of its own.
     fn republish_single(&mut self, record: Record) {
         let replicas = record.replicas().of(self.config.k);
-        let lookup = self.lookup(record.key(), replicas, MAINTENANCE_PARALLELISM);
+        let lookup = self.write_lookup(record.key(), replicas);
         let policy = self.policy(usize::MAX, REPUBLISH_OFFER_THRESHOLD);
         let task = StoreTask::new(record, None, StoreReason::Republish, &policy, usize::MAX);
         self.stats.replications += 1;
@@ -174,7 +169,7 @@ impl<A: Address> Kademlia<A> {
     /// The region of a key, and a lookup of its nodes for a write of the application.
     pub(super) fn bulk_lookup(&mut self, key: Key) -> (Prefix, Lookup<A>) {
         let (region, target) = self.region_and_target(key);
-        (region, self.write_lookup(target, self.config.k.saturating_mul(2)))
+        (region, self.write_lookup(target, holders::reach(self.config.k)))
     }
 
     /// The region of a key, and a random target in it that an attacker cannot predict. The target is near the key: if
@@ -188,6 +183,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn policy(&self, bytes_in_flight: usize, offer_threshold: usize) -> PlacementPolicy {
         PlacementPolicy {
             k: self.config.k,
+            kind: self.config.network_kind,
             holder_id: self.holder_id(),
             network_size: self.density().for_sybil_defence(),
             bytes_in_flight,
@@ -204,47 +200,6 @@ impl<A: Address> Kademlia<A> {
         {
             let task = StoreTask::at(record, stale, &self.policy(usize::MAX, usize::MAX));
             self.start(None, Task::Store(task), None);
-        }
-    }
-
-    /// Starts to fetch the records that this node should hold, unless that is under way.
-    pub(super) fn repair(&mut self) {
-        if let Some(running) = self.queries.find(|query| query.compares(Direction::Pull)) {
-            if self.now.monotonic < self.queries[running].started + REPAIR_TIMEOUT {
-                return;
-            }
-            self.finish(running);
-        }
-        if self.holder_id().is_some() && !self.table.is_empty() {
-            self.stats.repairs += 1;
-            let thorough = !self.replication.has_repaired;
-            let task = self.planner().repair(thorough);
-            self.start(None, Task::AntiEntropy(task), None);
-        }
-    }
-
-    /// Whether this node is sending records to their new holders of its own accord.
-    pub(super) fn is_handing_off(&self) -> bool {
-        let is_handoff = |query: &Query<A>| query.id.is_none() && query.compares(Direction::Push);
-        self.queries.values().any(is_handoff)
-    }
-
-    pub(super) const fn on_records_compared(&mut self, task: &AntiEntropy<A>) {
-        match task.direction() {
-            Direction::Pull => {
-                self.replication.has_repaired |= task.is_useful();
-                self.stats.records_pulled += task.transferred();
-            }
-            Direction::Push => self.stats.records_pushed += task.transferred(),
-        }
-    }
-
-    pub(super) fn planner(&mut self) -> Planner<'_, A> {
-        Planner {
-            table: &self.table,
-            scratch: &mut self.scratch,
-            rng: &mut self.rng,
-            k: self.config.k,
         }
     }
 }

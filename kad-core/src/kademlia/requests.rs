@@ -8,7 +8,9 @@ use crate::requests::{PendingRequest, RequestEnd, RequestKind, RequestState, Tim
 use crate::slab::Handle;
 use crate::task::InvalidResponse;
 use crate::timers::Timer;
-use crate::{Address, Contact, Duration, Event, Output, Rejection, Request, RequestId, Response, Verdict};
+use crate::{
+    Address, Contact, Difference, Duration, Event, Output, Rejection, Request, RequestId, Response, Verdict,
+};
 
 impl<A: Address> Kademlia<A> {
     /// Sends a request and sets its timer. Without a query, it is a PING that checks whether a peer is alive.
@@ -86,12 +88,18 @@ impl<A: Address> Kademlia<A> {
             let expected = TimeoutEstimator::expected(self.table.get(from.id).as_ref(), request.sent);
             self.timeouts.sample(now.since(request.sent), expected);
         }
+        if !request.is_to_client {
+            self.track_storing_node(from, &response);
+        }
         if let Response::Rejected(reason) = response {
             response = match (reason, request.kind) {
                 // A peer that does not support OFFER gets a STORE.
                 (Rejection::Unsupported, RequestKind::Offer { entries, .. }) => Response::Stored {
                     verdicts: alloc::vec![Verdict::Wanted; entries],
                     closer: Vec::new(),
+                },
+                (Rejection::StoresNothing, RequestKind::Compare { parts }) => Response::Compared {
+                    differences: alloc::vec![Difference::Listed(Vec::new()); parts],
                 },
                 (Rejection::ClientMode, _) => return Err(RequestEnd::ClientMode),
                 _ => return Err(RequestEnd::Refused),
@@ -178,10 +186,12 @@ impl<A: Address> Kademlia<A> {
             self.advance(handle);
         }
         if end == RequestEnd::TimedOut && request.is_probe() {
-            // The peer will not answer the requests of queries either. The second PING, which decides whether it stays
+            // The peer will hardly answer the requests of queries either. The second PING, which decides whether it stays
             // in the table, continues.
             for handle in self.requests.to(&request.contact, |other| !other.is_probe()) {
-                self.end_request(handle, RequestEnd::Late);
+                if self.is_replaceable(handle) {
+                    self.end_request(handle, RequestEnd::Late);
+                }
             }
         }
     }

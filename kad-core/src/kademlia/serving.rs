@@ -8,7 +8,7 @@ use crate::table::Entry;
 use crate::task::record_query;
 use crate::{
     Address, Contact, Duration, Found, Key, Kind, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output,
-    Rejection, ReplyId, Request, Response, StoreOp, StoreReply,
+    Rejection, ReplyId, Request, Response, Source, Space, StoreOp, StoreReply,
 };
 
 /// Contacts that are looked up beyond those of a response, to replace the requester and failed ones.
@@ -25,6 +25,9 @@ impl<A: Address> Kademlia<A> {
         self.stats.requests_received += 1;
         if client_mode && matches!(request, Request::FindNode { .. } | Request::FindValue(_)) {
             self.verify_small_table();
+        }
+        if let Request::Forget { id } = request {
+            self.on_forget_request(from.id, id);
         }
         if let Some(reason) = self.rejection(&request) {
             let response = self.reject(reason);
@@ -45,24 +48,16 @@ impl<A: Address> Kademlia<A> {
                 (Deferred::FindNode(target), StoreOp::Get { query })
             }
             Request::FindValue(query) => (Deferred::FindValue(query), StoreOp::Get { query }),
-            // An empty STORE asks whether this node can store records. The store answers.
-            Request::Store { entries } if entries.is_empty() => {
-                let purpose = Purpose::Serve(from, reply_to, Deferred::StoreProbe);
-                return self.put_others(purpose, entries, None);
+            Request::Space | Request::Forget { .. } => {
+                let source = Source::of(&from);
+                (Deferred::Space, StoreOp::Space { source })
             }
             Request::Store { entries } => return self.on_store_request(&from, reply_to, entries),
             Request::Offer { entries } => return self.on_offer(from, reply_to, entries),
             Request::Compare { parts } => (Deferred::Compare, StoreOp::Compare { parts }),
             Request::Fetch { segment, mut marks } => {
                 marks.sort_unstable();
-                (
-                    Deferred::Fetch,
-                    StoreOp::Fetch {
-                        segment,
-                        marks,
-                        listed: true,
-                    },
-                )
+                (Deferred::Fetch, StoreOp::Fetch { segment, marks })
             }
         };
         self.ask_store(Purpose::Serve(from, reply_to, deferred), op);
@@ -98,8 +93,11 @@ impl<A: Address> Kademlia<A> {
             (Deferred::Store(pending), reply) => self.on_stored(from, pending, &reply),
             (Deferred::Compare, StoreReply::Compared(differences)) => Response::Compared { differences },
             (Deferred::Fetch, StoreReply::Fetched { records, .. }) => Response::Fetched { records },
-            (Deferred::StoreProbe, StoreReply::Put(_)) => self.store_response(from, Vec::new(), None),
-            (Deferred::FindValue(_) | Deferred::Compare | Deferred::Fetch | Deferred::StoreProbe, _) => {
+            (Deferred::Space, StoreReply::Space(free)) => {
+                let storing_nodes = u8::try_from(self.count_storing_nodes()).unwrap_or(u8::MAX);
+                Response::Space(Space { free, storing_nodes })
+            }
+            (Deferred::FindValue(_) | Deferred::Compare | Deferred::Fetch | Deferred::Space, _) => {
                 self.reject(Rejection::Busy)
             }
         }

@@ -42,8 +42,8 @@ pub(super) enum Deferred {
     Store(PendingStore),
     Compare,
     Fetch,
-    /// An empty STORE, which asks whether this node can store records.
-    StoreProbe,
+    /// A SPACE or FORGET.
+    Space,
 }
 
 /// A STORE that has passed admission.

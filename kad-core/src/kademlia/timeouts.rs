@@ -2,7 +2,7 @@
 //! counts as failed.
 //!
 //! A request that is queued for the uplink of this node has no deadline until it was sent: the delay says nothing about
-//! its peer.
+//! its peer. A write never continues without a peer that no other can replace.
 //!
 //! ```text
 //!   sent ──► hedged ──────────────────► abandoned ─────────► timed out: the peer is down
@@ -12,6 +12,7 @@
 
 use super::Kademlia;
 use crate::peers::Liveness;
+use crate::query::Query;
 use crate::requests::{PendingRequest, RequestEnd, RequestKind, RequestState, UPLINK_TIMEOUT};
 use crate::slab::Handle;
 use crate::timers::Timer;
@@ -178,8 +179,18 @@ impl<A: Address> Kademlia<A> {
     fn may_abandon(&self, handle: Handle) -> bool {
         self.requests.get(handle).is_some_and(|request| {
             let query = request.query.and_then(|query| self.queries.get(query));
-            query.is_some_and(|query| query.lookup.is_some()) && !self.is_delay_local(request)
+            query.is_some_and(|query| query.lookup.is_some() && query.can_replace_peer())
+                && !self.is_delay_local(request)
         })
+    }
+
+    /// Whether the query of a request, if it still runs, can do without its peer.
+    pub(super) fn is_replaceable(&self, handle: Handle) -> bool {
+        let query = self
+            .requests
+            .get(handle)
+            .and_then(|request| self.queries.get(request.query?));
+        query.is_none_or(Query::can_replace_peer)
     }
 
     /// Lets a query continue without a response. One that still comes is used; if none comes, the peer has failed.

@@ -65,7 +65,9 @@ impl<A: Address> Lookup<A> {
     /// Dead nodes leave gaps, so they count as if they had answered, up to half of k. More would let malicious nodes
     /// fill the gaps with made-up ids.
     fn sparsity(&self) -> usize {
-        let dead = self.shortlist.count(&[State::Abandoned, State::Failed]);
+        let dead = self
+            .shortlist
+            .count(&[State::Abandoned, State::Refused, State::Failed]);
         let results = self.config.results.max(1);
         let counted = results + dead.min(results / 2);
         // 128 bits hold the first 64 of a distance times any count.
@@ -106,6 +108,7 @@ impl<A: Address> Lookup<A> {
                 None => self.add_seed(seed, path),
             }
         }
+        self.shortlist.settle();
         self.paths.push(PathState::default());
         true
     }

@@ -1,9 +1,9 @@
-//! The candidates of a lookup, closest first.
+//! The candidates of a lookup, in the order of holders (`holders.rs`).
 
 use alloc::vec::Vec;
 
 use super::Referrers;
-use crate::{Address, Contact, Distance, Key, NodeId};
+use crate::{Address, Contact, Distance, Key, NetworkKind, NodeId, holders};
 
 /// Addresses tried for one id: peers may return a wrong or an old address, and three of them rarely all do. More would
 /// let malicious peers direct a lookup at as many addresses as they can make up.
@@ -21,12 +21,14 @@ pub(super) enum State {
     /// The lookup continues without the response, which still counts if it comes.
     Abandoned,
     Answered,
+    /// It has not taken the record, and the next candidate replaces it. It keeps its position in the order.
+    Refused,
     Failed,
 }
 
 impl State {
     /// Whether the lookup continues as if the node did not exist.
-    pub(super) const fn is_out(self) -> bool {
+    const fn is_out(self) -> bool {
         matches!(self, Self::Abandoned | Self::Failed)
     }
 }
@@ -86,28 +88,50 @@ impl<A: PartialEq> Candidate<A> {
         }
     }
 
+    /// The node has answered at this one of the hosts that its address names.
+    pub(super) fn set_verified(&mut self, verified: A) {
+        if let Some(Some((address, _))) = self.addresses.get_mut(usize::from(self.in_use)) {
+            *address = verified;
+        }
+    }
+
     /// The address in use, and the peers that returned it.
     pub(super) fn address(&self) -> Option<&(A, Referrers)> {
         self.addresses.get(usize::from(self.in_use))?.as_ref()
     }
 }
 
-/// A sorted list of bounded length.
+/// A sorted list of bounded length. Call [`settle`](Self::settle) after changes.
 #[derive(Debug, Clone)]
 pub(super) struct Shortlist<A> {
     local: NodeId,
     pub(super) target: Key,
     capacity: usize,
+    /// Decides the order: [`NetworkKind::Own`] is that by distance.
+    kind: NetworkKind,
+    /// The number of first candidates that may become results if others refuse.
+    reach: usize,
     candidates: Vec<Candidate<A>>,
+    /// Whether the order differs from that by distance.
+    is_reordered: bool,
 }
 
 impl<A: Address> Shortlist<A> {
-    pub(super) const fn new(local: NodeId, target: Key, capacity: usize) -> Self {
+    pub(super) const fn new(
+        local: NodeId,
+        target: Key,
+        capacity: usize,
+        kind: NetworkKind,
+        reach: usize,
+    ) -> Self {
         Self {
             local,
             target,
             capacity,
+            kind,
+            reach,
             candidates: Vec::new(),
+            is_reordered: false,
         }
     }
 
@@ -124,16 +148,23 @@ impl<A: Address> Shortlist<A> {
         Some(&mut self.candidates[index])
     }
 
-    /// The index of a candidate, or else the index at which it belongs.
+    /// The index of a candidate, or else the index at which to insert it.
     fn search(&self, id: NodeId) -> Result<usize, usize> {
         let distance = id.distance(self.target);
+        if self.is_reordered {
+            let index = self.iter().position(|candidate| candidate.distance == distance);
+            return index.ok_or(self.candidates.len());
+        }
         self.candidates
             .binary_search_by(|candidate| candidate.distance.cmp(&distance))
     }
 
-    /// The candidates that have neither failed nor been abandoned.
+    /// The candidates within reach that have neither failed, nor refused, nor been abandoned.
     pub(super) fn live(&self) -> impl Iterator<Item = &Candidate<A>> {
-        self.iter().filter(|candidate| !candidate.state.is_out())
+        let present = self.iter().filter(|candidate| !candidate.state.is_out());
+        present
+            .take(self.reach)
+            .filter(|candidate| candidate.state != State::Refused)
     }
 
     /// The number of candidates in one of these states.
@@ -187,7 +218,25 @@ impl<A: Address> Shortlist<A> {
         });
     }
 
-    /// Adds a contact, or an address of a known one. A full list drops its farthest untried candidate.
+    /// Restores the order, and drops the last untried candidates beyond the capacity.
+    ///
+    /// Failed candidates take no turn of their address group, or made-up ids at the address of an honest node would
+    /// move that node to the end.
+    pub(super) fn settle(&mut self) {
+        if self.kind == NetworkKind::Open {
+            self.is_reordered = holders::sort(&mut self.candidates, self.kind, |candidate| {
+                let address = candidate.address().filter(|_| !candidate.state.is_out());
+                (candidate.distance, address.map(|(address, _)| address))
+            });
+        }
+        while self.candidates.len() > self.capacity
+            && let Some(last) = self.iter().rposition(Candidate::is_untried)
+        {
+            self.candidates.remove(last);
+        }
+    }
+
+    /// Adds a contact, or an address of a known one.
     pub(super) fn insert(&mut self, contact: Contact<A>, referrers: Referrers, path: u8, hint: Hint) {
         if contact.id == self.local {
             return;
@@ -201,18 +250,12 @@ impl<A: Address> Shortlist<A> {
                     if candidate.address().is_some() {
                         candidate.state = State::New;
                     }
-                } else if candidate.state != State::Answered && candidate.state != State::Failed {
+                } else if !matches!(candidate.state, State::Answered | State::Refused | State::Failed) {
                     candidate.add_address(contact.address, referrers);
                     candidate.hint.rtt = candidate.hint.rtt.min(hint.rtt);
                 }
             }
             Err(index) => {
-                if self.candidates.len() >= self.capacity {
-                    match self.iter().rposition(Candidate::is_untried) {
-                        Some(farthest) if farthest >= index => self.candidates.remove(farthest),
-                        _ => return,
-                    };
-                }
                 let candidate = Candidate {
                     distance: contact.id.distance(self.target),
                     addresses: [Some((contact.address, referrers)), None, None],

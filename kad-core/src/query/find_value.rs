@@ -33,6 +33,8 @@ pub(crate) struct FindValueTask<A> {
     read: Read,
     /// This node's id, if this node stores for others: only then its own copy counts for a quorum.
     holder_id: Option<NodeId>,
+    /// The number of nodes that are asked if the first k have no record.
+    reach: usize,
     local: LocalOp,
     records: Vec<Record>,
     holders: Vec<Holder<A>>,
@@ -61,6 +63,7 @@ impl<A: Address> FindValueTask<A> {
             request,
             read,
             holder_id: None,
+            reach: 0,
             local: LocalOp::NotStarted,
             records: Vec::new(),
             holders: Vec::new(),
@@ -74,6 +77,11 @@ impl<A: Address> FindValueTask<A> {
     /// Sets the id of this node, if it stores records for peers and so may be a holder itself.
     pub(crate) fn with_holder_id(self, holder_id: Option<NodeId>) -> Self {
         Self { holder_id, ..self }
+    }
+
+    /// Sets the number of nodes that are asked if the first k have no record.
+    pub(crate) fn with_reach(self, reach: usize) -> Self {
+        Self { reach, ..self }
     }
 
     /// A part of the result radius is known: the nodes in it are asked too, a few at a time.
@@ -280,6 +288,10 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             {
                 self.asked.extend(lookup.results().map(|contact| contact.id));
                 QueryAction::probe_next_part(&mut self.defence)
+            }
+            // If the first k nodes have refused a record, later ones hold it.
+            Step::Done if idle && self.holders.is_empty() && lookup.widen(self.reach) => {
+                self.next(Some(lookup), idle)
             }
             Step::Done => QueryAction::finish_if(idle),
             Step::Wait => QueryAction::Wait,

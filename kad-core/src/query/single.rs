@@ -1,10 +1,10 @@
-//! One request to one contact: a PING, or a FIND_NODE.
+//! One request to one contact: a PING, FIND_NODE, SPACE or FORGET.
 
 use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
 use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
-use crate::{Address, Contact, Event, Key, MAX_CLOSER, NodeId, Request, Response, outcome};
+use crate::{Address, Contact, Event, MAX_CLOSER, NodeId, Request, Response, outcome};
 
 /// A request that no other peer can answer.
 #[derive(Debug)]
@@ -25,11 +25,10 @@ impl<A> SingleRequest<A> {
     }
 
     /// Nothing is sent if the contact is the `local` node.
-    pub(crate) fn find_node(local: NodeId, contact: Contact<A>, target: Key) -> Self {
-        let peer_record = false;
+    pub(crate) fn new(local: NodeId, contact: Contact<A>, request: Request) -> Self {
         Self {
             to: (contact.id != local).then_some(contact),
-            request: Request::FindNode { target, peer_record },
+            request,
             response: None,
         }
     }
@@ -63,8 +62,12 @@ impl<A: Address> QueryTask<A> for SingleRequest<A> {
                 closer.truncate(MAX_CLOSER);
                 Event::Contacts(end.with(Some(outcome::Contacts { closer, rtt: end.rtt })))
             }
-            _ if self.request == Request::Ping => Event::Pong(end.with(None)),
-            _ => Event::Contacts(end.with(None)),
+            Some(Response::Space(space)) => Event::Space(end.with(Some(space))),
+            _ => match self.request {
+                Request::Ping => Event::Pong(end.with(None)),
+                Request::Space | Request::Forget { .. } => Event::Space(end.with(None)),
+                _ => Event::Contacts(end.with(None)),
+            },
         })
     }
 }

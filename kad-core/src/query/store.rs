@@ -1,4 +1,5 @@
-//! Writing one record: find the nodes closest to its key, and store it at the k closest.
+//! Writing one record: find the nodes closest to its key, and store it at the first k in its order (`holders.rs`)
+//! that accept it.
 //!
 //! If these are a Sybil cluster, the other nodes within the result radius store the record as well
 //! (`density/sybil_defence.rs`).
@@ -13,9 +14,9 @@ use crate::density::SybilDefence;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, Step};
 use crate::record::{Kind, Record};
 use crate::replication::PlacementPolicy;
-use crate::replication::replicas::{self, Next, Replicas};
+use crate::replication::replicas::{Next, Payload, Replicas};
 use crate::task::{InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask};
-use crate::{Address, Contact, Event, Key, NodeId, Request, Response, StoreEntry, StoreReply};
+use crate::{Address, Contact, Event, Key, NodeId, Request, Response, StoreEntry, StoreReply, outcome};
 
 #[derive(Debug)]
 pub(crate) struct StoreTask<A> {
@@ -23,9 +24,11 @@ pub(crate) struct StoreTask<A> {
     /// Store only if no later version than this is held, 0 for none.
     expected: Option<u64>,
     reason: StoreReason,
+    /// The write of the local copy.
     local: LocalOp,
-    /// This node's id, if this node stores for others.
-    holder_id: Option<NodeId>,
+    /// The write of the time at which an own record is due next.
+    schedule: LocalOp,
+    policy: PlacementPolicy,
     /// The number of replicas that the record should have.
     wanted: usize,
     replicas: Replicas<A>,
@@ -59,13 +62,14 @@ impl<A: Address> StoreTask<A> {
         let offer_threshold = expected.map_or(policy.offer_threshold, |_| usize::MAX);
         let wanted = record.replicas().of(policy.k);
         Self {
-            replicas: Replicas::new(&record, offer_threshold),
+            replicas: Replicas::new(&Payload::Record(record.clone()), offer_threshold),
             defence: SybilDefence::new(record.key(), wanted, policy.network_size),
             record,
             expected,
             reason,
             local: LocalOp::NotStarted,
-            holder_id: policy.holder_id,
+            schedule: LocalOp::NotStarted,
+            policy: *policy,
             wanted,
             recipients: Vec::new(),
             quorum,
@@ -97,7 +101,7 @@ impl<A: Address> StoreTask<A> {
 
     /// Whether enough of the k closest hold the record. If these are a Sybil cluster, the application has to wait for
     /// the result radius.
-    pub(super) fn has_quorum(&self, lookup: &Lookup<A>) -> bool {
+    pub(super) fn has_quorum(&self, lookup: &Lookup<A>, storing_nodes: usize) -> bool {
         if self.replicas.len() < self.quorum || self.suspects_cluster(lookup) {
             return false;
         }
@@ -107,7 +111,15 @@ impl<A: Address> StoreTask<A> {
             Kind::Mutable => lookup.is_among_closest(holder.id),
             _ => lookup.is_among_closest_in_time(holder.id),
         });
-        (!self.pins() || self.is_stored_locally()) && holders.count() >= self.quorum
+        let (counted, wanted) = self.count(storing_nodes);
+        (!self.pins() || self.is_stored_locally())
+            && holders.count() >= self.quorum
+            && outcome::is_majority(counted, wanted)
+    }
+
+    fn count(&self, storing_nodes: usize) -> (usize, usize) {
+        self.replicas
+            .count(self.policy.k, self.policy.kind, storing_nodes)
     }
 
     fn suspects_cluster(&self, lookup: &Lookup<A>) -> bool {
@@ -131,21 +143,35 @@ impl<A: Address> StoreTask<A> {
         if let Some(action) = lookup.results().find_map(|contact| self.follow_up_offer(contact)) {
             return action;
         }
-        self.replicas.is_local_holder = self.holder_id.is_some_and(|holder_id| {
+        self.replicas.is_local_holder = self.policy.holder_id.is_some_and(|holder_id| {
             let own = holder_id.distance(lookup.target());
             let is_closer = |contact: &Contact<A>| contact.id.distance(lookup.target()) < own;
             lookup.results().filter(is_closer).count() < self.wanted
         });
         if self.local == LocalOp::NotStarted {
-            if self.is_own() || self.replicas.is_local_holder {
+            if self.pins() || self.replicas.is_local_holder && self.reason != StoreReason::Republish {
                 return self.put_locally();
             }
             self.local = LocalOp::Done;
         }
-        let is_done = idle && self.local == LocalOp::Done;
-        match is_done && self.defence.has_clustered_results(lookup) {
+        // The nodes that replaced a late one may have refused the record.
+        let is_overdue = lookup.is_response_overdue() || self.replicas.is_response_overdue();
+        let needs_late_peer = is_overdue && self.replicas.holders().count() < self.wanted;
+        if !idle || needs_late_peer || [self.local, self.schedule].contains(&LocalOp::Pending) {
+            return QueryAction::Wait;
+        }
+        let is_pinned = self.reason == StoreReason::Republish || self.pins() && self.is_stored_locally();
+        if is_pinned && self.schedule == LocalOp::NotStarted {
+            self.schedule = LocalOp::Pending;
+            return QueryAction::PutOwn {
+                entries: vec![self.entry(None)],
+                when: self.replicas.next_republish(self.policy.quorum),
+                is_first: false,
+            };
+        }
+        match self.defence.has_clustered_results(lookup) {
             true => QueryAction::probe_next_part(&mut self.defence),
-            false => QueryAction::finish_if(is_done),
+            false => QueryAction::Finish,
         }
     }
 
@@ -169,21 +195,17 @@ impl<A: Address> StoreTask<A> {
         }
     }
 
-    /// Whether this node republishes the record.
-    fn is_own(&self) -> bool {
-        self.pins() || self.reason == StoreReason::Republish
-    }
-
+    /// Writes the local copy. A pinned record is due again soon, until enough nodes have accepted it.
     fn put_locally(&mut self) -> QueryAction<A> {
         self.local = LocalOp::Pending;
         // If this node is no holder, its copy proves nothing about other versions.
         let entries = vec![self.entry(self.expected.filter(|_| self.replicas.is_local_holder))];
-        let when = NextRepublish::Normal;
-        match self.is_own() {
+        let when = NextRepublish::Retry;
+        match self.pins() {
             true => QueryAction::PutOwn {
                 entries,
                 when,
-                is_first: self.pins(),
+                is_first: true,
             },
             false => QueryAction::PutOthers { entries, from: None },
         }
@@ -214,7 +236,7 @@ impl<A: Address> StoreTask<A> {
         self.replicas.on_sent(contact.id, &next);
         let request = match next {
             Next::Offer(holders) => Request::Offer {
-                entries: vec![replicas::offer(&self.record, holders)],
+                entries: vec![Payload::Record(self.record.clone()).offer(holders)],
             },
             Next::Store | Next::Wait => Request::Store {
                 entries: vec![self.entry(self.expected)],
@@ -255,7 +277,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
             Response::Stored { verdicts, closer } => {
                 let verdict = *verdicts.first().ok_or(InvalidResponse)?;
                 self.replicas.on_verdict(from.id, verdict);
-                let is_excluded = verdict.declines_key();
+                let is_excluded = verdict.needs_other_holder();
                 Ok(LookupUpdate { closer, is_excluded })
             }
             other => LookupUpdate::from_nodes(other),
@@ -272,8 +294,15 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {
-        self.local = LocalOp::Done;
-        self.replicas.local_verdict = reply.verdicts().next();
+        match self.local {
+            LocalOp::Pending => self.local = LocalOp::Done,
+            _ => self.schedule = LocalOp::Done,
+        }
+        self.replicas.on_local_verdict(reply.verdicts().next());
+    }
+
+    fn can_replace_peer(&self, lookup: Option<&Lookup<A>>) -> bool {
+        lookup.is_none_or(|lookup| lookup.has_punctual(self.wanted))
     }
 
     /// A few responses do not show whether the others are late.
@@ -285,7 +314,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         let outcome = self
             .replicas
             .has_outcome()
-            .then(|| self.replicas.outcome(self.pins()));
+            .then(|| self.replicas.outcome(self.pins(), self.count(end.storing_nodes)));
         Some(Event::Stored(end.with(outcome)))
     }
 }

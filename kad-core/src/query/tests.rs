@@ -142,7 +142,7 @@ impl World {
                     }
                 }
                 QueryAction::Finish => {
-                    let finished = query.event(K, Instant::ZERO).and_then(Event::finished);
+                    let finished = query.event(K, 0, Instant::ZERO).and_then(Event::finished);
                     return (activity, finished.expect("the outcome of this task").result);
                 }
                 QueryAction::PutOthers { .. }
@@ -150,7 +150,8 @@ impl World {
                 | QueryAction::Store(_)
                 | QueryAction::AnnounceJoined
                 | QueryAction::NextBucket
-                | QueryAction::FindRegion(_) => {
+                | QueryAction::FindRegion(_)
+                | QueryAction::FindNodesOf(_) => {
                     unreachable!("only reads and writes of one record are tested")
                 }
             }
@@ -163,7 +164,12 @@ impl World {
         }
         let key = self.key();
         Some(match request {
-            Request::Ping | Request::Offer { .. } | Request::Compare { .. } | Request::Fetch { .. } => {
+            Request::Ping
+            | Request::Offer { .. }
+            | Request::Compare { .. }
+            | Request::Fetch { .. }
+            | Request::Space
+            | Request::Forget { .. } => {
                 unreachable!("no query here pings or compares")
             }
             Request::FindNode { target, .. } => Response::Nodes {
@@ -193,6 +199,7 @@ impl World {
     fn put(&mut self, network_size: Option<NetworkSize>) -> Activity {
         let reason = StoreReason::Publish { pin: false };
         let policy = PlacementPolicy {
+            kind: crate::NetworkKind::Open,
             k: K,
             holder_id: None,
             network_size,

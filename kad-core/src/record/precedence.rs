@@ -78,7 +78,18 @@ impl Verdict {
         matches!(self, Self::Stored | Self::Unchanged)
     }
 
-    /// Whether the node declines to hold records under this key, so that the next closest node stores them instead.
+    /// Whether the next node in the order of holders gets the record instead: this one has neither the record nor a
+    /// recent version of it.
+    #[must_use]
+    pub const fn needs_other_holder(&self) -> bool {
+        !self.is_acknowledgement()
+            && !matches!(
+                self,
+                Self::Stale { .. } | Self::Conflict { .. } | Self::RateLimited
+            )
+    }
+
+    /// Whether the node holds no records under this key at all, so that it does not count as a storing node.
     #[must_use]
     pub const fn declines_key(&self) -> bool {
         matches!(self, Self::NotNear | Self::StoresNothing)

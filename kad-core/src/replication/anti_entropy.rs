@@ -1,58 +1,50 @@
-//! Anti-entropy: compares the records of this node with those of peers, part by part, and transfers only the
-//! differences.
+//! Anti-entropy: compares the records of this node with those of peers, part by part, and fetches the missing
+//! ones.
 //!
 //! ```text
 //!   own store ─ fingerprints ─► COMPARE ─► same: done
 //!       ▲                          ├─────► fingerprints of sixteen parts: compare those that differ
 //!       │                          └─────► a list of record hashes:
-//!       └── records ◄── FETCH ◄── missing here ◄┤ pull (records for which this node is responsible)
-//!                       STORE ◄── missing there ◄┘ push (records for which the peers are responsible)
+//!       └── records ◄── FETCH ◄── missing here ◄┘
 //! ```
 //!
 //! A few peers are compared at a time, each with one request in flight, because a peer may have to answer thousands of
-//! others. Comparisons with peers that hold the same records share the work. A peer is dropped if it fails, sends
-//! invalid responses, or transfers no record for a while; the others have the same records.
+//! others. Comparisons with peers that hold the same records share the work. A peer is dropped if it fails or sends
+//! invalid responses, and in an open network also if it transfers no record for a while. Nothing limits a peer that
+//! keeps sending records.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::mem;
 
 use crate::lookup::Lookup;
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
-use crate::summary::{MAX_COMPARED, MAX_LISTED, find_record, listed_mark};
-use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
+use crate::summary::{MAX_COMPARED, PARTS, find_record};
+use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryTask};
 use crate::{
-    Address, Contact, Difference, Duration, Event, Fingerprint, Instant, MAX_RECORD, NodeId, Record, Request,
-    Response, Segment, StoreEntry, StoreOp, StoreReply, Verdict, outcome,
+    Address, Contact, Difference, Duration, Fingerprint, Instant, MAX_RECORD, NetworkKind, NodeId, Record,
+    Request, Response, Segment, StoreEntry, StoreOp, StoreReply, Verdict,
 };
 
-/// Parts that wait to be compared; further ones are compared next time. A peer may claim that all parts differ.
-const MAX_UNCOMPARED: usize = 4096;
+/// Parts that wait to be compared: the 1,024 of one response for each of the 16 lengths of a prefix. Parts are compared
+/// depth first, so no store needs more.
+const MAX_UNCOMPARED: usize = 16 * MAX_COMPARED * PARTS;
 
-/// Requests to one peer: with 64 records each, they transfer a quarter of a million.
-const MAX_SESSION_REQUESTS: usize = 4096;
+/// Requests in a row to a stranger that bring no record. A peer may claim that all parts differ.
+const MAX_IDLE_REQUESTS: usize = 4096;
 
 /// Peers that are compared at once. Their responses of up to 64 KiB make 30 Mbit/s with round trips of 50 ms.
 const MAX_SESSIONS: usize = 3;
 
-/// A peer that transfers no record for this time is dropped: three times the timeout of an unresponsive peer.
+/// A stranger that transfers no record for this time is dropped: three times the timeout of an unresponsive peer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(6);
-
-/// The direction in which records are transferred.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Direction {
-    /// From the peers to this node.
-    Pull,
-    /// From this node to the peers.
-    Push,
-}
 
 /// A peer, and the parts of which it should have the same records.
 pub(crate) type Assignment<A> = (Contact<A>, Vec<Segment>);
 
 #[derive(Debug)]
 pub(crate) struct AntiEntropy<A> {
-    direction: Direction,
+    kind: NetworkKind,
     /// Remaining rounds of sessions. Each round compares all parts; after one without differences, no further one is
     /// needed.
     rounds: VecDeque<VecDeque<Assignment<A>>>,
@@ -70,16 +62,29 @@ pub(crate) struct AntiEntropy<A> {
     storing: Option<NodeId>,
     /// Records that were transferred.
     transferred: u64,
+    /// For each segment of this node, the most records that a peer had beyond those of this node.
+    surplus: BTreeMap<Segment, u32>,
+    /// Whether a session has compared all of its parts.
+    has_completed: bool,
+    /// Whether a session has ended early because its peer or the local store failed.
+    has_failed: bool,
+    /// Whether such a session had brought records, so that its peer likely has more.
+    was_interrupted: bool,
+    /// Whether the local store refuses further records.
+    is_full: bool,
 }
 
 /// The comparison with one peer.
 #[derive(Debug)]
 struct Session<A> {
     peer: Contact<A>,
-    requests: usize,
+    /// Requests since the latest record.
+    idle_requests: usize,
+    has_transferred: bool,
     /// Parts to compare, with the fingerprint of the peer if it is known.
     uncompared: Vec<(Segment, Option<Fingerprint>)>,
-    listed: Vec<Listed>,
+    /// Parts of which the peer has listed its record hashes, ascending.
+    listed: Vec<(Segment, Vec<u128>)>,
     /// Records to ask for at once: twice as many as fitted into the last response.
     fetch_size: usize,
     /// Since when no record was transferred; `None` until the first check.
@@ -87,19 +92,6 @@ struct Session<A> {
     /// Whether that is longer than [`IDLE_TIMEOUT`].
     is_idle: bool,
     state: State,
-}
-
-/// A part of which the peer has listed its record hashes.
-#[derive(Debug)]
-struct Listed {
-    segment: Segment,
-    /// Ascending: the hashes that the peer has listed, at most [`MAX_LISTED`], and those of records that it was sent
-    /// since.
-    marks: Vec<u128>,
-    /// Records that it was sent since, less than [`MAX_LISTED`] and one STORE.
-    offered: usize,
-    /// How many of these it has stored.
-    accepted: usize,
 }
 
 #[derive(Debug)]
@@ -111,9 +103,9 @@ enum State {
     /// These fingerprints are sent next.
     Summarized(Vec<(Segment, Fingerprint)>),
     /// The peer compares these parts.
-    Comparing(Vec<Segment>),
-    /// The local store looks for records that are missing here, or at the peer.
-    Searching(Listed),
+    Comparing(Vec<(Segment, Fingerprint)>),
+    /// The local store looks for records that are missing in this part.
+    Searching(Segment),
     /// These records are fetched next.
     ReadyToFetch(Segment, Vec<u128>),
     /// The peer was asked for the first of these records.
@@ -122,11 +114,9 @@ enum State {
     Fetched(Fetching, Vec<Record>),
     /// The local store writes them.
     Writing(Fetching),
-    /// These records are sent to the peer next; whether there are more in this part.
-    ReadyToSend(Listed, Vec<Record>, bool),
-    /// The peer was sent records.
-    Sending(Listed, bool),
     Done,
+    /// The session has ended early.
+    Failed,
 }
 
 /// Records of a part that a peer is asked for.
@@ -141,9 +131,15 @@ struct Fetching {
 
 impl<A: Clone> AntiEntropy<A> {
     /// Compares with these peers, round after round while records are transferred; all rounds if it is `thorough`.
-    pub(crate) fn new(direction: Direction, rounds: Vec<Vec<Assignment<A>>>, thorough: bool) -> Self {
+    pub(crate) fn new(kind: NetworkKind, rounds: Vec<Vec<Assignment<A>>>, thorough: bool) -> Self {
+        let segments = rounds.iter().flatten().flat_map(|(_, segments)| segments);
         Self {
-            direction,
+            kind,
+            surplus: segments.map(|&segment| (segment, 0)).collect(),
+            has_completed: false,
+            has_failed: false,
+            was_interrupted: false,
+            is_full: false,
             rounds: rounds.into_iter().map(VecDeque::from).collect(),
             is_thorough: thorough,
             spare: VecDeque::new(),
@@ -161,19 +157,34 @@ impl<A: Clone> AntiEntropy<A> {
         Self { spare, ..self }
     }
 
-    /// Drops the peers that have transferred no record for [`IDLE_TIMEOUT`]. Call this every second.
+    /// Drops the strangers that have transferred no record for [`IDLE_TIMEOUT`]. Call this every second.
     pub(crate) fn drop_idle(&mut self, now: Instant) {
+        if self.kind == NetworkKind::Own {
+            return;
+        }
         for session in &mut self.sessions {
             let idle_since = *session.idle_since.get_or_insert(now);
             session.is_idle = idle_since + IDLE_TIMEOUT <= now;
             if session.is_idle && matches!(session.state, State::Comparing(_)) {
-                session.state = State::Done;
+                session.state = State::Failed;
             }
         }
     }
 
-    pub(crate) const fn direction(&self) -> Direction {
-        self.direction
+    /// An estimate of the records that are left to fetch, from the numbers of records that peers have.
+    pub(crate) fn left_to_fetch(&self) -> u64 {
+        if self.is_full || self.is_complete() {
+            return 0;
+        }
+        let surplus: u64 = self.surplus.values().copied().map(u64::from).sum();
+        let is_fetching = self.sessions.iter().any(|session| session.incoming().is_some());
+        surplus.saturating_sub(self.transferred).max(is_fetching.into())
+    }
+
+    /// Whether it has ended, and has fetched all that it could. In an open network other peers replace those that fail.
+    pub(crate) fn is_complete(&self) -> bool {
+        let is_covered = self.kind == NetworkKind::Open && self.has_completed && !self.was_interrupted;
+        self.sessions.is_empty() && (!self.has_failed || is_covered)
     }
 
     /// The number of records that were transferred.
@@ -206,13 +217,17 @@ impl<A: Clone> AntiEntropy<A> {
 
     /// The next action of a session; `None` if it waits or has ended.
     fn advance(&mut self, index: usize) -> Option<QueryAction<A>> {
-        let (direction, is_free) = (self.direction, self.storing.is_none());
+        let (is_stranger, is_free) = (self.kind == NetworkKind::Open, self.storing.is_none());
         loop {
             let session = &mut self.sessions[index];
             match mem::replace(&mut session.state, State::Idle) {
-                State::Idle if session.is_idle => session.state = State::Done,
+                State::Idle
+                    if session.is_idle || is_stranger && session.idle_requests >= MAX_IDLE_REQUESTS =>
+                {
+                    session.state = State::Failed;
+                }
                 State::Idle if !is_free => return None,
-                State::Idle => match session.begin(direction) {
+                State::Idle => match session.begin() {
                     Some(op) => {
                         self.storing = Some(session.peer.id);
                         return Some(QueryAction::Store(op));
@@ -220,8 +235,7 @@ impl<A: Clone> AntiEntropy<A> {
                     None => session.state = State::Done,
                 },
                 State::Summarized(parts) => {
-                    let segments = parts.iter().map(|&(segment, _)| segment).collect();
-                    return Some(session.ask(State::Comparing(segments), Request::Compare { parts }));
+                    return Some(session.ask(State::Comparing(parts.clone()), Request::Compare { parts }));
                 }
                 State::ReadyToFetch(segment, marks) => {
                     let (asked, rest) = self.choose(index, marks);
@@ -238,11 +252,6 @@ impl<A: Clone> AntiEntropy<A> {
                     let entries = records.into_iter().map(StoreEntry::from).collect();
                     let from = Some(session.peer.clone());
                     return Some(QueryAction::PutOthers { entries, from });
-                }
-                State::ReadyToSend(mut part, records, more) => {
-                    part.offer(&records);
-                    let entries = records.into_iter().map(StoreEntry::from).collect();
-                    return Some(session.ask(State::Sending(part, more), Request::Store { entries }));
                 }
                 waiting => {
                     session.state = waiting;
@@ -274,8 +283,13 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                     return action;
                 }
             }
-            self.sessions
-                .retain(|session| !matches!(session.state, State::Done));
+            let has_ended = |session: &mut Session<A>| matches!(session.state, State::Done | State::Failed);
+            for session in self.sessions.extract_if(.., has_ended) {
+                let has_failed = matches!(session.state, State::Failed);
+                self.has_completed |= !has_failed;
+                self.has_failed |= has_failed;
+                self.was_interrupted |= has_failed && session.has_transferred;
+            }
             let may_start = self.sessions.len() < MAX_SESSIONS;
             match may_start.then(|| self.next_assignment()).flatten() {
                 Some(assignment) => self.sessions.push(Session::new(assignment)),
@@ -291,20 +305,20 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
     ) -> Result<LookupUpdate<A>, InvalidResponse> {
         if let Some(session) = Session::awaiting(&mut self.sessions, from.id) {
             match (mem::replace(&mut session.state, State::Idle), response) {
-                (State::Comparing(segments), Response::Compared { differences }) => {
+                (State::Comparing(parts), Response::Compared { differences }) => {
+                    for ((segment, own), difference) in parts.iter().zip(&differences) {
+                        if let Some(surplus) = self.surplus.get_mut(segment) {
+                            *surplus = (*surplus).max(count_of(difference).saturating_sub(own.count));
+                        }
+                    }
                     self.confirmed |= differences.contains(&Difference::Same);
-                    session.on_compared(segments, differences);
+                    session.on_compared(parts, differences);
                 }
                 (State::Fetching(fetching), Response::Fetched { records }) => {
                     session.on_fetched(fetching, records);
                 }
-                (State::Sending(part, more), Response::Stored { verdicts, .. }) => {
-                    let accepted = count(&verdicts, Verdict::Stored);
-                    self.transferred += accepted as u64;
-                    session.on_accepted(part, more, accepted);
-                }
                 // The response is from an earlier session with the same peer.
-                _ => session.state = State::Done,
+                _ => session.state = State::Failed,
             }
         }
         Ok(Vec::new().into())
@@ -313,26 +327,27 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
     /// The session ends. The request may be from one that has ended before.
     fn on_failure(&mut self, id: NodeId) -> bool {
         if let Some(session) = Session::awaiting(&mut self.sessions, id) {
-            session.state = State::Done;
+            session.state = State::Failed;
         }
         false
     }
 
+    /// Among one's own machines, each peer may be the only holder of a record.
+    fn can_replace_peer(&self, _: Option<&Lookup<A>>) -> bool {
+        self.kind == NetworkKind::Open
+    }
+
     fn on_store_reply(&mut self, reply: StoreReply) {
-        let (direction, id) = (self.direction, self.storing.take());
+        let id = self.storing.take();
         let mut sessions = self.sessions.iter_mut();
         let Some(session) = sessions.find(|session| Some(session.peer.id) == id) else {
             return;
         };
         session.state = match (mem::replace(&mut session.state, State::Idle), reply) {
             (State::Summarizing(parts), StoreReply::Summaries(own)) => {
-                // A part is compared unless it is known to be the same, or empty at the sender.
+                // A part is compared unless it is known to be the same, or empty at the peer.
                 let differs = |theirs: Option<Fingerprint>, own: Fingerprint| {
-                    theirs != Some(own)
-                        && match direction {
-                            Direction::Pull => theirs.is_none_or(|theirs| theirs.count > 0),
-                            Direction::Push => own.count > 0,
-                        }
+                    theirs.is_none_or(|theirs| theirs != own && theirs.count > 0)
                 };
                 let mut parts: Vec<_> = (parts.into_iter().zip(own))
                     .filter_map(|((segment, theirs), own)| differs(theirs, own).then_some((segment, own)))
@@ -343,35 +358,28 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                     false => State::Summarized(parts),
                 }
             }
-            (State::Searching(part), StoreReply::Missing(marks)) if !marks.is_empty() => {
-                State::ReadyToFetch(part.segment, marks)
+            (State::Searching(segment), StoreReply::Missing(marks)) if !marks.is_empty() => {
+                State::ReadyToFetch(segment, marks)
             }
-            (State::Searching(part), StoreReply::Fetched { records, more }) if !records.is_empty() => {
-                State::ReadyToSend(part, records, more)
-            }
+            (State::Searching(_), StoreReply::Missing(_)) => State::Idle,
             (State::Writing(fetching), StoreReply::Put(verdicts)) => {
                 let stored = count(&verdicts, Verdict::Stored);
                 self.transferred += stored as u64;
                 session.count_transferred(stored);
                 if !fetching.rest.is_empty() {
                     // Other peers may have sent some of them, so the local store checks again.
-                    session.listed.push(Listed::new(fetching.segment, fetching.rest));
+                    session.listed.push((fetching.segment, fetching.rest));
                 }
-                match count(&verdicts, Verdict::Full) > stored {
-                    // The store would refuse most other records of this peer as well.
-                    true => State::Done,
-                    false => State::Idle,
+                // A store that refuses most of these records would refuse most others of this peer as well.
+                self.is_full = count(&verdicts, Verdict::Full) > stored;
+                match count(&verdicts, Verdict::Failed) {
+                    0 if self.is_full => State::Done,
+                    0 => State::Idle,
+                    _ => State::Failed,
                 }
             }
-            _ => State::Idle,
+            _ => State::Failed,
         };
-    }
-
-    fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let outcome = outcome::HandedOff {
-            records: self.transferred,
-        };
-        Some(Event::HandedOff(end.with(Some(outcome))))
     }
 }
 
@@ -379,7 +387,8 @@ impl<A: Clone> Session<A> {
     fn new((peer, segments): Assignment<A>) -> Self {
         Self {
             peer,
-            requests: 0,
+            idle_requests: 0,
+            has_transferred: false,
             uncompared: segments.into_iter().map(|segment| (segment, None)).collect(),
             listed: Vec::new(),
             fetch_size: MAX_RECORDS,
@@ -391,21 +400,17 @@ impl<A: Clone> Session<A> {
 
     /// The session that awaits a response of this peer.
     fn awaiting(sessions: &mut [Self], id: NodeId) -> Option<&mut Self> {
-        let awaits = |state: &State| {
-            matches!(
-                state,
-                State::Comparing(_) | State::Fetching(_) | State::Sending(..)
-            )
-        };
+        let awaits = |state: &State| matches!(state, State::Comparing(_) | State::Fetching(_));
         let mut sessions = sessions.iter_mut();
         sessions.find(|session| session.peer.id == id && awaits(&session.state))
     }
 
-    fn on_compared(&mut self, segments: Vec<Segment>, differences: Vec<Difference>) {
-        for (segment, difference) in segments.into_iter().zip(differences) {
+    fn on_compared(&mut self, parts: Vec<(Segment, Fingerprint)>, differences: Vec<Difference>) {
+        for ((segment, _), difference) in parts.into_iter().zip(differences) {
             match difference {
                 Difference::Same => {}
-                Difference::Listed(marks) => self.listed.push(Listed::new(segment, marks)),
+                Difference::Listed(marks) if marks.is_empty() => {}
+                Difference::Listed(marks) => self.listed.push((segment, marks)),
                 Difference::Parts(theirs) => {
                     let parts = segment.parts().into_iter().flatten().zip(theirs.map(Some));
                     let capacity = MAX_UNCOMPARED.saturating_sub(self.uncompared.len());
@@ -440,31 +445,11 @@ impl<A: Clone> Session<A> {
         self.state = State::Fetched(fetching, records);
     }
 
-    /// The peer has answered a STORE. It is sent further records even if it refused some. Records beyond the length of
-    /// a list are found when the part is compared once more, if the peer has stored any.
-    fn on_accepted(&mut self, mut part: Listed, more: bool, accepted: usize) {
-        part.accepted += accepted;
-        self.count_transferred(accepted);
-        if more && part.offered < MAX_LISTED {
-            self.listed.push(part);
-        } else if part.accepted > 0 && part.marks.len() >= MAX_LISTED {
-            self.uncompared.push((part.segment, None));
-        }
-    }
-
     /// The next operation of the local store for this session; `None` if nothing is left.
-    fn begin(&mut self, direction: Direction) -> Option<StoreOp> {
-        if let Some(part) = self.listed.pop() {
-            let (segment, marks) = (part.segment, part.marks.clone());
-            self.state = State::Searching(part);
-            return Some(match direction {
-                Direction::Pull => StoreOp::Missing { segment, marks },
-                Direction::Push => StoreOp::Fetch {
-                    segment,
-                    marks,
-                    listed: false,
-                },
-            });
+    fn begin(&mut self) -> Option<StoreOp> {
+        if let Some((segment, marks)) = self.listed.pop() {
+            self.state = State::Searching(segment);
+            return Some(StoreOp::Missing { segment, marks });
         }
         let from = self.uncompared.len().saturating_sub(MAX_COMPARED);
         let some = self.uncompared.split_off(from);
@@ -476,20 +461,17 @@ impl<A: Clone> Session<A> {
         Some(StoreOp::Summarize { segments })
     }
 
-    /// Sends a request. After too many the session ends, and the last response is ignored.
     fn ask(&mut self, state: State, request: Request) -> QueryAction<A> {
-        self.requests += 1;
-        self.state = match self.requests < MAX_SESSION_REQUESTS {
-            true => state,
-            false => State::Done,
-        };
+        self.idle_requests += 1;
+        self.state = state;
         QueryAction::Ask(self.peer.clone(), request)
     }
 
     /// Restarts the idle timeout if any record was transferred.
     const fn count_transferred(&mut self, records: usize) {
         if records > 0 {
-            (self.idle_since, self.is_idle) = (None, false);
+            (self.idle_since, self.is_idle, self.idle_requests) = (None, false, 0);
+            self.has_transferred = true;
         }
     }
 
@@ -504,22 +486,12 @@ impl<A: Clone> Session<A> {
     }
 }
 
-impl Listed {
-    const fn new(segment: Segment, marks: Vec<u128>) -> Self {
-        Self {
-            segment,
-            marks,
-            offered: 0,
-            accepted: 0,
-        }
-    }
-
-    /// The peer is offered these: they need not be offered again.
-    fn offer(&mut self, records: &[Record]) {
-        self.offered += records.len();
-        let marks = records.iter().map(|record| listed_mark(record.mark(), false));
-        self.marks.extend(marks);
-        self.marks.sort_unstable();
+/// The number of records that a peer has in a part that differs.
+fn count_of(difference: &Difference) -> u32 {
+    match difference {
+        Difference::Same => 0,
+        Difference::Listed(marks) => marks.len() as u32,
+        Difference::Parts(parts) => parts.iter().fold(0, |sum, part| sum.saturating_add(part.count)),
     }
 }
 

@@ -1,17 +1,16 @@
 //! Placement: which nodes of a region store which records, in as few STOREs as possible.
 //!
-//! Keys with a common prefix have the same holders, so one lookup serves many records. Each record is assigned to the k
-//! closest of the nodes that the lookup found, and each node is sent its records, one STORE at a time. If a node fails
-//! or refuses a record as not near, the next closest replaces it. `replicas.rs` decides what a node is sent.
+//! Keys with a common prefix have the same holders, so one lookup serves many records. Each record is assigned to the
+//! first of these nodes in its order (`holders.rs`), and each node is sent its records, one STORE at a time. If a node
+//! fails or refuses a record, the next one replaces it. `replicas.rs` decides what a node is sent.
 
 use alloc::vec::Vec;
 
-use super::replicas::{self, Next, Replicas};
+use super::replicas::{Next, Payload, Replicas};
 use crate::density::SybilDefence;
 use crate::lookup::{Lookup, MIN_LATE_PEERS};
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
-use crate::task::NextRepublish;
-use crate::{Address, Contact, Kind, NetworkSize, NodeId, Prefix, Record, RecordError, Request, Verdict};
+use crate::{Address, Contact, Key, NetworkKind, NetworkSize, NodeId, Prefix, Request, Verdict, holders};
 
 /// Bytes of values that a node is offered at a time: two seconds over an uplink of 1 Mbit/s.
 const MAX_OFFERED_BYTES: usize = 4 * MAX_RECORD_BYTES;
@@ -25,6 +24,7 @@ const MAX_FAILED_NODES: usize = 256;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PlacementPolicy {
     pub(crate) k: usize,
+    pub(crate) kind: NetworkKind,
     /// This node's id, if this node stores for others.
     pub(crate) holder_id: Option<NodeId>,
     /// The estimated size of the network, to detect Sybil clusters.
@@ -64,11 +64,9 @@ struct Recipient<A> {
 /// A record and its replicas.
 #[derive(Debug)]
 pub(super) struct PlacedRecord<A> {
-    pub(super) record: Record,
+    pub(super) payload: Payload,
     pub(super) progress: Progress,
     pub(super) replicas: Replicas<A>,
-    /// The number of other nodes that should store it; 1 if no node is known, so that the record counts as not stored.
-    wanted: usize,
 }
 
 /// What was done with a record.
@@ -103,16 +101,17 @@ impl<A: Address> Recipient<A> {
     }
 
     fn next_offer(&mut self, records: &mut [PlacedRecord<A>]) -> Option<Request> {
-        let entries = self.take_batch(records, MAX_OFFERED_BYTES, |record, next| match next {
-            Next::Offer(holders) => Some(replicas::offer(record, holders.clone())),
+        let entries = self.take_batch(records, MAX_OFFERED_BYTES, |payload, next| match next {
+            Next::Offer(holders) => Some(payload.offer(holders.clone())),
             Next::Store | Next::Wait => None,
         })?;
         Some(Request::Offer { entries })
     }
 
     fn next_store(&mut self, records: &mut [PlacedRecord<A>]) -> Option<Request> {
-        let entries = self.take_batch(records, MAX_RECORD_BYTES, |record, next| {
-            (*next == Next::Store).then(|| record.clone().into())
+        let entries = self.take_batch(records, MAX_RECORD_BYTES, |payload, next| {
+            let record = payload.record().filter(|_| *next == Next::Store)?;
+            Some(record.clone().into())
         })?;
         Some(Request::Store { entries })
     }
@@ -123,17 +122,19 @@ impl<A: Address> Recipient<A> {
         &mut self,
         records: &mut [PlacedRecord<A>],
         max_bytes: usize,
-        entry: impl Fn(&Record, &Next) -> Option<T>,
+        entry: impl Fn(&Payload, &Next) -> Option<T>,
     ) -> Option<Vec<T>> {
         let (mut batch, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
         for &index in &self.waiting {
-            let PlacedRecord { record, replicas, .. } = &mut records[index];
+            let PlacedRecord {
+                payload, replicas, ..
+            } = &mut records[index];
             let next = replicas.next_for(self.contact.id);
-            let Some(entry) = entry(record, &next) else {
+            let Some(entry) = entry(payload, &next) else {
                 continue;
             };
             if next != Next::Offer(Vec::new()) {
-                bytes += record.as_bytes().len();
+                bytes += payload.bytes();
             }
             if batch.len() == MAX_RECORDS || bytes > max_bytes && !batch.is_empty() {
                 break;
@@ -156,32 +157,6 @@ impl<A: Address> PlacedRecord<A> {
     pub(super) fn is_settled(&self) -> bool {
         self.progress == Progress::Assigned && self.replicas.is_settled()
     }
-
-    /// When to republish it, if it is pinned. `quorum` acknowledgements are needed for k replicas, and fewer in
-    /// proportion for fewer replicas. A permanent refusal counts as well, because it would be the same in ten minutes.
-    pub(super) fn next_republish(&self, quorum: usize) -> NextRepublish {
-        let quorum = self.record.replicas().of(quorum);
-        let lasting = |(_, verdict): &(&Contact<A>, Verdict)| {
-            verdict.is_acknowledgement() || !verdict.declines_key() && !is_temporary(verdict)
-        };
-        if self.is_outdated() || self.replicas.verdicts().filter(lasting).count() < quorum.min(self.wanted) {
-            return NextRepublish::Retry;
-        }
-        match self.replicas.holders().next().is_none() && self.replicas.len() > 0 {
-            true => NextRepublish::Refused,
-            false => NextRepublish::Normal,
-        }
-    }
-
-    /// Whether most nodes that answered have a newer version. One alone may lie.
-    pub(super) fn is_outdated(&self) -> bool {
-        if self.record.kind() != Kind::Mutable {
-            return false;
-        }
-        let is_newer = |(_, verdict): &(&Contact<A>, Verdict)| matches!(verdict, Verdict::Stale { .. });
-        let newer = self.replicas.verdicts().filter(is_newer).count();
-        newer > self.replicas.holders().count()
-    }
 }
 
 impl<A: Address> RegionPlacement<A> {
@@ -195,26 +170,13 @@ impl<A: Address> RegionPlacement<A> {
     }
 
     /// Starts with the nodes of a region: the 2 k closest to one of its points, which a lookup has found.
-    ///
-    /// If the network has grown, the region may have more nodes than expected. If even the farthest node found is in
-    /// the region, only the holders of the part up to that node are known.
     pub(super) fn begin(&mut self, lookup: &Lookup<A>, region: Prefix) {
-        let found: Vec<Contact<A>> = lookup.results().collect();
-        let target = lookup.target();
-        let in_common = found
-            .last()
-            .map_or(0, |farthest| farthest.id.distance(target).leading_zeros());
-        let has_more = found.len() >= self.policy.k.saturating_mul(2) && in_common >= u32::from(region.len());
-        let bits = u8::try_from(in_common + 1).unwrap_or(u8::MAX);
-        self.known = match has_more {
-            true => Prefix::new(target.to_limbs()[0], bits),
-            false => region,
-        };
+        self.known = lookup.known_part(region, holders::reach(self.policy.k));
         self.nodes.retain(|node| node.has_failed);
         self.nodes
             .drain(..self.nodes.len().saturating_sub(MAX_FAILED_NODES));
         self.nodes.iter_mut().for_each(Recipient::reset);
-        for contact in found {
+        for contact in lookup.results() {
             if self.position(contact.id).is_none() {
                 self.nodes.push(Recipient::new(contact));
             }
@@ -226,6 +188,21 @@ impl<A: Address> RegionPlacement<A> {
         self.nodes.iter().all(|node| node.has_failed)
     }
 
+    /// Whether the records can get all replicas without one of the nodes.
+    pub(super) fn has_spare_node(&self) -> bool {
+        let nodes = self.nodes.iter().filter(|node| !node.has_failed);
+        nodes.count() > self.replicas()
+    }
+
+    /// The most replicas that any of the records should have; k without records.
+    pub(super) fn replicas(&self) -> usize {
+        let replicas = self
+            .records
+            .iter()
+            .map(|placed| placed.payload.replicas().of(self.policy.k));
+        replicas.max().unwrap_or(self.policy.k)
+    }
+
     /// Removes the records and keeps the nodes.
     pub(super) fn clear(&mut self) {
         self.records.clear();
@@ -233,12 +210,11 @@ impl<A: Address> RegionPlacement<A> {
     }
 
     /// Adds a record, which is not assigned to nodes yet.
-    pub(super) fn add(&mut self, record: Record) {
+    pub(super) fn add(&mut self, payload: Payload) {
         self.records.push(PlacedRecord {
-            replicas: Replicas::new(&record, self.policy.offer_threshold),
-            record,
+            replicas: Replicas::new(&payload, self.policy.offer_threshold),
+            payload,
             progress: Progress::Unassigned,
-            wanted: 0,
         });
     }
 
@@ -249,7 +225,7 @@ impl<A: Address> RegionPlacement<A> {
             if self.records[index].progress != Progress::Unassigned {
                 continue;
             }
-            if self.known.contains(self.records[index].record.key()) {
+            if self.known.contains(self.records[index].payload.key()) {
                 self.assign(index);
             } else if is_first {
                 // The lookup went to the first record. If its holders are not known now, they never will be.
@@ -259,43 +235,44 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// Assigns a record to the nodes closest to it, unless they are a Sybil cluster.
+    /// Assigns a record to its first nodes, unless they are a Sybil cluster.
     fn assign(&mut self, index: usize) {
-        let (record, policy) = (&self.records[index].record, &self.policy);
-        let (key, replicas) = (record.key(), record.replicas().of(policy.k));
-        let distance = |&node: &usize| self.nodes[node].contact.id.distance(key);
-        let mut closest = self.candidates(&self.records[index]);
-        let distances = closest.iter().take(policy.k).map(distance);
-        if SybilDefence::new(key, policy.k, policy.network_size).is_clustered(distances) {
+        let (payload, policy) = (&self.records[index].payload, self.policy);
+        let (key, replicas) = (payload.key(), payload.replicas().of(policy.k));
+        let order = self.order(key);
+        let peers = order.iter().flatten().take(policy.k);
+        let distances = peers.map(|&node| self.nodes[node].contact.id.distance(key));
+        // A renewal goes where the value is, and its holders were checked when it was stored.
+        if payload.record().is_some()
+            && SybilDefence::new(key, policy.k, policy.network_size).is_clustered(distances)
+        {
             self.records[index].progress = Progress::NeedsLookup;
             return;
         }
-        // If this node is one of the closest, its replica counts.
-        let last = closest.get(replicas - 1).map(distance);
-        let is_holder = policy
-            .holder_id
-            .is_some_and(|holder_id| last.is_none_or(|last| holder_id.distance(key) < last));
-        let at_least = usize::from(closest.is_empty());
-        closest.truncate(replicas - usize::from(is_holder));
-        let placed = &mut self.records[index];
-        placed.progress = Progress::Assigned;
-        placed.replicas.is_local_holder = is_holder;
-        placed.wanted = closest.len().max(at_least);
-        for node in closest {
+        self.records[index].progress = Progress::Assigned;
+        for node in order.into_iter().take(replicas) {
             self.assign_to(index, node);
         }
     }
 
-    /// The nodes that could get a record and do not have it yet, closest first.
-    fn candidates(&self, placed: &PlacedRecord<A>) -> Vec<usize> {
-        let is_free = |node: &Recipient<A>| !node.has_failed && !placed.replicas.contains(node.contact.id);
-        let mut free: Vec<usize> = (0..self.nodes.len()).collect();
-        free.retain(|&node| is_free(&self.nodes[node]));
-        free.sort_unstable_by_key(|&node| self.nodes[node].contact.id.distance(placed.record.key()));
-        free
+    /// The order of holders for a key: indexes of the nodes that have not failed, and `None` for this node.
+    fn order(&self, key: Key) -> Vec<Option<usize>> {
+        let peers = self.nodes.iter().enumerate().filter(|(_, node)| !node.has_failed);
+        let peers = peers.map(|(index, node)| (Some(index), node.contact.id, Some(&node.contact.address)));
+        let mut nodes: Vec<_> = peers
+            .chain(self.policy.holder_id.map(|id| (None, id, None)))
+            .collect();
+        holders::sort(&mut nodes, self.policy.kind, |&(_, id, address)| {
+            (id.distance(key), address)
+        });
+        nodes.into_iter().map(|(index, ..)| index).collect()
     }
 
-    fn assign_to(&mut self, index: usize, node: usize) {
+    fn assign_to(&mut self, index: usize, node: Option<usize>) {
+        let Some(node) = node else {
+            self.records[index].replicas.is_local_holder = true;
+            return;
+        };
         self.nodes[node].waiting.push(index);
         self.records[index].replicas.add(self.nodes[node].contact.clone());
     }
@@ -303,6 +280,7 @@ impl<A: Address> RegionPlacement<A> {
     /// The next OFFER or STORE, with as many records of one node as fit. No node gets two at a time, and all STOREs in
     /// flight have [`PlacementPolicy::bytes_in_flight`] together.
     pub(super) fn next(&mut self) -> Option<(Contact<A>, Request)> {
+        while self.give_up_renewal() {}
         let may_store = self.bytes_in_flight() < self.policy.bytes_in_flight;
         let is_ready = |node: &&mut Recipient<A>| !node.has_failed && node.sent.is_none();
         self.nodes.iter_mut().filter(is_ready).find_map(|node| {
@@ -314,10 +292,36 @@ impl<A: Address> RegionPlacement<A> {
         })
     }
 
+    /// Replaces a node that needs the bytes of a renewed value, because no holder could send them. False if there is
+    /// no such node.
+    fn give_up_renewal(&mut self) -> bool {
+        let found = self.nodes.iter().enumerate().find_map(|(node, recipient)| {
+            let needs_bytes = |&index: &usize| {
+                let PlacedRecord {
+                    payload, replicas, ..
+                } = &self.records[index];
+                payload.record().is_none() && replicas.next_for(recipient.contact.id) == Next::Store
+            };
+            let position = recipient.waiting.iter().position(needs_bytes)?;
+            (!recipient.has_failed).then_some((node, position))
+        });
+        let Some((node, position)) = found else {
+            return false;
+        };
+        let (id, index) = (
+            self.nodes[node].contact.id,
+            self.nodes[node].waiting.remove(position),
+        );
+        let replicas = &mut self.records[index].replicas;
+        replicas.on_sent(id, &Next::Store);
+        replicas.on_verdict(id, Verdict::Wanted);
+        self.assign_to_next(index);
+        true
+    }
+
     /// Bytes of the records in STOREs in flight.
     fn bytes_in_flight(&self) -> usize {
-        let bytes =
-            |placed: &PlacedRecord<A>| placed.replicas.stores_in_flight() * placed.record.as_bytes().len();
+        let bytes = |placed: &PlacedRecord<A>| placed.replicas.stores_in_flight() * placed.payload.bytes();
         self.records.iter().map(bytes).sum()
     }
 
@@ -341,18 +345,13 @@ impl<A: Address> RegionPlacement<A> {
                 continue;
             }
             // Another node has replaced it already if it was abandoned.
-            if verdict.declines_key()
-                && !self.nodes[node].has_failed
-                && !self.assign_to_next(index)
-                && let Some(placed) = self.records.get_mut(index)
-            {
-                // There are no further nodes.
-                placed.wanted = placed.wanted.saturating_sub(1);
+            if verdict.needs_other_holder() && !self.nodes[node].has_failed {
+                self.assign_to_next(index);
             }
         }
     }
 
-    /// A node has failed: the next closest nodes get the records that it did not store.
+    /// A node has failed: the next nodes get the records that it did not store.
     pub(super) fn on_failure(&mut self, id: NodeId) {
         let Some(node) = self.position(id).filter(|&node| !self.nodes[node].has_failed) else {
             return;
@@ -368,27 +367,26 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// Assigns a record to the next closest node. False if there is none.
-    fn assign_to_next(&mut self, index: usize) -> bool {
-        let placed = self.records.get(index);
-        let next = placed.and_then(|placed| self.candidates(placed).first().copied());
-        if let Some(node) = next {
+    /// Assigns a record to the next node in its order, if there is one.
+    pub(super) fn assign_to_next(&mut self, index: usize) {
+        let Some(PlacedRecord {
+            payload, replicas, ..
+        }) = self.records.get(index)
+        else {
+            return;
+        };
+        let is_free = |node: &Option<usize>| match *node {
+            Some(node) => !replicas.contains(self.nodes[node].contact.id),
+            None => !replicas.is_local_holder,
+        };
+        if let Some(node) = self.order(payload.key()).into_iter().find(is_free) {
             self.assign_to(index, node);
         }
-        next.is_some()
     }
 
     fn position(&self, id: NodeId) -> Option<usize> {
         self.nodes.iter().position(|node| node.contact.id == id)
     }
-}
-
-/// Whether a node that refuses a record for this reason may accept it in ten minutes.
-const fn is_temporary(verdict: &Verdict) -> bool {
-    matches!(
-        verdict,
-        Verdict::Failed | Verdict::RateLimited | Verdict::Refused(RecordError::FromTheFuture)
-    )
 }
 
 #[cfg(test)]

@@ -19,12 +19,13 @@
 use alloc::vec::Vec;
 
 use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
+use super::replicas::Payload;
 use crate::lookup::{Lookup, Step};
 use crate::message::MAX_RECORDS;
 use crate::task::{InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Due, DueRecord, Duration, Event, Key, NodeId, Placement, Prefix, Record, Response,
-    StoreOp, StoreReply, UnixTime, outcome,
+    Source, StoreOp, StoreReply, UnixTime, outcome,
 };
 
 /// Signed records of one region that are reported to the application as expiring; further ones are reported next time.
@@ -86,6 +87,8 @@ pub(crate) struct Republish {
     /// Selects the next page of due records.
     next_page: Due,
     started: UnixTime,
+    /// The due record that started it, until the region is looked up.
+    first: Option<Record>,
     /// Pages that were read.
     pages: usize,
     /// Records that need a lookup of their own.
@@ -118,21 +121,22 @@ impl<A: Address> Publish<A> {
     /// Publishes records of the application, and first those of a region.
     pub(crate) fn for_application(
         region: Prefix,
-        records: Vec<Record>,
+        records: impl Iterator<Item = Payload>,
         pin: bool,
         policy: PlacementPolicy,
     ) -> Self {
         let state = if pin { State::Pinning } else { State::LookingUp };
         let mut task = Self::new(Origin::Application { pin }, region, state, policy);
-        records.into_iter().for_each(|record| task.placement.add(record));
+        records.for_each(|payload| task.placement.add(payload));
         task
     }
 
     /// Republishes the records of a region that `due` selects.
-    pub(crate) fn for_due_records(due: Due, now: UnixTime, policy: PlacementPolicy) -> Self {
+    pub(crate) fn for_due_records(due: Due, first: Record, now: UnixTime, policy: PlacementPolicy) -> Self {
         let republish = Republish {
             next_page: due,
             started: now,
+            first: Some(first),
             pages: 0,
             unplaced: Vec::new(),
             expiring: Vec::new(),
@@ -165,7 +169,7 @@ impl<A: Address> Publish<A> {
             Origin::Due(_) => self.region.contains(key),
             Origin::Application { pin } => {
                 let mut records = self.placement.records.iter();
-                *pin && records.any(|placed| placed.record.key() == key)
+                *pin && records.any(|placed| placed.payload.key() == key)
             }
         }
     }
@@ -181,10 +185,21 @@ impl<A: Address> Publish<A> {
     /// Writes some records to the local store, with their next due time.
     fn store(&mut self, indexes: Vec<usize>, when: NextRepublish) -> QueryAction<A> {
         let records = &self.placement.records;
-        let entries = indexes.iter().map(|&index| records[index].record.clone().into());
-        let entries = entries.collect();
+        let payloads = indexes.iter().map(|&index| &records[index].payload);
+        let entries: Vec<_> = payloads
+            .clone()
+            .filter_map(|payload| Some(payload.record()?.clone().into()))
+            .collect();
+        let values = payloads
+            .map(|payload| (payload.key(), payload.expiry()))
+            .collect();
         self.storing = indexes;
         match self.origin {
+            // A query has either records or renewals.
+            _ if entries.is_empty() => QueryAction::Store(StoreOp::Renew {
+                values,
+                source: Source::UNKNOWN,
+            }),
             Origin::Application { pin: false } => QueryAction::PutOthers { entries, from: None },
             Origin::Application { pin: true } | Origin::Due(_) => QueryAction::PutOwn {
                 entries,
@@ -198,7 +213,9 @@ impl<A: Address> Publish<A> {
     fn must_write(&self, placed: &PlacedRecord<A>) -> bool {
         match self.origin {
             Origin::Application { pin: true } => placed.replicas.is_stored_locally(),
-            Origin::Application { pin: false } => placed.replicas.is_local_holder,
+            Origin::Application { pin: false } => {
+                placed.replicas.is_local_holder && placed.replicas.local_verdict.is_none()
+            }
             Origin::Due(_) => true,
         }
     }
@@ -220,8 +237,16 @@ impl<A: Address> Publish<A> {
     }
 
     fn next_republish(&self, placed: &PlacedRecord<A>) -> NextRepublish {
-        match (placed.next_republish(self.placement.policy.quorum), &self.origin) {
-            (NextRepublish::Normal, Origin::Due(due)) if due.is_expiring(&placed.record) => {
+        match (
+            placed.replicas.next_republish(self.placement.policy.quorum),
+            &self.origin,
+        ) {
+            (NextRepublish::Normal, Origin::Due(due))
+                if placed
+                    .payload
+                    .record()
+                    .is_some_and(|record| due.is_expiring(record)) =>
+            {
                 NextRepublish::Expiring
             }
             (when, _) => when,
@@ -245,11 +270,11 @@ impl<A: Address> Publish<A> {
                 let mut records = records.iter();
                 let next = records.find(|placed| placed.progress == Progress::Unassigned);
                 self.state = next.map_or(State::Done, |_| State::LookingUp);
-                next.map(|placed| QueryAction::FindRegion(placed.record.key()))
+                next.map(|placed| QueryAction::FindRegion(placed.payload.key()))
             }
             Origin::Due(due) => {
-                let outdated = records.iter().filter(|placed| placed.is_outdated());
-                due.outdated.extend(outdated.map(|placed| placed.record.key()));
+                let outdated = records.iter().filter(|placed| placed.replicas.is_outdated());
+                due.outdated.extend(outdated.map(|placed| placed.payload.key()));
                 due.outdated.truncate(MAX_OUTDATED);
                 self.placement.clear();
                 self.state = match due.pages < MAX_PAGES {
@@ -280,11 +305,13 @@ impl<A: Address> Publish<A> {
             republish.next_page.after = Some(record.slot());
             let lag = Duration::from_secs(republish.started.secs_since(due));
             republish.lag = republish.lag.max(lag);
-            self.placement.add(record);
+            self.placement.add(Payload::Record(record));
         }
         self.placement.assign_all();
         for placed in &self.placement.records {
-            let record = &placed.record;
+            let Some(record) = placed.payload.record() else {
+                continue;
+            };
             if placed.progress == Progress::NeedsLookup {
                 republish.unplaced.push(record.clone());
             } else if republish.is_expiring(record)
@@ -319,6 +346,12 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                         Step::Ask(contact) => return QueryAction::find_node(contact, lookup),
                         Step::Wait => return QueryAction::Wait,
                         Step::Done => self.placement.begin(lookup, self.region),
+                    }
+                    // A Sybil cluster at a key leaves only other parts of the region known, where no page has the key.
+                    if let Origin::Due(due) = &mut self.origin {
+                        let known = self.placement.known;
+                        due.unplaced
+                            .extend(due.first.take().filter(|first| !known.contains(first.key())));
                     }
                     self.state = match self.origin {
                         Origin::Application { .. } => State::Sending,
@@ -393,13 +426,19 @@ impl<A: Address> QueryTask<A> for Publish<A> {
             let Some(placed) = self.placement.records.get_mut(index) else {
                 continue;
             };
-            // A pinned record stays pinned, even if the store failed to write its next due time.
-            if !placed.replicas.is_stored_locally() {
-                placed.replicas.local_verdict = Some(verdict);
-            }
-            if placed.progress == Progress::Assigned {
+            placed.replicas.on_local_verdict(Some(verdict));
+            if matches!(self.origin, Origin::Application { pin: false }) && verdict.needs_other_holder() {
+                self.placement.assign_to_next(index);
+            } else if placed.progress == Progress::Assigned {
                 placed.progress = Progress::Written;
             }
+        }
+    }
+
+    fn can_replace_peer(&self, lookup: Option<&Lookup<A>>) -> bool {
+        match self.state {
+            State::LookingUp => lookup.is_none_or(|lookup| lookup.has_punctual(self.placement.replicas())),
+            _ => self.placement.has_spare_node(),
         }
     }
 
@@ -413,8 +452,11 @@ impl<A: Address> QueryTask<A> for Publish<A> {
             return None;
         };
         let records = &self.placement.records;
+        let PlacementPolicy { k, kind, .. } = self.placement.policy;
         let placement = |placed: &PlacedRecord<A>| Placement {
-            stored: placed.replicas.outcome(pin),
+            stored: placed
+                .replicas
+                .outcome(pin, placed.replicas.count(k, kind, end.storing_nodes)),
             needs_lookup: matches!(placed.progress, Progress::Unassigned | Progress::NeedsLookup),
         };
         let placements = records.iter().map(placement).collect();

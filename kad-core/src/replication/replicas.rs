@@ -1,4 +1,5 @@
-//! How the replicas of one record get to their nodes.
+//! How the replicas of one record get to their nodes, and what the verdicts mean. Single writes, bulk writes and
+//! republishing share these rules.
 //!
 //! Signed and small records are sent to each node. The bytes of a large immutable value leave this node about once, and
 //! not once for each replica:
@@ -15,16 +16,77 @@
 use alloc::vec::Vec;
 
 use crate::message::{MAX_OFFER_HOLDERS, Offered};
-use crate::{Address, Contact, Kind, NodeId, Record, Verdict, outcome};
+use crate::task::NextRepublish;
+use crate::{
+    Address, Contact, Key, Kind, MAX_RECORD, NetworkKind, NodeId, Record, RecordError, ReplicaClass,
+    UnixTime, Verdict, holders, outcome,
+};
 
 /// Replicas of a value that are created at a time, for each existing one.
 const FETCHES_PER_HOLDER: usize = 2;
+
+/// What a write places.
+#[derive(Debug, Clone)]
+pub(crate) enum Payload {
+    Record(Record),
+    /// A later expiry for an immutable value whose bytes are at its holders only.
+    Renewal {
+        key: Key,
+        replicas: ReplicaClass,
+        expiry: UnixTime,
+    },
+}
+
+impl Payload {
+    pub(crate) const fn record(&self) -> Option<&Record> {
+        match self {
+            Self::Record(record) => Some(record),
+            Self::Renewal { .. } => None,
+        }
+    }
+
+    pub(crate) const fn key(&self) -> Key {
+        match self {
+            Self::Record(record) => record.key(),
+            Self::Renewal { key, .. } => *key,
+        }
+    }
+
+    pub(crate) fn replicas(&self) -> ReplicaClass {
+        match self {
+            Self::Record(record) => record.replicas(),
+            Self::Renewal { replicas, .. } => *replicas,
+        }
+    }
+
+    pub(crate) fn expiry(&self) -> UnixTime {
+        match self {
+            Self::Record(record) => record.expiry(),
+            Self::Renewal { expiry, .. } => *expiry,
+        }
+    }
+
+    /// The most bytes that a new holder receives or fetches.
+    pub(crate) fn bytes(&self) -> usize {
+        self.record().map_or(MAX_RECORD, |record| record.as_bytes().len())
+    }
+
+    /// Its entry in an OFFER that names these holders.
+    pub(crate) fn offer(&self, holders: Vec<NodeId>) -> Offered {
+        let (key, expiry) = (self.key(), self.expiry());
+        Offered { key, expiry, holders }
+    }
+}
 
 /// The replicas of one record, in the order in which their nodes were chosen.
 #[derive(Debug)]
 pub(crate) struct Replicas<A> {
     /// Whether the record is offered before it is sent.
     is_offered: bool,
+    /// Whether this node can send the record to a node that wants it.
+    has_bytes: bool,
+    is_mutable: bool,
+    class: ReplicaClass,
     replicas: Vec<Replica<A>>,
     /// Whether this node is one of the closest, so that its copy counts as a replica.
     pub(crate) is_local_holder: bool,
@@ -40,6 +102,8 @@ struct Replica<A> {
     sent: Sent,
     /// Whether the node has not answered it yet.
     is_in_flight: bool,
+    /// Whether the query continues without its response, which may still come.
+    is_overdue: bool,
     /// Whether the node has answered any message about the record.
     has_answered: bool,
     /// Whether the node has failed.
@@ -79,9 +143,14 @@ pub(crate) enum Next {
 
 impl<A: Address> Replicas<A> {
     /// No replicas yet. Immutable records of at least `offer_threshold` bytes are offered before they are sent.
-    pub(crate) fn new(record: &Record, offer_threshold: usize) -> Self {
+    pub(crate) fn new(payload: &Payload, offer_threshold: usize) -> Self {
+        let kind = payload.record().map_or(Kind::Immutable, |record| record.kind());
+        let has_bytes = payload.record().is_some();
         Self {
-            is_offered: record.kind() == Kind::Immutable && record.as_bytes().len() >= offer_threshold,
+            is_offered: !has_bytes || kind == Kind::Immutable && payload.bytes() >= offer_threshold,
+            has_bytes,
+            is_mutable: kind == Kind::Mutable,
+            class: payload.replicas(),
             replicas: Vec::new(),
             is_local_holder: false,
             local_verdict: None,
@@ -95,6 +164,7 @@ impl<A: Address> Replicas<A> {
                 node,
                 sent: Sent::Nothing,
                 is_in_flight: false,
+                is_overdue: false,
                 has_answered: false,
                 has_failed: false,
                 verdict: None,
@@ -132,12 +202,66 @@ impl<A: Address> Replicas<A> {
             .is_some_and(|verdict| verdict.is_acknowledgement())
     }
 
+    /// The local store has replied. A pinned record stays pinned, even if the store fails to write its next due time.
+    pub(crate) fn on_local_verdict(&mut self, verdict: Option<Verdict>) {
+        if !self.is_stored_locally() {
+            self.local_verdict = verdict;
+        }
+    }
+
     fn has_local_replica(&self) -> bool {
         self.is_local_holder && self.is_stored_locally()
     }
 
-    /// The result for the application, which may have asked to `pin` the record.
-    pub(crate) fn outcome(&self, pin: bool) -> outcome::Stored<A> {
+    /// The replicas that count, and the number that the record should have. `storing_nodes` is the number that is known
+    /// among one's own machines.
+    pub(crate) fn count(&self, k: usize, kind: NetworkKind, storing_nodes: usize) -> (usize, usize) {
+        let is_storing = |verdict: Verdict| match kind {
+            NetworkKind::Own => !verdict.declines_key(),
+            NetworkKind::Open => !verdict.needs_other_holder(),
+        };
+        // A node that has never answered may not exist.
+        let asked = self.replicas.iter().filter(|replica| {
+            (replica.verdict).map_or(replica.has_answered || !replica.has_failed, is_storing)
+        });
+        let local = usize::from(self.is_local_holder && self.local_verdict.is_none_or(is_storing));
+        let storing = holders::count(asked.map(|replica| &replica.node), kind) + local;
+        let counted = holders::count(self.holders(), kind) + usize::from(self.has_local_replica());
+        let storing = match kind {
+            NetworkKind::Own => storing.max(storing_nodes),
+            NetworkKind::Open => storing,
+        };
+        (counted, storing.clamp(1, self.class.of(k).max(1)))
+    }
+
+    /// When to republish the record, if it is pinned. `quorum` answers are needed for k replicas, and fewer in
+    /// proportion for fewer replicas. A permanent refusal counts as well, because it would be the same in ten minutes.
+    pub(crate) fn next_republish(&self, quorum: usize) -> NextRepublish {
+        let declined = self
+            .verdicts()
+            .filter(|(_, verdict)| verdict.declines_key())
+            .count();
+        let needed = self.class.of(quorum).min(self.replicas.len() - declined);
+        let lasting = self.verdicts().filter(|(_, verdict)| !is_temporary(*verdict));
+        if self.replicas.is_empty() || self.is_outdated() || lasting.count() - declined < needed {
+            NextRepublish::Retry
+        } else if self.holders().next().is_none() {
+            NextRepublish::Refused
+        } else {
+            NextRepublish::Normal
+        }
+    }
+
+    /// Whether most nodes that answered have a newer version. One alone may lie.
+    pub(crate) fn is_outdated(&self) -> bool {
+        let newer = self
+            .verdicts()
+            .filter(|(_, verdict)| matches!(verdict, Verdict::Stale { .. }));
+        self.is_mutable && newer.count() > self.holders().count()
+    }
+
+    /// The result for the application, which may have asked to `pin` the record, with that of [`count`](Self::count).
+    pub(crate) fn outcome(&self, pin: bool, (counted, wanted): (usize, usize)) -> outcome::Stored<A> {
         let refused = self
             .verdicts()
             .filter(|(_, verdict)| !verdict.is_acknowledgement());
@@ -146,6 +270,8 @@ impl<A: Address> Replicas<A> {
             local: self.has_local_replica(),
             pinned: self.local_verdict.filter(|_| pin),
             refused: refused.map(|(node, verdict)| (node.clone(), verdict)).collect(),
+            counted,
+            wanted,
         }
     }
 
@@ -158,6 +284,11 @@ impl<A: Address> Replicas<A> {
     pub(crate) fn is_settled(&self) -> bool {
         let mut replicas = self.replicas.iter();
         replicas.all(|replica| replica.verdict.is_some() || replica.has_failed)
+    }
+
+    /// Whether an abandoned response may still come.
+    pub(crate) fn is_response_overdue(&self) -> bool {
+        self.replicas.iter().any(|replica| replica.is_overdue)
     }
 
     /// The number of nodes that have not failed before their final answer.
@@ -216,7 +347,8 @@ impl<A: Address> Replicas<A> {
             return Next::Offer(Vec::new());
         }
         // When half of the nodes have answered and none has it, it is new.
-        let is_new = 2 * self.in_flight(Sent::Key).count() <= self.replicas.len();
+        let unanswered = self.in_flight(Sent::Key).count();
+        let is_new = unanswered == 0 || self.has_bytes && 2 * unanswered <= self.replicas.len();
         match is_new && self.stores_in_flight() == 0 {
             true => Next::Store,
             false => Next::Wait,
@@ -232,7 +364,8 @@ impl<A: Address> Replicas<A> {
             Next::Offer(_) => Sent::Holders,
         };
         if let Some(replica) = self.get_mut(node) {
-            (replica.sent, replica.is_in_flight) = (sent, true);
+            // A node that has failed at one address may be asked at another.
+            (replica.sent, replica.is_in_flight, replica.has_failed) = (sent, true, false);
         }
     }
 
@@ -241,7 +374,7 @@ impl<A: Address> Replicas<A> {
         let Some(replica) = self.get_mut(node) else {
             return true;
         };
-        (replica.is_in_flight, replica.has_answered) = (false, true);
+        (replica.is_in_flight, replica.is_overdue, replica.has_answered) = (false, false, true);
         if verdict == Verdict::Wanted && replica.sent != Sent::Record {
             return false;
         }
@@ -252,7 +385,7 @@ impl<A: Address> Replicas<A> {
     /// The query continues without the response of a node, which still counts if it comes.
     pub(crate) fn on_abandoned(&mut self, node: NodeId) {
         if let Some(replica) = self.get_mut(node) {
-            replica.is_in_flight = false;
+            (replica.is_in_flight, replica.is_overdue) = (false, true);
         }
     }
 
@@ -261,16 +394,15 @@ impl<A: Address> Replicas<A> {
         let Some(replica) = self.get_mut(node) else {
             return false;
         };
-        replica.has_failed = true;
+        (replica.has_failed, replica.is_overdue) = (true, false);
         replica.is_in_flight && replica.verdict.is_none()
     }
 }
 
-/// The OFFER of one record.
-pub(crate) fn offer(record: &Record, holders: Vec<NodeId>) -> Offered {
-    Offered {
-        key: record.key(),
-        expiry: record.expiry(),
-        holders,
-    }
+/// Whether a node that refuses a record for this reason may accept it in ten minutes.
+const fn is_temporary(verdict: Verdict) -> bool {
+    matches!(
+        verdict,
+        Verdict::Failed | Verdict::RateLimited | Verdict::Refused(RecordError::FromTheFuture)
+    )
 }

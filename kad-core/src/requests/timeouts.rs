@@ -159,7 +159,8 @@ impl TimeoutEstimator {
             RequestKind::Store { .. }
             | RequestKind::Offer { .. }
             | RequestKind::Compare { .. }
-            | RequestKind::Fetch => {
+            | RequestKind::Fetch
+            | RequestKind::Space => {
                 let abandon = abandon.max(config.store_floor);
                 Deadlines {
                     hedge,

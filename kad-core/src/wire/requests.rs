@@ -21,12 +21,15 @@ pub(super) const fn kind(request: &Request) -> u8 {
         Request::Offer { .. } => kind::OFFER,
         Request::Compare { .. } => kind::COMPARE,
         Request::Fetch { .. } => kind::FETCH,
+        Request::Space => kind::SPACE,
+        Request::Forget { .. } => kind::FORGET,
     }
 }
 
 pub(super) fn write(body: &mut BodyWriter, now: UnixTime, request: &Request) -> Result<(), EncodeError> {
     match request {
-        Request::Ping => Ok(()),
+        Request::Ping | Request::Space => Ok(()),
+        Request::Forget { id } => body.value(&id.to_bytes()),
         Request::FindNode { target, .. } => body.value(&target.to_bytes()),
         Request::FindValue(find) => write_find_value(body, find),
         Request::Store { entries } => {
@@ -81,6 +84,10 @@ pub(super) fn read(
         kind::FETCH => Request::Fetch {
             segment: summaries::read_segment(body)?,
             marks: summaries::read_marks(body, MAX_RECORDS)?,
+        },
+        kind::SPACE => Request::Space,
+        kind::FORGET => Request::Forget {
+            id: NodeId::from_bytes(body.value()?),
         },
         unknown => return Err(DecodeError::UnknownKind(unknown)),
     })

@@ -6,7 +6,7 @@ use super::{DecodeError, EncodeAddress, EncodeError, Scope, address, contacts, k
 use crate::summary::is_same_record;
 use crate::{
     FindValue, Found, ID_BYTES, Kind, MAX_PEER_RECORD_BYTES, MAX_RECORDS, NodeId, RawRecord, Record,
-    RecordError, Rejection, Request, Response, UnixTime, Verdict, Want,
+    RecordError, Rejection, Request, Response, Space, UnixTime, Verdict, Want,
 };
 
 const FOUND_RECORD: u8 = 0;
@@ -90,6 +90,7 @@ pub(super) const fn kind<A>(response: &Response<A>) -> u8 {
         Response::Stored { .. } => kind::STORED,
         Response::Compared { .. } => kind::COMPARED,
         Response::Fetched { .. } => kind::FETCHED,
+        Response::Space(_) => kind::FREE_SPACE,
         Response::Rejected(_) => kind::REJECTED,
     }
 }
@@ -132,6 +133,7 @@ pub(super) fn write<A: EncodeAddress>(
                 writer.write(body, record)
             })
         }
+        Response::Space(space) => body.value(&(space.free, space.storing_nodes)),
         Response::Rejected(rejection) => body.value(&to_number(&REJECTIONS, rejection)),
     }
 }
@@ -218,11 +220,17 @@ pub(super) fn read<A: EncodeAddress>(
             let records = verified.filter(is_requested).collect();
             Ok(Response::Fetched { records })
         }
+        (kind::FREE_SPACE, Request::Space | Request::Forget { .. }) => {
+            let (free, storing_nodes) = body.value()?;
+            Ok(Response::Space(Space { free, storing_nodes }))
+        }
         (kind::REJECTED, _) => {
             let number = body.value::<u8>()?;
             Ok(Response::Rejected(from_number(&REJECTIONS, number.into())))
         }
-        (known @ kind::PONG..=kind::FETCHED, _) => Err(DecodeError::UnexpectedResponse(known)),
+        (known @ (kind::PONG..=kind::FETCHED | kind::FREE_SPACE), _) => {
+            Err(DecodeError::UnexpectedResponse(known))
+        }
         (unknown, _) => Err(DecodeError::UnknownKind(unknown)),
     }
 }

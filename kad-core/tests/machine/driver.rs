@@ -169,7 +169,14 @@ impl Choices<'_> {
                 contact: self.contact(),
                 target: self.key(),
             },
-            Command::HandOff => Command::HandOff,
+            Command::Renew { .. } => Command::Renew {
+                keys: (0..[0, 1, 3, 300][self.below(4)]).map(|_| self.key()).collect(),
+                replicas: ReplicaClass::EACH[self.below(3)],
+                expiry: UnixTime::from_secs([0, 1_086_400, u64::MAX][self.below(3)]),
+            },
+            Command::QuerySpace { .. } => Command::QuerySpace { contact: self.contact() },
+            Command::Forget { .. } => Command::Forget { contact: self.contact(), id: self.id() },
+            Command::CountCopies { .. } => Command::CountCopies { pins_only: self.below(2) == 0 },
         })
     }
 
@@ -188,6 +195,8 @@ impl Choices<'_> {
                 segment: self.segment(),
                 marks: (0..[0, 1, 64, 65][self.below(4)]).collect(),
             },
+            Request::Space => Request::Space,
+            Request::Forget { .. } => Request::Forget { id: self.id() },
         })
     }
 
@@ -323,6 +332,7 @@ impl Choices<'_> {
             },
             Response::Compared { .. } => Response::Compared { differences: self.differences() },
             Response::Fetched { .. } => Response::Fetched { records: self.records() },
+            Response::Space(_) => self.space(),
             Response::Rejected(_) => Response::Rejected(self.rejection()),
         })
     }
@@ -341,7 +351,15 @@ impl Choices<'_> {
             Request::Fetch { .. } => Response::Fetched {
                 records: self.records(),
             },
+            Request::Space | Request::Forget { .. } => self.space(),
         }
+    }
+
+    fn space(&mut self) -> Response<u32> {
+        Response::Space(kad_core::Space {
+            free: [0, 1 << 20, u64::MAX][self.below(3)],
+            storing_nodes: [0, 3, u8::MAX][self.below(3)],
+        })
     }
 
     fn due_record(&mut self) -> DueRecord {
@@ -396,6 +414,7 @@ impl Choices<'_> {
             ..Parameters::default()
         });
         config.tuning.max_paths = 1 + self.below(3);
+        config.network_kind = [kad_core::NetworkKind::Own, kad_core::NetworkKind::Open][self.below(2)];
         config.client_mode = self.below(4) == 0;
         config.max_queries = [1, 4, 256][self.below(3)];
         config.tuning.max_pending_requests = [0, 2, 1024][self.below(3)];
@@ -512,8 +531,15 @@ impl Driven {
                 self.now.unix = UnixTime::from_secs(far);
                 return Vec::new();
             }
-            11 => Input::SetMode {
-                client_mode: choices.below(2) == 0,
+            11 => match choices.below(4) {
+                0 => Input::Repair,
+                1 => Input::SetLeaving {
+                    is_leaving: choices.below(2) == 0,
+                },
+                2 => Input::Forget { id: choices.id() },
+                _ => Input::SetMode {
+                    client_mode: choices.below(2) == 0,
+                },
             },
             _ => {
                 let pause = [0, 1_000, 500_000, 5_000_000, 4_000_000_000][choices.below(5)];

@@ -58,6 +58,7 @@ pub(crate) fn put(world: &mut Simulation, node: u32, record: &Record, pin: bool)
             local,
             pinned,
             refused,
+            ..
         }) => {
             assert_eq!(refused, [], "a node refused {record:?}");
             assert_eq!(pinned.map(|said| said.is_acknowledgement()), pin.then_some(true));

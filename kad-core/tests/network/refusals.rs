@@ -56,8 +56,7 @@ fn the_results_of_a_lookup_never_refuse_its_record_as_not_near() {
         }
         // Leaving nodes hand over their records; the others repair, move misplaced records and republish.
         for leaving in 290 - 10 * round..300 - 10 * round {
-            let outcome = world.ask(leaving, Command::HandOff).0;
-            given += u64::from(matches!(outcome, Ok(outcome::HandedOff { records }) if records > 0));
+            given += u64::from(world.leave(leaving).sent > 0);
             world.kill(leaving);
         }
         world.run_for(Duration::from_secs(6 * 3600));

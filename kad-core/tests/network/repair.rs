@@ -197,15 +197,9 @@ fn a_node_that_leaves_gives_its_records_to_those_that_move_up() {
         its.iter().filter(lacks).count()
     };
     let before = lacking(&world);
-    let Ok(outcome::HandedOff { records: given }) = world.ask(leaving, Command::HandOff).0 else {
-        panic!("the handoff failed");
-    };
-    // This node's table determines which nodes become holders, part by part.
+    let given = world.leave(leaving).sent;
     let after = lacking(&world);
-    assert!(
-        before > 10 && after * 5 <= before,
-        "{before} before, {after} after"
-    );
+    assert!(before > 10 && after == 0, "{before} before, {after} after");
     assert!(
         (before - after..=2 * its.len()).contains(&(given as usize)),
         "{given}"

@@ -320,6 +320,29 @@ impl Simulation {
         }
     }
 
+    /// Starts a repair, and runs the world until it ends.
+    pub(crate) fn repair(&mut self, node: u32) -> outcome::Repaired {
+        let before = self.nodes[node as usize].machine.machine().stats().repairs;
+        self.feed(node, Input::Repair);
+        loop {
+            let mut events = self.nodes[node as usize].events.iter().rev();
+            let ended = events.find_map(|event| match event {
+                Event::Repaired(repaired) => Some(*repaired),
+                _ => None,
+            });
+            match ended.filter(|repaired| repaired.number > before) {
+                Some(repaired) => return repaired,
+                None => self.run_for(Duration::from_millis(100)),
+            }
+        }
+    }
+
+    /// Makes a node leave, and returns the result of its census.
+    pub(crate) fn leave(&mut self, node: u32) -> outcome::Copies {
+        self.feed(node, Input::SetLeaving { is_leaving: true });
+        self.repair(node).copies.expect("a leaving node takes a census")
+    }
+
     /// Runs the world for a while.
     pub(crate) fn run_for(&mut self, duration: Duration) {
         let until = self.now + duration;

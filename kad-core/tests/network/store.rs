@@ -132,15 +132,8 @@ impl TestStore {
                 let is_missing = |mark: &u128| !held.iter().any(|held| covers(*held, *mark));
                 StoreReply::Missing(marks.into_iter().filter(is_missing).collect())
             }
-            StoreOp::Fetch {
-                segment,
-                marks,
-                listed,
-            } => {
-                let is_wanted = |held: u128| match listed {
-                    true => marks.iter().any(|mark| is_same_record(*mark, held)),
-                    false => !marks.iter().any(|mark| covers(*mark, held)),
-                };
+            StoreOp::Fetch { segment, marks } => {
+                let is_wanted = |held: u128| marks.iter().any(|mark| is_same_record(*mark, held));
                 let wanted = self
                     .part(segment)
                     .filter(|(_, position)| is_wanted(position.mark()));

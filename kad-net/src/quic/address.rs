@@ -69,6 +69,10 @@ impl Address for QuicAddress {
     fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
         std::array::from_fn(|i| AddressGroups::of_ip(self.0.get(i)?.ip()))
     }
+
+    fn overlaps(&self, other: &Self) -> bool {
+        self.0.iter().any(|socket| other.0.contains(socket))
+    }
 }
 
 impl EncodeAddress for QuicAddress {

@@ -200,6 +200,8 @@ pub(crate) fn request() -> impl Strategy<Value = Request> {
         Request::Fetch { .. } => {
             (segment(), vec(mark(), 0..=MAX_RECORDS)).prop_map(|(segment, marks)| Request::Fetch { segment, marks })
         },
+        Request::Space => Just(Request::Space),
+        Request::Forget { .. } => id().prop_map(|id| Request::Forget { id }),
     }
 }
 
@@ -365,6 +367,11 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
         let segment = Prefix::ALL.into();
         (Request::Fetch { segment, marks }, Response::Fetched { records })
     });
+    let space =
+        (proptest::option::of(id()), any::<u64>(), any::<u8>()).prop_map(|(id, free, storing_nodes)| {
+            let asked = id.map_or(Request::Space, |id| Request::Forget { id });
+            (asked, Response::Space(kad_core::Space { free, storing_nodes }))
+        });
     let rejection = prop_oneof![
         Just(Rejection::Unsupported),
         Just(Rejection::Busy),
@@ -380,6 +387,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
         (_, Response::Stored { .. }) => stored,
         (_, Response::Compared { .. }) => compared,
         (_, Response::Fetched { .. }) => fetched,
+        (_, Response::Space(_)) => space,
         (_, Response::Rejected(_)) => rejected,
     };
     exchange.boxed()

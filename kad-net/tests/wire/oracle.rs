@@ -186,6 +186,8 @@ proptest! {
             Request::Fetch { segment: at, marks } => {
                 oracle!(&frame, (WireSegment, Vec<[u8; 12]>, Extensions), (segment(*at), big_endian(marks), none()));
             }
+            Request::Space => oracle!(&frame, Extensions, none()),
+            Request::Forget { id } => oracle!(&frame, ([u8; 32], Extensions), (id.to_bytes(), none())),
         }
     }
 
@@ -252,6 +254,7 @@ proptest! {
                     (verdicts, contacts(closer, v4), none())
                 );
             }
+            Response::Space(space) => oracle!(&frame, (u64, u8, Extensions), (space.free, space.storing_nodes, none())),
             Response::Rejected(reason) => oracle!(&frame, (u8, Extensions), (rejection(*reason), none())),
         }
     }

@@ -38,7 +38,7 @@ pub(crate) fn try_request(frame: &Bytes) -> Option<Request> {
 pub(crate) fn try_answer(frame: &Bytes, asked: &Request) -> Option<Response<Sockets>> {
     let response = codec().decode_response(NOW, frame.clone(), asked).ok()?;
     let memory = match &response {
-        Response::Pong { .. } | Response::Rejected(_) => 0,
+        Response::Pong { .. } | Response::Space(_) | Response::Rejected(_) => 0,
         Response::Nodes { closer, .. } => closer.capacity() * size_of::<Contact<Sockets>>(),
         Response::Values { found, closer, .. } => {
             found.capacity() * size_of::<Found>() + closer.capacity() * size_of::<Contact<Sockets>>()

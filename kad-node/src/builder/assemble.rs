@@ -73,8 +73,11 @@ impl Builder {
         let (mode_sender, mode) = watch::channel(initial_mode);
         let recent_contacts = RecentContacts::new(saved_contacts::load(files.as_ref(), &network));
         let repair_bytes = Arc::new(AtomicU64::new(0));
+        let storing_nodes = saved_contacts::load_storing_nodes(files.as_ref(), &network);
+        let is_ephemeral = files.is_none() && self.store.0.is_none();
+        let supervisor_events = events.subscribe();
         let driver = tokio::spawn(Driver::run(DriverParts {
-            machine: Kademlia::new(id, config.clone(), seed, clock.now()),
+            machine: Kademlia::new(id, config.clone(), seed, clock.now()).with_storing_nodes(storing_nodes),
             clock,
             rpc: Arc::new(Rpc {
                 transport: transport.clone(),
@@ -190,8 +193,9 @@ impl Builder {
             codec: codec.clone(),
             network,
             files,
+            is_ephemeral,
         };
-        let running = supervisor.start(driver, local_network);
+        let running = supervisor.start(driver, supervisor_events, local_network);
         Ok(Node::new(Inner {
             engine,
             local: transport.local(),

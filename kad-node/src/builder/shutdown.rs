@@ -1,13 +1,14 @@
-//! Stops a node, and saves its contacts.
+//! Stops a node, and saves its contacts and the storing nodes that it counts.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::table::ClosestScratch;
-use kad_core::{Contact, Kademlia, NetworkId, Request, UnixTime};
+use kad_core::{Contact, Event, Kademlia, NetworkId, NetworkKind, Request, StoringNode, UnixTime};
 use kad_net::wire::Codec;
 use kad_net::{Transport, WireAddress};
+use tokio::sync::broadcast;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -40,6 +41,8 @@ pub(super) struct Supervisor<T: Transport> {
     pub(super) codec: Codec,
     pub(super) network: NetworkId,
     pub(super) files: Option<DataDirectory>,
+    /// Whether the records end with the process, so that the node is gone for good when it stops.
+    pub(super) is_ephemeral: bool,
 }
 
 impl<T: Transport> Supervisor<T> {
@@ -47,6 +50,7 @@ impl<T: Transport> Supervisor<T> {
     pub(super) fn start(
         self,
         mut driver: JoinHandle<Kademlia<T::Address>>,
+        mut events: broadcast::Receiver<Event<T::Address>>,
         local_network: LocalNetwork,
     ) -> ShutdownFn {
         let task = tokio::spawn(async move {
@@ -59,7 +63,11 @@ impl<T: Transport> Supervisor<T> {
                         // The driver may have stopped already.
                         let _ = self.engine.send(DriverCommand::Shutdown).await;
                     }
+                    () = storing_nodes_changed(&mut events), if self.files.is_some() => {
+                        self.save_current_storing_nodes().await;
+                    }
                     () = sleep_until(next_save), if self.files.is_some() => {
+                        self.save_current_storing_nodes().await;
                         let contacts = self.engine.contacts().await.unwrap_or_default();
                         self.save(&contacts);
                         let interval = if contacts.is_empty() { FIRST_SAVE_INTERVAL } else { SAVE_INTERVAL };
@@ -67,6 +75,15 @@ impl<T: Transport> Supervisor<T> {
                     }
                 }
             };
+            let mut farewell = Request::Ping;
+            if let Ok(machine) = &machine {
+                self.save_storing_nodes(machine.storing_nodes());
+                if self.is_ephemeral && machine.config().network_kind == NetworkKind::Own {
+                    farewell = Request::Forget {
+                        id: machine.local_id(),
+                    };
+                }
+            }
             let (contacts, notified) = machine
                 .map(|machine| (contacts_of(&machine), to_notify(&machine)))
                 .inspect_err(|error| tracing::error!(%error, "the driver has panicked"))
@@ -74,7 +91,7 @@ impl<T: Transport> Supervisor<T> {
             let storage = self.storage.clone();
             // Closing blocks until the thread has flushed.
             let flush = tokio::task::spawn_blocking(move || storage.close());
-            let _ = tokio::join!(flush, local_network.close(), self.notify(notified));
+            let _ = tokio::join!(flush, local_network.close(), self.notify(notified, &farewell));
             self.save(&contacts);
             self.transport.close().await;
             ShutdownReport {
@@ -95,13 +112,26 @@ impl<T: Transport> Supervisor<T> {
         }
     }
 
-    /// Sends a PING in client mode to contacts, which makes them remove this node from their routing tables. The
+    async fn save_current_storing_nodes(&self) {
+        if let Some(nodes) = self
+            .engine
+            .inspect(|machine| machine.storing_nodes().to_vec())
+            .await
+        {
+            self.save_storing_nodes(&nodes);
+        }
+    }
+
+    fn save_storing_nodes(&self, nodes: &[StoringNode<T::Address>]) {
+        if let Some(files) = &self.files {
+            saved_contacts::save_storing_nodes(files, &self.network, nodes);
+        }
+    }
+
+    /// Sends a request in client mode to contacts, which makes them remove this node from their routing tables. The
     /// transport authenticates the sender, so no node can do this for another one.
-    async fn notify(&self, contacts: Vec<Contact<T::Address>>) {
-        let Ok(frame) = self
-            .codec
-            .encode_request(UnixTime::system(), true, &Request::Ping)
-        else {
+    async fn notify(&self, contacts: Vec<Contact<T::Address>>, request: &Request) {
+        let Ok(frame) = self.codec.encode_request(UnixTime::system(), true, request) else {
             return;
         };
         let pings = stream::iter(contacts).for_each_concurrent(None, |contact| {
@@ -113,6 +143,17 @@ impl<T: Transport> Supervisor<T> {
         });
         // The remaining contacts detect the shutdown by a timeout.
         let _ = timeout(NOTIFY_TIMEOUT, pings).await;
+    }
+}
+
+/// Waits until the storing nodes may have changed.
+async fn storing_nodes_changed<A: Clone>(events: &mut broadcast::Receiver<Event<A>>) {
+    loop {
+        match events.recv().await {
+            Ok(Event::StoringNodesChanged) | Err(broadcast::error::RecvError::Lagged(_)) => return,
+            Ok(_) => {}
+            Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
+        }
     }
 }
 

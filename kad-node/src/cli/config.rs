@@ -195,8 +195,6 @@ struct IntervalsTable {
     #[serde(deserialize_with = "duration")]
     repair: Duration,
     #[serde(deserialize_with = "duration")]
-    hand_off: Duration,
-    #[serde(deserialize_with = "duration")]
     republish: Duration,
 }
 
@@ -207,7 +205,6 @@ impl Default for IntervalsTable {
             refresh: core.refresh_interval,
             repair: core.repair_interval,
             // Service managers wait longer than this before they kill a process.
-            hand_off: Duration::from_secs(5),
             republish: core.republish_interval,
         }
     }
@@ -336,11 +333,6 @@ impl Settings {
             connections: self.limits.connections,
             ..QuicLimits::default()
         }
-    }
-
-    /// How long a node that stops may take to send its records to the nodes that become responsible for them.
-    pub(crate) fn hand_off(&self) -> Duration {
-        self.intervals.hand_off
     }
 
     fn core(&self) -> Config {

@@ -234,9 +234,7 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
         return Err(failure);
     }
     tracing::info!("stopping; a second signal ends the process at once");
-    signals
-        .interruptible(shut_down(&node, settings.hand_off(), data))
-        .await
+    signals.interruptible(shut_down(&node, data)).await
 }
 
 /// Prints the status at an interval, until the node stops.
@@ -253,8 +251,7 @@ async fn report(running: RunningNode, every: Duration) {
     }
 }
 
-async fn shut_down(node: &Node, hand_off: Duration, data: Option<&Path>) -> CommandResult {
-    let handed_off = node.hand_off(hand_off).await.unwrap_or_default();
+async fn shut_down(node: &Node, data: Option<&Path>) -> CommandResult {
     let stats = node.stats().await?.core;
     let refused: Map<_, _> = (stats.refused.by_name().into_iter())
         .map(|(reason, count)| (reason.to_owned(), count.into()))
@@ -269,7 +266,6 @@ async fn shut_down(node: &Node, hand_off: Duration, data: Option<&Path>) -> Comm
         "stopped": true,
         "contacts": contacts,
         "records": records,
-        "handed_off": handed_off,
         "stored": stats.records_stored,
         "refused": refused,
         "invalid_responses": stats.invalid_responses,

@@ -71,7 +71,11 @@ pub(crate) async fn update_mode<A: WireAddress>(
         let current = reachability.borrow_and_update().clone();
         if current.mode != *mode.borrow() {
             let client_mode = current.mode == Mode::Client;
-            if engine.send(DriverCommand::SetMode { client_mode }).await.is_err() {
+            if engine
+                .send(DriverCommand::Input(kad_core::Input::SetMode { client_mode }))
+                .await
+                .is_err()
+            {
                 return;
             }
             tracing::info!(mode = ?current.mode, "{}", explain(&current));

@@ -1,10 +1,11 @@
-//! The contacts file, which lets a node restart without bootstrap nodes.
+//! The contacts file, which lets a node restart without bootstrap nodes, and the file of storing nodes, which keeps
+//! unreachable machines counted across a restart.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::{fs, io};
 
-use kad_core::{Contact, NetworkId};
+use kad_core::{Contact, NetworkId, StoringNode, UnixTime};
 use kad_net::WireAddress;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +13,7 @@ use crate::atomic_file;
 use crate::storage::data_directory::DataDirectory;
 
 const FILE_NAME: &str = "contacts.json";
+const STORING_NODES_FILE_NAME: &str = "storing-nodes.json";
 const VERSION: u32 = 1;
 
 /// Saved contacts: more than an ordinary routing table has in a large network, and half a megabyte at most.
@@ -33,28 +35,70 @@ struct Snapshot {
 struct SavedContact {
     id: String,
     addresses: Vec<SocketAddr>,
+    /// When a storing node last answered, in seconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_seen: Option<u64>,
 }
 
-/// Replaces the file atomically. A failure is only logged.
+/// Replaces the contacts file atomically. A failure is only logged.
 pub(crate) fn save<A: WireAddress>(files: &DataDirectory, network: &NetworkId, contacts: &[Contact<A>]) {
-    let saved = |contact: &Contact<A>| SavedContact {
+    write(
+        &files.path(FILE_NAME),
+        network,
+        contacts.iter().map(|contact| (contact, None)),
+    );
+}
+
+/// Replaces the file of storing nodes atomically. A failure is only logged.
+pub(crate) fn save_storing_nodes<A: WireAddress>(
+    files: &DataDirectory,
+    network: &NetworkId,
+    nodes: &[StoringNode<A>],
+) {
+    let nodes = nodes.iter().map(|node| (&node.contact, Some(node.last_seen)));
+    write(&files.path(STORING_NODES_FILE_NAME), network, nodes);
+}
+
+fn write<'a, A: WireAddress>(
+    path: &Path,
+    network: &NetworkId,
+    contacts: impl Iterator<Item = (&'a Contact<A>, Option<UnixTime>)>,
+) {
+    let saved = |(contact, last_seen): (&Contact<A>, Option<UnixTime>)| SavedContact {
         id: contact.id.to_string(),
         addresses: contact.address.sockets().to_vec(),
+        last_seen: last_seen.map(UnixTime::as_secs),
     };
     let snapshot = Snapshot {
         version: VERSION,
         network: network.to_string(),
-        contacts: contacts.iter().take(MAX_CONTACTS).map(saved).collect(),
+        contacts: contacts.take(MAX_CONTACTS).map(saved).collect(),
     };
-    let path = files.path(FILE_NAME);
-    if let Err(error) = atomic_file::write_json(&path, &snapshot) {
+    if let Err(error) = atomic_file::write_json(path, &snapshot) {
         tracing::warn!(path = %path.display(), %error, "the contacts could not be saved");
     }
 }
 
 /// Reads the contacts. An unreadable file is ignored with a warning: the node then needs a bootstrap node.
 pub(crate) fn load<A: WireAddress>(files: Option<&DataDirectory>, network: &NetworkId) -> Vec<Contact<A>> {
-    let Some(path) = files.map(|files| files.path(FILE_NAME)) else {
+    let saved = load_file(files, FILE_NAME, network).into_iter();
+    saved.map(|node| node.contact).collect()
+}
+
+/// Reads the storing nodes. An unreadable file is ignored with a warning: only the nodes that answer count then.
+pub(crate) fn load_storing_nodes<A: WireAddress>(
+    files: Option<&DataDirectory>,
+    network: &NetworkId,
+) -> Vec<StoringNode<A>> {
+    load_file(files, STORING_NODES_FILE_NAME, network)
+}
+
+fn load_file<A: WireAddress>(
+    files: Option<&DataDirectory>,
+    name: &str,
+    network: &NetworkId,
+) -> Vec<StoringNode<A>> {
+    let Some(path) = files.map(|files| files.path(name)) else {
         return Vec::new();
     };
     read(&path, network).unwrap_or_else(|error| {
@@ -65,7 +109,7 @@ pub(crate) fn load<A: WireAddress>(files: Option<&DataDirectory>, network: &Netw
     })
 }
 
-fn read<A: WireAddress>(path: &Path, network: &NetworkId) -> io::Result<Vec<Contact<A>>> {
+fn read<A: WireAddress>(path: &Path, network: &NetworkId) -> io::Result<Vec<StoringNode<A>>> {
     if fs::metadata(path)?.len() > MAX_BYTES {
         return Err(io::Error::other("the file is too large"));
     }
@@ -77,10 +121,10 @@ fn read<A: WireAddress>(path: &Path, network: &NetworkId) -> io::Result<Vec<Cont
     }
     let saved = snapshot.contacts.iter().take(MAX_CONTACTS);
     let parse = |saved: &SavedContact| {
-        Some(Contact::new(
-            saved.id.parse().ok()?,
-            A::from_sockets(&saved.addresses)?,
-        ))
+        Some(StoringNode {
+            contact: Contact::new(saved.id.parse().ok()?, A::from_sockets(&saved.addresses)?),
+            last_seen: UnixTime::from_secs(saved.last_seen.unwrap_or_default()),
+        })
     };
     Ok(saved.filter_map(parse).collect())
 }

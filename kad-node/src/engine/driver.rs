@@ -56,10 +56,8 @@ pub(crate) enum DriverCommand<A> {
     },
     /// Cancel the queries whose callers have dropped their futures.
     Cancel,
-    /// Switch to client mode, or to server mode.
-    SetMode {
-        client_mode: bool,
-    },
+    /// Pass an input that has no answer, such as a change of mode.
+    Input(Input<A>),
     /// Read from the state machine.
     Inspect(Inspector<A>),
     /// Pin a record, to be republished at `due`; the answer is the verdict of the store.
@@ -228,7 +226,7 @@ impl<T: Transport> Driver<T> {
                     self.feed(Input::Cancel { query });
                 }
             }
-            DriverCommand::SetMode { client_mode } => self.feed(Input::SetMode { client_mode }),
+            DriverCommand::Input(input) => self.feed(input),
             DriverCommand::Inspect(inspect) => inspect(&self.parts.machine),
             DriverCommand::Pin { record, due, answer } => self.pin(record, due, answer),
             DriverCommand::Serve {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use kad_core::{Command, Contact, Event, Kademlia, Outcome, QueryError, QueryId, QueryStats, outcome};
+use kad_core::{Command, Contact, Event, Input, Kademlia, Outcome, QueryError, QueryId, QueryStats, outcome};
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
@@ -118,6 +119,25 @@ impl<A: Clone> DriverHandle<A> {
         result.await.map_err(|_| NodeError::Stopped)
     }
 
+    /// Passes an input to the state machine.
+    pub(crate) async fn feed(&self, input: Input<A>) -> Result<(), NodeError> {
+        self.send(DriverCommand::Input(input)).await
+    }
+
+    /// Like [`feed`](Self::feed), for destructors: if the channel is full, a task waits for it.
+    pub(crate) fn feed_soon(&self, input: Input<A>)
+    where
+        A: Send + 'static,
+    {
+        if let Err(TrySendError::Full(command)) = self.commands.try_send(DriverCommand::Input(input))
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let commands = self.commands.clone();
+            // The driver may stop first.
+            runtime.spawn(async move { commands.send(command).await.is_ok() });
+        }
+    }
+
     /// Waits until the driver has stopped, for whatever reason.
     pub(crate) async fn stopped(&self) {
         self.commands.closed().await;
@@ -203,7 +223,7 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
     }
 
     /// Reads from the state machine; `None` if the node has stopped.
-    async fn inspect<T: Send + 'static>(
+    pub(crate) async fn inspect<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
     ) -> Option<T> {

@@ -46,7 +46,7 @@ impl<A: WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Peer`] if it does not answer.
     pub async fn store_rejection(&self, contact: Contact<A>) -> Result<Option<Rejection>, NodeError> {
-        let request = Request::Store { entries: Vec::new() };
+        let request = Request::Space;
         let answer = (timeout(STORE_PROBE_TIMEOUT, self.send(&contact, &request, &|_| ())).await)
             .map_err(|_| NodeError::Peer(format!("no answer in {} seconds", STORE_PROBE_TIMEOUT.as_secs())))?
             .map_err(|error| NodeError::Peer(error.reason))?;

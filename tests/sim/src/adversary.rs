@@ -126,6 +126,10 @@ impl Adversary for Lying {
                 differences: vec![Difference::Same; parts.len()],
             },
             Request::Fetch { .. } => Response::Fetched { records: Vec::new() },
+            Request::Space | Request::Forget { .. } => Response::Space(kad_core::Space {
+                free: u64::MAX,
+                storing_nodes: 1,
+            }),
         })
     }
 }

@@ -59,6 +59,8 @@ impl Trace {
                     words.for_each(|&word| self.fold(u64::from_be_bytes(word)));
                 }
             }
+            Request::Space => self.fold(17),
+            Request::Forget { id } => self.fold(18 ^ id.to_key().to_limbs()[0]),
             Request::Fetch { segment, marks } => {
                 self.fold(12 ^ segment_bits(*segment));
                 marks.iter().for_each(|&mark| self.fold(mark as u64));
@@ -81,6 +83,7 @@ impl Trace {
                 }
                 return;
             }
+            Response::Space(space) => return self.fold(19 ^ space.free),
             Response::Fetched { records } => {
                 self.fold(14);
                 return records
@@ -158,10 +161,9 @@ impl Trace {
                 ..
             }) => self.fold(*contacts as u64),
             Event::Pong(Finished { result: Ok(_), .. }) => self.fold(10),
-            Event::HandedOff(Finished {
-                result: Ok(outcome::HandedOff { records }),
-                ..
-            }) => self.fold(15 ^ records << 8),
+            Event::Counted(Finished {
+                result: Ok(copies), ..
+            }) => self.fold(15 ^ copies.under_replicated << 8),
             Event::Contacts(Finished {
                 result: Ok(outcome::Contacts { closer, .. }),
                 ..

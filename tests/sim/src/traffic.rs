@@ -75,7 +75,7 @@ impl Traffic {
                 self.store_bytes += bytes;
                 self.li_bytes += 4 * entries.len() as u64;
             }
-            Request::Compare { .. } | Request::Fetch { .. } => {
+            Request::Compare { .. } | Request::Fetch { .. } | Request::Space | Request::Forget { .. } => {
                 self.repairs += 1;
                 self.repair_bytes += bytes;
             }
@@ -95,7 +95,7 @@ impl Traffic {
                 self.store_bytes += bytes;
                 self.li_bytes += 4 * closer.len() as u64;
             }
-            Response::Compared { .. } => self.repair_bytes += bytes,
+            Response::Compared { .. } | Response::Space(_) => self.repair_bytes += bytes,
             Response::Fetched { records } => {
                 self.fetched += records.len() as u64;
                 self.repair_bytes += bytes;
@@ -206,6 +206,8 @@ pub fn request_bytes(request: &Request) -> u64 {
                 number(parts.len() as u64) + parts.iter().map(part).sum::<u64>()
             }
             Request::Fetch { segment: at, marks } => segment(*at) + list(marks),
+            Request::Space => 0,
+            Request::Forget { .. } => 32,
         }
 }
 
@@ -252,6 +254,7 @@ pub fn response_bytes(response: &Response<SimAddress>) -> u64 {
             Response::Fetched { records } => {
                 number(records.len() as u64) + records.iter().map(record).sum::<u64>()
             }
+            Response::Space(space) => number(space.free) + 1,
             Response::Rejected(_) => 1,
         }
 }
@@ -349,6 +352,7 @@ mod tests {
             },
             Response::Compared { differences } => Response::Compared { differences },
             Response::Fetched { records } => Response::Fetched { records },
+            Response::Space(space) => Response::Space(space),
             Response::Rejected(reason) => Response::Rejected(reason),
         }
     }

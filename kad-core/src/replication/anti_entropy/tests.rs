@@ -22,11 +22,6 @@ impl AntiEntropy<u32> {
     fn on_fetched(&mut self, from: NodeId, records: Vec<Record>) {
         self.respond(from, Response::Fetched { records });
     }
-
-    fn on_verdicts(&mut self, from: NodeId, verdicts: &[Verdict]) {
-        let (verdicts, closer) = (verdicts.to_vec(), Vec::new());
-        self.respond(from, Response::Stored { verdicts, closer });
-    }
 }
 
 /// The given number of records, in the order of their keys.
@@ -58,7 +53,7 @@ fn sum(records: &[Record]) -> Fingerprint {
 /// `verdict_of`. Returns the number of records requested from each peer.
 fn pulled(all: &[Record], verdict_of: impl Fn(usize) -> Verdict) -> [usize; 2] {
     let sessions = [LEFT, NEXT].map(|peer| (peer, vec![Prefix::ALL.into()]));
-    let mut task = AntiEntropy::new(Direction::Pull, vec![sessions.to_vec()], true);
+    let mut task = AntiEntropy::new(NetworkKind::Open, vec![sessions.to_vec()], true);
     let (mut fetched, mut put) = ([0, 0], 0);
     loop {
         match task.next(None, true) {
@@ -101,79 +96,39 @@ fn a_full_store_fetches_one_page_from_each_and_no_more() {
     assert_eq!(pulled(&all, |_| Verdict::Unchanged), [300; 2]);
 }
 
-/// Pushes these to a peer that accepts or refuses each of them and lists those it has stored. Returns how often each
-/// record was offered, and how many comparisons it took.
-fn pushed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize) {
-    let sessions = vec![(LEFT, vec![Prefix::ALL.into()])];
-    let mut task = AntiEntropy::new(Direction::Push, vec![sessions], true);
-    let (mut offered, mut accepted, mut compared) = (vec![0; all.len()], Vec::new(), 0);
+#[test]
+fn a_peer_is_asked_for_as_long_as_it_sends_records() {
+    // Large records take one request each.
+    let all = records(MAX_IDLE_REQUESTS as u64 + 500);
+    let segment = Segment::from(Prefix::ALL);
+    let mut task = AntiEntropy::new(NetworkKind::Open, vec![vec![(LEFT, vec![segment])]], true);
+    let by_mark: BTreeMap<u128, &Record> = all.iter().map(|record| (record.mark(), record)).collect();
+    let mut unlisted = marks(&all);
     loop {
         match task.next(None, true) {
             QueryAction::Store(StoreOp::Summarize { segments }) => {
-                assert_eq!(segments, [Prefix::ALL.into()]);
-                task.on_store_reply(StoreReply::Summaries(vec![sum(all)]));
+                task.on_store_reply(StoreReply::Summaries(vec![
+                    Fingerprint::default();
+                    segments.len()
+                ]));
+            }
+            QueryAction::Store(StoreOp::Missing { marks, .. }) => {
+                task.on_store_reply(StoreReply::Missing(marks));
             }
             QueryAction::Ask(peer, Request::Compare { .. }) => {
-                compared += 1;
-                let mut listed_marks = marks(&accepted);
-                listed_marks.truncate(MAX_LISTED);
-                task.on_compared(peer.id, vec![Difference::Listed(listed_marks)]);
+                task.on_compared(peer.id, vec![Difference::Listed(mem::take(&mut unlisted))]);
+                assert_eq!(task.left_to_fetch(), all.len() as u64);
             }
-            // Like a real store, scans a limited number of records from the start of a part and lists them page by
-            // page.
-            QueryAction::Store(StoreOp::Fetch { marks, listed, .. }) => {
-                assert!(!listed && marks.is_sorted() && marks.len() < 2 * MAX_LISTED + MAX_RECORDS);
-                let known = |record: &&Record| marks.binary_search(&record.as_raw().mark()).is_ok();
-                let seen = all.iter().take(MAX_LISTED);
-                let mut records: Vec<_> = seen.filter(|record| !known(record)).cloned().collect();
-                let more = records.len() > MAX_RECORDS;
-                records.truncate(MAX_RECORDS);
-                task.on_store_reply(StoreReply::Fetched { records, more });
+            QueryAction::Ask(peer, Request::Fetch { marks, .. }) => {
+                task.on_fetched(peer.id, vec![by_mark[&marks[0]].clone()]);
             }
-            QueryAction::Ask(peer, Request::Store { entries }) => {
-                let mut verdicts = Vec::new();
-                for entry in entries {
-                    let record = entry.record.expect("a fair record");
-                    let index = all
-                        .iter()
-                        .position(|other| *other == record)
-                        .expect("one of them");
-                    offered[index] += 1;
-                    verdicts.push(match accepts(index) {
-                        true => Verdict::Stored,
-                        false => Verdict::Full,
-                    });
-                    accepted.extend(accepts(index).then_some(record));
-                }
-                task.on_verdicts(peer.id, &verdicts);
-            }
-            QueryAction::Finish => {
-                assert_eq!(task.transferred(), accepted.len() as u64);
-                return (offered, compared);
-            }
+            QueryAction::PutOthers { .. } => task.on_store_reply(StoreReply::Put(vec![Verdict::Stored])),
+            QueryAction::Finish => break,
             other => panic!("{other:?}"),
         }
     }
-}
-
-#[test]
-fn a_handoff_continues_after_a_page_of_refusals_and_offers_nothing_twice() {
-    let all = records(300);
-    for first in [0, 1, 63, 64, 65, 200, 300] {
-        let (offered, compared) = pushed(&all, |index| index >= first);
-        assert_eq!((offered, compared), (vec![1; 300], 1), "{first} are refused");
-    }
-    let (offered, _) = pushed(&all, |index| index % 2 == 0);
-    assert_eq!(offered, [1; 300]);
-}
-
-#[test]
-fn a_part_of_more_records_than_are_listed_is_compared_once_more_if_the_peer_took_some() {
-    let all = records(MAX_LISTED as u64 + 50);
-    let (offered, compared) = pushed(&all, |_| true);
-    assert_eq!(compared, 2);
-    assert!(offered[..MAX_LISTED].iter().all(|&times| times == 1));
-    assert_eq!(pushed(&all, |_| false).1, 1);
+    assert_eq!((task.transferred(), task.left_to_fetch()), (all.len() as u64, 0));
+    assert!(task.is_complete());
 }
 
 #[test]
@@ -185,7 +140,7 @@ fn peers_that_send_no_records_are_replaced_by_the_next_ones_whatever_they_answer
         let peer = Contact::new(NodeId::from_limbs([u64::from(n), 0, 0, 0]), n);
         vec![(peer, vec![Prefix::ALL.into()])]
     };
-    let mut task = AntiEntropy::new(Direction::Pull, (1..4).map(round).collect(), true)
+    let mut task = AntiEntropy::new(NetworkKind::Open, (1..4).map(round).collect(), true)
         .or_else((4..=HONEST).map(round).collect());
     let different = Fingerprint {
         count: 100,
@@ -236,7 +191,7 @@ fn a_repair_asks_the_next_peer_until_one_has_the_same_records() {
     };
     // The first of three peers that has the same records, if any.
     for (same, expected) in [(1, vec![1]), (2, vec![1, 2]), (4, vec![1, 2, 3])] {
-        let mut task = AntiEntropy::new(Direction::Pull, (1..4).map(round).collect(), false);
+        let mut task = AntiEntropy::new(NetworkKind::Open, (1..4).map(round).collect(), false);
         let mut asked = Vec::new();
         loop {
             match task.next(None, true) {

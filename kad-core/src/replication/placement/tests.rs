@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::lookup::{LookupConfig, Step};
 use crate::rng::Rng;
-use crate::{Key, NetworkId, Parameters, Rules, UnixTime};
+use crate::{NetworkId, Parameters, Record, Rules, UnixTime};
 
 const K: usize = 4;
 
@@ -25,6 +25,7 @@ fn placement(seed: u64, nodes: usize, holder_id: bool) -> RegionPlacement<u32> {
     let mut id = || NodeId::from_limbs([(); 4].map(|()| rng.next_u64()));
     let policy = PlacementPolicy {
         k: K,
+        kind: NetworkKind::Open,
         holder_id: holder_id.then(&mut id),
         network_size: None,
         bytes_in_flight: usize::MAX,
@@ -73,7 +74,7 @@ proptest! {
             let record = record(number as u64, 5000);
             let has = |node: &u32| bits >> node & 1 == 1 && abilities[*node as usize].0;
             holders.insert(record.key(), (0..nodes as u32).filter(has).collect::<Vec<u32>>());
-            placement.add(record);
+            placement.add(Payload::Record(record));
         }
         placement.assign_all();
         let before = holders.clone();
@@ -122,8 +123,8 @@ proptest! {
         }
         prop_assert!(is_settled(&placement));
         for placed in &placement.records {
-            let mut asked = placed.replicas.outcome(false).holders;
-            let key = placed.record.key();
+            let mut asked = placed.replicas.outcome(false, (0, 0)).holders;
+            let key = placed.payload.key();
             let living = (0..nodes).filter(|&node| abilities[node].0).count();
             prop_assert_eq!(asked.len(), living.min(K));
             let stores = stores.get(&key).copied().unwrap_or_default();
@@ -148,7 +149,7 @@ proptest! {
     ) {
         let mut placement = placement(seed, nodes, holder_id);
         for (number, size) in sizes.iter().enumerate() {
-            placement.add(record(number as u64, *size));
+            placement.add(Payload::Record(record(number as u64, *size)));
         }
         placement.assign_all();
         let mut got: BTreeMap<u32, Vec<Record>> = BTreeMap::new();
@@ -172,19 +173,21 @@ proptest! {
             .filter(|(address, _)| !dead[*address as usize])
             .collect();
         for placed in &placement.records {
-            let asked = placed.replicas.outcome(false).holders;
-            let key = placed.record.key();
+            let asked = placed.replicas.outcome(false, (0, 0)).holders;
+            let key = placed.payload.key();
             let mut closest = living.clone();
             closest.sort_by_key(|(_, id)| id.distance(key));
-            // Dead nodes that are closer still count where it is asked whether this node is one of the k closest.
-            closest.truncate(placed.wanted);
+            let own = placement.policy.holder_id.map(|id| id.distance(key));
+            let is_holder = own.is_some_and(|own| closest.get(K - 1).is_none_or(|(_, id)| own < id.distance(key)));
+            prop_assert_eq!(placed.replicas.is_local_holder, is_holder);
+            closest.truncate(K - usize::from(is_holder));
             let mut wanted: Vec<u32> = closest.iter().map(|(address, _)| *address).collect();
             wanted.sort_unstable();
             let mut holders: Vec<u32> = asked.iter().map(|holder| holder.address).collect();
             holders.sort_unstable();
             prop_assert_eq!(&holders, &wanted);
             for (address, records) in &got {
-                let times = records.iter().filter(|record| **record == placed.record).count();
+                let times = records.iter().filter(|record| record.key() == key).count();
                 prop_assert_eq!(times, usize::from(wanted.contains(address)));
             }
         }
@@ -195,6 +198,7 @@ proptest! {
 fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is_known() {
     let policy = PlacementPolicy {
         k: K,
+        kind: NetworkKind::Open,
         holder_id: None,
         network_size: None,
         bytes_in_flight: usize::MAX,
@@ -235,7 +239,7 @@ fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is
 #[test]
 fn a_node_has_one_store_at_a_time_and_its_late_answer_counts() {
     let mut placement = placement(1, 2, false);
-    (0..100).for_each(|number| placement.add(record(number, 8)));
+    (0..100).for_each(|number| placement.add(Payload::Record(record(number, 8))));
     placement.assign_all();
     let (first, request) = placement.next().expect("two nodes");
     let (second, _) = placement.next().expect("two nodes");
@@ -243,7 +247,7 @@ fn a_node_has_one_store_at_a_time_and_its_late_answer_counts() {
     assert!(placement.next().is_none() && !is_settled(&placement));
     placement.on_failure(first.id);
     placement.on_verdicts(first.id, &[Verdict::Stored, Verdict::Full]);
-    let replies = |index: usize| placement.records[index].replicas.outcome(false);
+    let replies = |index: usize| placement.records[index].replicas.outcome(false, (0, 0));
     assert_eq!(replies(0).holders, [first]);
     assert_eq!(replies(1).refused, [(first, Verdict::Full)]);
     placement.on_verdicts(second.id, &[Verdict::Stored; MAX_RECORDS]);
@@ -254,7 +258,7 @@ fn a_node_has_one_store_at_a_time_and_its_late_answer_counts() {
 #[test]
 fn unknown_nodes_and_too_many_verdicts_change_nothing() {
     let mut placement = placement(2, 1, false);
-    placement.add(record(1, 8));
+    placement.add(Payload::Record(record(1, 8)));
     placement.assign_all();
     placement.on_failure(NodeId::default());
     placement.on_verdicts(NodeId::default(), &[Verdict::Stored]);

@@ -26,13 +26,15 @@ fn region(record: &Record) -> Prefix {
 fn task(records: Vec<Record>, pin: bool) -> Publish<u32> {
     let policy = PlacementPolicy {
         k: K,
+        kind: crate::NetworkKind::Open,
         holder_id: None,
         network_size: None,
         bytes_in_flight: usize::MAX,
         offer_threshold: usize::MAX,
         quorum: K,
     };
-    Publish::for_application(region(&records[0]), records, pin, policy)
+    let first = region(&records[0]);
+    Publish::for_application(first, records.into_iter().map(Payload::Record), pin, policy)
 }
 
 fn node(n: u32) -> Contact<u32> {
@@ -71,6 +73,7 @@ fn placements(task: &Publish<u32>) -> Vec<Placement<u32>> {
         query: crate::QueryId(0),
         stats: crate::QueryStats::default(),
         contacts: 0,
+        storing_nodes: 0,
         rtt: Duration::ZERO,
         error: crate::QueryError::Unanswered,
     };
@@ -102,4 +105,44 @@ fn a_late_response_to_one_lookup_is_not_mistaken_for_a_store_response_of_the_nex
     for placement in placements(&task) {
         assert_eq!(placement.stored.holders, [node(1)]);
     }
+}
+
+/// Without this, the record would stay due, and such records would keep all later ones from being republished.
+#[test]
+fn a_due_record_whose_key_has_a_sybil_cluster_gets_a_lookup_of_its_own() {
+    let (record, now) = (record(0), UnixTime::from_secs(100));
+    let key = record.key();
+    let due = Due {
+        within: Prefix::ALL,
+        after: None,
+        due_by: now,
+        or_due_from: UnixTime::from_secs(u64::MAX),
+        limit: MAX_RECORDS,
+    };
+    let policy = task(vec![record.clone()], false).placement.policy;
+    let mut task = Publish::for_due_records(due, record.clone(), now, policy);
+    // The lookup goes to a point near the key, and finds only ids next to the key.
+    let target = key.at(crate::Distance::from_limbs([1 << 50, 0, 0, 0]));
+    let sybil = |n: u32| {
+        Contact::new(
+            key.at(crate::Distance::from_limbs([0, n.into(), 0, 0]))
+                .to_node_id(),
+            n,
+        )
+        .into()
+    };
+    let mut lookup = Lookup::new(
+        NodeId::default(),
+        target,
+        LookupConfig::new(2 * K, 3),
+        (1..=8).map(sybil),
+    );
+    while let Step::Ask(contact) = lookup.next() {
+        lookup.on_response(&contact, core::iter::empty());
+    }
+    let QueryAction::Store(StoreOp::Due(page)) = task.next(Some(&mut lookup), true) else {
+        panic!("a page is read");
+    };
+    assert!(!page.within.contains(key));
+    assert_eq!(task.republished().expect("due records").unplaced, [record]);
 }

@@ -93,6 +93,10 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
                 differences: vec![kad_core::Difference::Same; parts.len()],
             },
             Request::Fetch { .. } => Response::Fetched { records: Vec::new() },
+            Request::Space | Request::Forget { .. } => Response::Space(kad_core::Space {
+                free: u64::MAX,
+                storing_nodes: 1,
+            }),
         },
         Err(error) => Response::Rejected(error.rejection()),
     };

@@ -95,7 +95,6 @@ fn check(mut input: &[u8]) -> bool {
         StoreOp::Fetch {
             segment,
             marks,
-            listed: true,
         },
         StoreOp::Expire { now: NOW, limit: 8 },
     ] {

@@ -1,0 +1,133 @@
+//! The order of holders: where a record belongs. Writes, reads, repair and the count of replicas all use it.
+//!
+//! A record belongs at the first nodes of its order that accept it. Among one's own machines these are the nodes
+//! closest to its key. In an open network ids cost nothing, so address groups take turns: first comes the closest node
+//! of each group, then the second closest of each group, and so on.
+//!
+//! ```text
+//!   by distance   a1 a2 a3 b1 a4 c1 b2
+//!   in order      a1 b1 c1 a2 b2 a3 a4
+//! ```
+//!
+//! So one group gets a second replica only when every other group has one, and a network in a single group still uses
+//! all of its nodes. The order does not depend on the number of replicas.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::{Address, Contact, Distance, Key, NetworkKind};
+
+/// Sorts nodes into the order in which they hold the records under a key: by distance among one's own machines, and in
+/// an open network with address groups (IPv4 /24, IPv6 /48) taking turns. A node without a public address is a group of
+/// its own.
+pub fn sort_holders<A: Address>(nodes: &mut Vec<Contact<A>>, key: Key, kind: NetworkKind) {
+    sort(nodes, kind, |node| (node.id.distance(key), Some(&node.address)));
+}
+
+/// The number of first nodes in the order that may hold a record if others refuse it. A read that finds nothing at the
+/// first k nodes continues this far.
+pub(crate) const fn reach(k: usize) -> usize {
+    k.saturating_mul(2)
+}
+
+/// [`sort_holders`] for any list of nodes, each with its distance from the key and its address. A node without an
+/// address belongs to no group. Returns whether the order differs from that by distance.
+pub(crate) fn sort<T, A: Address>(
+    nodes: &mut Vec<T>,
+    kind: NetworkKind,
+    locate: impl Fn(&T) -> (Distance, Option<&A>),
+) -> bool {
+    nodes.sort_by_key(|node| locate(node).0);
+    if kind == NetworkKind::Own {
+        return false;
+    }
+    let mut turns = Turns::default();
+    let turns: Vec<u32> = nodes.iter().map(|node| turns.take(locate(node).1)).collect();
+    if turns.is_sorted() {
+        return false;
+    }
+    let mut with_turns: Vec<(u32, T)> = turns.into_iter().zip(nodes.drain(..)).collect();
+    with_turns.sort_by_key(|&(turn, _)| turn);
+    nodes.extend(with_turns.into_iter().map(|(_, node)| node));
+    true
+}
+
+/// The number of replicas that these nodes count as: one for each node among one's own machines, and one for each
+/// address group in an open network.
+pub(crate) fn count<'a, A: Address + 'a>(
+    nodes: impl Iterator<Item = &'a Contact<A>>,
+    kind: NetworkKind,
+) -> usize {
+    let mut turns = Turns::default();
+    let counts = |node: &&Contact<A>| kind == NetworkKind::Own || turns.take(Some(&node.address)) == 0;
+    nodes.filter(counts).count()
+}
+
+/// The turns that each address group has taken, as bits. All nodes after the 64th of a group share the last turn.
+#[derive(Default)]
+struct Turns(BTreeMap<u64, u64>);
+
+impl Turns {
+    /// Takes the first turn that is free in all groups of an address. An address may name several hosts, so made-up
+    /// hosts neither hide the real group of a node nor block an earlier turn of another group.
+    fn take<A: Address>(&mut self, address: Option<&A>) -> u32 {
+        let hosts = address.map(Address::all_groups).unwrap_or_default();
+        let groups = || hosts.iter().flatten().map(|groups| groups.narrow);
+        let taken = groups().filter_map(|group| self.0.get(&group));
+        let turn = taken.fold(0, |all, taken| all | taken).trailing_ones();
+        for group in groups() {
+            *self.0.entry(group).or_default() |= 1_u64.checked_shl(turn).unwrap_or_default();
+        }
+        turn
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::net::SocketAddr;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::NodeId;
+
+    /// Nodes with these subnets, at growing distances from the key zero.
+    fn nodes(subnets: &[u8]) -> Vec<Contact<SocketAddr>> {
+        let node = |(index, &subnet): (u8, &u8)| {
+            let address = SocketAddr::from(([11, 0, subnet, index], 4000));
+            Contact::new(NodeId::from_limbs([index.into(), 0, 0, 0]), address)
+        };
+        (1..).zip(subnets).map(node).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn subnets_take_turns_in_an_open_network_and_do_not_matter_among_own_machines(
+            subnets in prop::collection::vec(0_u8..6, 0..60),
+        ) {
+            let by_distance = nodes(&subnets);
+            let turn = |index: usize| subnets[..index].iter().filter(|&&other| other == subnets[index]).count();
+            let mut expected: Vec<usize> = (0..subnets.len()).collect();
+            expected.sort_by_key(|&index| turn(index));
+            let expected: Vec<_> = expected.into_iter().map(|index| by_distance[index]).collect();
+
+            let mut sorted: Vec<_> = by_distance.iter().rev().copied().collect();
+            sort_holders(&mut sorted, Key::default(), NetworkKind::Open);
+            prop_assert_eq!(&sorted, &expected);
+            sort_holders(&mut sorted, Key::default(), NetworkKind::Own);
+            prop_assert_eq!(&sorted, &by_distance);
+
+            let distinct = (0..6).filter(|subnet| subnets.contains(subnet)).count();
+            prop_assert_eq!(count(sorted.iter(), NetworkKind::Open), distinct);
+            prop_assert_eq!(count(sorted.iter(), NetworkKind::Own), subnets.len());
+        }
+    }
+
+    #[test]
+    fn two_hundred_closer_ids_of_one_subnet_get_one_of_five_replicas() {
+        let subnets: Vec<u8> = [0; 200].into_iter().chain(1..=4).collect();
+        let mut sorted = nodes(&subnets);
+        sort_holders(&mut sorted, Key::default(), NetworkKind::Open);
+        assert_eq!(count(sorted[..5].iter(), NetworkKind::Open), 5);
+    }
+}

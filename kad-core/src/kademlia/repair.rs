@@ -1,0 +1,174 @@
+//! When a repair runs. It fetches the records that this node should hold (`replication/anti_entropy.rs`), and then
+//! sends the replicas that other nodes lack (`replication/census.rs`).
+//!
+//! A repair starts when the node has joined, once in each repair interval, and on request. In a small network of one's
+//! own machines it also starts when a node arrives or departs. A repair that was interrupted continues.
+
+use alloc::vec::Vec;
+
+use super::Kademlia;
+use crate::outcome::{Copies, Repaired};
+use crate::query::{Query, Task};
+use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner};
+use crate::{Address, Duration, Event, NetworkKind, Stats, holders};
+
+/// In an open network, each half of a repair ends after this time, and a fetch continues with other peers. Peers that
+/// send one useless record every few seconds could otherwise keep this node from the others.
+pub(super) const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The delay of a repair after a node has arrived, so that nodes which start together cause one repair.
+const ARRIVAL_DELAY: Duration = Duration::from_secs(1);
+
+/// After a node has departed, its replicas are replaced within this part of the repair interval, 5 min by default. A
+/// restart takes less, and moves no records.
+const DEPARTURE_DIVISOR: u32 = 12;
+
+/// A repair that failed without progress is repeated after this part of the repair interval, 1 min by default.
+const RETRY_DIVISOR: u32 = 60;
+
+impl<A: Address> Kademlia<A> {
+    /// Starts a repair, now or after the running one.
+    pub(super) fn repair(&mut self) {
+        self.replication.is_repair_requested = self.queries.values().any(Query::is_repair);
+        if self.replication.is_repair_requested {
+            return;
+        }
+        self.stats.repairs += 1;
+        self.check_storing_nodes();
+        if self.holder_id().is_none() {
+            (self.replication.has_fetched_all, self.stats.left_to_fetch) = (true, 0);
+            return self.restore();
+        }
+        let mut planner = Planner {
+            table: &self.table,
+            scratch: &mut self.scratch,
+            rng: &mut self.rng,
+            k: self.config.k,
+            kind: self.config.network_kind,
+        };
+        let task = planner.repair(!self.replication.has_repaired);
+        self.start(None, Task::AntiEntropy(task), None);
+    }
+
+    pub(super) fn repair_after(&mut self, delay: Duration) {
+        self.replication.repair_by(self.now.monotonic.after(delay));
+        self.set_maintenance_timer();
+    }
+
+    pub(super) fn repair_after_arrival(&mut self) {
+        if self.is_small_own_network() {
+            self.repair_after(ARRIVAL_DELAY);
+        }
+    }
+
+    pub(super) fn repair_after_departure(&mut self) {
+        if self.is_small_own_network() {
+            self.repair_after(self.config.repair_interval / DEPARTURE_DIVISOR);
+        }
+    }
+
+    /// Whether any contact may hold records of this node. In a larger network, contacts change all the time.
+    fn is_small_own_network(&self) -> bool {
+        self.config.network_kind == NetworkKind::Own && self.table.len() < holders::reach(self.config.k)
+    }
+
+    /// The first half of a repair has ended.
+    pub(super) fn on_fetched(&mut self, task: &AntiEntropy<A>) {
+        self.replication.has_repaired |= task.is_useful();
+        self.replication.has_fetched_all = task.is_complete();
+        self.replication.is_repair_requested |= !task.is_complete() && task.transferred() > 0;
+        self.stats.records_pulled += task.transferred();
+        self.stats.left_to_fetch = task.left_to_fetch();
+        self.restore();
+    }
+
+    /// Starts the second half of a repair, if it is due.
+    fn restore(&mut self) {
+        let is_due = self
+            .replication
+            .poll_census(&self.config, &mut self.rng, self.now.monotonic);
+        if is_due || self.is_leaving || self.config.network_kind == NetworkKind::Own {
+            let task = self.census(CensusGoal::Restore);
+            self.start(None, task, None);
+        } else {
+            self.end_repair(None, true);
+        }
+    }
+
+    pub(super) fn census(&mut self, goal: CensusGoal) -> Task<A> {
+        let policy = CensusPolicy {
+            goal,
+            k: self.config.k,
+            kind: self.config.network_kind,
+            holder_id: self.holder_id(),
+            is_leaving: self.is_leaving,
+            region_bits: self.region_of(self.local_id().to_key()).len(),
+            storing_nodes: self.storing_nodes().iter().map(|node| node.contact.id).collect(),
+        };
+        Task::Census(Census::new(policy, self.rng.next_u64()))
+    }
+
+    pub(super) fn on_census(&mut self, task: &Census<A>) {
+        let copies = task.copies();
+        match task.goal() {
+            CensusGoal::Restore => {
+                self.stats.records_pushed += copies.sent;
+                self.end_repair(Some(copies), task.is_complete());
+            }
+            CensusGoal::CountPins if copies.under_replicated > 0 => {
+                self.replication.request_census();
+                self.repair_after(Duration::ZERO);
+            }
+            CensusGoal::Count | CensusGoal::CountPins => {}
+        }
+    }
+
+    fn end_repair(&mut self, copies: Option<Copies>, has_counted_all: bool) {
+        let is_complete = self.replication.has_fetched_all && has_counted_all;
+        self.emit(Event::Repaired(Repaired {
+            number: self.stats.repairs,
+            is_complete,
+            copies,
+        }));
+        if self.replication.is_repair_requested {
+            self.repair_after(Duration::ZERO);
+        } else if !is_complete {
+            self.repair_after(self.config.repair_interval / RETRY_DIVISOR);
+        }
+    }
+
+    /// Ends the queries that would store further records here, or that count this node as it was before.
+    pub(super) fn set_leaving(&mut self, is_leaving: bool) {
+        if core::mem::replace(&mut self.is_leaving, is_leaving) == is_leaving {
+            return;
+        }
+        // The end of a fetch starts a census, so the repair is searched for again.
+        while let Some(repair) = self.queries.find(Query::is_repair) {
+            self.finish(repair);
+        }
+        let is_offer = |query: &Query<A>| matches!(query.task, Task::IncomingOffer(_));
+        for offer in self.queries.handles(is_offer).collect::<Vec<_>>() {
+            self.finish(offer);
+        }
+        if !is_leaving {
+            // It fetches the records that it has refused meanwhile.
+            self.repair_after(Duration::ZERO);
+        }
+    }
+
+    /// The counters, with the progress of the running repair.
+    pub(super) fn stats_with_running_repair(&self) -> Stats {
+        let mut stats = self.stats;
+        for query in self.queries.values() {
+            match &query.task {
+                Task::AntiEntropy(task) => {
+                    stats.records_pulled += task.transferred();
+                    stats.left_to_fetch = task.left_to_fetch();
+                }
+                Task::Census(task) => stats.records_pushed += task.copies().sent,
+                _ => {}
+            }
+        }
+        stats
+    }
+}

@@ -1,0 +1,114 @@
+//! Keeps the list of storing nodes (`src/storing_nodes.rs`) up to date. It stays empty in an open network.
+
+use alloc::vec::Vec;
+
+use super::Kademlia;
+use crate::lookup::Seed;
+use crate::storing_nodes::StoringNodes;
+use crate::{
+    Address, Contact, Duration, Event, NetworkKind, NodeId, Rejection, Response, StoringNode, Verdict,
+};
+
+/// Writes still ask a storing node for this time after its last response, although it has missed its PINGs: a busy
+/// machine misses two of them within a second.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
+
+impl<A: Address> Kademlia<A> {
+    /// Starts with the [`storing_nodes`](Self::storing_nodes) of the last run. Has no effect in an open network.
+    #[must_use]
+    pub fn with_storing_nodes(mut self, nodes: Vec<StoringNode<A>>) -> Self {
+        if self.config.network_kind == NetworkKind::Own {
+            self.storing_nodes = StoringNodes::new(nodes);
+        }
+        self
+    }
+
+    /// The other machines that count as storing nodes, whether they answer or not; empty in an open network. Save them
+    /// after each [`Event::StoringNodesChanged`], and from time to time.
+    #[must_use]
+    pub fn storing_nodes(&self) -> &[StoringNode<A>] {
+        self.storing_nodes.all()
+    }
+
+    /// The [`storing_nodes`](Self::storing_nodes) that do not answer now. Empty while k storing nodes answer, because
+    /// no record then lacks a replica for want of a node.
+    pub fn unreachable_nodes(&self) -> impl Iterator<Item = &StoringNode<A>> {
+        let all = self.storing_nodes.all();
+        let answering = all.iter().filter(|node| self.is_answering(node.contact.id));
+        let matters = answering.count() + usize::from(self.holder_id().is_some()) < self.config.k;
+        all.iter()
+            .filter(move |node| matters && !self.is_answering(node.contact.id))
+    }
+
+    fn is_answering(&self, id: NodeId) -> bool {
+        self.table.get(id).is_some_and(|entry| entry.failures == 0)
+    }
+
+    /// The number of storing nodes, this one included.
+    pub(super) fn count_storing_nodes(&self) -> usize {
+        match self.client_mode {
+            true => self.storing_nodes().len().max(self.storing_nodes.reported()),
+            false => self.storing_nodes().len() + usize::from(self.holder_id().is_some()),
+        }
+    }
+
+    /// Learns from a response whether its peer stores records.
+    pub(super) fn track_storing_node(&mut self, from: &Contact<A>, response: &Response<A>) {
+        if self.config.network_kind == NetworkKind::Open || from.id == self.local_id() {
+            return;
+        }
+        let is_storing = match response {
+            Response::Rejected(Rejection::StoresNothing) => return self.forget(from.id),
+            Response::Stored { verdicts, .. } if verdicts.contains(&Verdict::StoresNothing) => {
+                return self.forget(from.id);
+            }
+            // A node in client mode keeps neither its records nor its count alive.
+            Response::Rejected(_) => return,
+            Response::Stored { verdicts, .. } => verdicts.iter().any(Verdict::is_acknowledgement),
+            Response::Space(_) | Response::Compared { .. } => true,
+            _ => false,
+        };
+        if self.storing_nodes.on_response(from, is_storing, self.now.unix) {
+            self.emit(Event::StoringNodesChanged);
+        }
+        if let Response::Space(space) = response {
+            self.storing_nodes.on_report(from.id, space.storing_nodes.into());
+        }
+    }
+
+    /// A peer has left, or says that another node is gone. Another node stays while it answers this one.
+    pub(super) fn on_forget_request(&mut self, from: NodeId, id: NodeId) {
+        if id == from || !self.is_answering(id) {
+            self.forget(id);
+        }
+    }
+
+    pub(super) fn forget(&mut self, id: NodeId) {
+        if self.storing_nodes.forget(id) {
+            self.emit(Event::StoringNodesChanged);
+        }
+    }
+
+    /// Forgets storing nodes after a week, and pings the unreachable ones: a machine that was only cut off does not
+    /// announce its return.
+    pub(super) fn check_storing_nodes(&mut self) {
+        if self.storing_nodes.expire(self.now.unix) {
+            self.emit(Event::StoringNodesChanged);
+        }
+        let unreachable: Vec<_> = self
+            .unreachable_nodes()
+            .map(|node| node.contact.clone())
+            .collect();
+        self.probe_all(unreachable);
+    }
+
+    /// The storing nodes that have failed within the [`GRACE_PERIOD`] and that no other node can replace.
+    pub(super) fn late_storing_nodes(&self) -> Vec<Seed<A>> {
+        let is_late = |node: &&StoringNode<A>| {
+            self.now.unix < node.last_seen + GRACE_PERIOD
+                && self.liveness.is_down(&node.contact, self.now.monotonic)
+        };
+        let late = self.unreachable_nodes().filter(is_late);
+        late.map(|node| node.contact.clone().into()).collect()
+    }
+}

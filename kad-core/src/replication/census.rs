@@ -1,0 +1,400 @@
+//! The census: finds out which other nodes hold the records of this node, and sends missing replicas.
+//!
+//! ```text
+//!   a region with records ─► look up its nodes ─► SPACE to each ─► COMPARE with each ─► the holders agree: done
+//!        ▲                                                            ▲     ├─► many records: compare sixteen parts
+//!        └── next region                                              └─────┴─► few: count each, STORE what is missing
+//! ```
+//!
+//! A record should be at the first nodes of its order (`holders.rs`) that hold it or would accept it, as after a put.
+//! So the census finds what no node fetches by itself: the replica that a full node cannot take, the records of a node
+//! that leaves, and a last replica at a node that is not responsible for it.
+//!
+//! If nothing is missing, it costs three requests for each node of a region, whatever the number of records. It
+//! descends only where this node has records, so peers cannot prolong it by claiming to have more.
+
+mod part;
+
+use alloc::vec;
+use alloc::vec::Vec;
+use core::mem;
+
+use self::part::{Listing, Peer, Tally};
+use crate::lookup::{Lookup, Step};
+use crate::outcome::Copies;
+use crate::rng::Rng;
+use crate::summary::LISTED;
+use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
+use crate::{
+    Address, Contact, Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, NodeId, Prefix, QueryError,
+    ReplicaClass, Request, Response, Segment, StoreOp, StoreReply, holders,
+};
+
+/// Segments in one COMPARE: the lists of 32 fit into its response.
+const MAX_BATCH: usize = crate::summary::MAX_MARKS / LISTED;
+
+/// Regions that a count of pins examines. Pins lie anywhere in the key space, and a region costs about 120 requests.
+const MAX_SAMPLED_REGIONS: usize = 16;
+
+/// A region with more nodes than its lookup finds is halved, up to this number of times.
+const MAX_EXTRA_BITS: u8 = 4;
+
+/// What a census is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CensusGoal {
+    /// Count the replicas of all records.
+    Count,
+    /// Count the replicas of pinned records, in a random sample of regions.
+    CountPins,
+    /// Send missing replicas, and count what is still missing.
+    Restore,
+}
+
+/// The node that takes a census.
+#[derive(Debug)]
+pub(crate) struct CensusPolicy {
+    pub(crate) goal: CensusGoal,
+    pub(crate) k: usize,
+    pub(crate) kind: NetworkKind,
+    /// This node's id, if this node stores for others.
+    pub(crate) holder_id: Option<NodeId>,
+    /// Whether the copies of this node are about to be lost.
+    pub(crate) is_leaving: bool,
+    /// The length of the prefix of a region.
+    pub(crate) region_bits: u8,
+    /// The other storing nodes among one's own machines, whether they answer or not.
+    pub(crate) storing_nodes: Vec<NodeId>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Census<A> {
+    policy: CensusPolicy,
+    /// Chooses the order of parts, so that several nodes rarely send the same replica at once.
+    rng: Rng,
+    /// Parts of the key space that wait for their lookups, at most one of each length.
+    prefixes: Vec<Prefix>,
+    /// Regions that were looked up.
+    regions: usize,
+    /// The storing nodes of the current region that have answered every request.
+    peers: Vec<Peer<A>>,
+    /// Parts of the current region that wait to be compared, at most 16 times [`MAX_BATCH`] of each length.
+    segments: Vec<Segment>,
+    /// Segments to compare at once: one after records were sent, because that takes long enough for others to change.
+    batch: usize,
+    /// Compared segments whose records are counted one by one, at most [`MAX_BATCH`].
+    listings: Vec<Listing>,
+    state: State,
+    copies: Copies,
+}
+
+#[derive(Debug)]
+enum State {
+    Idle,
+    /// The local store finds out whether it has records under this prefix.
+    Checking(Prefix),
+    /// The lookup of this region starts next.
+    Checked(Prefix),
+    LookingUp(Prefix),
+    /// The peers are asked for their free space.
+    Surveying,
+    /// The local store computes the fingerprints of these segments.
+    Summarizing(Vec<Segment>),
+    /// The peers compare these segments.
+    Comparing(Vec<(Segment, Fingerprint)>),
+    /// The local store lists its records in a segment.
+    Reading(Listing),
+    /// Missing replicas of the segment are sent.
+    Restoring(Listing),
+    Done,
+    /// The local store has failed.
+    Failed,
+}
+
+impl<A: Address> Census<A> {
+    pub(crate) fn new(policy: CensusPolicy, seed: u64) -> Self {
+        Self {
+            policy,
+            rng: Rng::new(seed),
+            prefixes: vec![Prefix::ALL],
+            regions: 0,
+            peers: Vec::new(),
+            segments: Vec::new(),
+            batch: MAX_BATCH,
+            listings: Vec::new(),
+            state: State::Idle,
+            copies: Copies::default(),
+        }
+    }
+
+    pub(crate) const fn goal(&self) -> CensusGoal {
+        self.policy.goal
+    }
+
+    /// The counts so far.
+    pub(crate) const fn copies(&self) -> Copies {
+        self.copies
+    }
+
+    /// Whether all records were counted.
+    pub(crate) const fn is_complete(&self) -> bool {
+        matches!(self.state, State::Done)
+    }
+
+    /// Starts the next piece of work, the smallest first.
+    fn begin(&mut self) -> QueryAction<A> {
+        let pinned_only = self.policy.goal == CensusGoal::CountPins;
+        let (state, op) = if let Some(listing) = self.listings.pop() {
+            let segment = listing.segment;
+            (State::Reading(listing), StoreOp::List { segment, pinned_only })
+        } else if !self.segments.is_empty() {
+            let rest = self.segments.len().saturating_sub(self.batch);
+            let mut segments = self.segments.split_off(rest);
+            segments.sort_unstable();
+            self.batch = (2 * self.batch).min(MAX_BATCH);
+            (
+                State::Summarizing(segments.clone()),
+                StoreOp::Summarize { segments },
+            )
+        } else if let Some(prefix) = self.prefixes.pop()
+            && !(pinned_only && self.regions == MAX_SAMPLED_REGIONS)
+        {
+            let segments = segments_of(prefix);
+            (State::Checking(prefix), StoreOp::Summarize { segments })
+        } else {
+            self.state = State::Done;
+            return QueryAction::Finish;
+        };
+        self.state = state;
+        QueryAction::Store(op)
+    }
+
+    /// Replaces a prefix by its halves, if it is shorter than `bits`.
+    fn halve(&mut self, prefix: Prefix, bits: u8) -> bool {
+        let Some(mut halves) = prefix.halves().filter(|_| prefix.len() < bits) else {
+            return false;
+        };
+        self.rng.shuffle(&mut halves);
+        self.prefixes.extend(halves);
+        true
+    }
+
+    /// The lookup of a region is done.
+    fn on_region(&mut self, region: Prefix, lookup: &Lookup<A>) -> State {
+        let is_too_large = lookup.known_part(region, holders::reach(self.policy.k)) != region;
+        if is_too_large && self.halve(region, self.policy.region_bits.saturating_add(MAX_EXTRA_BITS)) {
+            return State::Idle;
+        }
+        self.regions += 1;
+        self.peers = lookup.results().map(Peer::new).collect();
+        self.segments = segments_of(region);
+        State::Surveying
+    }
+
+    /// Sends a request to each peer. `None` once all have answered or failed.
+    fn ask_all(peers: &mut Vec<Peer<A>>, request: impl FnOnce() -> Request) -> Option<QueryAction<A>> {
+        if let Some(peer) = peers.iter_mut().find(|peer| !peer.was_asked && !peer.has_failed) {
+            (peer.was_asked, peer.is_awaited) = (true, true);
+            return Some(QueryAction::Ask(peer.contact.clone(), request()));
+        }
+        if peers.iter().any(|peer| peer.is_awaited) {
+            return Some(QueryAction::Wait);
+        }
+        peers.retain(|peer| !peer.has_failed);
+        peers.iter_mut().for_each(|peer| peer.was_asked = false);
+        None
+    }
+
+    /// All peers have compared these segments: each one is counted as a whole, split, or listed.
+    fn on_compared(&mut self, parts: Vec<(Segment, Fingerprint)>) {
+        for (segment, own) in parts.into_iter().rev() {
+            let differences: Vec<_> = self
+                .peers
+                .iter_mut()
+                .filter_map(|peer| peer.differences.pop())
+                .collect();
+            if let Some(tally) = self.tally_of_all(segment, &differences) {
+                tally.add_to(&mut self.copies, own.count.into());
+                continue;
+            }
+            let has_many = own.count as usize > LISTED
+                || differences
+                    .iter()
+                    .any(|difference| matches!(difference, Difference::Parts(_)));
+            match segment.parts().filter(|_| has_many) {
+                Some(mut parts) => {
+                    self.rng.shuffle(&mut parts);
+                    self.segments.extend(parts);
+                }
+                None => self.listings.push(Listing::new(segment, differences)),
+            }
+        }
+        self.rng.shuffle(&mut self.listings);
+    }
+
+    /// The tally that holds for each record of a segment, if there is one and no record has to be sent.
+    fn tally_of_all(&self, segment: Segment, differences: &[Difference]) -> Option<Tally> {
+        // If one node comes before another at both ends of a prefix, it does so for all keys in between.
+        let [first, last] = [segment.prefix.first(), segment.prefix.last()].map(|key| {
+            let order = part::order(&self.peers, key, &self.policy);
+            let holds = |peer: usize| differences[peer] == Difference::Same;
+            Tally::new(&self.peers, &order, segment.replicas, &self.policy, holds, |_| {
+                false
+            })
+        });
+        let is_exact = differences.iter().all(|difference| match difference {
+            Difference::Same => true,
+            Difference::Listed(marks) => marks.is_empty(),
+            Difference::Parts(_) => false,
+        });
+        let may_count_missing = match self.policy.goal {
+            CensusGoal::Count => is_exact,
+            CensusGoal::CountPins => false,
+            CensusGoal::Restore => is_exact && first.lacking.is_empty(),
+        };
+        (first == last && (first.is_safe() || may_count_missing)).then_some(first)
+    }
+
+    /// Counts the records of a segment once no further replica can be sent.
+    fn on_restored(&mut self, listing: &Listing) {
+        for tally in listing.tallies(&self.peers, &self.policy) {
+            tally.add_to(&mut self.copies, 1);
+        }
+        if listing.has_sent() {
+            self.batch = 1;
+            let outdated = self.listings.drain(..).map(|listing| listing.segment);
+            self.segments.extend(outdated);
+        }
+    }
+
+    /// The peer whose response is awaited, with its index.
+    fn take_awaited(&mut self, id: NodeId) -> Option<(usize, &mut Peer<A>)> {
+        let mut peers = self.peers.iter_mut().enumerate();
+        let (index, peer) = peers.find(|(_, peer)| peer.contact.id == id && peer.is_awaited)?;
+        peer.is_awaited = false;
+        Some((index, peer))
+    }
+}
+
+impl<A: Address> QueryTask<A> for Census<A> {
+    fn next(&mut self, mut lookup: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
+        loop {
+            match &mut self.state {
+                State::Idle => return self.begin(),
+                &mut State::Checked(region) => {
+                    self.state = State::LookingUp(region);
+                    return QueryAction::FindNodesOf(region);
+                }
+                &mut State::LookingUp(region) => {
+                    let Some(lookup) = &mut lookup else {
+                        return QueryAction::Finish;
+                    };
+                    match lookup.next() {
+                        Step::Ask(contact) => return QueryAction::find_node(contact, lookup),
+                        Step::Wait => return QueryAction::Wait,
+                        Step::Done => self.state = self.on_region(region, lookup),
+                    }
+                }
+                State::Surveying => match Self::ask_all(&mut self.peers, || Request::Space) {
+                    Some(action) => return action,
+                    None => self.state = State::Idle,
+                },
+                State::Comparing(parts) => {
+                    let request = || Request::Compare { parts: parts.clone() };
+                    if let Some(action) = Self::ask_all(&mut self.peers, request) {
+                        return action;
+                    }
+                    let parts = mem::take(parts);
+                    self.state = State::Idle;
+                    self.on_compared(parts);
+                }
+                State::Restoring(listing) => {
+                    if let Some(action) = listing.next(&mut self.peers, &self.policy) {
+                        return action;
+                    }
+                    if let State::Restoring(listing) = mem::replace(&mut self.state, State::Idle) {
+                        self.on_restored(&listing);
+                    }
+                }
+                State::Checking(_) | State::Summarizing(_) | State::Reading(_) => return QueryAction::Wait,
+                State::Done | State::Failed => return QueryAction::Finish,
+            }
+        }
+    }
+
+    fn on_response(
+        &mut self,
+        from: &Contact<A>,
+        response: Response<A>,
+    ) -> Result<LookupUpdate<A>, InvalidResponse> {
+        if matches!(response, Response::Nodes { .. }) {
+            return LookupUpdate::from_nodes(response);
+        }
+        match (self.take_awaited(from.id), response) {
+            (Some((_, peer)), Response::Space(space)) => peer.has_space = space.free >= MAX_RECORD as u64,
+            (Some((_, peer)), Response::Compared { differences }) => peer.differences = differences,
+            (Some((index, _)), Response::Stored { verdicts, .. }) => {
+                if let State::Restoring(listing) = &mut self.state {
+                    self.copies.sent += listing.on_verdicts(index, &mut self.peers[index], &verdicts);
+                }
+            }
+            _ => {}
+        }
+        Ok(Vec::new().into())
+    }
+
+    /// The peer neither counts as a holder nor gets records. The next nodes replace it.
+    fn on_failure(&mut self, id: NodeId) -> bool {
+        if let Some((_, peer)) = self.take_awaited(id) {
+            peer.has_failed = true;
+        }
+        false
+    }
+
+    /// Only the lookup of a large region can do without a peer.
+    fn can_replace_peer(&self, lookup: Option<&Lookup<A>>) -> bool {
+        matches!(self.state, State::LookingUp(_))
+            && lookup.is_some_and(|lookup| lookup.has_punctual(holders::reach(self.policy.k)))
+    }
+
+    fn on_store_reply(&mut self, reply: StoreReply) {
+        self.state = match (mem::replace(&mut self.state, State::Failed), reply) {
+            (State::Checking(prefix), StoreReply::Summaries(own)) => {
+                match own.iter().all(|own| own.count == 0) || self.halve(prefix, self.policy.region_bits) {
+                    true => State::Idle,
+                    false => State::Checked(prefix),
+                }
+            }
+            (State::Summarizing(segments), StoreReply::Summaries(own)) => {
+                let parts = segments.into_iter().zip(own).filter(|(_, own)| own.count > 0);
+                match Vec::from_iter(parts) {
+                    parts if parts.is_empty() => State::Idle,
+                    parts => State::Comparing(parts),
+                }
+            }
+            (State::Reading(mut listing), StoreReply::Listed(positions)) => {
+                listing.set_records(&positions, &self.peers, &self.policy);
+                State::Restoring(listing)
+            }
+            (State::Restoring(mut listing), StoreReply::Fetched { records, more }) => {
+                listing.on_read(records, more);
+                State::Restoring(listing)
+            }
+            _ => State::Failed,
+        };
+    }
+
+    fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
+        let mut finished = end.with(Some(self.copies));
+        if !self.is_complete() {
+            finished.result = Err(QueryError::Incomplete);
+        }
+        Some(Event::Counted(finished))
+    }
+}
+
+/// The segments of all replica classes under a prefix.
+fn segments_of(prefix: Prefix) -> Vec<Segment> {
+    ReplicaClass::EACH
+        .map(|replicas| Segment { replicas, prefix })
+        .into()
+}

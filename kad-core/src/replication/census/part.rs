@@ -1,0 +1,310 @@
+//! The census of single records: which nodes should hold each one, which do, and the STOREs for the others.
+
+use alloc::vec::Vec;
+
+use super::{CensusGoal, CensusPolicy};
+use crate::outcome::{Copies, is_majority};
+use crate::summary::{Position, covers, is_same_record};
+use crate::task::QueryAction;
+use crate::{
+    Address, Contact, Difference, Key, NetworkKind, Record, ReplicaClass, Request, Segment, StoreEntry,
+    StoreOp, Verdict, holders,
+};
+
+/// A storing node of a region.
+#[derive(Debug)]
+pub(super) struct Peer<A> {
+    pub(super) contact: Contact<A>,
+    /// Whether it accepts a record of the largest size.
+    pub(super) has_space: bool,
+    /// Its answer to the latest COMPARE.
+    pub(super) differences: Vec<Difference>,
+    /// Whether it was sent the request that all peers get.
+    pub(super) was_asked: bool,
+    pub(super) is_awaited: bool,
+    pub(super) has_failed: bool,
+}
+
+impl<A> Peer<A> {
+    pub(super) const fn new(contact: Contact<A>) -> Self {
+        Self {
+            contact,
+            has_space: false,
+            differences: Vec::new(),
+            was_asked: false,
+            is_awaited: false,
+            has_failed: false,
+        }
+    }
+}
+
+/// A set of peers, by their indexes. A region has at most 64.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct PeerSet(u64);
+
+const _: () = assert!(holders::reach(crate::MAX_CLOSER) <= u64::BITS as usize);
+
+impl PeerSet {
+    const fn insert(&mut self, peer: usize) {
+        self.0 |= 1 << peer;
+    }
+
+    const fn contains(self, peer: usize) -> bool {
+        self.0 >> peer & 1 == 1
+    }
+
+    pub(super) const fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+}
+
+/// The order of holders for a key: indexes of peers, and `None` for this node.
+pub(super) fn order<A: Address>(peers: &[Peer<A>], key: Key, policy: &CensusPolicy) -> Vec<Option<usize>> {
+    let own = policy.holder_id.map(|id| (None, id, None));
+    let others = peers.iter().enumerate();
+    let others = others.map(|(index, peer)| (Some(index), peer.contact.id, Some(&peer.contact.address)));
+    let mut nodes: Vec<_> = others.chain(own).collect();
+    holders::sort(&mut nodes, policy.kind, |&(_, id, address)| {
+        (id.distance(key), address)
+    });
+    nodes.into_iter().map(|(index, ..)| index).collect()
+}
+
+/// The replicas of a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Tally {
+    /// The peers that should hold it.
+    wanted: PeerSet,
+    /// The wanted peers that lack it.
+    pub(super) lacking: PeerSet,
+    /// Whether no peer holds it.
+    is_only_here: bool,
+    is_under_replicated: bool,
+}
+
+impl Tally {
+    /// The record belongs at the first nodes of its `order` that hold it, or have space and have not refused it.
+    pub(super) fn new<A: Address>(
+        peers: &[Peer<A>],
+        order: &[Option<usize>],
+        replicas: ReplicaClass,
+        policy: &CensusPolicy,
+        holds: impl Fn(usize) -> bool,
+        has_refused: impl Fn(usize) -> bool,
+    ) -> Self {
+        let holds = |peer: usize| !peers[peer].has_failed && holds(peer);
+        let accepts = |peer: usize| !peers[peer].has_failed && peers[peer].has_space && !has_refused(peer);
+        let willing = order
+            .iter()
+            .filter(|node| node.is_none_or(|peer| holds(peer) || accepts(peer)));
+        let (mut wanted, mut lacking) = (PeerSet::default(), PeerSet::default());
+        let (mut nodes, mut missing) = (0, 0);
+        for node in willing.take(replicas.of(policy.k)) {
+            nodes += 1;
+            let Some(peer) = *node else { continue };
+            wanted.insert(peer);
+            if !holds(peer) {
+                lacking.insert(peer);
+                missing += 1;
+            }
+        }
+        let others = (0..peers.len()).filter(|&peer| holds(peer)).count();
+        let is_answering = |id| peers.iter().any(|peer| peer.contact.id == id && !peer.has_failed);
+        let is_short = match policy.kind {
+            NetworkKind::Own if policy.is_leaving => missing > 0,
+            // An unreachable node counts, unless enough others replace it.
+            NetworkKind::Own => {
+                missing > 0
+                    || nodes < replicas.of(policy.k)
+                        && !policy.storing_nodes.iter().copied().all(is_answering)
+            }
+            // Strangers come and go, so some replicas are always on their way.
+            NetworkKind::Open => !is_majority(nodes - missing, nodes),
+        };
+        Self {
+            wanted,
+            lacking,
+            is_only_here: others == 0,
+            is_under_replicated: is_short || others == 0,
+        }
+    }
+
+    /// Whether all wanted nodes hold the record, and one of them is another node.
+    pub(super) const fn is_safe(self) -> bool {
+        self.lacking.is_empty() && !self.is_only_here
+    }
+
+    /// Counts this number of records.
+    pub(super) fn add_to(self, copies: &mut Copies, records: u64) {
+        copies.under_replicated += records * u64::from(self.is_under_replicated);
+        copies.only_here += records * u64::from(self.is_only_here);
+    }
+}
+
+/// A segment with few records, at most [`MAX_LISTED`](crate::summary::MAX_LISTED).
+#[derive(Debug)]
+pub(super) struct Listing {
+    pub(super) segment: Segment,
+    /// What each peer holds.
+    differences: Vec<Difference>,
+    records: Vec<ListedRecord>,
+    /// The peer for which the local store is reading, and the marks that it lacks.
+    reading: Option<(usize, Vec<u128>)>,
+    /// The records that were read, and their peer.
+    ready: Option<(usize, Vec<Record>)>,
+    /// The STOREs in flight, one for each peer at most, with the marks of their records.
+    sending: Vec<(usize, Vec<u128>)>,
+    has_sent: bool,
+}
+
+#[derive(Debug)]
+struct ListedRecord {
+    mark: u128,
+    order: Vec<Option<usize>>,
+    holders: PeerSet,
+    refused_by: PeerSet,
+}
+
+impl Listing {
+    pub(super) const fn new(segment: Segment, differences: Vec<Difference>) -> Self {
+        Self {
+            segment,
+            differences,
+            records: Vec::new(),
+            reading: None,
+            ready: None,
+            sending: Vec::new(),
+            has_sent: false,
+        }
+    }
+
+    /// The local store has listed its records.
+    pub(super) fn set_records<A: Address>(
+        &mut self,
+        positions: &[Position],
+        peers: &[Peer<A>],
+        policy: &CensusPolicy,
+    ) {
+        let record = |position: &Position| {
+            let (mark, mut holders) = (position.mark(), PeerSet::default());
+            for (peer, difference) in self.differences.iter().enumerate() {
+                match difference {
+                    Difference::Same => holders.insert(peer),
+                    Difference::Listed(held) if held.iter().any(|&held| covers(held, mark)) => {
+                        holders.insert(peer);
+                    }
+                    Difference::Listed(_) | Difference::Parts(_) => {}
+                }
+            }
+            ListedRecord {
+                mark,
+                order: order(peers, Key::from_limbs([position.key(), 0, 0, 0]), policy),
+                holders,
+                refused_by: PeerSet::default(),
+            }
+        };
+        self.records = positions.iter().map(record).collect();
+    }
+
+    /// One tally for each record.
+    pub(super) fn tallies<A: Address>(
+        &self,
+        peers: &[Peer<A>],
+        policy: &CensusPolicy,
+    ) -> impl Iterator<Item = Tally> {
+        self.records.iter().map(|record| {
+            let holds = |peer| record.holders.contains(peer);
+            let has_refused = |peer| record.refused_by.contains(peer);
+            Tally::new(
+                peers,
+                &record.order,
+                self.segment.replicas,
+                policy,
+                holds,
+                has_refused,
+            )
+        })
+    }
+
+    pub(super) const fn has_sent(&self) -> bool {
+        self.has_sent
+    }
+
+    /// The next step of sending missing replicas; `None` when no further one can be sent.
+    pub(super) fn next<A: Address>(
+        &mut self,
+        peers: &mut [Peer<A>],
+        policy: &CensusPolicy,
+    ) -> Option<QueryAction<A>> {
+        if policy.goal != CensusGoal::Restore {
+            return None;
+        }
+        if self.reading.is_some() {
+            return Some(QueryAction::Wait);
+        }
+        if let Some((peer, records)) = self.ready.take() {
+            self.sending
+                .push((peer, records.iter().map(|record| record.mark()).collect()));
+            (peers[peer].is_awaited, self.has_sent) = (true, true);
+            let entries = records.into_iter().map(StoreEntry::from).collect();
+            return Some(QueryAction::Ask(
+                peers[peer].contact.clone(),
+                Request::Store { entries },
+            ));
+        }
+        let tallies: Vec<Tally> = self.tallies(peers, policy).collect();
+        for peer in (0..peers.len()).filter(|&peer| !peers[peer].is_awaited) {
+            let lacking = self.records.iter().zip(&tallies);
+            let lacking = lacking.filter(|(_, tally)| tally.lacking.contains(peer));
+            let mut marks: Vec<u128> = lacking.map(|(record, _)| record.mark).collect();
+            if !marks.is_empty() {
+                marks.sort_unstable();
+                self.reading = Some((peer, marks.clone()));
+                let segment = self.segment;
+                return Some(QueryAction::Store(StoreOp::Fetch { segment, marks }));
+            }
+        }
+        peers
+            .iter()
+            .any(|peer| peer.is_awaited)
+            .then_some(QueryAction::Wait)
+    }
+
+    /// The local store has read the first of the records that a peer lacks. Without `more`, those that it did not
+    /// return have expired or are damaged, and no longer count.
+    pub(super) fn on_read(&mut self, mut records: Vec<Record>, more: bool) {
+        let Some((peer, marks)) = self.reading.take() else {
+            return;
+        };
+        records.retain(|record| marks.iter().any(|&mark| is_same_record(mark, record.mark())));
+        if !more || records.is_empty() {
+            let read: Vec<u128> = records.iter().map(|record| record.mark()).collect();
+            let was_read = |mark: u128| read.iter().any(|&read| is_same_record(read, mark));
+            self.records
+                .retain(|record| !marks.contains(&record.mark) || was_read(record.mark));
+        }
+        self.ready = (!records.is_empty()).then_some((peer, records));
+    }
+
+    /// A peer has answered a STORE. Returns the number of records that were new to it.
+    pub(super) fn on_verdicts<A>(&mut self, index: usize, peer: &mut Peer<A>, verdicts: &[Verdict]) -> u64 {
+        let sent = self.sending.extract_if(.., |(to, _)| *to == index);
+        let marks: Vec<u128> = sent.flat_map(|(_, marks)| marks).collect();
+        for (&mark, verdict) in marks.iter().zip(verdicts) {
+            let same = |record: &&mut ListedRecord| is_same_record(record.mark, mark);
+            for record in self.records.iter_mut().filter(same) {
+                match verdict.needs_other_holder() {
+                    true => record.refused_by.insert(index),
+                    false => record.holders.insert(index),
+                }
+            }
+        }
+        peer.has_space &= !verdicts.contains(&Verdict::Full);
+        // A failing disk is not a decision of the peer: it counts like an unreachable node.
+        peer.has_failed |= verdicts.contains(&Verdict::Failed);
+        verdicts
+            .iter()
+            .filter(|&&verdict| verdict == Verdict::Stored)
+            .count() as u64
+    }
+}

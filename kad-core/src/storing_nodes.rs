@@ -1,0 +1,105 @@
+//! The storing nodes among one's own machines, including those that do not answer now.
+//!
+//! A routing table drops a machine seconds after it fails. If writes then wanted fewer replicas, the last machine of
+//! three would acknowledge a single copy. So a node counts until it has left, the operator names it as gone, another
+//! node answers at its address, or a week has passed.
+
+use alloc::vec::Vec;
+
+use crate::{Address, Contact, Duration, NodeId, UnixTime};
+
+/// An unreachable node no longer counts after a week.
+pub const FORGET_AFTER: Duration = Duration::from_secs(7 * 86_400);
+
+/// Most storing nodes that are remembered; the one that answered longest ago is dropped first. Beyond k, their number
+/// has no effect.
+pub const MAX_STORING_NODES: usize = 2 * crate::MAX_CLOSER;
+
+/// One of the operator's own machines that stores records for others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoringNode<A> {
+    /// The node, with the address at which it last answered.
+    pub contact: Contact<A>,
+    /// When it last answered.
+    pub last_seen: UnixTime,
+}
+
+/// The storing nodes that a node knows, without the node itself.
+#[derive(Debug)]
+pub(crate) struct StoringNodes<A> {
+    nodes: Vec<StoringNode<A>>,
+    /// The number of storing nodes that a peer counts, and that peer. A client has no history, and relies on this
+    /// number.
+    reported: Option<(usize, NodeId)>,
+}
+
+impl<A: Address> StoringNodes<A> {
+    pub(crate) fn new(mut nodes: Vec<StoringNode<A>>) -> Self {
+        nodes.truncate(MAX_STORING_NODES);
+        let reported = None;
+        Self { nodes, reported }
+    }
+
+    pub(crate) fn all(&self) -> &[StoringNode<A>] {
+        &self.nodes
+    }
+
+    /// The greatest number of storing nodes that a peer has reported; 0 without a report.
+    pub(crate) fn reported(&self) -> usize {
+        self.reported.map_or(0, |(count, _)| count)
+    }
+
+    /// A peer counts this number of storing nodes. The greatest number holds until its peer reports another one.
+    pub(crate) fn on_report(&mut self, from: NodeId, count: usize) {
+        if self
+            .reported
+            .is_none_or(|(most, peer)| peer == from || count > most)
+        {
+            self.reported = Some((count, from));
+        }
+    }
+
+    /// A peer has answered. `is_storing` says whether its response shows that it stores records. Returns whether the
+    /// list of contacts has changed.
+    pub(crate) fn on_response(&mut self, from: &Contact<A>, is_storing: bool, now: UnixTime) -> bool {
+        let is_replaced = |node: &StoringNode<A>| {
+            node.contact.id != from.id && node.contact.address.overlaps(&from.address)
+        };
+        let has_replaced = self.remove(is_replaced);
+        let seen = StoringNode {
+            contact: from.clone(),
+            last_seen: now,
+        };
+        if let Some(known) = self.nodes.iter_mut().find(|node| node.contact.id == from.id) {
+            return !core::mem::replace(known, seen)
+                .contact
+                .address
+                .overlaps(&from.address)
+                || has_replaced;
+        }
+        if is_storing {
+            self.nodes.sort_by_key(|node| core::cmp::Reverse(node.last_seen));
+            self.nodes.truncate(MAX_STORING_NODES - 1);
+            self.nodes.push(seen);
+        }
+        is_storing || has_replaced
+    }
+
+    /// Removes a node, and returns whether it was known.
+    pub(crate) fn forget(&mut self, id: NodeId) -> bool {
+        self.remove(|node| node.contact.id == id)
+    }
+
+    /// Removes the nodes that have not answered for [`FORGET_AFTER`], and returns whether there were any.
+    pub(crate) fn expire(&mut self, now: UnixTime) -> bool {
+        self.remove(|node| node.last_seen + FORGET_AFTER <= now)
+    }
+
+    fn remove(&mut self, is_gone: impl Fn(&StoringNode<A>) -> bool) -> bool {
+        let removed = self.nodes.extract_if(.., |node| is_gone(node)).count();
+        if let Some((count, _)) = &mut self.reported {
+            *count = count.saturating_sub(removed);
+        }
+        removed > 0
+    }
+}

@@ -1,0 +1,389 @@
+//! A few machines of one operator: full and unreachable nodes, the count of copies, repair, and leaving.
+
+use std::sync::Arc;
+
+use kad_core::outcome::{Copies, Stored};
+use kad_core::{
+    Command, Config, Content, Duration, FORGET_AFTER, Input, NetworkKind, Record, ReplicaClass, Space,
+    outcome,
+};
+
+use crate::network::records::{DAY, holds, rules};
+use crate::network::repair::insert_directly;
+use crate::network::simulation::Simulation;
+
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn config() -> Config {
+    let mut config = Config::default();
+    config.network_kind = NetworkKind::Own;
+    config
+}
+
+/// Machines that have had five seconds to find each other.
+fn machines(seed: u64, nodes: usize) -> Simulation {
+    let mut world = Simulation::joined(seed, nodes, &config());
+    world.run_for(5 * SECOND);
+    world
+}
+
+/// Adds a node that joins through `via`.
+fn join(world: &mut Simulation, via: u32, config: Config) -> u32 {
+    let id = world.rng.key().to_node_id();
+    let node = world.add(id, &Arc::new(config));
+    let contacts = vec![world.contact(via)];
+    let joined = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
+    assert!(joined.0.is_ok());
+    node
+}
+
+fn client(world: &mut Simulation, via: u32) -> u32 {
+    let mut config = config();
+    config.client_mode = true;
+    join(world, via, config)
+}
+
+/// Chunks with five replicas.
+fn chunks(world: &mut Simulation, count: usize, lifetime: Duration) -> Vec<Record> {
+    let (content, now) = (Content::Plain(ReplicaClass::Quarter), world.unix());
+    let chunk = |_| {
+        Record::with_content(
+            content,
+            &world.rng.key().to_bytes(),
+            now + lifetime,
+            &rules(),
+            now,
+        )
+    };
+    (0..count)
+        .map(chunk)
+        .collect::<Result<_, _>>()
+        .expect("small values")
+}
+
+fn put(world: &mut Simulation, node: u32, record: &Record) -> Stored<u32> {
+    world
+        .ask(node, Command::put(record.clone()))
+        .0
+        .expect("a node has answered")
+}
+
+fn bulk(world: &mut Simulation, node: u32, command: Command<u32>) -> Vec<Stored<u32>> {
+    let outcome::StoredMany { placements } = world.ask(node, command).0.expect("a node has answered");
+    placements.into_iter().map(|placement| placement.stored).collect()
+}
+
+fn put_many(world: &mut Simulation, node: u32, records: &[Record]) -> Vec<Stored<u32>> {
+    let (records, pin) = (records.to_vec(), false);
+    bulk(world, node, Command::StoreMany { records, pin })
+}
+
+/// The counted and the wanted replicas of a new chunk.
+fn next_put(world: &mut Simulation, node: u32) -> (usize, usize) {
+    let chunk = chunks(world, 1, DAY).remove(0);
+    let stored = put(world, node, &chunk);
+    (stored.counted, stored.wanted)
+}
+
+/// The running nodes that hold a record, closest first.
+fn holders(world: &Simulation, record: &Record) -> Vec<u32> {
+    let mut nodes = world.closest(record.key());
+    nodes.retain(|&node| holds(world, node, record));
+    nodes
+}
+
+fn count(world: &mut Simulation, node: u32) -> (u64, u64) {
+    let copies: Copies = world
+        .ask(node, Command::CountCopies { pins_only: false })
+        .0
+        .expect("a store");
+    (copies.under_replicated, copies.only_here)
+}
+
+fn transferred(world: &Simulation) -> u64 {
+    let stats = world.nodes.iter().map(|node| node.machine.machine().stats());
+    stats
+        .map(|stats| stats.records_pulled + stats.records_pushed)
+        .sum()
+}
+
+#[test]
+fn full_nodes_are_replaced_in_writes_and_in_repair_which_then_goes_idle() {
+    let mut world = machines(701, 12);
+    (0..6).for_each(|node| world.nodes[node].store.full = true);
+    let (records, writer) = (chunks(&mut world, 600, 2 * DAY), client(&mut world, 0));
+    let mut results: Vec<_> = records[..100]
+        .iter()
+        .map(|record| put(&mut world, writer, record))
+        .collect();
+    // A full node that writes is replaced as well.
+    results.extend(put_many(&mut world, 0, &records[100..350]));
+    results.extend(put_many(&mut world, writer, &records[350..]));
+    assert!(
+        results
+            .iter()
+            .all(|stored| (stored.counted, stored.wanted) == (5, 5))
+    );
+    assert_eq!(count(&mut world, 6), (0, 0));
+
+    world.kill(11);
+    world.run_for(SECOND);
+    assert!(count(&mut world, 6).0 > 200);
+    join(&mut world, 0, config());
+    world.run_for(60 * SECOND);
+    for record in &records {
+        let mut wanted = world.closest(record.key());
+        wanted.retain(|&node| node >= 6);
+        assert!(
+            wanted[..5].iter().all(|&node| holds(&world, node, record)),
+            "{record:?}"
+        );
+    }
+    let before = transferred(&world);
+    world.run_for(3 * HOUR);
+    assert_eq!(transferred(&world), before);
+    assert_eq!(count(&mut world, 6), (0, 0));
+}
+
+#[test]
+fn a_read_finds_a_chunk_that_the_twenty_closest_nodes_have_refused() {
+    let mut world = machines(702, 30);
+    let (chunk, writer) = (chunks(&mut world, 1, DAY).remove(0), client(&mut world, 0));
+    let order = world.closest(chunk.key());
+    order[..24]
+        .iter()
+        .for_each(|&node| world.nodes[node as usize].store.full = true);
+    assert!(put(&mut world, writer, &chunk).is_success());
+    assert_eq!(holders(&world, &chunk), order[24..29]);
+    let found: outcome::Found<u32> = world
+        .ask(writer, Command::get(chunk.key()))
+        .0
+        .expect("nodes answer");
+    assert_eq!(found.records, [chunk]);
+}
+
+#[test]
+fn full_and_unreachable_machines_count_until_they_are_forgotten() {
+    let mut world = machines(703, 3);
+    assert_eq!(next_put(&mut world, 0), (3, 3));
+    world.nodes[1].store.full = true;
+    assert_eq!(next_put(&mut world, 0), (2, 3));
+    world.kill(2);
+    world.run_for(2 * HOUR);
+    assert_eq!(next_put(&mut world, 0), (1, 3));
+
+    // A new client learns the number from a machine that remembers.
+    let writer = client(&mut world, 0);
+    let contact = world.contact(0);
+    assert!(
+        world
+            .ask::<Space>(writer, Command::QuerySpace { contact })
+            .0
+            .is_ok()
+    );
+    assert_eq!(next_put(&mut world, writer), (1, 3));
+
+    // A machine that answers is not forgotten.
+    for id in [world.id(1), world.id(2)] {
+        assert!(
+            world
+                .ask::<Space>(writer, Command::Forget { contact, id })
+                .0
+                .is_ok()
+        );
+    }
+    let known = world.nodes[0].machine.machine().storing_nodes();
+    assert_eq!(Vec::from_iter(known.iter().map(|node| node.contact.address)), [1]);
+    assert_eq!(next_put(&mut world, 0), (1, 2));
+}
+
+#[test]
+fn an_unreachable_machine_no_longer_counts_after_a_week() {
+    let mut world = machines(704, 2);
+    world.kill(1);
+    world.run_for(FORGET_AFTER - HOUR);
+    assert_eq!(next_put(&mut world, 0), (1, 2));
+    world.run_for(2 * HOUR);
+    assert_eq!(next_put(&mut world, 0), (1, 1));
+}
+
+#[test]
+fn a_machine_no_longer_counts_once_another_one_answers_at_its_address() {
+    let mut world = machines(705, 3);
+    let id = world.rng.key().to_node_id();
+    world.add(id, &Arc::new(config()));
+    world.nodes.swap_remove(2);
+    let contacts = vec![world.contact(0)];
+    assert!(
+        world
+            .ask::<outcome::Bootstrapped>(2, Command::Bootstrap { contacts })
+            .0
+            .is_ok()
+    );
+    world.run_for(5 * SECOND);
+    assert_eq!(next_put(&mut world, 0), (3, 3));
+}
+
+#[test]
+fn a_write_waits_for_late_machines_that_no_other_can_replace() {
+    for (nodes, stall) in [(1, 300), (3, 300), (3, 1500), (5, 1500)] {
+        let mut world = Simulation::new(706);
+        world.longest_way = Duration::from_millis(2);
+        let first = world.rng.key().to_node_id();
+        world.add(first, &Arc::new(config()));
+        (1..nodes).for_each(|_| _ = join(&mut world, 0, config()));
+        let writer = client(&mut world, 0);
+        // The writer learns that responses take a millisecond.
+        (0..50).for_each(|_| _ = next_put(&mut world, writer));
+        let records = chunks(&mut world, 200, DAY);
+        for late in nodes / 2..nodes {
+            world.nodes[late].remote = Duration::from_millis(stall);
+        }
+        for stored in put_many(&mut world, writer, &records) {
+            assert_eq!(stored.counted, nodes, "{nodes} nodes, {stall} ms");
+        }
+        assert_eq!(next_put(&mut world, writer), (nodes, nodes), "{stall} ms");
+    }
+}
+
+#[test]
+fn a_new_machine_fetches_everything_at_once_and_only_then_are_two_copies_counted() {
+    let mut world = machines(707, 1);
+    let records = chunks(&mut world, 500, DAY);
+    records
+        .iter()
+        .for_each(|record| insert_directly(&mut world, 0, record));
+    assert_eq!(count(&mut world, 0), (500, 500));
+    let new = join(&mut world, 0, config());
+    world.run_for(10 * SECOND);
+    assert_eq!(world.nodes[new as usize].store.len(), 500);
+    assert_eq!(count(&mut world, 0), (0, 0));
+    assert!(world.repair(new).is_complete);
+    world.kill(new);
+    assert_eq!(count(&mut world, 0), (500, 500));
+}
+
+#[test]
+fn the_count_equals_that_of_an_oracle_whatever_the_nodes_hold() {
+    for seed in 0..12 {
+        let nodes = 2 + seed as usize;
+        let mut world = machines(seed, nodes);
+        let records = chunks(&mut world, 300, DAY);
+        for node in 0..nodes as u32 {
+            let percent = if node == 0 {
+                100
+            } else {
+                [0, 50, 99, 100][world.rng.below(4) as usize]
+            };
+            for record in &records {
+                if world.rng.below(100) < percent {
+                    insert_directly(&mut world, node, record);
+                }
+            }
+            world.nodes[node as usize].store.full = world.rng.below(3) == 0;
+        }
+        let is_only_here = |record: &&Record| holders(&world, record).len() == 1;
+        let lacks_copies = |record: &&Record| {
+            let mut willing = world.closest(record.key());
+            willing.retain(|&node| holds(&world, node, record) || !world.nodes[node as usize].store.full);
+            is_only_here(record) || !willing.iter().take(5).all(|&node| holds(&world, node, record))
+        };
+        let expected = (
+            records.iter().filter(lacks_copies).count() as u64,
+            records.iter().filter(is_only_here).count() as u64,
+        );
+        assert_eq!(count(&mut world, 0), expected, "seed {seed}");
+    }
+}
+
+#[test]
+fn two_machines_that_leave_at_once_do_not_rely_on_each_other() {
+    let mut world = machines(708, 3);
+    let records = chunks(&mut world, 200, DAY);
+    for node in [0, 1] {
+        records
+            .iter()
+            .for_each(|record| insert_directly(&mut world, node, record));
+    }
+    world.feed(1, Input::SetLeaving { is_leaving: true });
+    world.nodes[2].store.full = true;
+    assert_eq!(world.leave(0).only_here, 200);
+
+    world.nodes[2].store.full = false;
+    let copies = world.leave(0);
+    assert_eq!((copies.under_replicated, copies.sent), (0, 200));
+    assert_eq!(world.nodes[2].store.len(), 200);
+    assert_eq!(
+        next_put(&mut world, 2),
+        (1, 1),
+        "leaving nodes take nothing, and do not count"
+    );
+}
+
+#[test]
+fn a_renewal_sends_keys_and_gives_each_holder_the_value_with_its_new_expiry() {
+    let mut world = machines(709, 8);
+    let records = chunks(&mut world, 100, HOUR);
+    world.nodes[3].store.full = true;
+    put_many(&mut world, 0, &records);
+    world.nodes[3].store.full = false;
+    let (replicas, expiry) = (ReplicaClass::Quarter, world.unix() + DAY);
+    let mut keys: Vec<_> = records.iter().map(Record::key).collect();
+    keys.push(world.rng.key());
+    let results = bulk(
+        &mut world,
+        0,
+        Command::Renew {
+            keys,
+            replicas,
+            expiry,
+        },
+    );
+    for (record, stored) in records.iter().zip(&results) {
+        assert_eq!((stored.counted, stored.wanted), (5, 5));
+        for &node in &world.closest(record.key())[..5] {
+            let held = world.nodes[node as usize].store.get(&record.slot());
+            assert_eq!(held.map(|held| held.record.expiry()), Some(expiry));
+        }
+    }
+    assert!(!results[100].is_success(), "no node has this value");
+}
+
+#[test]
+fn a_copy_that_has_missed_its_renewal_does_not_count_and_is_repaired() {
+    let mut world = machines(710, 2);
+    let chunk = chunks(&mut world, 1, HOUR).remove(0);
+    insert_directly(&mut world, 1, &chunk);
+    let renewed = chunk.with_expiry(world.unix() + DAY);
+    insert_directly(&mut world, 0, &renewed);
+    assert_eq!(count(&mut world, 0), (1, 1));
+    world.repair(1);
+    world.run_for(2 * HOUR);
+    assert_eq!(holders(&world, &renewed).len(), 2);
+}
+
+#[test]
+fn a_pinned_record_that_no_peer_has_taken_is_republished_within_ten_minutes() {
+    let mut world = machines(711, 3);
+    let record = chunks(&mut world, 1, DAY).remove(0);
+    (1..3).for_each(|node| world.nodes[node].store.refuses = true);
+    let (expected, pin, quorum) = (None, true, usize::MAX);
+    let command = Command::Store {
+        record: record.clone(),
+        expected,
+        pin,
+        quorum,
+    };
+    assert!(
+        world
+            .ask::<Stored<u32>>(0, command)
+            .0
+            .is_ok_and(|stored| !stored.is_success())
+    );
+    let due = world.nodes[0].store.get(&record.slot()).map(|held| held.due);
+    assert!(
+        due.is_some_and(|due| due <= world.unix() + 600 * SECOND),
+        "{due:?}"
+    );
+}

@@ -1,0 +1,222 @@
+//! Takes a machine out of its network: [`Node::leave`] on a machine that works, [`Node::forget`] for one that is gone.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::future::join_all;
+use kad_core::outcome::Copies;
+use kad_core::{Command, Contact, Input, NodeId, QueryError, Space, StoringNode};
+use kad_net::WireAddress;
+
+use super::Node;
+use crate::NodeError;
+
+/// The interval at which the progress of leaving is reported.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Repairs in a row that may send nothing before leaving fails: a peer may be busy, or restarting.
+const IDLE_ATTEMPTS: u32 = 3;
+
+/// The delay after such a repair.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The progress of [`Node::leave`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LeaveProgress {
+    /// Replicas that were sent so far. A record may need more than one.
+    pub sent: u64,
+    /// Records that lacked a replica at the start.
+    pub total: u64,
+}
+
+/// Why a node could not leave. It stores records again, and has lost none.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum LeaveError {
+    /// Records are only here, and no other storing node answers.
+    #[error("no other storing node answers, and {records} of this node's chunks are nowhere else")]
+    NoOtherNode {
+        /// The number of records that no other node holds.
+        records: u64,
+    },
+    /// The other nodes have too little space for the records that are only here.
+    #[error("the other nodes have too little space: {records} of this node's chunks are nowhere else")]
+    NoSpace {
+        /// The number of records that no other node holds.
+        records: u64,
+        /// An estimate of their bytes.
+        needed: u64,
+        /// The bytes that the other nodes would accept.
+        free: u64,
+    },
+    /// The other nodes refused records, or failed.
+    #[error("the other nodes did not take all chunks; {} still lack a copy", .0.under_replicated)]
+    NotTaken(Copies),
+    /// The node has stopped, or its store fails.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
+
+/// Why a node could not be forgotten.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum ForgetError {
+    /// The id is not one of the [`storing_nodes`](Node::storing_nodes).
+    #[error("{0} is not one of the storing nodes that this node counts")]
+    Unknown(NodeId),
+    /// The node answers, and would count again at once.
+    #[error("node {0} still answers")]
+    Answers(NodeId),
+    /// This node has stopped.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
+
+/// Makes a leaving node store records again, unless it has left.
+struct ResumeOnDrop<'a, A: WireAddress>(Option<&'a Node<A>>);
+
+impl<A: WireAddress> Drop for ResumeOnDrop<'_, A> {
+    fn drop(&mut self) {
+        if let Some(node) = self.0 {
+            node.inner
+                .engine
+                .feed_soon(Input::SetLeaving { is_leaving: false });
+        }
+    }
+}
+
+impl<A: WireAddress> Node<A> {
+    /// Hands all records over to the other nodes, which then no longer count this one. Call
+    /// [`shutdown`](Self::shutdown) next; until then the node serves reads, takes no records, and counts as no holder.
+    ///
+    /// It succeeds once each record is at all nodes that should hold it and have space, and at one at least. Pins are
+    /// handed over as ordinary records, which expire unless another node pins them. `progress` must not block.
+    ///
+    /// # Errors
+    /// [`LeaveError::NoOtherNode`] and [`LeaveError::NoSpace`] before anything is sent; [`LeaveError::NotTaken`]. The
+    /// node then stores records again.
+    ///
+    /// # Cancel safety
+    /// Dropping the future makes the node store records again. Replicas that were sent stay.
+    pub async fn leave(&self, mut progress: impl FnMut(LeaveProgress) + Send) -> Result<Copies, LeaveError> {
+        // A node that is still joining does not know its peers yet. Without peers, the count below decides.
+        let _ = self.joined().await;
+        let pushed_before = self.stats().await?.core.records_pushed;
+        let mut resume = ResumeOnDrop(Some(self));
+        self.inner
+            .engine
+            .feed(Input::SetLeaving { is_leaving: true })
+            .await?;
+        let before = self.copies().await?;
+        self.check_space_for(before.only_here).await?;
+
+        let total = before.under_replicated;
+        let mut idle_attempts = 0;
+        let mut copies = loop {
+            let mut repair = pin!(self.repair());
+            let repaired = loop {
+                let sent = self.stats().await?.core.records_pushed - pushed_before;
+                progress(LeaveProgress { sent, total });
+                if let Ok(repaired) = tokio::time::timeout(PROGRESS_INTERVAL, &mut repair).await {
+                    break repaired?;
+                }
+            };
+            match repaired.copies {
+                Some(copies) if repaired.is_complete && copies.under_replicated == 0 => break copies,
+                Some(copies) if copies.sent > 0 => idle_attempts = 0,
+                _ if idle_attempts < IDLE_ATTEMPTS => {
+                    idle_attempts += 1;
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Some(copies) => return Err(LeaveError::NotTaken(copies)),
+                None => return Err(NodeError::from(QueryError::Incomplete).into()),
+            }
+        };
+        copies.sent = self.stats().await?.core.records_pushed - pushed_before;
+        self.notify_gone(self.id()).await?;
+        resume.0 = None;
+        Ok(copies)
+    }
+
+    /// Fails if the other nodes cannot take this number of records of average size.
+    async fn check_space_for(&self, records: u64) -> Result<(), LeaveError> {
+        if records == 0 {
+            return Ok(());
+        }
+        let closest = match self.closest(self.id().to_key()).await {
+            Ok(closest) => closest.contacts,
+            Err(NodeError::Query(QueryError::NoContacts | QueryError::Unanswered)) => Vec::new(),
+            Err(error) => return Err(error.into()),
+        };
+        let spaces = join_all(closest.into_iter().map(|contact| self.space(contact))).await;
+        let free = spaces
+            .iter()
+            .flatten()
+            .map(|space| space.free)
+            .reduce(u64::saturating_add);
+        let storage = self.stats().await?.storage;
+        let needed = records.saturating_mul(storage.bytes / storage.records.max(1));
+        match free {
+            None => Err(LeaveError::NoOtherNode { records }),
+            Some(free) if free < needed => Err(LeaveError::NoSpace {
+                records,
+                needed,
+                free,
+            }),
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Stops counting a machine that is gone for good, here and on the other machines that answer. Returns the number
+    /// of these. Puts then want one replica fewer, and the [`health`](Self::health) no longer waits for the machine. If
+    /// it returns, it counts again.
+    ///
+    /// # Errors
+    /// [`ForgetError::Unknown`], [`ForgetError::Answers`], or [`NodeError::Stopped`].
+    ///
+    /// # Cancel safety
+    /// Some machines may not have been notified; call it on these.
+    pub async fn forget(&self, id: NodeId) -> Result<usize, ForgetError> {
+        let mut nodes = self.storing_nodes().await?.into_iter();
+        let node = nodes
+            .find(|node| node.contact.id == id)
+            .ok_or(ForgetError::Unknown(id))?;
+        if self.ping(node.contact).await.is_ok() {
+            return Err(ForgetError::Answers(id));
+        }
+        self.inner.engine.feed(Input::Forget { id }).await?;
+        Ok(self.notify_gone(id).await?)
+    }
+
+    /// Notifies the other storing nodes that a node is gone, and returns the number that answered.
+    async fn notify_gone(&self, id: NodeId) -> Result<usize, NodeError> {
+        let notify =
+            |StoringNode { contact, .. }| self.inner.engine.ask::<Space>(Command::Forget { contact, id });
+        let answers = join_all(self.storing_nodes().await?.into_iter().map(notify)).await;
+        Ok(answers.iter().flatten().count())
+    }
+
+    /// The other machines that count as storing nodes, whether they answer or not; empty in an open network. A machine
+    /// counts until it has [left](Self::leave) or is [forgotten](Self::forget), another node answers at its address, or
+    /// it has not answered for a week.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`].
+    pub async fn storing_nodes(&self) -> Result<Vec<StoringNode<A>>, NodeError> {
+        self.inner
+            .engine
+            .inspect(|machine| machine.storing_nodes().to_vec())
+            .await
+    }
+
+    /// Asks a node how much it would accept from this one, and how many storing nodes it counts. A client uses that
+    /// number for the wanted replicas of its later writes.
+    ///
+    /// # Errors
+    /// [`NodeError::Query`]: with [`QueryError::Refused`] if the node stores nothing for others or its store fails,
+    /// with `Unanswered` if it does not answer.
+    pub async fn space(&self, contact: Contact<A>) -> Result<Space, NodeError> {
+        Ok(self.inner.engine.ask(Command::QuerySpace { contact }).await?.0)
+    }
+}
