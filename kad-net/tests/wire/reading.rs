@@ -28,6 +28,7 @@ pub(crate) fn try_request(frame: &Bytes) -> Option<Request> {
         }
     }
     let again = codec()
+        .with_external_address(incoming.external_address)
         .encode_request(NOW, incoming.client_mode, &incoming.request)
         .unwrap();
     assert_eq!(codec().decode_request(NOW, again).as_ref(), Ok(&incoming));
