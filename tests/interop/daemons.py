@@ -49,12 +49,12 @@ class Daemons:
         } | {"HOME": self._directory.name}
         self.nodes: list[Daemon] = []
 
-    def start(self, count: int) -> None:
+    def start(self, count: int, *options: str) -> None:
         for _ in range(count):
-            self.nodes.append(self._start_one())
+            self.nodes.append(self._start_one(options))
 
-    def _start_one(self) -> Daemon:
-        command = [self.program, "run", "--listen", "127.0.0.1:0", "--json"]
+    def _start_one(self, options: tuple[str, ...]) -> Daemon:
+        command = [self.program, "run", "--listen", "127.0.0.1:0", "--json", *options]
         if self.nodes:
             command += ["--bootstrap", self.nodes[0].bootstrap]
         log = self.directory / f"node-{len(self.nodes)}.log"

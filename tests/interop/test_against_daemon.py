@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from attackers.peers import Peer
 from daemons import Daemons
 from nkad import files, records, transport, wire
-from nkad.lookup import Client, acknowledged
-from nkad.records import Identity, Immutable, Mutable, Network, Provider, Refusal, distance
+from nkad.lookup import Client, WasRejected, acknowledged
+from nkad.records import Content, Identity, Immutable, Mutable, Network, Provider, Refusal, distance
 from nkad.transport import Connection, NoAnswer, StreamWasReset, Unreachable
 from nkad.wire import Digest, Entry, FindValue, Reason, RecordKind, Verdict, Want
 
@@ -168,6 +168,8 @@ class TestFrames(AgainstDaemons):
             "half a target": wire.encode(wire.FindNode(bytes(32)))[:20],
             "a list longer than the frame": b"\x01\x04\x00\x40\x00",
             "a list over its maximum": b"\x01\x04\x00\x41" + b"\x00" * 300,
+            "a STORE without entries": wire.encode(wire.Store([])),
+            "half an id": wire.encode(wire.Forget(bytes(32)))[:20],
             "a marker that is none": b"\x01\x04\x00\xfe\x00",
             "an option that is neither": wire.encode(FindValue(bytes(32), 0))[:-2] + b"\x02\x00",
             "seventeen extensions": ping[:3] + b"\x11" + b"\x07\x00" * 17,
@@ -372,6 +374,58 @@ class TestStoring(AgainstDaemons):
             assert second[:6] == round_trip[wire.MAX_RECORDS :]
             assert after is not None
         assert set(await self.client.providers(key)) == set(right)
+
+
+class TestSpace:
+    """Networks of their own, because their nodes are full, store nothing, or stop."""
+
+    @pytest.fixture
+    async def start(self, kad_node: str):
+        async with Client(Identity(), NETWORK) as self.client:
+            self.daemons = Daemons(kad_node)
+
+            async def start(*groups: tuple) -> list[wire.Contact]:
+                """Starts each group: a number of daemons, and their options."""
+                for group in groups:
+                    self.daemons.start(*group)
+                await asyncio.wait_for(wait_for_full_routing_tables(self.daemons), SETTLE_SECONDS)
+                return [await self.client.join(node.socket) for node in self.daemons.nodes]
+
+            try:
+                yield start
+            finally:
+                self.daemons.stop()
+
+    async def test_a_stopped_node_counts_until_it_is_forgotten_and_a_running_one_is_not_forgotten(self, start):
+        first, second, third = await start((3, "--max-storage", "50MB"))
+        async with asyncio.timeout(SETTLE_SECONDS):
+            while (space := await self.client.space_at(first)).storing_nodes < 3:
+                await asyncio.sleep(0.1)
+        assert 40_000_000 < space.free <= 50_000_000
+        assert (await self.client.forget_at(first, second.id)).storing_nodes == 3
+        self.daemons.nodes[2].process.terminate()
+        await asyncio.to_thread(self.daemons.nodes[2].process.wait, SETTLE_SECONDS)
+        assert (await self.client.space_at(first)).storing_nodes == 3
+        assert (await self.client.forget_at(first, third.id)).storing_nodes == 2
+
+    async def test_an_open_network_counts_no_storing_nodes(self, start):
+        first, second = await start((2, "--network-kind", "open"))
+        assert (await self.client.space_at(first)).storing_nodes == 1
+        with pytest.raises(WasRejected) as rejected:
+            await self.client.forget_at(first, second.id)
+        assert rejected.value.reason == Reason.UNSUPPORTED
+
+    async def test_the_next_nodes_replace_those_that_refuse(self, start):
+        *storing, routing = await start((5,), (1, "--no-store"))
+        with pytest.raises(WasRejected) as rejected:
+            await self.client.space_at(routing)
+        assert rejected.value.reason == Reason.STORES_NOTHING
+        chunks = (Immutable(secrets.token_bytes(32), Content.QUARTER) for _ in range(10_000))
+        chunk = next(chunk for chunk in chunks if chunk.key[0] == routing.id[0])
+        verdicts = await self.client.put(chunk)
+        assert sorted(code for code, _ in verdicts) == [Verdict.STORED] * 5 + [Verdict.STORES_NOTHING]
+        for node in storing:
+            assert (await self.client.find_at(node, FindValue(chunk.key, RecordKind.IMMUTABLE)))[0] == [chunk]
 
 
 class TestBothWays(AgainstDaemons):

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from nkad import files, records, wire
+from nkad import files, holders, records, wire
 from nkad.peer_record import CandidateKind, NatClass, PeerRecord
 from nkad.records import Content, Identity, Immutable, Mutable, Network, Provider, Refusal, Refused
 from nkad.wire import (
@@ -19,6 +19,8 @@ from nkad.wire import (
     FindNode,
     FindValue,
     Fingerprint,
+    Forget,
+    FreeSpace,
     InParts,
     Listed,
     Nodes,
@@ -31,6 +33,7 @@ from nkad.wire import (
     Same,
     Segment,
     Socket,
+    Space,
     Store,
     Stored,
     Values,
@@ -84,6 +87,8 @@ REQUESTS = {
         [(Segment(0, 1), Fingerprint()), (Segment(0x9 << 60, 4), records.fingerprint([HELLO, RECORDS["mutable blog"]]))]
     ),
     "fetch": Fetch(ALL_KEYS, [records.mark(HELLO)]),
+    "space": Space(),
+    "forget": Forget(TWO.id),
 }
 ANSWERS = {
     "pong, IPv4": Pong(NOW, CONTACTS[0].address),
@@ -116,6 +121,7 @@ ANSWERS = {
         [InParts([records.fingerprint([HELLO]) if part == 9 else Fingerprint() for part in range(16)])]
     ),
     "fetched": Fetched([HELLO_ON_WIRE]),
+    "free_space": FreeSpace(5_000_000_000, 3),
     "rejected, unsupported": Rejected(0),
     "rejected, busy": Rejected(1),
     "rejected, malformed": Rejected(2),
@@ -217,6 +223,28 @@ class TestVectors:
         too_long = b"\xfb" + (wire.MAX_EXTENSION_BYTES + 1).to_bytes(2, "little") + bytes(wire.MAX_EXTENSION_BYTES + 1)
         with pytest.raises(wire.Malformed):
             wire.decode_request(ping + b"\x01\x07" + too_long)
+
+
+class TestOrderOfHolders:
+    def order(self, hosts: list[str], is_open: bool = True) -> list[int]:
+        """Orders nodes with these hosts, which lie at the distances 1, 2, 3 and so on."""
+        contacts = [
+            Contact(distance.to_bytes(32, "big"), tuple(Socket.of(ip, 4000) for ip in ips.split()))
+            for distance, ips in enumerate(hosts, 1)
+        ]
+        return [contact.id[-1] for contact in holders.in_order(reversed(contacts), bytes(32), is_open)]
+
+    def test_the_example_of_the_document(self):
+        by_distance, in_order = re.search(r"`(a1 [^`]*)` by distance .*`(a1 [^`]*)`", DOCUMENT.read_text()).groups()
+        names = by_distance.split()
+        for pattern in ("11.0.{}.{}", "2a06:0:{}:{}::1"):
+            hosts = [pattern.format(ord(group), number) for group, number in names]
+            assert [names[distance - 1] for distance in self.order(hosts)] == in_order.split()
+            assert self.order(hosts, is_open=False) == [1, 2, 3, 4, 5, 6, 7]
+
+    def test_local_addresses_have_no_group_and_each_host_of_an_address_counts(self):
+        assert self.order(["10.0.0.1", "10.0.0.2", "11.0.0.1"]) == [1, 2, 3]
+        assert self.order(["11.0.0.1", "12.0.0.1 11.0.0.2", "12.0.0.2"]) == [1, 3, 2]
 
 
 class TestVerification:

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kad_core::record::{Content, immutable_key, mutable_key};
 use kad_core::{
     Announcement, Contact, Difference, Duration, FindValue, Fingerprint, Found, Key, Kind, MutableVersion,
-    NetworkId, NodeId, Offered, Parameters, Prefix, Record, RecordError, Rejection, Request, Response,
+    NetworkId, NodeId, Offered, Parameters, Prefix, Record, RecordError, Rejection, Request, Response, Space,
     StoreEntry, UnixTime, Verdict, Want,
 };
 
@@ -221,6 +221,14 @@ fn requests() -> Vec<(&'static str, bool, Request)> {
         ("offer", false, offer()),
         ("compare", false, compare()),
         ("fetch", false, fetch()),
+        ("space", false, Request::Space),
+        (
+            "forget",
+            false,
+            Request::Forget {
+                id: keypair(2).node_id(),
+            },
+        ),
     ]
 }
 
@@ -357,6 +365,14 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
             Response::Fetched {
                 records: vec![immutable()],
             },
+        ),
+        (
+            "free_space",
+            Request::Space,
+            Response::Space(Space {
+                free: 5_000_000_000,
+                storing_nodes: 3,
+            }),
         ),
         (
             "rejected, unsupported",

@@ -12,7 +12,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from . import files, records, wire
+from . import files, holders, records, wire
 from .records import Identity, Immutable, Mutable, Network, Provider, Record, distance
 from .transport import Busy, Connection, NoAnswer, StreamWasReset, Unreachable
 from .wire import Contact, Digest, Entry, FindNode, FindValue, Ping, RecordKind, Stored, Verdict, Want
@@ -24,6 +24,10 @@ ALPHA = 3
 SPARE = 4
 # No node may store a provider list as long as this number of pages.
 MAX_PAGES = 64
+# A record is at one of the first 2 k nodes of its order.
+REACH = 2
+# After these verdicts the node holds the record or a recent version of it, and no other node replaces it.
+HELD = (Verdict.STORED, Verdict.UNCHANGED, Verdict.STALE, Verdict.CONFLICT, Verdict.TOO_OFTEN)
 
 
 class BadAnswer(Exception):
@@ -42,11 +46,12 @@ FAILURES = (Unreachable, NoAnswer, Busy, StreamWasReset, wire.Malformed, wire.Un
 
 
 class Client:
-    """Sends requests to the network; use it in `async with`."""
+    """Sends requests to the network; use it in `async with`. Among one's own machines, `is_open` is false."""
 
-    def __init__(self, identity: Identity, network: Network) -> None:
+    def __init__(self, identity: Identity, network: Network, is_open: bool = True) -> None:
         self.identity = identity
         self.network = network
+        self.is_open = is_open
         self._known: dict[bytes, Contact] = {}
         self._pool: dict[bytes, Connection] = {}
         self._dialling: dict[bytes, asyncio.Lock] = {}
@@ -82,6 +87,13 @@ class Client:
             return None
         question = FindValue(node, RecordKind.MUTABLE)
         return self._check_found(wire.WireRecord(0, nodes.peer_record), question)
+
+    async def space_at(self, contact: Contact) -> wire.FreeSpace:
+        return await self._ask(contact, wire.Space(), wire.FreeSpace)
+
+    async def forget_at(self, contact: Contact, node: bytes) -> wire.FreeSpace:
+        """Notifies `contact` that a storing node is gone for good."""
+        return await self._ask(contact, wire.Forget(node), wire.FreeSpace)
 
     async def store_at(self, contact: Contact, *entries: Entry) -> list[tuple[int, int]]:
         stored: Stored = await self._ask(contact, wire.Store(list(entries)), Stored)
@@ -169,47 +181,59 @@ class Client:
 
     # Many nodes.
 
-    async def lookup(self, target: bytes, ask: Callable[[Contact], Awaitable[list[Contact]]]) -> list[Contact]:
-        """The k closest nodes that responded. `ask` queries one node, and returns the contacts in its response."""
+    async def lookup(
+        self, target: bytes, ask: Callable[[Contact], Awaitable[list[Contact]]], count: int, is_for_record: bool = True
+    ) -> list[Contact]:
+        """The first `count` nodes that responded, in the order of holders or else by distance. `ask` queries one node,
+        and returns the contacts in its response."""
         shortlist = {contact.id: contact for contact in self._known.values()}
         asked: set[bytes] = set()
         failed: set[bytes] = set()
 
-        def closest() -> list[Contact]:
+        def ranked() -> list[Contact]:
             alive = [contact for contact in shortlist.values() if contact.id not in failed]
-            return sorted(alive, key=lambda contact: distance(contact.id, target))[: self.network.k]
+            return holders.in_order(alive, target, self.is_open and is_for_record)
+
+        def closest() -> list[Contact]:
+            return ranked()[:count]
 
         async def ask_one(contact: Contact) -> list[Contact]:
             asked.add(contact.id)
             try:
-                return await ask(contact)
+                contacts = await ask(contact)
             except FAILURES:
                 failed.add(contact.id)
                 return []
+            if contact.id in self._pool:
+                shortlist[contact.id] = Contact(contact.id, (self._pool[contact.id].remote,))
+            return contacts
 
         width = ALPHA
         while batch := [contact for contact in closest() if contact.id not in asked][:width]:
             closest_before = closest()[0].id
             for contacts in await asyncio.gather(*map(ask_one, batch)):
                 for contact in contacts:
-                    self._add(shortlist, contact, target, asked)
+                    if contact.id != self.identity.id and contact.address:
+                        shortlist.setdefault(contact.id, contact)
+            for contact in [contact for contact in ranked() if contact.id not in asked][SPARE * self.network.k :]:
+                del shortlist[contact.id]
             still_closest = closest()[:1]
             progress = bool(still_closest) and distance(still_closest[0].id, target) < distance(closest_before, target)
-            width = ALPHA if progress else self.network.k
+            width = ALPHA if progress else count
         found = closest()
         self._known.update((contact.id, contact) for contact in found)
         return found
 
-    def _add(self, shortlist: dict[bytes, Contact], contact: Contact, target: bytes, asked: set[bytes]) -> None:
-        if contact.id == self.identity.id or not contact.address or contact.id in shortlist:
-            return
-        shortlist[contact.id] = contact
-        unasked = [known for known in shortlist if known not in asked]
-        if len(unasked) > SPARE * self.network.k:
-            del shortlist[max(unasked, key=lambda known: distance(known, target))]
-
     async def closest(self, target: bytes) -> list[Contact]:
-        return await self.lookup(target, lambda contact: self.find_node(contact, target))
+        return await self.lookup(target, lambda contact: self.find_node(contact, target), self.network.k, False)
+
+    async def _read(
+        self, key: bytes, ask: Callable[[Contact], Awaitable[list[Contact]]], has_result: Callable[[], object]
+    ) -> None:
+        """Asks the first k holders of a key. If they have no record, they may have refused it: asks later ones."""
+        await self.lookup(key, ask, self.network.k)
+        if not has_result():
+            await self.lookup(key, ask, REACH * self.network.k)
 
     async def get_immutable(self, key: bytes) -> Immutable | None:
         """The immutable record of a key. It is self-certifying, so the first one found suffices."""
@@ -222,7 +246,7 @@ class Client:
         return await files.read(key, self.get_immutable, self.network)
 
     async def get_mutable(self, owner: bytes, salt: bytes, min_seq: int = 0) -> Mutable | None:
-        """The greatest version that the k closest nodes hold; it may be a tombstone."""
+        """The greatest version that the first holders have; it may be a tombstone."""
         question = FindValue(records.mutable_key(owner, salt), RecordKind.MUTABLE, min_seq=min_seq)
         found = await self._gather_records(question)
         return max(found, key=lambda record: record.rank, default=None)
@@ -251,7 +275,7 @@ class Client:
             # Contacts may be left out when something was found.
             return contacts or await self.find_node(contact, key)
 
-        await self.lookup(key, ask)
+        await self._read(key, ask, lambda: newest)
         return {node: record for node, record in newest.items() if not record.tombstone}
 
     async def _gather_records(self, question: FindValue, enough: int | None = None) -> list[Record]:
@@ -264,13 +288,15 @@ class Client:
             found.extend(here)
             return values.contacts or await self.find_node(contact, question.key)
 
-        await self.lookup(question.key, ask)
+        await self._read(question.key, ask, lambda: found)
         return found
 
     async def put(self, record: Record, lifetime: int = 86400, expected: int | None = None) -> list[tuple[int, int]]:
-        """Stores a record on the k closest nodes to its key. Returns the verdicts of those that answered."""
+        """Stores a record at the first nodes of its order that accept it. Returns the verdicts of all that answered."""
         on_wire = record.on_wire(lifetime) if isinstance(record, Immutable) else record.on_wire()
-        nodes = await self.closest(record.key)
+        nodes = await self.lookup(
+            record.key, lambda contact: self.find_node(contact, record.key), REACH * self.network.k
+        )
 
         async def store(contact: Contact) -> list[tuple[int, int]]:
             try:
@@ -278,7 +304,11 @@ class Client:
             except FAILURES:
                 return []
 
-        return [verdict for verdicts in await asyncio.gather(*map(store, nodes)) for verdict in verdicts]
+        verdicts: list[tuple[int, int]] = []
+        while nodes and (missing := holders.replicas(record, self.network) - sum(code in HELD for code, _ in verdicts)):
+            batch, nodes = nodes[:missing], nodes[missing:]
+            verdicts += [verdict for answer in await asyncio.gather(*map(store, batch)) for verdict in answer]
+        return verdicts
 
 
 def acknowledged(verdicts: list[tuple[int, int]]) -> int:

@@ -62,7 +62,7 @@ class Network:
 
     @property
     def alpn(self) -> str:
-        return "nkad/4/" + self.digest[:8].hex()
+        return "nkad/5/" + self.digest[:8].hex()
 
 
 class Identity:

@@ -144,6 +144,11 @@ class Connection(QuicConnectionProtocol):
         self.peer_id = node_id(self.peer_key)
 
     @property
+    def remote(self) -> wire.Socket:
+        ip, port = self._quic._network_paths[0].addr[:2]
+        return wire.Socket.of(ip, port)
+
+    @property
     def is_open(self) -> bool:
         return self._ended is None
 

@@ -686,6 +686,46 @@ class Fetched:
 
 
 @dataclass(frozen=True)
+class Space:
+    KIND: ClassVar[int] = 0x08
+
+    def write(self, to: Writer) -> None:
+        pass
+
+    @staticmethod
+    def read(source: Reader) -> Space:
+        return Space()
+
+
+@dataclass(frozen=True)
+class Forget:
+    KIND: ClassVar[int] = 0x09
+    id: bytes
+
+    def write(self, to: Writer) -> None:
+        to.fixed(self.id)
+
+    @staticmethod
+    def read(source: Reader) -> Forget:
+        return Forget(source.fixed(32))
+
+
+@dataclass(frozen=True)
+class FreeSpace:
+    KIND: ClassVar[int] = 0x88
+    free: int
+    storing_nodes: int
+
+    def write(self, to: Writer) -> None:
+        to.number(self.free)
+        to.u8(self.storing_nodes)
+
+    @staticmethod
+    def read(source: Reader) -> FreeSpace:
+        return FreeSpace(source.u64(), source.u8())
+
+
+@dataclass(frozen=True)
 class Rejected:
     KIND: ClassVar[int] = 0xFF
     reason: int
@@ -698,17 +738,17 @@ class Rejected:
         return Rejected(source.u8())
 
 
-Request = Ping | FindNode | FindValue | Store | Offer | Compare | Fetch
-Answer = Pong | Nodes | Values | Stored | Compared | Fetched | Rejected
-REQUESTS = {kind.KIND: kind for kind in (Ping, FindNode, FindValue, Store, Offer, Compare, Fetch)}
-ANSWERS = {kind.KIND: kind for kind in (Pong, Nodes, Values, Stored, Compared, Fetched, Rejected)}
+Request = Ping | FindNode | FindValue | Store | Offer | Compare | Fetch | Space | Forget
+Answer = Pong | Nodes | Values | Stored | Compared | Fetched | FreeSpace | Rejected
+REQUESTS = {kind.KIND: kind for kind in (Ping, FindNode, FindValue, Store, Offer, Compare, Fetch, Space, Forget)}
+ANSWERS = {kind.KIND: kind for kind in (Pong, Nodes, Values, Stored, Compared, Fetched, FreeSpace, Rejected)}
 
 
 # Sections 3 and 4: frames.
 
 
 def encode(message: Request | Answer, client_mode: bool = False, external_address: Socket | None = None) -> bytes:
-    """The frame of a message, with the extensions that it has. A request may name the external address of its sender."""
+    """The frame of a message, with its extensions. A request may name the external address of its sender."""
     to = Writer()
     to.fixed(bytes([VERSION, message.KIND, CLIENT_MODE if client_mode else 0]))
     message.write(to)

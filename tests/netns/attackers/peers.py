@@ -85,11 +85,6 @@ class Peer(Connection):
             config.max_stream_data = 0
         return await cls.open_with(config, to, source)
 
-    @property
-    def remote(self) -> Socket:
-        ip, port = self._quic._network_paths[0].addr[:2]
-        return Socket.of(ip, port)
-
     def send(self, data: bytes, whole: bool = True) -> None:
         """Sends a request on a stream of its own, and waits for no answer."""
         self._quic.send_stream_data(self._quic.get_next_available_stream_id(), data, end_stream=whole)

@@ -1,0 +1,49 @@
+"""The order of holders: where a record belongs (docs/protocol.md, section 9)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from itertools import count
+
+from .records import Content, Immutable, Network, Record, distance
+from .wire import Contact, Socket
+
+# Loopback, private, link-local and unspecified addresses belong to no group.
+LOCAL = [
+    ip_network(prefix)
+    for prefix in "0.0.0.0/32 10.0.0.0/8 127.0.0.0/8 169.254.0.0/16 172.16.0.0/12 192.168.0.0/16".split()
+    + "::/127 fc00::/7 fe80::/10".split()
+]
+
+
+def group(socket: Socket) -> IPv4Network | IPv6Network | None:
+    """The address group of a socket: its IPv4 /24 or IPv6 /48."""
+    if any(socket.ip in prefix for prefix in LOCAL):
+        return None
+    return ip_network((socket.ip, 24 if socket.ip.version == 4 else 48), strict=False)
+
+
+def in_order(contacts: Iterable[Contact], key: bytes, is_open: bool) -> list[Contact]:
+    """Sorts contacts by distance from the key. In an open network, address groups take turns."""
+    by_distance = sorted(contacts, key=lambda contact: distance(contact.id, key))
+    taken = defaultdict(set)
+
+    def take_turn(contact: Contact) -> int:
+        groups = {group(socket) for socket in contact.address} - {None}
+        turn = next(turn for turn in count() if all(turn not in taken[each] for each in groups))
+        for each in groups:
+            taken[each].add(turn)
+        return turn
+
+    if not is_open:
+        return by_distance
+    turns = {contact.id: take_turn(contact) for contact in by_distance}
+    return sorted(by_distance, key=lambda contact: turns[contact.id])
+
+
+def replicas(record: Record, network: Network) -> int:
+    """The number of replicas of a record's class (section 8)."""
+    divisor = {Content.HALF: 2, Content.QUARTER: 4}.get(record.content, 1) if isinstance(record, Immutable) else 1
+    return -(-network.k // divisor)
