@@ -24,7 +24,7 @@ use bytes::Bytes;
 pub use self::error::RecordError;
 pub use self::layout::{MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_SALT, RawRecord};
 pub use self::precedence::{Verdict, precedence, put_status};
-pub use self::versions::renew;
+pub use self::versions::{next_clock_version, next_issued, next_version, renew};
 use crate::crypto::{self, Domain, Keypair, PublicKey};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 

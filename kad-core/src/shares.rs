@@ -43,12 +43,15 @@ impl Shares {
             && (self.held_by(source) == 0 || self.is_within_threshold(source, amount, capacity))
     }
 
-    /// Whether a group may renew a record of `amount`, which the caller has subtracted from its previous group. A group
+    /// Whether a group may renew a record of `amount`, which the caller has subtracted from its `previous` group. A group
     /// that stays within an equal share always may, however full the resource is.
+    ///
+    /// For the record of another group, the equal share leaves space for one more group. Otherwise two groups could fill the
+    /// resource for ever: one stores its first record again and again, and the other takes it over.
     #[must_use]
-    pub fn admits_renewal(&self, source: Source, amount: u64, capacity: u64) -> bool {
+    pub fn admits_renewal(&self, source: Source, previous: Source, amount: u64, capacity: u64) -> bool {
         let held = self.held_by(source);
-        let groups = self.groups.len() as u64 + u64::from(held == 0);
+        let groups = self.groups.len() as u64 + u64::from(held == 0) + u64::from(source != previous);
         source.is_unknown()
             || held.saturating_add(amount) <= capacity / groups
             || self.admits(source, amount, capacity)
@@ -219,7 +222,8 @@ mod tests {
         for (group, amount) in [(1, 700), (2, 200), (3, 50), (4, 40)] {
             shares.add(Source::new(group), amount);
         }
-        let may_renew = |group, amount| shares.admits_renewal(Source::new(group), amount, 1000);
+        let may_renew =
+            |group, amount| shares.admits_renewal(Source::new(group), Source::new(group), amount, 1000);
         assert!(may_renew(2, 50) && may_renew(5, 200) && may_renew(0, 900));
         assert!(!may_renew(1, 10) && !may_renew(2, 51) && !may_renew(5, 201));
     }

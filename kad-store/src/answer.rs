@@ -6,13 +6,14 @@
 
 use std::collections::BTreeSet;
 
+use kad_core::record::renew;
 use kad_core::summary::{
     LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS, find_record, listed_mark,
 };
 use kad_core::{
-    Difference, Due, DueRecord, FindValue, Fingerprint, Found, Kind, MAX_RECORD_BYTES, MAX_RECORDS, NodeId,
-    Prefix, Record, RecordError, Rules, Segment, Slot, StoreEntry, StoreOp, StoreReply, UnixTime, Verdict,
-    Want,
+    Difference, Due, DueRecord, FindValue, Fingerprint, Found, Keypair, Kind, MAX_RECORD_BYTES, MAX_RECORDS,
+    NodeId, Prefix, Record, RecordError, Rules, Segment, Slot, StoreEntry, StoreOp, StoreReply, UnixTime,
+    Verdict, Want,
 };
 
 use crate::{Page, Put, Reader, Scan, Store, StoreError, StoredRecord};
@@ -21,7 +22,7 @@ use crate::{Page, Put, Reader, Scan, Store, StoreError, StoredRecord};
 const MAX_DUE_PAGES: usize = 1024;
 
 /// Carries out any operation of the core, on the calling thread. Writes are durable when it returns, and unreadable
-/// records are removed. Pinned signed records are not [renewed](kad_core::record::renew), as that takes their key.
+/// records are removed. Pinned signed records are not renewed, as that takes their key: see [`read`].
 ///
 /// # Errors
 /// Errors of the backend. Pass [`StoreReply::Failed`] to the core then.
@@ -58,7 +59,7 @@ pub fn execute(
             let mut unreadable = Vec::new();
             let damaged =
                 |slot: &Slot, damage| unreadable.extend((damage == Damage::Unreadable).then_some(*slot));
-            let reply = read(&store.reader(), &op, rules, now, damaged)?;
+            let reply = read(&store.reader(), &op, None, rules, now, damaged)?;
             if unreadable.is_empty() {
                 return Ok(reply);
             }
@@ -74,13 +75,16 @@ pub fn execute(
 
 /// Answers an operation that only reads, for drivers that write on another thread. The reply to [`StoreOp::Put`],
 /// [`StoreOp::Renew`], [`StoreOp::Space`] and [`StoreOp::Expire`] is [`StoreReply::Failed`]. Pinned immutable values that
-/// are due get the lifetime that they were published with; the driver renews signed records.
+/// are due get the lifetime that they were published with.
+///
+/// Pinned records that `owner` has signed are [signed again](renew) if they are due or have expired.
 ///
 /// # Errors
 /// Errors of the reader.
 pub fn read(
     reader: &Reader,
     op: &StoreOp,
+    owner: Option<&Keypair>,
     rules: &Rules,
     now: UnixTime,
     mut damaged: impl FnMut(&Slot, Damage),
@@ -88,6 +92,7 @@ pub fn read(
     reader.set_time(now, rules.max_lifetime);
     let mut verifier = Verifier {
         reader,
+        owner,
         rules,
         now,
         damaged: &mut damaged,
@@ -115,6 +120,7 @@ pub fn read(
 /// Reads records, verifies them, and reports the damaged ones.
 struct Verifier<'a> {
     reader: &'a Reader,
+    owner: Option<&'a Keypair>,
     rules: &'a Rules,
     now: UnixTime,
     damaged: &'a mut dyn FnMut(&Slot, Damage),
@@ -187,8 +193,8 @@ impl Verifier<'_> {
             self.report(&page.damaged);
             due.extend(page.records.into_iter().filter_map(|stored| {
                 let (due, own) = (stored.due, stored.own);
-                // A pinned signed record is still valid after its expiry, so that its owner can sign it again.
-                let record = self.verify_at(stored.valid_at(self.now), stored)?;
+                let record = self.verify_even_expired(stored)?;
+                let record = self.renew(&record).unwrap_or(record);
                 let renewed = self.now + own.unwrap_or_default().min(self.rules.max_lifetime);
                 let record = record.with_expiry(record.expiry().max(renewed));
                 Some(DueRecord { record, due })
@@ -241,10 +247,20 @@ impl Verifier<'_> {
     }
 
     fn verify(&mut self, stored: StoredRecord) -> Option<Record> {
-        self.verify_at(self.now, stored)
+        match self.verify_even_expired(stored)? {
+            // This node was off, or has had no peer to which it could republish the pin.
+            record if record.expiry() <= self.now => self.renew(&record),
+            record => Some(record),
+        }
     }
 
-    fn verify_at(&mut self, time: UnixTime, stored: StoredRecord) -> Option<Record> {
+    fn renew(&self, record: &Record) -> Option<Record> {
+        renew(record, self.owner?, self.rules, self.now)
+    }
+
+    /// Returns a pinned signed record also after its expiry.
+    fn verify_even_expired(&mut self, stored: StoredRecord) -> Option<Record> {
+        let time = stored.valid_at(self.now);
         let (slot, raw) = (
             stored.slot,
             stored.with_valid_expiry(self.rules.max_lifetime, self.now),

@@ -211,7 +211,8 @@ impl Store {
     }
 
     /// Extends the lifetime of an immutable value, like a [`put`](Self::put) of the value with this expiry. The verdict is
-    /// `Wanted` if the value is absent, expired or damaged.
+    /// `Wanted` if the value is absent, expired or damaged, but `Full` if it is absent and a large value would not fit: a full
+    /// node should fetch nothing.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -223,7 +224,13 @@ impl Store {
             .as_ref()
             .filter(|old| !old.entry.has_expired(self.totals.now()));
         let raw = match old.and_then(|old| old.raw.as_ref()) {
-            None => return Ok(Verdict::Wanted),
+            None if old.is_some() => return Ok(Verdict::Wanted),
+            None => {
+                let admitted = self
+                    .admit_large_value(source)
+                    .inspect_err(|full| self.count_refusal(*full));
+                return Ok(admitted.map_or(Verdict::Full, |()| Verdict::Wanted));
+            }
             Some(raw) if raw.expiry() >= expiry => return Ok(Verdict::Unchanged),
             Some(raw) => raw.with_expiry(expiry),
         };

@@ -1,8 +1,10 @@
 //! The integration tests of `kad-store`. They share one program, which is quicker to build and to run.
 
 mod conformance;
+mod flood;
 #[cfg(all(unix, feature = "redb"))]
 mod kill;
+mod model;
 mod pages;
 #[cfg(feature = "redb")]
 mod redb;

@@ -64,6 +64,7 @@ fn page_of(reader: &Reader, after: Option<NodeId>, now: UnixTime) -> (Vec<NodeId
     let reply = answer::read(
         reader,
         &StoreOp::Get { query: ask },
+        None,
         &rules(),
         now,
         |_, damage| {

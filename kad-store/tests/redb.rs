@@ -265,7 +265,7 @@ fn a_record_with_one_flipped_bit_is_removed_from_the_store_and_its_index() {
         let (damaged_record, well) = (record(7_777_777_777 + size as u64, size), record(1, size));
         let mut store = open(&path).unwrap();
         store.put(put(&damaged_record)).unwrap();
-        store.put(put(&well)).unwrap();
+        store.put(Put::new(&well)).unwrap();
         store.flush().unwrap();
         drop(store);
         assert!(

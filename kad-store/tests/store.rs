@@ -1,6 +1,7 @@
 //! The rules that a store keeps: which record stays, which quotas apply, what a flush does. Each of them is tested in
 //! memory and in redb; where a test opens its store again, it was dropped without a flush, as by a crash.
 
+mod expiry;
 mod fingerprints;
 mod flushing;
 mod limits;
@@ -80,6 +81,15 @@ rules! {
         a_store_refuses_bytes_beyond_its_limit: bytes,
         a_key_refuses_providers_beyond_its_limit: providers,
         lowered_limits_remove_no_records: lowered,
+        small_signed_records_renewals_and_removals_pass_a_full_store_and_a_full_disk: reserve,
+        only_a_withdrawal_gives_way_at_a_full_key: withdrawals,
+    }
+    expiry {
+        an_expired_version_does_not_block_a_new_one: versions,
+        an_expired_value_is_absent_everywhere_and_returns_with_the_clock: absent,
+        a_value_that_missed_its_renewal_differs_before_it_expires: expiring,
+        a_pinned_signed_record_outlives_a_long_downtime: pinned,
+        expired_records_take_at_most_twice_the_limit: bounded,
     }
 }
 

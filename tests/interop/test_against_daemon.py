@@ -288,14 +288,25 @@ class TestStoring(AgainstDaemons):
         forged = replace(self.mutable(), owner=neutral, signature=neutral + bytes(32))
         assert await self.store(forged) == (Verdict.REFUSED, Refusal.BAD_SIGNATURE)
 
+    async def test_an_expiring_value_is_listed_with_the_expiring_bit_and_fetched_without_it(self):
+        record = Immutable(b"expiring" + self.identity.id)
+        assert await self.store(record, remaining=3600) == (Verdict.STORED, 0)
+        connection = await Peer.open(self.node.socket, self.identity, NETWORK)
+        self.cleanup.push_async_callback(connection.end)
+        segment = wire.Segment(int.from_bytes(record.key[:8], "big"), 64)
+        compared = await connection.request(wire.Compare([(segment, records.fingerprint([record], DAY))]))
+        assert compared == wire.Compared([wire.Listed([records.listed_mark(record, 3600)])])
+        fetched = await connection.request(wire.Fetch(segment, [records.listed_mark(record, DAY)]))
+        assert [records.verify(found, NETWORK, self.now) for found in fetched.records] == [record]
+
     async def test_stored_records_are_compared_and_fetched(self):
         record = Immutable(self.identity.id)
         assert await self.store(record) == (Verdict.STORED, 0)
         connection = await Peer.open(self.node.socket, self.identity, NETWORK)
         self.cleanup.push_async_callback(connection.end)
-        mark = records.mark(record)
+        mark = records.listed_mark(record, DAY)
         segment = wire.Segment(int.from_bytes(record.key[:8], "big"), 64)
-        nothing, it = wire.Fingerprint(), records.fingerprint([record])
+        nothing, it = wire.Fingerprint(), records.fingerprint([record], DAY)
         for fingerprint, difference in ((nothing, wire.Listed([mark])), (it, wire.Same())):
             compared = await connection.request(wire.Compare([(segment, fingerprint)]))
             assert compared == wire.Compared([difference])

@@ -158,12 +158,12 @@ async def test_forged_initial_packets_do_not_lock_an_address_out() -> None:
     assert answered == pings, figures
 
 
-async def junk_in_a_store(sources: list[str], family: str, least: int, repair: int = 0) -> None:
-    """Fills a store for 1,000 records: 30 honest address groups store 20 records each, and `sources` store junk closer
-    to the node's id. Each honest group must keep `least` records. If `repair` is set, the node also fetches junk from a
-    second node after that number of seconds."""
+async def junk_in_a_store(sources: list[str], family: str, repair: int = 0) -> None:
+    """Fills a store for 2,000 records: 30 honest address groups store 20 records each, and `sources` store junk closer
+    to the node's id. Each honest group must keep all its records, and a new group must still be able to store. If `repair`
+    is set, the node also fetches junk from a second node after that number of seconds."""
     networks, values = 30, 20
-    config = "[limits]\nrecords = 1000\n"
+    config = 'max_storage = "4100KB"\n'
     if repair:
         # The first repair comes after a twelfth of the interval.
         config += f'[intervals]\nrepair = "{12 * repair}s"\n'
@@ -178,11 +178,13 @@ async def junk_in_a_store(sources: list[str], family: str, least: int, repair: i
             await asyncio.sleep(seconds)
             peer = await Peer.dial(first.v4, "66.250.0.1")
             left.append([await held(peer, some) for some in keys])
+        newcomer = await store_values(peer, 1)
     figures = f"{len(sources) * 64} junk records in {took:.0f} s; honest records left of {networks * values}: "
     figures += " and after repair ".join(str(sum(some)) for some in left)
-    figures += f"; the minimum per address group is {min(map(min, left))}, and must be {least}"
+    figures += f"; the minimum per address group is {min(map(min, left))}, and must be {values}"
     print(figures)
-    assert min(map(min, left)) >= least, figures
+    assert min(map(min, left)) == values, figures
+    assert newcomer, "a new address group could not store"
 
 
 @pytest.mark.long
@@ -206,15 +208,14 @@ async def test_forged_packets_from_40000_addresses_do_not_prevent_server_mode() 
 
 @pytest.mark.long
 @scenario
-async def test_junk_from_60_address_groups_takes_no_more_than_its_share_of_a_store() -> None:
-    # 90 address groups and the records that the node fetches share a limit of 1,000.
-    await junk_in_a_store([f"66.{number + 100}.0.1" for number in range(60)], "v4", least=10, repair=12)
+async def test_junk_from_60_address_groups_displaces_no_other_records() -> None:
+    await junk_in_a_store([f"66.{number + 100}.0.1" for number in range(60)], "v4", repair=12)
 
 
 @pytest.mark.long
 @scenario
 async def test_junk_from_60_address_groups_of_one_isp_displaces_no_other_records() -> None:
-    await junk_in_a_store([f"2a06:0:{number + 1:x}::1" for number in range(60)], "v6", least=20)
+    await junk_in_a_store([f"2a06:0:{number + 1:x}::1" for number in range(60)], "v6")
 
 
 @pytest.mark.long

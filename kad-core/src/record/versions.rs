@@ -1,7 +1,54 @@
 //! Renewal of signed records, and the choice of their next version.
 
-use super::{Announcement, Kind, MutableVersion, Record, Rules};
+use super::{Announcement, Kind, MAX_CLOCK_SKEW, MutableVersion, Record, Rules};
 use crate::{Duration, Keypair, RENEWED_LIFETIME, UnixTime};
+
+/// The version of a mutable record that follows `previous`; a `value` of `None` deletes it.
+///
+/// The new version expires no earlier than `previous`, or holders that missed it would bring the old version back.
+#[must_use]
+pub fn next_version<'a>(
+    previous: Option<&Record>,
+    salt: &'a [u8],
+    value: Option<&'a [u8]>,
+    lifetime: Duration,
+    rules: &Rules,
+    now: UnixTime,
+) -> MutableVersion<'a> {
+    // The previous version may be dated ahead of this clock.
+    let issued = previous
+        .and_then(|previous| previous.issued())
+        .map_or(now, |issued| issued.max(now));
+    let expiry = match value {
+        None => issued + rules.max_lifetime,
+        Some(_) => previous
+            .map_or(now, |previous| previous.expiry())
+            .max(now + lifetime),
+    };
+    let seq = previous.map_or(0, |previous| previous.seq()).saturating_add(1);
+    MutableVersion {
+        salt,
+        seq,
+        issued,
+        expiry,
+        value,
+    }
+}
+
+/// The next version of a record whose versions follow a clock, such as a peer record: the reading of the clock, or one more
+/// than `previous` if the clock has not passed that.
+#[must_use]
+pub fn next_clock_version(previous: u64, clock: u64) -> u64 {
+    previous.saturating_add(1).max(clock)
+}
+
+/// The time of issue with which an announcement or withdrawal replaces the version that holders report. `None` if that is
+/// so far ahead that they would refuse the record.
+#[must_use]
+pub fn next_issued(reported: u64, now: UnixTime) -> Option<UnixTime> {
+    let issued = UnixTime::from_secs(next_clock_version(reported, now.as_secs()));
+    (issued <= now + MAX_CLOCK_SKEW).then_some(issued)
+}
 
 /// Signs a pinned record of `owner` again, for its original lifetime, even if it has expired.
 ///
@@ -74,6 +121,13 @@ mod tests {
         }
         assert_eq!(renewed(7 * DAY, DAY, 1), 6 * DAY, "it lives long enough");
         assert_eq!(renewed(7 * DAY, 6 * DAY + 1, 1), 7 * DAY);
+    }
+
+    #[test]
+    fn an_announcement_follows_the_reported_version_whatever_the_clock() {
+        let next = |reported| next_issued(reported, UnixTime::from_secs(1000)).map(UnixTime::as_secs);
+        assert_eq!([0, 999, 1000, 1599].map(next), [1000, 1000, 1001, 1600].map(Some));
+        assert_eq!([1600, u64::MAX].map(next), [None; 2]);
     }
 
     #[test]

@@ -100,7 +100,7 @@ pub(super) fn write<A: EncodeAddress>(
     now: UnixTime,
     response: &Response<A>,
 ) -> Result<(), EncodeError> {
-    // A record may have expired since it was read from the store. The recipient would treat it as invalid.
+    // A record may have expired since it was read from the store.
     let is_live = |record: &Record| record.expiry() > now;
     let mut writer = RecordWriter::new(now);
     match response {
@@ -174,7 +174,10 @@ pub(super) fn read_peer_record(
     if raw.kind() != Kind::Mutable {
         return Err(DecodeError::WrongRecordKind);
     }
-    let peer_record = Record::verify(raw, &cx.codec.rules, cx.now).map_err(DecodeError::Record)?;
+    let peer_record = match Record::verify(raw, &cx.codec.rules, cx.now) {
+        Err(error) if depends_on_clock(error) => return Ok(None),
+        verified => verified.map_err(DecodeError::Record)?,
+    };
     match peer_record.key() == target {
         true => Ok(Some(peer_record)),
         false => Err(DecodeError::Record(RecordError::WrongKey)),
@@ -261,7 +264,11 @@ fn read_values<A: EncodeAddress>(
     let mut last = None;
     let found = body.elements(count, |body| match (body.value::<u8>()?, request.want) {
         (FOUND_RECORD, Want::Record) => {
-            let record = cx.read_record(body)?.map_err(DecodeError::Record)?;
+            let record = match cx.read_record(body)? {
+                // All holders may have the same bad provider, which must not hide the other providers.
+                Err(error) if depends_on_clock(error) || request.kind == Kind::Provider => return Ok(None),
+                verified => verified.map_err(DecodeError::Record)?,
+            };
             check_requested(&record, request)?;
             if record.kind() == Kind::Provider {
                 let position = request.page_position(record.slot().provider);
@@ -269,18 +276,19 @@ fn read_values<A: EncodeAddress>(
                     return Err(DecodeError::WrongPage);
                 }
             }
-            Ok(Found::Record(record))
+            Ok(Some(Found::Record(record)))
         }
         (FOUND_DIGEST, Want::Digest) => {
             let (seq, digest) = body.value()?;
             if seq < request.min_seq && request.kind == Kind::Mutable {
                 return Err(DecodeError::OldVersion);
             }
-            Ok(Found::Digest { seq, digest })
+            Ok(Some(Found::Digest { seq, digest }))
         }
         (FOUND_RECORD | FOUND_DIGEST, _) => Err(DecodeError::WrongForm),
         _ => Err(DecodeError::UnknownValue("form of record")),
     })?;
+    let found = found.into_iter().flatten().collect();
     let next = body.value::<Option<[u8; ID_BYTES]>>()?.map(NodeId::from_bytes);
     // The next page must not pass the point at which paging began.
     if let Some(next) = next
@@ -290,6 +298,11 @@ fn read_values<A: EncodeAddress>(
     }
     let closer = contacts::read(cx.codec, body)?;
     Ok(Response::Values { found, next, closer })
+}
+
+/// Whether an honest peer with another clock may send a record with this error. Such a record counts as absent.
+const fn depends_on_clock(error: RecordError) -> bool {
+    matches!(error, RecordError::Expired | RecordError::FromTheFuture)
 }
 
 /// Checks that a valid record is the requested one.

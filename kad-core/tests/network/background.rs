@@ -1,11 +1,11 @@
 //! Background work ends on slow links and with failing stores, and starts no more queries than needed.
 
 use kad_core::{
-    Announcement, Command, Config, Duration, FindValue, Keypair, Kind, Origin, Record, Rejection, Request,
-    Response, Source, StoreOp, StoreReply, Want, outcome,
+    Announcement, Command, Config, Duration, Event, FindValue, Keypair, Kind, Origin, Record, Rejection,
+    Request, Response, Source, StoreOp, StoreReply, Want, outcome,
 };
 
-use crate::network::records::{DAY, holds, immutable, put, rules};
+use crate::network::records::{DAY, holds, immutable, put, rules, version};
 use crate::network::simulation::Simulation;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -235,4 +235,48 @@ fn records_that_are_republished_over_a_stalled_line_reach_all_of_the_closest() {
             assert!(holders >= 20, "{holders} holders, seed {seed}");
         }
     }
+}
+
+#[test]
+fn a_pin_that_is_removed_while_it_is_republished_stays_removed() {
+    let mut world = Simulation::joined(811, 30, &Config::default());
+    let record = immutable(b"unpinned", world.unix(), DAY);
+    let far = *world.closest(record.key()).last().expect("there are nodes");
+    pin_due(&mut world, far, std::slice::from_ref(&record));
+    let is_sent = |world: &Simulation| {
+        world
+            .living()
+            .any(|node| node != far && holds(world, node, &record))
+    };
+    let deadline = world.unix() + HOUR;
+    while !is_sent(&world) {
+        assert!(world.unix() < deadline, "it is never republished");
+        world.run_for(Duration::from_millis(5));
+    }
+    let store = &mut world.nodes[far as usize].store;
+    assert!(
+        store
+            .get(&record.slot())
+            .is_some_and(|held| held.due + HOUR / 2 < deadline),
+        "the write is under way"
+    );
+    store.remove(&record.slot());
+    world.run_for(Duration::from_secs(60));
+    assert!(!holds(&world, far, &record));
+}
+
+#[test]
+fn an_expired_pin_of_another_key_stays_and_is_reported_without_a_busy_loop() {
+    let mut world = Simulation::joined(812, 8, &Config::default());
+    let record = version(1, 1, b"old", world.unix() - 30 * DAY);
+    pin_due(&mut world, 3, std::slice::from_ref(&record));
+    world.run_for(2 * HOUR);
+    let node = &world.nodes[3];
+    let reports = node
+        .events
+        .iter()
+        .filter(|event| **event == Event::RepublishDue(record.clone()));
+    let reports = reports.count();
+    assert!((1..=15).contains(&reports), "{reports} reports");
+    assert!(node.store.get(&record.slot()).is_some_and(|held| held.own));
 }

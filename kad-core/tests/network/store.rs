@@ -66,6 +66,11 @@ impl TestStore {
         self.records.get(slot)
     }
 
+    /// Removes a record, as `pin rm` does.
+    pub(crate) fn remove(&mut self, slot: &Slot) {
+        self.records.remove(slot);
+    }
+
     /// How many records there are.
     pub(crate) fn len(&self) -> usize {
         self.records.len()
@@ -220,6 +225,7 @@ impl TestStore {
         let held = self.records.get(&Slot { key, kind, provider });
         match held.and_then(|held| held.served(self.now)) {
             Some(record) => self.put(record.with_expiry(expiry), None, Origin::Peer(source)),
+            None if self.full => Verdict::Full,
             None => Verdict::Wanted,
         }
     }

@@ -13,6 +13,7 @@ mod schedule;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use kad_core::record::next_clock_version;
 use kad_core::{Command, Keypair, MutableVersion, Record, Rules, UnixTime, Verdict, outcome};
 use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
@@ -150,11 +151,11 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
 
     /// Publishes a version that is newer than all known ones, and returns its sequence number.
     async fn publish(&self, peer_record: &PeerRecord<A>, last_seq: u64) -> Result<u64, PublishError> {
-        let mut seq = last_seq.saturating_add(1).max(unix_millis());
+        let mut seq = next_clock_version(last_seq, unix_millis());
         match self.store(peer_record, seq).await {
             // The clock was set back, or another node has this key. Reports may be false, so read the record.
             Err(PublishError::Stale) => {
-                seq = seq.max(self.newest_seq().await.unwrap_or_default().saturating_add(1));
+                seq = next_clock_version(self.newest_seq().await.unwrap_or_default(), seq);
                 self.store(peer_record, seq).await?;
             }
             stored => stored?,

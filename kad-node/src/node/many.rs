@@ -146,8 +146,9 @@ impl<A: WireAddress> Node<A> {
         done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
     ) -> Result<BatchReport, NodeError> {
         let announcer = Announcer::new(self, provider, payload, options.ttl).await;
-        let records = keys.into_iter().map(move |key| (key, announcer.record(key)));
-        self.store_many(records, options, done).await
+        announcer
+            .announce_many(self, keys.into_iter(), options, done)
+            .await
     }
 
     /// Withdraws many announcements, as [`stop_providing`](Self::stop_providing) does for one.
@@ -161,9 +162,9 @@ impl<A: WireAddress> Node<A> {
         done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
     ) -> Result<BatchReport, NodeError> {
         let announcer = Announcer::withdrawing(self, provider);
-        let records = keys.into_iter().map(move |key| (key, announcer.record(key)));
         // Pin the withdrawals, so that they replace pinned announcements.
-        self.store_many(records, PutOptions::default().pin(true), done)
+        announcer
+            .announce_many(self, keys.into_iter(), PutOptions::default().pin(true), done)
             .await
     }
 
@@ -194,7 +195,7 @@ impl<A: WireAddress> Node<A> {
         Ok(reporter.report)
     }
 
-    async fn store_many(
+    pub(super) async fn store_many(
         &self,
         records: impl Iterator<Item = (Key, Result<Record, RecordError>)> + Send,
         options: PutOptions,

@@ -3,10 +3,8 @@
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Instant;
 
-use kad_core::record::{mutable_key, precedence};
-use kad_core::{
-    Key, Keypair, Kind, MutableVersion, NodeId, PublicKey, QueryError, QueryStats, Read, Record, UnixTime,
-};
+use kad_core::record::{mutable_key, next_version, precedence};
+use kad_core::{Key, Keypair, Kind, NodeId, PublicKey, QueryError, QueryStats, Read, Record, UnixTime};
 
 use super::{MutableValue, Node, PutOptions, Stored, VersionCache};
 use crate::{NodeError, Refusal};
@@ -94,22 +92,8 @@ impl<A: kad_net::WireAddress> Node<A> {
             return Err(NodeError::Conflict { current: live });
         }
         let (rules, now) = (&self.inner.rules, UnixTime::system());
-        // The previous version may be dated ahead of this clock, and the new one must not expire earlier.
-        let issued = before.as_ref().and_then(|record| record.issued());
-        let issued = issued.map_or(now, |issued| issued.max(now));
-        let expiry = match (value, &before) {
-            (None, _) => issued + rules.max_lifetime,
-            (Some(_), Some(before)) => before.expiry().max(now + options.put.ttl),
-            (Some(_), None) => now + options.put.ttl,
-        };
-        let seq = options.seq.unwrap_or_else(|| current.saturating_add(1));
-        let version = MutableVersion {
-            salt,
-            seq,
-            issued,
-            expiry,
-            value,
-        };
+        let mut version = next_version(before.as_ref(), salt, value, options.put.ttl, rules, now);
+        version.seq = options.seq.unwrap_or(version.seq);
         let record = Record::mutable(owner, &version, rules, now)?;
         if before.is_some_and(|before| is_older(&record, &before)) {
             return Err(NodeError::Conflict { current });

@@ -55,7 +55,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         options: PutOptions,
     ) -> Result<Stored<A>, NodeError> {
         let announcer = Announcer::new(self, provider, payload, options.ttl).await;
-        self.store(announcer.record(key)?, options).await
+        announcer.announce(self, key, options).await
     }
 
     /// Withdraws an announcement.
@@ -63,9 +63,11 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// As for [`put`](Self::put).
     pub async fn stop_providing(&self, provider: &Keypair, key: Key) -> Result<Stored<A>, NodeError> {
-        let record = Announcer::withdrawing(self, provider).record(key)?;
+        let announcer = Announcer::withdrawing(self, provider);
         // Pin the withdrawal, so that it replaces a pinned announcement, which would be renewed otherwise.
-        self.store(record, PutOptions::default().pin(true)).await
+        announcer
+            .announce(self, key, PutOptions::default().pin(true))
+            .await
     }
 
     /// Providers of the content that a key names: at least `count` different ones if there are enough, chosen at

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use kad_core::{
@@ -27,6 +27,9 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The longest delay, and so the longest time until a repaired or emptied disk is used again.
 const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The interval at which an idle writer updates its statistics, as records expire and other programs fill the disk.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A message to the store's thread.
 pub(super) enum Write {
@@ -98,8 +101,18 @@ impl Writer {
 
     /// Runs until all senders are dropped.
     pub(super) fn run(mut self, waiting: &Receiver<Write>) {
-        while let Ok(first) = waiting.recv() {
+        loop {
+            let received = waiting.recv_timeout(IDLE_INTERVAL);
             self.begin_batch();
+            let first = match received {
+                Ok(first) => first,
+                Err(RecvTimeoutError::Timeout) => {
+                    self.works();
+                    self.update_stats();
+                    continue;
+                }
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
             for write in std::iter::once(first).chain(waiting.try_iter().take(MAX_BATCH - 1)) {
                 match write {
                     Write::Change(change, done) => {

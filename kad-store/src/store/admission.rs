@@ -35,6 +35,12 @@ impl Store {
         if space < MIN_COUNTED_BYTES { 0 } else { space }
     }
 
+    /// Decides about a new value of unknown size. It counts as the largest record, or as a sixteenth of a tiny store.
+    pub(super) fn admit_large_value(&self, source: Source) -> Result<(), Full> {
+        let bytes = (self.limits.max_bytes / 16).clamp(MIN_COUNTED_BYTES, MAX_RECORD as u64);
+        self.admit_growth(Kind::Immutable, source, bytes, bytes)
+    }
+
     /// Decides about a record that replaces `old`, the unexpired record of its slot.
     pub(super) fn admit(
         &mut self,
@@ -42,12 +48,25 @@ impl Store {
         old: Option<Entry>,
         new: &Entry,
     ) -> Result<Result<Obsolete, Full>, StoreError> {
-        // A removal is never refused, and neither is a tombstone larger than the record that it removes.
+        // A removal is never refused: a tombstone counts as no more than the record that it replaces.
         if new.is_tombstone && old.is_some_and(|old| !old.is_tombstone) {
             return Ok(Ok(Vec::new()));
         }
         self.totals.replace(old, None);
-        let admitted = self.admit_bytes(slot, old, new);
+        let growth = new
+            .counted_bytes()
+            .saturating_sub(old.map_or(0, |old| old.counted_bytes()));
+        let admitted = match old {
+            Some(old) if growth == 0 => {
+                let (source, bytes) = (self.share_of(new.source), new.counted_bytes());
+                let is_admitted =
+                    self.totals
+                        .shares()
+                        .admits_renewal(source, old.source, bytes, self.limits.max_bytes);
+                is_admitted.then_some(()).ok_or(Full::Share)
+            }
+            _ => self.admit_growth(slot.kind, new.source, new.counted_bytes(), growth),
+        };
         self.totals.replace(None, old);
         match admitted {
             Ok(()) if slot.kind == Kind::Provider && new.own.is_none() => self.admit_provider(slot, old, new),
@@ -55,22 +74,15 @@ impl Store {
         }
     }
 
-    /// The totals must not include `old`.
-    fn admit_bytes(&self, slot: &Slot, old: Option<Entry>, new: &Entry) -> Result<(), Full> {
-        let (shares, source, bytes) = (
-            self.totals.shares(),
-            self.share_of(new.source),
-            new.counted_bytes(),
-        );
-        let growth = bytes.saturating_sub(old.map_or(0, |old| old.counted_bytes()));
-        let (capacity, disk) = match slot.kind != Kind::Immutable && bytes == MIN_COUNTED_BYTES {
+    /// Decides about a record of `bytes`, which is `growth` larger than its previous version. The totals must not include that
+    /// version.
+    fn admit_growth(&self, kind: Kind, source: Source, bytes: u64, growth: u64) -> Result<(), Full> {
+        let (shares, source) = (self.totals.shares(), self.share_of(source));
+        let (capacity, disk) = match kind != Kind::Immutable && bytes == MIN_COUNTED_BYTES {
             true => (self.limits.max_bytes, self.disk.small_signed),
             false => (self.limits.max_bytes - self.limits.reserve(), self.disk.data),
         };
-        if growth == 0 {
-            let is_admitted = shares.admits_renewal(source, bytes, self.limits.max_bytes);
-            is_admitted.then_some(()).ok_or(Full::Share)
-        } else if !shares.admits(Source::UNKNOWN, bytes, capacity) {
+        if !shares.admits(Source::UNKNOWN, bytes, capacity) {
             Err(Full::Store)
         } else if growth > disk {
             Err(Full::Disk)
@@ -91,8 +103,8 @@ impl Store {
         new: &Entry,
     ) -> Result<Result<Obsolete, Full>, StoreError> {
         let (source, max) = (self.share_of(new.source), self.limits.max_providers_per_key);
-        let is_renewal = old.is_some_and(|old| old.is_tombstone == new.is_tombstone);
-        if is_renewal && source.is_unknown() {
+        let renewed = old.filter(|old| old.is_tombstone == new.is_tombstone);
+        if renewed.is_some() && source.is_unknown() {
             return Ok(Ok(Vec::new()));
         }
         let (mut shares, mut others, mut expired) = (Shares::default(), Vec::new(), Vec::new());
@@ -113,9 +125,9 @@ impl Store {
         {
             shares.add(entry.source, 1);
         }
-        let is_admitted = match is_renewal {
-            true => shares.admits_renewal(source, 1, max.into()),
-            false => shares.admits(source, 1, max.into()),
+        let is_admitted = match renewed {
+            Some(old) => shares.admits_renewal(source, old.source, 1, max.into()),
+            None => shares.admits(source, 1, max.into()),
         };
         if !is_admitted {
             return Ok(Err(Full::Key));

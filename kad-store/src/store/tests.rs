@@ -207,3 +207,70 @@ fn opening_and_listing_read_no_record() {
     let (entries, next) = opened.reader().entries(&Scan::all(5000)).unwrap();
     assert_eq!((entries.len(), next.is_some()), (MAX_PAGE_RECORDS, true));
 }
+
+#[test]
+fn a_damaged_entry_costs_only_its_own_record() {
+    let backend = Arc::new(MemoryBackend::default());
+    let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
+    let [damaged, intact] = [1, 2].map(|number| record(number, 8));
+    store.put(put(&damaged)).unwrap();
+    store.put(put(&intact)).unwrap();
+    store.flush().unwrap();
+    let rot = |key: &[u8]| Change {
+        table: Table::Entries,
+        key: Bytes::copy_from_slice(key),
+        value: Some("rot".into()),
+    };
+    backend
+        .commit(&[rot(&slot_to_bytes(&damaged.slot())), rot(b"no slot")])
+        .unwrap();
+    let mut store = Store::open(backend, Limits::default()).unwrap();
+    assert_eq!(store.reader().scan(&Scan::all(9)).unwrap().records.len(), 1);
+    let repaired = damaged.with_expiry(NOW + Duration::from_secs(600));
+    assert_eq!(store.put(put(&repaired)).unwrap(), Verdict::Stored);
+    store.flush().unwrap();
+    assert_eq!(
+        store.expire(intact.expiry(), 9).unwrap(),
+        1,
+        "the old expiry of the repaired record does not count"
+    );
+    store.flush().unwrap();
+    assert!(store.reader().get(&damaged.slot()).unwrap().is_some());
+}
+
+#[test]
+fn a_store_of_an_earlier_release_loses_neither_pins_nor_due_times() {
+    let backend = Arc::new(MemoryBackend::default());
+    let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
+    let [pinned, other] = [1, 2].map(|number| record(number, 8));
+    store.put(Put::pinned(&pinned, NOW)).unwrap();
+    store.put(put(&other)).unwrap();
+    store.flush().unwrap();
+    // Unpinned records had due times, and some pinned records were in the index by expiry.
+    let entry = store.tables.entries(&[other.slot()]).unwrap()[0].unwrap();
+    let index = |table, time, record: &Record| Change {
+        value: Some(Bytes::new()),
+        ..unindex(table, time, &record.slot())
+    };
+    let with_due_time = Change {
+        table: Table::Entries,
+        key: Bytes::copy_from_slice(&slot_to_bytes(&other.slot())),
+        value: Some(Entry { due: NOW, ..entry }.to_bytes()),
+    };
+    let changes = [
+        with_due_time,
+        index(Table::ByDue, NOW, &other),
+        index(Table::ByExpiry, pinned.expiry(), &pinned),
+    ];
+    backend.commit(&changes).unwrap();
+    let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
+    let keys = |table| backend.range(table, b""..b"\xff", 9).unwrap().len();
+    assert_eq!(keys(Table::ByDue), 1);
+    assert_eq!(store.expire(pinned.expiry(), 9).unwrap(), 1);
+    store.flush().unwrap();
+    assert_eq!(keys(Table::ByExpiry), 0);
+    assert_eq!(
+        store.reader().scan(&Scan::all(9).due_by(NOW)).unwrap().records[0].slot,
+        pinned.slot()
+    );
+}

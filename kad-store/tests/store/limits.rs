@@ -1,9 +1,10 @@
 //! A full store: it refuses new records, keeps those it has, and accepts those that do not make it larger.
 
-use kad_core::Verdict;
+use kad_core::{Source, Verdict};
+use kad_store::DiskBudget;
 
-use super::samples::{END, Samples, key};
-use super::{Limits, Open, Scan, Tested, rule, same, unlimited};
+use super::samples::{DAY, END, NOW, Samples, key};
+use super::{Limits, Open, Put, Scan, Tested, rule, same, unlimited};
 
 pub(super) fn records(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(Limits {
@@ -211,4 +212,102 @@ pub(super) fn lowered(samples: &Samples, open: Open<'_>) {
         &10,
         "lowered limits hide nothing",
     );
+}
+
+pub(super) fn reserve(samples: &Samples, open: Open<'_>) {
+    let max_bytes = 200 * 2048;
+    let mut store = Tested(open(Limits {
+        max_bytes,
+        ..unlimited()
+    }));
+    let signed = |salt: u8, seq, size| samples.mutable(&[salt], seq, Some(&vec![0; size]));
+    same(
+        &store.0.space(Source::new(1)),
+        &(198 * 2048),
+        "a sender may use all but the reserve",
+    );
+    store.keep(&signed(0, 1, 10));
+    for number in 0..100 {
+        store.put_with(Put::pinned(&samples.numbered(number), NOW));
+        store.put_with(Put::sent_by(&samples.numbered(100 + number), Source::new(1)));
+    }
+    let usage = store.usage();
+    same(
+        &(usage.records, usage.pinned_bytes),
+        &(198, 99 * 2048),
+        "pins count against the limit",
+    );
+    let is_full_but_for_one = |store: &mut Tested, round: u8| {
+        same(&store.0.space(Source::UNKNOWN), &0, "a full store has no space");
+        let pin = store.put_with(Put::pinned(&samples.numbered(999), NOW));
+        same(
+            &[pin, store.put(&signed(9, 1, 2048))],
+            &[Verdict::Full; 2],
+            "new data is refused",
+        );
+        let mut renew = |number| {
+            store
+                .0
+                .renew(
+                    samples.numbered(number).key(),
+                    END + DAY * round.into(),
+                    Source::new(2),
+                )
+                .ok()
+        };
+        same(
+            &[renew(100), renew(999)],
+            &[Some(Verdict::Stored), Some(Verdict::Full)],
+            "only stored values are renewed",
+        );
+        store.keep(&signed(round, 1, 1000));
+        same(
+            &store.put(&signed(9, 1, 10)),
+            &Verdict::Full,
+            "the reserve has an end",
+        );
+        store.keep(&signed(round, 2, 1500));
+        store.keep(&samples.mutable(&[round], 3, None));
+    };
+    store.keep(&signed(8, 1, 10));
+    is_full_but_for_one(&mut store, 1);
+    store.flush();
+    drop(store);
+    let mut store = Tested(open(unlimited()));
+    store.0.set_disk_budget(DiskBudget {
+        data: 0,
+        small_signed: 2048,
+    });
+    is_full_but_for_one(&mut store, 2);
+    same(
+        &store.0.refusals().full_disk,
+        &4,
+        "refusals are counted by reason",
+    );
+}
+
+pub(super) fn withdrawals(samples: &Samples, open: Open<'_>) {
+    let mut store = Tested(open(Limits {
+        max_providers_per_key: 2,
+        ..unlimited()
+    }));
+    let announced = |number| samples.provider(number, key(5), 0, Some(b"here"));
+    let withdrawn = |number| samples.provider(number, key(5), 1, None);
+    store.keep(&announced(1));
+    store.keep(&announced(2));
+    store.keep(&withdrawn(2));
+    same(
+        &store.put(&withdrawn(4)),
+        &Verdict::Full,
+        "a withdrawal displaces nothing",
+    );
+    store.keep(&announced(3));
+    same(
+        &store.put(&announced(4)),
+        &Verdict::Full,
+        "an announcement is never displaced",
+    );
+    store.flush();
+    let held = [1, 2, 3].map(|number| store.get(&announced(number).slot()).is_some());
+    same(&held, &[true, false, true], "the withdrawal has given way");
 }

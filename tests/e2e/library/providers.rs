@@ -113,6 +113,55 @@ async fn many_announcements_are_made_and_withdrawn_like_single_ones() {
 }
 
 #[tokio::test]
+async fn a_provider_that_withdraws_and_returns_within_a_second_wins_also_from_another_node_and_in_bulk() {
+    let network = Network::new(4, Conditions::default());
+    let nodes = nodes(&network).await;
+    let (provider, options) = (keypair(70), PutOptions::default());
+    let keys = [KEY, Key::from_limbs([u64::MAX; 4])];
+    let payloads = async |key| -> Vec<_> {
+        let found = nodes[0].providers(key, 10).await.unwrap();
+        found.into_iter().map(|provider| provider.payload).collect()
+    };
+    // Of two payloads of the same second, the greater one would win.
+    for (through, payload) in [(1, "c"), (2, "b")] {
+        nodes[3].stop_providing(&provider, KEY).await.unwrap();
+        assert!(payloads(KEY).await.is_empty());
+        for payload in ["z", payload] {
+            nodes[through]
+                .provide(&provider, KEY, payload.as_bytes(), options)
+                .await
+                .unwrap();
+            assert_eq!(payloads(KEY).await, [payload]);
+        }
+    }
+    let withdrawn = nodes[1].stop_providing_many(&provider, keys, drop).await.unwrap();
+    assert_eq!((withdrawn.keys, withdrawn.failed), (2, 0));
+    assert!(payloads(KEY).await.is_empty());
+    let mut outcomes = Vec::new();
+    let returned = nodes[2].provide_many(&provider, keys, b"a", options, |one| {
+        outcomes.push((one.position, one.key, one.outcome.is_ok()));
+    });
+    returned.await.unwrap();
+    outcomes.sort_unstable();
+    assert_eq!(outcomes, [(0, keys[0], true), (1, keys[1], true)]);
+    for key in keys {
+        assert_eq!(payloads(key).await, ["a"]);
+    }
+}
+
+#[tokio::test]
+async fn a_provider_that_withdraws_and_returns_within_a_second_wins_on_a_single_node() {
+    let node = node(&Network::new(5, Conditions::default()), 1).await;
+    for _ in 0..2 {
+        node.stop_providing(&keypair(70), KEY).await.unwrap();
+        node.provide(&keypair(70), KEY, b"back", PutOptions::default())
+            .await
+            .unwrap();
+        assert_eq!(node.providers(KEY, 10).await.unwrap().len(), 1);
+    }
+}
+
+#[tokio::test]
 async fn a_payload_that_is_too_long_is_refused_and_not_cut() {
     let network = Network::new(2, Conditions::default());
     let nodes = nodes(&network).await;

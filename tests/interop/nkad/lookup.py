@@ -104,9 +104,10 @@ class Client:
     async def find_at(self, contact: Contact, question: FindValue) -> tuple[list[Record | Digest], wire.Values]:
         """Sends one FIND_VALUE, and validates the response."""
         values: wire.Values = await self._ask(contact, question, wire.Values)
-        found = [self._check_found(item, question) for item in values.found]
+        checked = [self._check_found(item, question) for item in values.found]
+        found = [item for item in checked if item is not None]
         is_page = question.record_kind == RecordKind.PROVIDER
-        if len(found) > 1 and not is_page:
+        if len(checked) > 1 and not is_page:
             raise BadAnswer("more than one record in a slot")
         turns = [
             question.page_position(records.node_id(record.provider)) for record in found if isinstance(record, Provider)
@@ -120,7 +121,8 @@ class Client:
                 raise BadAnswer("a page that leads back")
         return found, values
 
-    def _check_found(self, item: wire.WireRecord | Digest, question: FindValue) -> Record | Digest:
+    def _check_found(self, item: wire.WireRecord | Digest, question: FindValue) -> Record | Digest | None:
+        """Returns None for a record that counts as absent."""
         if isinstance(item, Digest) != (question.want == Want.DIGEST):
             raise BadAnswer("not the form that was wanted")
         if isinstance(item, Digest):
@@ -128,6 +130,9 @@ class Client:
         try:
             record = records.verify(item, self.network, int(time.time()))
         except records.Refused as refused:
+            depends_on_clock = refused.reason in (records.Refusal.EXPIRED, records.Refusal.FROM_THE_FUTURE)
+            if depends_on_clock or question.record_kind == RecordKind.PROVIDER:
+                return None
             raise BadAnswer(f"a record that does not verify: {refused}") from refused
         if record.KIND != question.record_kind or record.key != question.key:
             raise BadAnswer("a record of another slot")

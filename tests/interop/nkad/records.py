@@ -21,6 +21,9 @@ MAX_VALUE = 65536
 MAX_PAYLOAD = 1024
 MAX_SALT = 64
 MAX_CLOCK_AHEAD = 600
+
+# An immutable value with at most this many seconds left is listed as expiring.
+EXPIRING_LIFETIME = 4200
 SIGNATURE_BYTES = 64
 IMMUTABLE_HEADER = 3
 MUTABLE_HEADER = 60
@@ -263,9 +266,20 @@ def mark(record: Record) -> bytes:
     return record_digest(record)[:MARK]
 
 
-def fingerprint(records: list[Record]) -> Fingerprint:
-    """The fingerprint of a set of records, as COMPARE sends it (section 7)."""
-    positions = sorted({record.key[:8] + mark(record) for record in records})
+def listed_mark(record: Record, remaining: int) -> bytes:
+    """The mark in lists and fingerprints: its last bit says whether an immutable value is expiring (section 7)."""
+    is_expiring = isinstance(record, Immutable) and remaining <= EXPIRING_LIFETIME
+    plain = mark(record)
+    return plain[:-1] + bytes([plain[-1] & 0xFE | is_expiring])
+
+
+def fingerprint(records: list[Record], remaining: int | None = None) -> Fingerprint:
+    """The fingerprint of records with this remaining lifetime, as COMPARE sends it (section 7).
+
+    Without a lifetime the marks keep the last bit of their digests, as in the test vectors.
+    """
+    marks = [mark(record) if remaining is None else listed_mark(record, remaining) for record in records]
+    positions = sorted({record.key[:8] + its_mark for record, its_mark in zip(records, marks)})
     return Fingerprint(len(positions), merkle_root(positions))
 
 

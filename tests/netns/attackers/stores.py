@@ -53,10 +53,15 @@ async def _asked(peer: Peer, request: wire.Request) -> wire.Answer | None:
 
 
 async def store_values(peer: Peer, count: int) -> list[bytes]:
-    """Stores values of a few bytes, and returns their keys."""
+    """Stores values of a few bytes, and returns the keys of those that the node has acknowledged."""
     values = [Immutable(os.urandom(30)) for _ in range(count)]
-    await store(peer, [Entry(value.on_wire(DAY)) for value in values])
-    return [value.key for value in values]
+    keys = []
+    for at in range(0, count, wire.MAX_RECORDS):
+        some = values[at : at + wire.MAX_RECORDS]
+        answer = await _asked(peer, wire.Store([Entry(value.on_wire(DAY)) for value in some]))
+        if isinstance(answer, wire.Stored):
+            keys += [value.key for value, (verdict, _) in zip(some, answer.verdicts) if verdict == wire.Verdict.STORED]
+    return keys
 
 
 async def store_large(peer: Peer) -> bytes:

@@ -112,8 +112,11 @@ fn an_expired_peer_record_is_left_out_of_an_answer() {
     let response = Response::<Sockets>::Nodes { closer, peer_record };
     let frame = codec().encode_response(NOW + LONGEST, &response).unwrap();
     let (closer, peer_record) = (Vec::new(), None);
-    assert_eq!(
-        answer(&frame, &asked),
-        Ok(Response::Nodes { closer, peer_record })
-    );
+    let without = Ok(Response::Nodes { closer, peer_record });
+    assert_eq!(answer(&frame, &asked), without);
+    // A reader whose clock is ahead or behind still gets the contacts.
+    let frame = codec().encode_response(NOW, &response).unwrap();
+    for now in [NOW + LONGEST, NOW - kad_core::Duration::from_secs(601)] {
+        assert_eq!(codec().decode_response(now, frame.clone(), &asked), without);
+    }
 }

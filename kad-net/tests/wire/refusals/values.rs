@@ -1,11 +1,12 @@
 //! Answers to FIND_VALUE: records that are not what was asked for, or that are not good.
 
 use kad_core::{
-    Duration, FindValue, Found, Kind, NetworkId, Parameters, Record, RecordError, Request, Rules, Want,
+    Announcement, Duration, FindValue, Found, Key, Keypair, Kind, NetworkId, Parameters, Record, RecordError,
+    Request, Response, Rules, UnixTime, Want,
 };
 use kad_net::wire::{Codec, DecodeError, Scope};
 
-use super::super::messages::{LONGEST, NOW, codec, rules};
+use super::super::messages::{LONGEST, NOW, Sockets, codec, rules};
 use super::{answer, answered, find, mutable_at, provider, values};
 
 #[test]
@@ -126,26 +127,61 @@ fn a_record_of_another_network_is_refused() {
     );
 }
 
+/// What a reader finds at `NOW` in a response with these records, which was sent at `then`.
+fn found_in(records: &[Record], then: UnixTime) -> Vec<Found> {
+    let response = Response::<Sockets>::Values {
+        found: records.iter().cloned().map(Found::Record).collect(),
+        next: None,
+        closer: Vec::new(),
+    };
+    let frame = codec().encode_response(then, &response).unwrap();
+    match answer(&frame, &Request::FindValue(find(&records[0]))) {
+        Ok(Response::Values { found, .. }) => found,
+        other => panic!("{other:?}"),
+    }
+}
+
 #[test]
-fn a_record_that_has_ended_is_refused() {
-    let before = NOW - Duration::from_secs(3600);
-    let record = mutable_at(before, NOW, &rules());
-    let asked = find(&record);
+fn a_record_that_has_expired_or_is_from_the_future_counts_as_absent() {
+    let (before, ahead) = (NOW - Duration::from_secs(3600), NOW + Duration::from_secs(601));
+    assert_eq!(found_in(&[mutable_at(before, NOW, &rules())], before), []);
     assert_eq!(
-        answered(&codec(), before, record, asked),
-        DecodeError::Record(RecordError::Expired)
+        found_in(&[mutable_at(ahead, ahead + LONGEST, &rules())], ahead),
+        []
     );
 }
 
 #[test]
-fn a_record_of_the_future_is_refused() {
-    let ahead = NOW + Duration::from_secs(601);
-    let record = mutable_at(ahead, ahead + LONGEST, &rules());
-    let asked = find(&record);
-    assert_eq!(
-        answered(&codec(), ahead, record, asked),
-        DecodeError::Record(RecordError::FromTheFuture)
-    );
+fn one_bad_provider_does_not_void_its_page() {
+    let (before, ahead) = (NOW - Duration::from_secs(120), NOW + Duration::from_secs(601));
+    let parameters = Parameters::default();
+    let elsewhere = Rules::new(NetworkId::new("elsewhere", &parameters), &parameters);
+    let announced = |number, issued, expiry, rules: &Rules| {
+        let (key, payload) = (Key::default(), Some(b"here".as_slice()));
+        let announcement = Announcement {
+            key,
+            issued,
+            expiry,
+            payload,
+        };
+        Record::provider(&Keypair::from_secret(&[number; 32]), &announcement, rules, issued).unwrap()
+    };
+    let mut good: Vec<_> = (1..10)
+        .map(|number| announced(number, NOW, NOW + LONGEST, &rules()))
+        .collect();
+    good.sort_by_key(Record::slot);
+    for bad in [
+        announced(10, before, NOW, &rules()),
+        announced(10, ahead, ahead + LONGEST, &rules()),
+        announced(10, NOW, NOW + LONGEST, &elsewhere),
+    ] {
+        let mut page = [good.clone(), vec![bad]].concat();
+        page.sort_by_key(Record::slot);
+        assert_eq!(
+            found_in(&page, before),
+            Vec::from_iter(good.iter().cloned().map(Found::Record))
+        );
+    }
 }
 
 #[test]

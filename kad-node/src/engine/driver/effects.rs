@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::record::renew;
 use kad_core::{
     Contact, Event, Input, Kind, Now, Origin, Output, Record, ReplyId, Request, RequestId, Response, Slot,
     StoreId, StoreOp, StoreReply, UnixTime, Verdict,
@@ -112,28 +111,13 @@ impl<T: Transport> Driver<T> {
                 let is_queued = storage.expire(now, limit, self.on_written(id));
                 (!is_queued).then_some(StoreReply::Failed)
             }
-            StoreOp::Due(_) => {
-                let (reader, on_damage, keypair) =
-                    (reader.clone(), self.on_damage(), self.parts.keypair.clone());
-                self.read(id, None, move || {
-                    let mut reply = answer::read(&reader, &op, &rules, now.unix, on_damage)?;
-                    if let StoreReply::Due(records) = &mut reply {
-                        for due in records {
-                            if let Some(renewed) = renew(&due.record, &keypair, &rules, now.unix) {
-                                due.record = renewed;
-                            }
-                        }
-                    }
-                    Ok(reply)
-                });
-                None
-            }
             op => {
-                let (reader, on_damage) = (reader.clone(), self.on_damage());
+                let (reader, on_damage, owner) =
+                    (reader.clone(), self.on_damage(), self.parts.keypair.clone());
                 let is_page = matches!(&op, StoreOp::Get { query } if query.kind == Kind::Provider);
                 let limit = is_page.then(|| self.page_reads.clone());
                 self.read(id, limit, move || {
-                    answer::read(&reader, &op, &rules, now.unix, on_damage)
+                    answer::read(&reader, &op, Some(&owner), &rules, now.unix, on_damage)
                 });
                 None
             }

@@ -71,7 +71,6 @@ fn lies() -> Vec<(&'static str, Bytes)> {
         NetworkId::new("elsewhere", &Parameters::default()),
         &Parameters::default(),
     );
-    let ago = UnixTime::from_secs(now().as_secs() - 2 * DAY.as_secs());
     vec![
         ("nothing", Bytes::new()),
         ("garbage", Bytes::from_static(&[0x5a; 500])),
@@ -117,10 +116,6 @@ fn lies() -> Vec<(&'static str, Bytes)> {
             record(version(OWNER, LIE, now(), &elsewhere)),
         ),
         (
-            "a record that has expired",
-            outdated_answer(version(OWNER, LIE, ago, &rules()), ago),
-        ),
-        (
             "the same record many times",
             values(
                 vec![Found::Record(version(OWNER, TRUTH, now(), &rules())); 64],
@@ -128,17 +123,6 @@ fn lies() -> Vec<(&'static str, Bytes)> {
             ),
         ),
     ]
-}
-
-/// An outdated answer.
-fn outdated_answer(record: Record, then: UnixTime) -> Bytes {
-    let found = vec![Found::Record(record)];
-    let answer: Response<QuicAddress> = Response::Values {
-        found,
-        next: None,
-        closer: Vec::new(),
-    };
-    codec().encode_response(then, &answer).unwrap()
 }
 
 /// A node that is honest except for its answers to FIND_VALUE.

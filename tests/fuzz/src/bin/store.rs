@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use kad_core::{
-    Due, Duration, FindValue, Found, Prefix, Record, StoreOp, StoreReply, UnixTime, Verdict, Want,
+    Due, FindValue, Found, Prefix, Record, StoreOp, StoreReply, UnixTime, Verdict, Want,
 };
 use kad_fuzz::frames::{self, NOW, rules};
 use kad_store::answer::execute;
@@ -26,16 +26,9 @@ fn seeds() -> Vec<Vec<u8>> {
     let seed = |records: &[Record]| {
         let backend = Arc::new(MemoryBackend::default());
         let mut store = Store::open(Arc::clone(&backend), Limits::default()).unwrap();
-        for (record, own) in records.iter().zip([None, Some(Duration::from_secs(3600))]) {
-            assert_eq!(
-                store
-                    .put(Put {
-                        own,
-                        ..Put::new(record, NOW)
-                    })
-                    .unwrap(),
-                Verdict::Stored
-            );
+        store.set_time(NOW);
+        for put in [Put::new(&records[0]), Put::pinned(&records[1], NOW)] {
+            assert_eq!(store.put(put).unwrap(), Verdict::Stored);
         }
         store.flush().unwrap();
         let mut rows = Vec::new();
@@ -74,10 +67,9 @@ fn check(mut input: &[u8]) -> bool {
         .count();
 
     let end = UnixTime::from_secs(u64::MAX);
-    let due = |own| Due {
+    let due = Due {
         within: Prefix::ALL,
         after: None,
-        own,
         due_by: NOW,
         or_due_from: end,
         limit: 8,
@@ -87,8 +79,11 @@ fn check(mut input: &[u8]) -> bool {
         RECORDS.iter().map(|record| record.mark()).collect(),
     );
     for op in [
-        StoreOp::Due(due(false)),
-        StoreOp::Due(due(true)),
+        StoreOp::Due(due),
+        StoreOp::List {
+            segment,
+            pinned_only: true,
+        },
         StoreOp::Summarize {
             segments: vec![segment],
         },
@@ -105,7 +100,7 @@ fn check(mut input: &[u8]) -> bool {
         }
     }
     for record in RECORDS.iter() {
-        if matches!(store.put(Put::new(record, NOW)), Ok(Verdict::Stored)) {
+        if matches!(store.put(Put::new(record)), Ok(Verdict::Stored)) {
             store.flush().unwrap();
             let stored = store.reader().get(&record.slot()).unwrap().unwrap();
             assert_eq!(stored.raw.as_bytes(), record.as_bytes());

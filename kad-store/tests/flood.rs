@@ -1,0 +1,202 @@
+//! Floods of a store in an open network: nothing acknowledged is lost, and honest address groups still get their share.
+
+use std::collections::BTreeMap;
+
+use kad_core::{
+    Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, Slot, Source, UnixTime,
+    Verdict,
+};
+use kad_store::{Limits, MIN_COUNTED_BYTES, Put, Scan, Store};
+
+const START: UnixTime = UnixTime::from_secs(1_800_000_000);
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// The records that fit into the store.
+const CAPACITY: u64 = 2000;
+
+const HONEST: Source = Source::new(1);
+
+fn rules() -> Rules {
+    let parameters = Parameters::default();
+    Rules::new(NetworkId::new("flood", &parameters), &parameters)
+}
+
+fn attackers() -> impl Iterator<Item = Source> + Clone {
+    (100..160).map(Source::new)
+}
+
+/// A store with shares, and what it has promised.
+struct Open {
+    store: Store,
+    now: UnixTime,
+    acknowledged: BTreeMap<Slot, UnixTime>,
+    values: u64,
+}
+
+impl Open {
+    fn new() -> Self {
+        let limits = Limits {
+            max_bytes: CAPACITY * MIN_COUNTED_BYTES,
+            has_shares: true,
+            ..Limits::default()
+        };
+        let mut store = Store::in_memory(limits);
+        store.set_time(START);
+        Self {
+            store,
+            now: START,
+            acknowledged: BTreeMap::new(),
+            values: 0,
+        }
+    }
+
+    fn next_value(&mut self) -> Record {
+        self.values += 1;
+        Record::immutable(
+            &self.values.to_be_bytes(),
+            self.now + rules().max_lifetime,
+            &rules(),
+            self.now,
+        )
+        .unwrap()
+    }
+
+    /// Whether a record is acknowledged.
+    fn put(&mut self, record: &Record, source: Source) -> bool {
+        let verdict = self.store.put(Put::sent_by(record, source)).unwrap();
+        if verdict != Verdict::Full {
+            assert!(verdict.is_acknowledgement(), "{verdict:?}");
+            self.acknowledged.insert(record.slot(), record.expiry());
+        }
+        verdict != Verdict::Full
+    }
+
+    fn put_new(&mut self, source: Source) -> Option<Record> {
+        let value = self.next_value();
+        self.put(&value, source).then_some(value)
+    }
+
+    fn renew(&mut self, value: &Record, source: Source) -> bool {
+        self.put(&value.with_expiry(self.now + rules().max_lifetime), source)
+    }
+
+    /// Stores values until all attackers are refused: one attacker after another, or one value of each in turn.
+    fn flood(&mut self, is_interleaved: bool) -> Vec<Record> {
+        let mut values = Vec::new();
+        loop {
+            let before = values.len();
+            for source in attackers() {
+                let turn = if is_interleaved { 1 } else { usize::MAX };
+                values.extend(std::iter::from_fn(|| self.put_new(source)).take(turn));
+            }
+            if values.len() == before {
+                return values;
+            }
+        }
+    }
+
+    /// Moves the clock, and checks all promises.
+    fn wait(&mut self, duration: Duration) {
+        self.now = self.now + duration;
+        self.store.set_time(self.now);
+        self.store.expire(self.now, usize::MAX).unwrap();
+        self.store.flush().unwrap();
+        self.acknowledged.retain(|_, expiry| *expiry > self.now);
+        for (slot, expiry) in &self.acknowledged {
+            let stored = self.store.reader().get(slot).unwrap();
+            assert_eq!(stored.map(|stored| stored.raw.expiry()), Some(*expiry));
+        }
+        assert!(self.store.usage().records <= CAPACITY);
+    }
+}
+
+#[test]
+fn sixty_address_groups_displace_nothing_and_leave_space_for_renewals_and_new_senders() {
+    for (is_interleaved, renews_others) in [(false, false), (true, false), (false, true), (true, true)] {
+        let mut open = Open::new();
+        let honest: Vec<_> = (0..20).map(|_| open.put_new(HONEST).unwrap()).collect();
+        let mut junk = Vec::new();
+        for day in 0..9 {
+            junk.extend(open.flood(is_interleaved));
+            assert!(
+                open.store.usage().records > CAPACITY * 3 / 4,
+                "the flood fills the store"
+            );
+            assert!(
+                open.put_new(Source::new(1000 + day)).is_some(),
+                "a new sender on day {day}"
+            );
+            open.wait(DAY);
+            junk.retain(|value| open.acknowledged.contains_key(&value.slot()));
+            for (turn, value) in junk.iter().enumerate() {
+                let holder = open.store.reader().get(&value.slot()).unwrap().unwrap().source;
+                let other = Source::new(100 + (turn as u64 + day) % 60);
+                open.renew(value, if renews_others { other } else { holder });
+            }
+            assert!(
+                honest.iter().all(|value| open.renew(value, HONEST)),
+                "renewals on day {day}"
+            );
+        }
+        open.wait(Duration::ZERO);
+    }
+}
+
+#[test]
+fn two_groups_that_take_over_each_others_records_cannot_fill_the_store() {
+    let mut open = Open::new();
+    let (first, second) = (Source::new(100), Source::new(101));
+    while let Some(value) = open.put_new(first) {
+        open.now = open.now + Duration::from_secs(1);
+        open.renew(&value, second);
+    }
+    assert!(open.store.space(HONEST) > CAPACITY * MIN_COUNTED_BYTES / 20);
+}
+
+#[test]
+fn a_group_that_sends_the_values_of_a_publisher_first_gains_nothing() {
+    let mut open = Open::new();
+    let values: Vec<_> = (0..20).map(|_| open.put_new(Source::new(100)).unwrap()).collect();
+    assert!(values.iter().all(|value| open.put(value, HONEST)));
+    open.flood(false);
+    open.wait(DAY);
+    for value in &values {
+        assert!(
+            !open.renew(value, Source::new(100)),
+            "the attacker is beyond its share"
+        );
+        assert!(open.renew(value, HONEST));
+    }
+    open.wait(rules().max_lifetime - Duration::from_secs(1));
+    assert_eq!(open.store.usage().records, 20);
+}
+
+#[test]
+fn a_flood_of_providers_displaces_none_and_leaves_space_for_other_groups() {
+    let key = Key::from_limbs([7, 7, 7, 7]);
+    let announcement = |number: u64, issued| {
+        let mut secret = [1; 32];
+        secret[..8].copy_from_slice(&number.to_be_bytes());
+        let announcement = Announcement {
+            key,
+            issued,
+            expiry: issued + DAY,
+            payload: Some(b"here"),
+        };
+        Record::provider(&Keypair::from_secret(&secret), &announcement, &rules(), issued).unwrap()
+    };
+    let mut open = Open::new();
+    assert!((0..20).all(|number| open.put(&announcement(number, START), Source::new(1 + number))));
+    let flood =
+        (100..400).filter(|number| open.put(&announcement(*number, START), Source::new(100 + number % 5)));
+    assert!((100..200).contains(&flood.count()));
+    open.wait(DAY / 2);
+    let now = open.now;
+    assert!((0..50).all(|number| open.put(&announcement(number, now), Source::new(1 + number))));
+    open.wait(DAY / 2);
+    let page = open
+        .store
+        .reader()
+        .scan(&Scan::slots_of(key, Kind::Provider, None, 1000));
+    assert_eq!(page.unwrap().records.len(), 50);
+}

@@ -1,0 +1,453 @@
+//! Random operations against a model that is too simple to be wrong: two maps, one for the last flush and one for now.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, LazyLock};
+
+use kad_core::record::put_status;
+use kad_core::summary::{EXPIRING_LIFETIME, Position, listed_mark};
+use kad_core::{
+    Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, Origin, Parameters, Prefix,
+    Record, Rules, Slot, Source, UnixTime, Verdict,
+};
+use kad_store::{Limits, MemoryBackend, Put, Reader, Scan, Store, StoredRecord, Usage};
+use proptest::prelude::*;
+use proptest::sample::Index;
+
+const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
+const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
+
+const fn limits(has_shares: bool) -> Limits {
+    Limits {
+        max_bytes: 14 * 2048,
+        max_providers_per_key: 3,
+        has_shares,
+    }
+}
+
+/// Few slots and many versions, so that operations meet. Signed once.
+static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
+    let parameters = Parameters::default();
+    let rules = Rules::new(NetworkId::new("model", &parameters), &parameters);
+    let keys = [1u8, 2, 3, 4, 5].map(|number| Keypair::from_secret(&[number; 32]));
+    let longest = parameters.max_lifetime;
+    let mut records = Vec::new();
+    for number in 0..8u64 {
+        for end in [100, 200, 4400] {
+            let value = vec![number as u8; 500 * number as usize];
+            records.push(Record::immutable(&value, NOW + Duration::from_secs(end), &rules, NOW).unwrap());
+        }
+        for seq in 0..4u64 {
+            let value = vec![0; 1500 * (seq as usize ^ number as usize) % 3500];
+            let value = (seq != 2).then_some(value.as_slice());
+            let expiry = NOW + longest;
+            let version = MutableVersion {
+                salt: &[1, (number % 4) as u8],
+                seq,
+                issued: NOW,
+                expiry,
+                value,
+            };
+            records.push(Record::mutable(&keys[0], &version, &rules, NOW).unwrap());
+        }
+        for provider in &keys {
+            let issued = NOW + Duration::from_secs(number / 2);
+            let payload = (number != 5).then_some(b"here".as_slice());
+            let key = Key::from_limbs([number % 2, 0, 0, 0]);
+            let announcement = Announcement {
+                key,
+                issued,
+                expiry: issued + longest,
+                payload,
+            };
+            records.push(Record::provider(provider, &announcement, &rules, NOW).unwrap());
+        }
+    }
+    records
+});
+
+#[derive(Debug, Clone)]
+enum Operation {
+    Put {
+        record: Index,
+        expected: Option<u64>,
+        origin: Origin,
+    },
+    SetTime(u64),
+    Remove(Index),
+    Expire {
+        limit: usize,
+    },
+    Flush,
+    Stop,
+    Scan {
+        range: Option<(Index, Index)>,
+        due_by: Option<u64>,
+        limit: usize,
+    },
+    SlotsOf {
+        of: Index,
+        after: Option<Index>,
+    },
+}
+
+fn operation() -> impl Strategy<Value = Operation> {
+    let index = any::<Index>;
+    let due = || (0..60u64).prop_map(|secs| NOW + Duration::from_secs(secs));
+    let origin = prop_oneof![
+        8 => (0..4u64).prop_map(|source| Origin::Peer(Source::new(source))),
+        1 => due().prop_map(|due| Origin::Pin { due }),
+        1 => due().prop_map(|due| Origin::Republished { due }),
+    ];
+    let expected = proptest::option::weighted(0.2, 0..4u64);
+    let due_by = proptest::option::of(0..60u64);
+    let after = prop_oneof![5 => 50..350u64, 1 => Just(7 * 24 * 3600)];
+    prop_oneof![
+        24 => (index(), expected, origin).prop_map(|(record, expected, origin)| Operation::Put { record, expected, origin }),
+        2 => after.prop_map(Operation::SetTime),
+        2 => index().prop_map(Operation::Remove),
+        2 => (0..6usize).prop_map(|limit| Operation::Expire { limit }),
+        3 => Just(Operation::Flush),
+        1 => Just(Operation::Stop),
+        3 => (proptest::option::of((index(), index())), due_by, 0..9usize)
+            .prop_map(|(range, due_by, limit)| Operation::Scan { range, due_by, limit }),
+        1 => (index(), proptest::option::of(index())).prop_map(|(of, after)| Operation::SlotsOf { of, after }),
+    ]
+}
+
+type Held = BTreeMap<Slot, StoredRecord>;
+
+struct Model {
+    limits: Limits,
+    time: UnixTime,
+    now: Held,
+    flushed: Held,
+}
+
+fn counted(record: &StoredRecord) -> u64 {
+    (record.raw.as_bytes().len() as u64).max(2048)
+}
+
+fn has_expired(record: &StoredRecord, time: UnixTime) -> bool {
+    record.raw.expiry() <= time && (record.own.is_none() || record.raw.is_tombstone())
+}
+
+impl Model {
+    fn unexpired(&self) -> impl Iterator<Item = &StoredRecord> {
+        self.now.values().filter(|record| !has_expired(record, self.time))
+    }
+
+    fn usage(&self) -> Usage {
+        Usage {
+            records: self.unexpired().count() as u64,
+            bytes: self
+                .unexpired()
+                .map(|record| record.raw.as_bytes().len() as u64)
+                .sum(),
+            counted_bytes: self.unexpired().map(counted).sum(),
+            pinned_bytes: self
+                .unexpired()
+                .filter(|record| record.own.is_some())
+                .map(counted)
+                .sum(),
+        }
+    }
+
+    fn put(&mut self, put: Put<'_>) -> Verdict {
+        if self.now.values().map(counted).sum::<u64>() / 2 > self.limits.max_bytes {
+            self.expire(64);
+        }
+        let slot = put.record.slot();
+        let held = self.unexpired().find(|held| held.slot == slot).cloned();
+        let pin = held.as_ref().filter(|held| held.own.is_some());
+        let is_local = matches!(put.origin, Origin::Pin { .. } | Origin::Peer(Source::UNKNOWN));
+        let is_visible =
+            |held: &&StoredRecord| !is_local || slot.kind == Kind::Immutable || held.raw.expiry() > self.time;
+        let verdict = put_status(
+            held.as_ref().filter(is_visible).map(|held| &held.raw),
+            put.record,
+            put.expected,
+        );
+        let lifetime = Duration::from_secs(put.record.expiry().secs_since(self.time));
+        let (own, due, source) = match (put.origin, pin) {
+            (Origin::Republished { .. }, None) => return Verdict::Unchanged,
+            (Origin::Peer(_), _) if verdict == Verdict::Unchanged => return verdict,
+            (Origin::Peer(source), None) => (None, UnixTime::default(), source),
+            (Origin::Peer(_), Some(pin)) if put.record.expiry() < pin.raw.expiry() => {
+                (pin.own, pin.due.min(self.time + lifetime / 2), Source::UNKNOWN)
+            }
+            (Origin::Peer(_), Some(pin)) => (pin.own, pin.due, Source::UNKNOWN),
+            (Origin::Pin { due } | Origin::Republished { due }, _) => (
+                pin.and_then(|pin| pin.own).max(Some(lifetime)),
+                due,
+                Source::UNKNOWN,
+            ),
+        };
+        let raw = match (verdict, &held) {
+            (Verdict::Stored, _) => put.record.as_raw().clone(),
+            (Verdict::Unchanged, Some(held)) => held.raw.clone(),
+            _ => return verdict,
+        };
+        let new = StoredRecord {
+            slot,
+            raw,
+            due,
+            own,
+            source,
+        };
+        let is_removal = new.raw.is_tombstone() && held.as_ref().is_some_and(|held| !held.raw.is_tombstone());
+        let is_admitted = self.now.get(&slot) == Some(&new)
+            || is_removal
+            || self.has_space(&new, held.as_ref()) && self.admit_provider(&new, held.as_ref());
+        if !is_admitted {
+            return Verdict::Full;
+        }
+        self.now.insert(slot, new);
+        verdict
+    }
+
+    /// The rules of shares, over a list of what the other records take.
+    fn is_within_share(
+        &self,
+        others: &[(Source, u64)],
+        (source, amount): (Source, u64),
+        capacity: u64,
+        renewed: Option<&StoredRecord>,
+    ) -> bool {
+        let used: u64 = others.iter().map(|(_, amount)| amount).sum();
+        let held: u64 = others
+            .iter()
+            .filter(|(of, _)| *of == source)
+            .map(|(_, amount)| amount)
+            .sum();
+        let groups = others
+            .iter()
+            .map(|(of, _)| *of)
+            .chain([source])
+            .filter(|of| !of.is_unknown());
+        let groups = groups.collect::<BTreeSet<_>>().len() as u64;
+        let has_no_share = source.is_unknown() || !self.limits.has_shares;
+        let is_admitted = capacity
+            .checked_sub(used + amount)
+            .is_some_and(|free| has_no_share || held == 0 || (held + amount) * capacity <= free * free);
+        let is_within_equal_share =
+            |old: &StoredRecord| held + amount <= capacity / (groups + u64::from(old.source != source));
+        is_admitted || renewed.is_some_and(|old| has_no_share || is_within_equal_share(old))
+    }
+
+    fn has_space(&self, new: &StoredRecord, held: Option<&StoredRecord>) -> bool {
+        let others = self.unexpired().filter(|other| other.slot != new.slot);
+        let others: Vec<_> = others.map(|other| (other.source, counted(other))).collect();
+        let is_renewal = held.is_some_and(|held| counted(new) <= counted(held));
+        let capacity = match is_renewal || new.slot.kind != Kind::Immutable && counted(new) == 2048 {
+            true => self.limits.max_bytes,
+            false => self.limits.max_bytes - self.limits.max_bytes / 100,
+        };
+        self.is_within_share(
+            &others,
+            (new.source, counted(new)),
+            capacity,
+            held.filter(|_| is_renewal),
+        )
+    }
+
+    /// Also deletes what gives way to an admitted provider.
+    fn admit_provider(&mut self, new: &StoredRecord, held: Option<&StoredRecord>) -> bool {
+        let is_renewal = held.is_some_and(|held| held.raw.is_tombstone() == new.raw.is_tombstone());
+        let has_no_share = new.source.is_unknown() || !self.limits.has_shares;
+        if new.slot.kind != Kind::Provider || new.own.is_some() || is_renewal && has_no_share {
+            return true;
+        }
+        let is_sibling = |other: &&StoredRecord| {
+            other.slot.key == new.slot.key && other.slot != new.slot && other.own.is_none()
+        };
+        let siblings = self.now.values().filter(is_sibling).cloned();
+        let (expired, others): (Vec<_>, Vec<_>) = siblings.partition(|other| has_expired(other, self.time));
+        let rivals = others
+            .iter()
+            .filter(|other| new.raw.is_tombstone() || !other.raw.is_tombstone());
+        let rivals: Vec<_> = rivals.map(|other| (other.source, 1)).collect();
+        if !self.is_within_share(&rivals, (new.source, 1), 3, held.filter(|_| is_renewal)) {
+            return false;
+        }
+        let withdrawals = others
+            .iter()
+            .filter(|other| other.raw.is_tombstone() && held.is_none() && others.len() >= 3);
+        let withdrawal = withdrawals.min_by_key(|other| (other.raw.expiry(), other.slot));
+        for obsolete in expired.iter().filter(|_| expired.len() > 3).chain(withdrawal) {
+            self.now.remove(&obsolete.slot);
+        }
+        true
+    }
+
+    fn expire(&mut self, limit: usize) -> usize {
+        let ended = self.now.values().filter(|record| has_expired(record, self.time));
+        let mut ended: Vec<_> = ended.map(|record| (record.raw.expiry(), record.slot)).collect();
+        ended.sort_unstable();
+        ended.truncate(limit);
+        ended.iter().for_each(|(_, slot)| drop(self.now.remove(slot)));
+        ended.len()
+    }
+
+    fn list(&self, pinned_only: bool) -> Vec<Position> {
+        let position = |record: &StoredRecord| {
+            let served = record.clone().with_valid_expiry(LONGEST, self.time);
+            let is_expiring =
+                record.slot.kind == Kind::Immutable && served.expiry() <= self.time + EXPIRING_LIFETIME;
+            let is_listed = served.expiry() > self.time && (record.own.is_some() || !pinned_only);
+            is_listed.then(|| {
+                Position::new(
+                    record.slot.key.to_limbs()[0],
+                    listed_mark(served.mark(), is_expiring),
+                )
+            })
+        };
+        let positions: BTreeSet<_> = self.flushed.values().filter_map(position).collect();
+        positions.into_iter().collect()
+    }
+
+    fn scan(&self, scan: &Scan) -> Vec<StoredRecord> {
+        let matches = |slot: &Slot, record: &StoredRecord| {
+            *slot >= scan.first
+                && *slot <= scan.last
+                && scan.after.is_none_or(|after| *slot > after)
+                && scan
+                    .due_by
+                    .is_none_or(|due_by| record.own.is_some() && record.due <= due_by)
+        };
+        self.flushed
+            .iter()
+            .filter(|(slot, record)| matches(slot, record))
+            .map(|(_, record)| record.clone())
+            .collect()
+    }
+}
+
+fn scan_all(reader: &Reader, mut scan: Scan) -> Vec<StoredRecord> {
+    let mut records = Vec::new();
+    loop {
+        let page = reader.scan(&scan).unwrap();
+        assert!(page.records.len() <= scan.limit.max(1));
+        records.extend(page.records);
+        match page.next {
+            Some(next) => scan.after = Some(next),
+            None => return records,
+        }
+    }
+}
+
+/// `reopen` stops the store uncleanly and gives what the last flush left.
+fn compare(operations: &[Operation], limits: Limits, mut store: Store, reopen: impl Fn(Store) -> Store) {
+    let mut model = Model {
+        limits,
+        time: NOW,
+        now: Held::new(),
+        flushed: Held::new(),
+    };
+    let record = |index: &Index| index.get(RECORDS.as_slice());
+    for operation in operations {
+        store.set_time(model.time);
+        match operation {
+            Operation::SetTime(secs) => model.time = NOW + Duration::from_secs(*secs),
+            Operation::Put {
+                record: index,
+                expected,
+                origin,
+            } => {
+                let put = Put {
+                    record: record(index),
+                    expected: *expected,
+                    origin: *origin,
+                };
+                assert_eq!(store.put(put).unwrap(), model.put(put), "{operation:?}");
+            }
+            Operation::Remove(index) => {
+                let slot = record(index).slot();
+                assert_eq!(store.remove(&slot).unwrap(), model.now.remove(&slot).is_some());
+            }
+            Operation::Expire { limit } => {
+                assert_eq!(store.expire(model.time, *limit).unwrap(), model.expire(*limit));
+            }
+            Operation::Flush => {
+                store.flush().unwrap();
+                model.flushed = model.now.clone();
+            }
+            Operation::Stop => {
+                store = reopen(store);
+                model.now = model.flushed.clone();
+            }
+            Operation::Scan { range, due_by, limit } => {
+                let mut scan = Scan::all(*limit);
+                if let Some((first, last)) = range {
+                    scan = Scan::keys(record(first).key(), record(last).key(), *limit);
+                }
+                scan.due_by = due_by.map(|due_by| NOW + Duration::from_secs(due_by));
+                assert_eq!(scan_all(&store.reader(), scan), model.scan(&scan));
+            }
+            Operation::SlotsOf { of, after } => {
+                let Slot { key, kind, .. } = record(of).slot();
+                let after = after.map(|after| record(&after).slot().provider);
+                let scan = Scan::slots_of(key, kind, after, 2);
+                assert_eq!(scan_all(&store.reader(), scan), model.scan(&scan));
+            }
+        }
+        store.set_time(model.time);
+        assert_eq!(store.usage(), model.usage(), "after {operation:?}");
+        store.reader().set_time(model.time, LONGEST);
+        if !matches!(operation, Operation::Put { .. }) {
+            for pinned_only in [false, true] {
+                let listed = store.reader().list(Prefix::ALL.into(), pinned_only, usize::MAX);
+                assert_eq!(listed.unwrap(), model.list(pinned_only), "after {operation:?}");
+            }
+        }
+    }
+    let reader = store.reader();
+    for record in RECORDS.iter() {
+        assert_eq!(
+            reader.get(&record.slot()).unwrap().as_ref(),
+            model.flushed.get(&record.slot())
+        );
+    }
+    let everything: Vec<_> = model.flushed.values().cloned().collect();
+    assert_eq!(scan_all(&reader, Scan::all(5)), everything);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(512))]
+
+    #[test]
+    fn memory_does_what_the_model_does(
+        has_shares in any::<bool>(),
+        operations in proptest::collection::vec(operation(), 1..120),
+    ) {
+        let limits = limits(has_shares);
+        let backend = Arc::new(MemoryBackend::default());
+        let open = || Store::open(backend.clone(), limits).unwrap();
+        compare(&operations, limits, open(), |old| {
+            drop(old);
+            open()
+        });
+    }
+}
+
+#[cfg(feature = "redb")]
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn redb_does_what_the_model_does(
+        has_shares in any::<bool>(),
+        operations in proptest::collection::vec(operation(), 1..120),
+    ) {
+        let folder = tempfile::tempdir().unwrap();
+        let limits = limits(has_shares);
+        let config = kad_store::RedbConfig { cache_bytes: 1 << 20, check_on_open: false };
+        let open = || {
+            let backend = kad_store::RedbBackend::open(folder.path().join("records.redb"), &config).unwrap();
+            Store::open(backend, limits).unwrap()
+        };
+        compare(&operations, limits, open(), |old| {
+            drop(old);
+            open()
+        });
+    }
+}
