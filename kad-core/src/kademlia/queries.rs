@@ -215,7 +215,6 @@ impl<A: Address> Kademlia<A> {
         {
             let contacts = self.table.len();
             self.emit(Event::Joined { contacts });
-            self.repair_after(Duration::ZERO);
         }
     }
 
@@ -363,7 +362,8 @@ impl<A: Address> Kademlia<A> {
             Task::AntiEntropy(task) => self.on_fetched(task),
             Task::Census(task) => self.on_census(task),
             Task::IncomingOffer(task) => self.answer_offer(task),
-            Task::FindNode(_) | Task::Store(_) | Task::Bootstrap(_) | Task::Single(_) => {}
+            Task::Bootstrap(_) => self.on_bootstrap_ended(),
+            Task::FindNode(_) | Task::Store(_) | Task::Single(_) => {}
         }
         Some(query)
     }

@@ -27,9 +27,11 @@ const DEPARTURE_DIVISOR: u32 = 12;
 const RETRY_DIVISOR: u32 = 60;
 
 impl<A: Address> Kademlia<A> {
-    /// Starts a repair, now or after the running one.
+    /// Starts a repair, now or after the running one. A node that is joining waits: until its buckets are filled, it
+    /// would fetch the records of the nodes that it does not know yet.
     pub(super) fn repair(&mut self) {
-        self.replication.is_repair_requested = self.queries.values().any(Query::is_repair);
+        let must_end = |query: &Query<A>| query.is_repair() || matches!(query.task, Task::Bootstrap(_));
+        self.replication.is_repair_requested = self.queries.values().any(must_end);
         if self.replication.is_repair_requested {
             return;
         }
@@ -53,6 +55,12 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn repair_after(&mut self, delay: Duration) {
         self.replication.repair_by(self.now.monotonic.after(delay));
         self.set_maintenance_timer();
+    }
+
+    pub(super) fn on_bootstrap_ended(&mut self) {
+        if self.replication.is_repair_requested || self.holder_id().is_some() && !self.table.is_empty() {
+            self.repair_after(Duration::ZERO);
+        }
     }
 
     pub(super) fn repair_after_arrival(&mut self) {

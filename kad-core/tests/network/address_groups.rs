@@ -137,6 +137,9 @@ fn a_peer_that_sends_a_record_every_few_seconds_does_not_hold_up_the_next_repair
     let marks = vec![junk.as_raw().mark(); 2];
     let mut writing = None;
     for second in 1..70 * 60 {
+        if second == 2 {
+            node.handle(Input::Repair);
+        }
         while let Some(output) = node.out.pop() {
             match output {
                 Output::Request { id, request, .. } => match request {
@@ -178,5 +181,9 @@ fn a_peer_that_sends_a_record_every_few_seconds_does_not_hold_up_the_next_repair
         }
     }
     let stats = node.core.stats();
-    assert!(stats.repairs == 2 && stats.records_pulled > 1000, "{stats:?}");
+    // Each repair ends after ten minutes, and the next one may choose other peers.
+    assert!(
+        (7..=8).contains(&stats.repairs) && stats.records_pulled > 1000,
+        "{stats:?}"
+    );
 }

@@ -226,9 +226,7 @@ fn a_node_whose_disk_is_broken_refuses_all_and_costs_no_record_its_other_holders
                 .all(|(node, verdict)| { is_broken(node.address) && *verdict == Verdict::Failed })
         );
         assert_eq!(
-            placement.stored.holders.len()
-                + placement.stored.refused.len()
-                + usize::from(placement.stored.local),
+            placement.stored.holders.len() + usize::from(placement.stored.local),
             20
         );
     }

@@ -214,7 +214,7 @@ fn records_that_a_client_still_holds_for_others_go_to_the_closest_nodes() {
         .find(|record| near(&world, record))
         .expect("it is near to some key");
     insert_directly(&mut world, 7, &left);
-    world.run_for(Duration::from_secs(5 * 3600));
+    world.run_for(Duration::from_secs(13 * 3600));
     assert!((0..60).any(|node| node != 7 && holds(&world, node, &left)));
 }
 

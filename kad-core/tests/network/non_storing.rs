@@ -79,7 +79,10 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
     world.run_for(Duration::from_secs(2 * 3600));
     for node in (0..90).filter(|&node| stores_nothing(node)) {
         let stats = world.nodes[node as usize].machine.machine().stats();
-        assert_eq!((world.nodes[node as usize].store.len(), stats.repairs), (0, 0));
+        assert_eq!(
+            (world.nodes[node as usize].store.len(), stats.records_pulled),
+            (0, 0)
+        );
     }
 }
 

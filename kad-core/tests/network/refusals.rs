@@ -265,7 +265,7 @@ fn records_from_repair_are_not_rate_limited() {
         origin: Origin::Peer(Source::UNKNOWN),
     };
     world.nodes[0].store.carry_out(put, now);
-    world.run_for(Duration::from_secs(1800));
+    world.repair(1);
     assert!(holds(&world, 1, &new));
 }
 

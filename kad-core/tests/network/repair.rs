@@ -214,8 +214,9 @@ fn of_versions_the_newest_spreads_to_all_holders_and_so_does_a_deletion() {
     put(&mut world, 5, &first, false);
     let closest = world.closest(first.key());
     insert_directly(&mut world, closest[7], &second);
-    // The number of nodes that have it doubles about once an hour, after the first has found it.
-    world.run_for(8 * HOUR);
+    // The number of nodes that have it doubles about once an hour, after the first has found it. A census
+    // reaches the rest.
+    world.run_for(13 * HOUR);
     let newest = closest[..20].iter().filter(|&&node| {
         let held = world.nodes[node as usize].store.get(&first.slot());
         held.is_some_and(|held| held.record == second)
@@ -230,13 +231,12 @@ fn a_stray_record_reaches_the_responsible_nodes() {
     let unknown = *world.closest(record.key()).last().expect("sixty nodes");
     insert_directly(&mut world, unknown, &record);
     assert_eq!(holders(&world, &record), 0);
-    // One of the closest gets it after an hour, and so does each node that then asks a holder.
-    world.run_for(16 * HOUR);
+    // The first census of its holder sends it to all of the closest.
+    world.run_for(13 * HOUR);
     assert_eq!(holders(&world, &record), 20);
     // Its holder has seen that it has enough replicas, and pushes it no further.
     let before = stats(&world, unknown).records_pushed;
     world.run_for(12 * HOUR);
     assert_eq!(before, stats(&world, unknown).records_pushed);
-    // Four hours after the first, another of the closest may still lack it.
-    assert!((1..=2).contains(&before), "{before}");
+    assert_eq!(before, 20);
 }
