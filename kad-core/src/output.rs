@@ -185,6 +185,9 @@ pub enum Event<A> {
     Repaired(outcome::Repaired),
     /// A node was added to the [storing nodes](crate::Kademlia::storing_nodes) or removed, or has a new address.
     StoringNodesChanged,
+    /// Another node answers at the address of this storing node, which no longer counts. The driver should find out its
+    /// id and ping it: a first node that was set up again has no bootstrap node, and waits to be contacted.
+    StoringNodeReplaced(Contact<A>),
     /// The closest nodes have answered, so the node can find others and be found. Its far buckets may still be filling.
     Joined {
         /// Contacts in the table.

@@ -9,7 +9,8 @@ use crate::slab::Handle;
 use crate::task::InvalidResponse;
 use crate::timers::Timer;
 use crate::{
-    Address, Contact, Difference, Duration, Event, Output, Rejection, Request, RequestId, Response, Verdict,
+    Address, Contact, Difference, Duration, Event, Failure, Output, Rejection, Request, RequestId, Response,
+    Verdict,
 };
 
 impl<A: Address> Kademlia<A> {
@@ -135,6 +136,13 @@ impl<A: Address> Kademlia<A> {
             self.advance(handle);
         }
         Ok(())
+    }
+
+    pub(super) fn on_failure(&mut self, handle: Handle, failure: Failure) {
+        if let (Failure::WrongIdentity, Some(request)) = (failure, self.requests.get(handle)) {
+            self.on_other_node_at(&request.contact.clone());
+        }
+        self.end_request(handle, failure.into());
     }
 
     /// Ends a request without a response.

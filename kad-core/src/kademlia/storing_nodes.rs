@@ -83,6 +83,17 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
+    /// Another node has answered a request to this contact.
+    pub(super) fn on_other_node_at(&mut self, contact: &Contact<A>) {
+        let is_replaced = |node: &StoringNode<A>| {
+            node.contact.id == contact.id && node.contact.address.overlaps(&contact.address)
+        };
+        if self.storing_nodes().iter().any(is_replaced) {
+            self.forget(contact.id);
+            self.emit(Event::StoringNodeReplaced(contact.clone()));
+        }
+    }
+
     pub(super) fn forget(&mut self, id: NodeId) {
         if self.storing_nodes.forget(id) {
             self.emit(Event::StoringNodesChanged);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kad_core::outcome::{Copies, Stored};
 use kad_core::{
-    Command, Config, Content, Duration, FORGET_AFTER, Input, NetworkKind, Record, ReplicaClass, Space,
+    Command, Config, Content, Duration, Event, FORGET_AFTER, Input, NetworkKind, Record, ReplicaClass, Space,
     outcome,
 };
 
@@ -213,7 +213,12 @@ fn a_machine_no_longer_counts_once_another_one_answers_at_its_address() {
     let mut world = machines(705, 3);
     let id = world.rng.key().to_node_id();
     world.add(id, &Arc::new(config()));
+    let old = world.contact(2);
     world.nodes.swap_remove(2);
+    // The new machine has not joined yet.
+    world.repair(0);
+    assert!(world.nodes[0].events.contains(&Event::StoringNodeReplaced(old)));
+    assert_eq!(next_put(&mut world, 0), (2, 2));
     let contacts = vec![world.contact(0)];
     assert!(
         world

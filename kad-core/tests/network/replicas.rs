@@ -48,11 +48,12 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
         for number in 0..20 {
             let record = record(&world, class, number);
             put(&mut world, 7, &record, false);
-            // The record is sent to nodes within the result radius before the closest of them are known.
+            // The record is sent to nodes within the result radius before the closest of them are known. That
+            // radius rests on an estimate of the network size, which may be a third too small.
             let (ranks, replicas) = (ranks(&world, &record), class.of(20));
             let closest = ranks.iter().filter(|&&rank| rank < replicas).count();
             assert!(
-                closest == replicas && ranks.len() <= replicas + 3,
+                closest == replicas && ranks.len() <= replicas + (replicas / 2).max(3),
                 "{class:?}: {ranks:?}"
             );
             records.push(record);

@@ -12,7 +12,7 @@ use kad_net::{Reply as _, Transport};
 use kad_store::StoreError;
 use kad_store::answer::{self, Damage};
 use tokio::sync::{Semaphore, oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{Completion, Driver, Requester};
 use crate::engine::membership::TableState;
@@ -20,6 +20,9 @@ use crate::peer::identify_at;
 
 /// The minimum interval between dials to addresses that peers have for this node's id.
 const OWN_ID_DIAL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The time limit for a PING outside of the state machine.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<T: Transport> Driver<T> {
     pub(super) fn drain(&mut self, now: Now) {
@@ -240,11 +243,28 @@ impl<T: Transport> Driver<T> {
                 tracing::info!("this machine's clock agrees with its contacts' clocks again");
             }
             Event::ContactRemoved(id) => tracing::debug!(%id, "contact removed"),
+            Event::StoringNodeReplaced(ref old) => self.greet_successor(old.clone()),
             Event::OwnIdSeen(ref seen) => self.dial_own_id(seen.address.clone()),
             _ => {}
         }
         // There may be no receivers.
         let _ = self.parts.events.send(event);
+    }
+
+    /// Pings the node that answers at the address of a former storing node, so that the two nodes learn of each other.
+    fn greet_successor(&self, old: Contact<T::Address>) {
+        tracing::info!(id = %old.id, address = %old.address, "another node answers in place of a storing node");
+        let (rpc, client_mode) = (self.parts.rpc.clone(), self.parts.machine.is_client());
+        tokio::spawn(async move {
+            if let Ok(successor) = identify_at(&*rpc.transport, &old.address).await {
+                // A successor that does not answer has to join by itself.
+                let _ = timeout(
+                    GREETING_TIMEOUT,
+                    rpc.request(&successor, client_mode, &Request::Ping, &|_| ()),
+                )
+                .await;
+            }
+        });
     }
 
     /// Dials an address that a peer has for this node's id. The transport detects whether another node uses the same
