@@ -12,13 +12,45 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           description: "Check that the node is running: 'systemctl status kad-node', or its log."
       - alert: KadNodeUnhealthy
-        expr: kad_healthy == 0
+        expr: kad_health_status == 3
         for: 10m
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} cannot do its work"
-          description: "It has no peers, its store refuses records, or its disk is nearly full. 'kad-node status' on that machine says which, and what to do."
+          description: "It cannot join its network, or its store fails. 'kad-node status' on that machine says which, and what to do."
+      - alert: KadNodeOneCopy
+        expr: kad_chunks_only_here > 0
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} chunks are lost if {{ $labels.instance }} is lost"
+          description: "No other node that answers holds them. Start the other nodes, add one, or raise --max-storage on them."
+      - alert: KadNodeDegraded
+        expr: kad_health_status == 1
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The data of {{ $labels.instance }} lacks copies"
+          description: "Take no machine away now. 'kad-node status' on that machine says what is missing, and what to do."
+      - alert: KadNodePeerUnreachable
+        expr: kad_unreachable_nodes > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} storing nodes do not answer {{ $labels.instance }}"
+          description: "'kad-node status' names them. Start them, or run 'kad-node forget ID' for one that is gone for good."
+      - alert: KadNodeStoreNearlyFull
+        expr: kad_storage_used_bytes > 0.9 * kad_storage_limit_bytes
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has used over 90 % of its space"
+          description: "A full node refuses new data. Raise --max-storage, or add a node."
       - alert: KadNodeDiskFillsUp
         expr: predict_linear(kad_disk_free_bytes[6h], 3 * 86400) < 0
         for: 1h
@@ -26,7 +58,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within three days"
-          description: "Make space, or lower max_storage in the config file of the node."
+          description: "The node refuses new data near a full disk. Make space, or add a node."
       - alert: KadNodeClockOff
         expr: abs(kad_clock_offset_seconds) > 60
         for: 15m

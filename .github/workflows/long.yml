@@ -16,6 +16,7 @@ jobs:
       matrix:
         suite:
           - slow
+          - year
           - churn
           - simulations
           - nat

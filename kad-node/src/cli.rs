@@ -7,6 +7,7 @@ mod client;
 mod config;
 mod connect;
 mod control;
+mod copies;
 mod crawl;
 mod file_io;
 mod format;
@@ -15,6 +16,7 @@ mod get;
 mod inspect;
 mod invitation;
 mod key;
+mod leave;
 mod lists;
 mod log;
 mod mutable;
@@ -60,7 +62,7 @@ struct Cli {
 
 /// The commands in the order of the help, which clap cannot group.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Node", &["run", "status", "peers", "pin"]),
+    ("Node", &["run", "status", "peers", "pin", "leave", "forget"]),
     ("Files", &["put", "get", "repair"]),
     (
         "Records",
@@ -87,8 +89,9 @@ Examples:
 
 Exit status:
   0    success
-  1    not found, too few replicas, or no answer
+  1    not found, too few copies, or no answer; status: degraded
   2    wrong usage or input: an unreachable bootstrap node, an unreadable file, a port in use
+  3    status: unhealthy, or not running
   129, 130, 143  ended by SIGHUP, SIGINT (Ctrl-C) or SIGTERM
 
 Environment:
@@ -104,15 +107,19 @@ enum Command {
     Key(key::Command),
     /// Run a node until a signal stops it
     Run(Box<run::Args>),
-    /// Show the status of a running node; fails if it is unhealthy
-    #[command(after_help = status::STATUS_HELP)]
-    Status(control::NodeArgs),
+    /// Show whether the data of a running node is safe, and what to do if it is not
+    Status(status::StatusArgs),
     /// List the peers in the routing table of a running node
     #[command(after_help = status::PEERS_HELP)]
     Peers(control::NodeArgs),
     /// Pin files: store a full copy, and renew it in the network
     #[command(subcommand)]
     Pin(pin::Command),
+    /// Hand all chunks of a running node over to the other nodes, and stop it for good
+    #[command(after_help = leave::LEAVE_HELP)]
+    Leave(control::NodeArgs),
+    /// Stop counting a machine that is gone for good
+    Forget(leave::ForgetArgs),
     /// Test a network on this machine: store a file, kill a quarter of the nodes, and read the file back
     Testnet(testnet::Args),
     /// Store files; prints the key of each
@@ -198,7 +205,9 @@ impl Command {
             Self::Key(command) => key::execute(command),
             Self::Completions { shell } => Ok(completions(shell)),
             Self::Run(args) => block_on(run::execute(*args, Vec::new())),
-            Self::Status(args) => interruptible(args.request(Request::Status)),
+            Self::Status(args) => interruptible(status::status(args)),
+            Self::Leave(args) => interruptible(leave::leave(args)),
+            Self::Forget(args) => interruptible(leave::forget(args)),
             Self::Peers(args) => interruptible(args.request(Request::Peers)),
             Self::Pin(pin::Command::Add(args)) => block_on(pin::add(*args)),
             Self::Pin(pin::Command::Ls(args)) => interruptible(pin::list::list(args)),

@@ -6,7 +6,7 @@ use kad_core::{NodeId, QueryError, RecordError};
 use kad_net::quic::BindError;
 use kad_store::StoreError;
 
-use crate::Refusal;
+use crate::{CopyCount, Refusal};
 
 /// Why a node could not be started. No task is left running.
 #[derive(Debug, thiserror::Error)]
@@ -77,12 +77,12 @@ pub enum NodeError {
     #[error(transparent)]
     Record(#[from] RecordError),
     /// Too few nodes acknowledged the record. Those that did store it until it expires.
-    #[error("quorum not met: {acknowledged} of {quorum} acknowledgements")]
-    QuorumNotMet {
-        /// Number of acknowledgements.
-        acknowledged: usize,
-        /// Number of acknowledgements that were needed.
-        quorum: usize,
+    #[error("too few copies: {copies}, but at least {needed} needed")]
+    TooFewCopies {
+        /// The copies that were made, and why others are missing.
+        copies: CopyCount,
+        /// The number that was needed.
+        needed: usize,
     },
     /// This node could not pin the record. Other nodes may have stored it.
     #[error("the local store could not pin it: the disk failed, or the store is overloaded; try again")]
@@ -113,17 +113,6 @@ pub enum NodeError {
         acknowledged: usize,
         /// Number of refusals.
         refused: usize,
-    },
-    /// Too few nodes stored the record, as most of the others are full or have a failing disk. Those that did store it
-    /// until it expires.
-    #[error("{acknowledged} nodes stored it and {refused} could not: {reason}")]
-    HoldersFailed {
-        /// Number of acknowledgements.
-        acknowledged: usize,
-        /// Number of refusals.
-        refused: usize,
-        /// The reason.
-        reason: &'static str,
     },
     /// The deny list or the validator of this node refuses the record or its key. No request was sent.
     #[error("this node refuses it: {0}")]

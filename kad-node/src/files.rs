@@ -17,7 +17,7 @@
 //! node.joined().await?;
 //!
 //! let film = tokio::fs::File::open("film.mkv").await?;
-//! let stored = node.files().put(film, PutFileOptions::default().quorum(3), |_| ()).await?;
+//! let stored = node.files().put(film, PutFileOptions::default().min_copies(3), |_| ()).await?;
 //! println!("{} ({} chunks, at least {} replicas of each)", stored.key, stored.chunks, stored.min_replicas);
 //!
 //! let fetched = node
@@ -76,6 +76,7 @@ mod repair;
 #[cfg(test)]
 mod tests;
 pub mod tree;
+mod upload;
 
 use std::time::Duration;
 
@@ -88,7 +89,7 @@ pub use self::encryption::Secret;
 pub use self::error::{GetFileError, PutFileError};
 pub use self::options::{DEFAULT_CODE, DEFAULT_MIN_REPLICAS, GetFileOptions, PutFileOptions, RepairOptions};
 pub use self::reference::{Reference, ReferenceError};
-use crate::node::{Node, Value};
+use crate::node::{CopyCount, Node, Value};
 
 /// Chunks stored or fetched at once by default. Transfers are queued for the uplink, so a slow one is not flooded; on
 /// a fast one the lookups of some chunks overlap with the transfers of others. Raise it for fast paths with a long
@@ -167,6 +168,8 @@ pub struct StoredFile<A> {
     pub parity: u64,
     /// Number of index nodes; 0 if there is a single chunk, unless it is encrypted.
     pub indexes: u64,
+    /// The copies of its weakest record: a record that lacks copies if there is one, and the one with the fewest.
+    pub copies: CopyCount,
     /// Fewest acknowledged replicas of a record.
     pub min_replicas: usize,
     /// Mean number of acknowledged replicas of a record.

@@ -98,10 +98,10 @@ pub use self::engine::address_filter::IgnoredAddress;
 pub use self::engine::membership::JoinState;
 pub use self::error::{JoinError, NodeError, SpawnError};
 pub use self::node::{
-    BatchReport, Change, Closest, ConnectError, DEFAULT_LIFETIME, Destination, ForgetError, Health,
-    HealthState, KeyOutcome, LeaveError, LeaveProgress, MutableOptions, MutableValue, Node, NodeAddresses,
-    NodeStats, PeerContacts, Pong, Problem, Provider, ProxyError, PutOptions, ShutdownReport, Stored, Value,
-    Watch, WatchOptions, topic_key,
+    BatchReport, Change, Closest, ConnectError, CopyCount, DEFAULT_LIFETIME, Destination, ForgetError,
+    Health, HealthState, KeyOutcome, LeaveError, LeaveProgress, MutableOptions, MutableValue, Node,
+    NodeAddresses, NodeStats, PeerContacts, Pong, Problem, Provider, ProxyError, PutOptions, ShutdownReport,
+    Stored, Value, Watch, WatchOptions, topic_key,
 };
 pub use self::peer::Peer;
 pub use self::storage::StorageStats;

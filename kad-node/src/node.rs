@@ -2,6 +2,7 @@
 
 mod announcer;
 mod connect;
+mod copies;
 mod dyn_transport;
 mod external_address;
 mod health;
@@ -11,7 +12,10 @@ mod many;
 mod mutable;
 mod proxy;
 mod records;
+mod renew;
 mod results;
+mod survey;
+mod turns;
 mod version_cache;
 mod watch;
 mod write;
@@ -36,6 +40,7 @@ use tokio::sync::watch::Receiver;
 
 pub(crate) use self::connect::PeerConnector;
 pub use self::connect::{ConnectError, Destination};
+pub use self::copies::CopyCount;
 use self::dyn_transport::DynTransport;
 pub use self::dyn_transport::ProxyError;
 pub use self::health::{Health, HealthState, Problem};
@@ -44,7 +49,9 @@ pub use self::locate::NodeAddresses;
 pub use self::many::{BatchReport, KeyOutcome};
 pub use self::mutable::MutableOptions;
 pub use self::records::topic_key;
+pub(crate) use self::renew::Renewed;
 pub use self::results::{Closest, MutableValue, PeerContacts, Pong, Provider, Stored, Value};
+pub(crate) use self::turns::Turns;
 pub(crate) use self::version_cache::VersionCache;
 pub use self::watch::{Change, Watch, WatchOptions};
 pub use self::write::PutOptions;
@@ -96,6 +103,8 @@ pub(crate) struct Inner<A> {
     pub(crate) withdraw_record: Option<WithdrawRecord>,
     /// The newest versions of mutable records that this node has read or written.
     pub(crate) version_cache: Mutex<VersionCache>,
+    /// The queues of [`Node::proxy_request`].
+    pub(crate) turns: Turns,
     pub(crate) stores: bool,
     pub(crate) policy: Arc<Policy>,
     pub(crate) codec: Codec,

@@ -30,8 +30,8 @@ use crate::replication::{IncomingOffer, OfferedValue};
 use crate::summary::MAX_COMPARED;
 use crate::{
     Address, Contact, Fingerprint, Key, Kind, MAX_OFFER_HOLDERS, MAX_RECORDS, NetworkKind, NetworkSize,
-    Offered, Record, Rejection, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreReply,
-    Verdict, holders, is_within_share,
+    NodeId, Offered, Record, Rejection, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry,
+    StoreOp, StoreReply, Verdict, holders, is_within_share,
 };
 
 /// A node is not near a key if 8 times k nodes are expected to be closer.
@@ -183,10 +183,7 @@ impl<A: Address> Kademlia<A> {
     /// Starts the query that stores the offered values (`replication/offer.rs`).
     pub(super) fn on_offer(&mut self, from: Contact<A>, reply_to: ReplyId, entries: Vec<Offered>) {
         if !self.may_start_offer(&from) {
-            // After a rejection, the publisher would choose a node that is not one of the closest.
-            let target = entries.first().map(|offered| offered.key);
-            let response = self.store_response(&from, vec![Verdict::Wanted; entries.len()], target);
-            return self.respond(reply_to, response);
+            return self.renew_offered(from, reply_to, &entries);
         }
         let size = self.density().lower_bound();
         let mut values = Vec::with_capacity(entries.len());
@@ -203,6 +200,31 @@ impl<A: Address> Kademlia<A> {
             values,
         };
         self.start(None, Task::IncomingOffer(task), None);
+    }
+
+    /// Answers an OFFER without fetching: values that this node lacks are wanted. After a rejection the publisher would
+    /// choose a node that is not one of the closest, and a publisher that only renews has no bytes to send.
+    fn renew_offered(&mut self, from: Contact<A>, reply_to: ReplyId, entries: &[Offered]) {
+        let size = self.density().lower_bound();
+        let mut pending = PendingStore {
+            verdicts: vec![Verdict::Failed; entries.len()],
+            admitted: Vec::new(),
+            target: entries.first().map(|offered| offered.key),
+        };
+        let mut values = Vec::new();
+        for (index, &Offered { key, expiry, .. }) in entries.iter().enumerate() {
+            match self.admit_key(key, size) {
+                Ok(()) => {
+                    let (kind, provider) = (Kind::Immutable, NodeId::default());
+                    pending.admitted.push((index, Slot { key, kind, provider }));
+                    values.push((key, expiry));
+                }
+                Err(verdict) => pending.verdicts[index] = verdict,
+            }
+        }
+        let source = Source::of(&from);
+        let purpose = Purpose::Serve(from, reply_to, Deferred::Store(pending));
+        self.ask_store(purpose, StoreOp::Renew { values, source });
     }
 
     fn may_start_offer(&self, from: &Contact<A>) -> bool {

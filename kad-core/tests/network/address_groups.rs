@@ -87,20 +87,35 @@ fn a_newcomer_is_pinged_while_eight_hosts_answer_no_ping() {
 }
 
 #[test]
-fn offers_of_one_host_do_not_block_others_and_the_surplus_is_asked_for_its_bytes() {
+fn offers_of_one_host_do_not_block_others_and_the_surplus_is_renewed_or_asked_for_its_bytes() {
     let mut node = Node::new();
     let mut offer = |from| {
         let (key, expiry, holders) = (Key::default(), UnixTime::from_secs(60), Vec::new());
         let entries = vec![Offered { key, expiry, holders }];
         node.receive(from, true, Request::Offer { entries });
-        node.outputs().remove(0)
+        (node.outputs().remove(0), node.core.stats().queries)
     };
-    let answers: Vec<_> = (1..100).map(|id| offer(peer(id, 1))).collect();
-    assert!(matches!(offer(peer(999, 99)), Output::Store { .. }));
-    let Some(Output::Response { response, .. }) = answers.last() else {
-        panic!("all were taken")
+    let (surplus, running) = (1..100)
+        .map(|id| offer(peer(id, 1)))
+        .collect::<Vec<_>>()
+        .remove(98);
+    assert!(running < 99, "all were taken");
+    assert_eq!(offer(peer(999, 99)).1, running + 1);
+    let Output::Store {
+        id,
+        op: StoreOp::Renew { .. },
+    } = surplus
+    else {
+        panic!("a value that the node holds is not renewed: {surplus:?}")
     };
-    assert!(matches!(response, Response::Stored { verdicts, .. } if verdicts == &[Verdict::Wanted]));
+    node.handle(Input::Store {
+        id,
+        reply: StoreReply::Put(vec![Verdict::Wanted]),
+    });
+    let Output::Response { response, .. } = node.outputs().remove(0) else {
+        panic!("the surplus gets no response")
+    };
+    assert!(matches!(response, Response::Stored { verdicts, .. } if verdicts == [Verdict::Wanted]));
 }
 
 #[test]

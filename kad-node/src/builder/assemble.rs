@@ -31,7 +31,7 @@ use crate::engine::driver::{Driver, DriverParts};
 use crate::engine::handle::{DriverHandle, Startup};
 use crate::engine::membership::{JoinState, RecentContacts, TableState};
 use crate::engine::rpc::Rpc;
-use crate::node::{Inner, PeerConnector, WithdrawRecord};
+use crate::node::{Inner, PeerConnector, Turns, WithdrawRecord};
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::Policy;
 use crate::storage::{self, Storage};
@@ -211,6 +211,7 @@ impl Builder {
             withdraw_record,
             stores: config.stores,
             policy,
+            turns: Turns::default(),
             version_cache: Mutex::default(),
             codec,
             addresses,

@@ -257,16 +257,16 @@ pub(crate) struct StoreArgs {
     /// Lifetime, such as 90s, 10m, 24h or 7d
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "24h")]
     ttl: Duration,
-    /// Number of nodes that must acknowledge
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=32))]
-    quorum: u16,
+    /// Nodes that must acknowledge [default: more than half of the wanted copies]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=32))]
+    min_copies: Option<u16>,
 }
 
 impl StoreArgs {
     pub(crate) fn options(&self) -> PutOptions {
         // The node stops with the command, so nothing can be left to do in the background.
         let options = PutOptions::default().wait_for_all(true);
-        options.ttl(self.ttl).quorum(usize::from(self.quorum))
+        options.ttl(self.ttl).min_copies(self.min_copies.map(usize::from))
     }
 }
 

@@ -34,6 +34,18 @@ pub(crate) async fn with_node(
     run(&node, disconnected, work).await
 }
 
+/// Like [`with_node`], for `work` that writes: the node first learns how many copies to want.
+pub(crate) async fn with_writer(
+    args: &ClientArgs,
+    work: impl AsyncFnOnce(&Node) -> CommandResult,
+) -> CommandResult {
+    with_node(args, async |node| {
+        node.count_storing_nodes().await?;
+        work(node).await
+    })
+    .await
+}
+
 /// Joins the network, or becomes its first server, and runs `work`. A signal cancels the join.
 ///
 /// Commands call this directly if they connect to peers, have to outlast a restart of the running node, or would
@@ -128,9 +140,21 @@ async fn spawn_proxied(
     Ok((node, connection.map(|_| stopped).boxed()))
 }
 
+/// What a command takes 64 hexadecimal digits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DigitsKind {
+    FileKey,
+    NodeId,
+}
+
 /// File keys, node ids and public keys all have 64 hexadecimal digits. If an operation on `digits` has failed with exit
-/// status 1, this looks them up as each kind, and adds a hint about what they are.
-pub(crate) async fn with_kind_hint(node: &Node, digits: [u8; 32], failure: Failure) -> Failure {
+/// status 1, this looks them up as each kind, and adds a hint if they are of another kind than the operation takes.
+pub(crate) async fn with_kind_hint(
+    node: &Node,
+    digits: [u8; 32],
+    takes: DigitsKind,
+    failure: Failure,
+) -> Failure {
     if failure.code != EXIT_FAILURE {
         return failure;
     }
@@ -143,7 +167,9 @@ pub(crate) async fn with_kind_hint(node: &Node, digits: [u8; 32], failure: Failu
         (.., Ok(Some(_))) => {
             failure.with_hint(&format!("this is the public key of a node, whose id is {hashed}"))
         }
-        (Ok(Some(_)), ..) => failure.with_hint("this is the key of a file, which 'kad-node get' takes"),
+        (Ok(Some(_)), ..) if takes != DigitsKind::FileKey => {
+            failure.with_hint("this is the key of a file, which 'kad-node get' takes")
+        }
         _ => failure,
     }
 }

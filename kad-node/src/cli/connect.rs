@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::arguments::PeerArgs;
-use super::client::{client, with_kind_hint, with_own_node};
+use super::client::{DigitsKind, client, with_kind_hint, with_own_node};
 use super::config::Settings;
 use super::forward::serve::{ForwardPolicy, refusal_reason};
 use super::forward::{request, spec::Target};
@@ -103,7 +103,7 @@ pub(super) async fn dial(
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(error @ ConnectError::NotFound { .. }) => {
-                return Err(with_kind_hint(node, id.to_bytes(), error.into()).await);
+                return Err(with_kind_hint(node, id.to_bytes(), DigitsKind::NodeId, error.into()).await);
             }
             Err(error @ ConnectError::Transport(quic::ConnectError::Lost(ConnectionError::ClosedByPeer))) => {
                 return Err(Failure::from(error).with_hint(&admission_hint(node.id())));

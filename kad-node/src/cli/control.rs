@@ -32,6 +32,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Request {
     Status,
+    /// Whether the node runs and its store works.
+    Alive,
+    /// The response has several lines (`leave.rs`).
+    Leave,
+    Forget([u8; 32]),
     Peers,
     /// How to join its network.
     Join,
@@ -60,14 +65,26 @@ impl NodeArgs {
 
     /// The data directory. `configured` is the directory in the config file.
     pub(crate) fn directory(&self, configured: Option<&PathBuf>) -> Result<PathBuf, Failure> {
-        if let Some(data) = given_directory(self.data.as_ref()).or_else(|| configured.cloned()) {
-            return Ok(data);
+        match configured {
+            Some(configured) => Ok(given_directory(self.data.as_ref()).unwrap_or_else(|| configured.clone())),
+            None => self.find_directory()?.ok_or_else(Self::none_running),
+        }
+    }
+
+    pub(crate) fn none_running() -> Failure {
+        Failure::usage(
+            "no running node with a data directory was found; give the directory of a node with --data DIR",
+        )
+    }
+
+    /// The given data directory, or that of this user's only running node. `None` if there is neither.
+    pub(crate) fn find_directory(&self) -> Result<Option<PathBuf>, Failure> {
+        if let Some(data) = given_directory(self.data.as_ref()) {
+            return Ok(Some(data));
         }
         match &running_nodes()[..] {
-            [data] => Ok(data.clone()),
-            [] => Err(Failure::usage(
-                "no running node with a data directory was found; give the directory of a node with --data DIR",
-            )),
+            [data] => Ok(Some(data.clone())),
+            [] => Ok(None),
             several => {
                 let names: Vec<_> = several.iter().map(|data| data.to_string_lossy()).collect();
                 let hint = format!("choose one with --data: {}", names.join(", "));
@@ -136,12 +153,17 @@ impl<'a> ControlClient<'a> {
     }
 
     pub(crate) async fn request(&mut self, request: Request) -> CommandResult {
+        // A command waits for its turn while many others use the node.
+        let patience = match request {
+            Request::Proxy(_) => Duration::MAX,
+            _ => RESPONSE_TIMEOUT,
+        };
         let exchange = async {
             write_line(&mut self.stream, &request).await?;
             let response = read_line(&mut self.stream, MAX_RESPONSE).await?;
             io::Result::Ok(serde_json::from_slice(&response)?)
         };
-        let reason = match tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await {
+        let reason = match tokio::time::timeout(patience, exchange).await {
             Ok(Ok(response)) => return response,
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("{} s have passed", RESPONSE_TIMEOUT.as_secs()),

@@ -89,7 +89,6 @@ pub(crate) fn addresses(address: &QuicAddress) -> Vec<String> {
 pub(crate) fn stored_json(stored: &Stored<QuicAddress>) -> Value {
     let fields = json!({
         "key": stored.key.to_string(),
-        "copies": stored.replicas(),
         "stored_at": stored.holders.iter().map(contact_json).collect::<Vec<_>>(),
         "refused": stored.refused,
     });

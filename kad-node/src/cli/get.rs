@@ -13,7 +13,7 @@ use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::arguments::ClientArgs;
-use super::client::{with_kind_hint, with_node};
+use super::client::{DigitsKind, with_kind_hint, with_node};
 use super::file_io::{Sink, Source, written_text};
 use super::format::with_expiry;
 use super::lists::{self, ItemReporter, Line};
@@ -79,7 +79,9 @@ pub(crate) async fn get(args: GetArgs) -> CommandResult {
     with_node(client, async |node| {
         let fetched = match download(node, &file, options, sink).await {
             Ok(fetched) => fetched,
-            Err(failure) => return Err(with_kind_hint(node, file.key.to_bytes(), failure).await),
+            Err(failure) => {
+                return Err(with_kind_hint(node, file.key.to_bytes(), DigitsKind::FileKey, failure).await);
+            }
         };
         let fields = json!({
             "key": file.key.to_string(),

@@ -1,16 +1,17 @@
 //! `find-node`, `closest` and `ping`.
 
 use clap::Args;
-use kad_core::{Key, NodeId, Rejection, UnixTime};
+use indicatif::DecimalBytes;
+use kad_core::{Key, NodeId, QueryError, UnixTime};
 use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::observation::NatMapping;
 use kad_net::quic::QuicAddress;
-use kad_node::{Mdns, NodeAddresses, Peer};
+use kad_node::{Mdns, NodeAddresses, NodeError, Peer};
 use serde_json::json;
 
 use super::arguments::{ClientArgs, NetworkArgs};
-use super::client::{self, client, with_kind_hint, with_node};
+use super::client::{self, DigitsKind, client, with_kind_hint, with_node};
 use super::format::{addresses, contact_json, contact_list, millis, table};
 use super::key::client_key;
 use super::output::{CommandResult, Failure, Output};
@@ -31,7 +32,7 @@ pub(crate) async fn find_node(args: FindNodeArgs) -> CommandResult {
     with_node(client, async |node| {
         let Some(found) = node.find_node(id).await? else {
             let failure = Failure::new(format!("no node with the id {id} was found"));
-            return Err(with_kind_hint(node, id.to_bytes(), failure).await);
+            return Err(with_kind_hint(node, id.to_bytes(), DigitsKind::NodeId, failure).await);
         };
         // A node that shuts down publishes an empty peer record.
         let record = found.peer_record.as_ref();
@@ -140,12 +141,13 @@ pub(crate) async fn ping(args: PingArgs) -> CommandResult {
         let hint = "check the address, that the node is running, and that --network and its secret are the same";
         let contact = identified.map_err(|failure| failure.with_hint(hint))?;
         let pong = node.ping(contact.clone()).await?;
-        let (stores, reason) = match node.store_rejection(contact.clone()).await? {
-            None => (Some(true), "yes"),
-            Some(Rejection::StoresNothing | Rejection::ClientMode) => (Some(false), "no, by its configuration"),
-            Some(Rejection::Busy) => (Some(false), "no: its disk is full or fails, or it is overloaded; see its log"),
-            // Other rejections say nothing about the store.
-            Some(_) => (None, "unknown"),
+        let (free, stores, reason) = match node.space(contact.clone()).await {
+            Ok(space) if space.free == 0 => (Some(0), false, "no: it is full".to_owned()),
+            Ok(space) => (Some(space.free), true, format!("yes, {} more", DecimalBytes(space.free))),
+            Err(NodeError::Query(QueryError::Refused)) => {
+                (None, false, "no: by its configuration, or because its store fails".to_owned())
+            }
+            Err(error) => return Err(error.into()),
         };
         let ahead = i128::from(pong.unix.as_secs()) - i128::from(UnixTime::system().as_secs());
         let ahead = i64::try_from(ahead).unwrap_or(i64::MAX);
@@ -157,6 +159,7 @@ pub(crate) async fn ping(args: PingArgs) -> CommandResult {
             "observed": addresses(&pong.observed),
             "clock_difference_s": ahead,
             "stores": stores,
+            "storage_free_bytes": free,
         });
         let text = format!(
             "node id     {}\naddress     {}\nround trip  {round_trip} ms\nobserved    {}\nclock       {ahead:+} s\nstores      {reason}",

@@ -4,7 +4,7 @@
 //! begins with white space, the line begins with a backslash and has escapes ([`Untrusted`]), as in the output of
 //! `sha256sum`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
@@ -12,10 +12,12 @@ use std::str::FromStr as _;
 
 use clap::Args;
 use kad_core::Key;
+use kad_node::CopyCount;
 use kad_node::files::Reference;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
+use super::copies::{self, with_copies};
 use super::file_io::Source;
 use super::output::{self, CommandResult, Failure, Output};
 use super::parse::parse_key;
@@ -186,6 +188,8 @@ pub(crate) struct ItemReporter {
     total: usize,
     done: usize,
     failed: usize,
+    /// The warnings that were printed. They differ only in numbers of nodes.
+    warnings: BTreeSet<String>,
     /// Whether successes are only counted, because they were reported before.
     pub(crate) only_failures: bool,
 }
@@ -197,6 +201,7 @@ impl ItemReporter {
             total,
             done: 0,
             failed: 0,
+            warnings: BTreeSet::new(),
             only_failures: false,
         }
     }
@@ -206,6 +211,16 @@ impl ItemReporter {
             self.progress.suspend(|| output::print_item(fields, text));
         }
         self.count();
+    }
+
+    /// Reports a write that has succeeded. Each warning about missing copies is printed once.
+    pub(crate) fn stored(&mut self, fields: Value, text: impl AsRef<[u8]>, count: &CopyCount) {
+        if let Some(warning) = copies::warning(count)
+            && self.warnings.insert(warning.clone())
+        {
+            self.progress.suspend(|| output::warn(&warning));
+        }
+        self.success(&with_copies(fields, count), text);
     }
 
     /// Reports a failure. Text goes to standard error, so that standard output is a list of the items that succeeded.
@@ -230,6 +245,9 @@ impl ItemReporter {
         match self.failed {
             0 => {
                 fields[what] = self.done.into();
+                if !self.warnings.is_empty() {
+                    fields["warnings"] = json!(self.warnings);
+                }
                 Ok(Output::json_only(fields))
             }
             failed => Err(Failure::new(format!(

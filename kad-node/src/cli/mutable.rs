@@ -11,7 +11,7 @@ use kad_node::{MutableOptions, PutOptions, Stored};
 use serde_json::json;
 
 use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
-use super::client::with_node;
+use super::client::{with_node, with_writer};
 use super::file_io::{Sink, Source, written_text};
 use super::format::{stored_json, stored_text, with_expiry};
 use super::output::{self, CommandResult, Failure, Output};
@@ -73,7 +73,7 @@ pub(crate) async fn put(args: PutArgs) -> CommandResult {
     options.put = args.store.options();
     options.seq = args.seq;
     options.expected = own.expected;
-    with_node(&own.client, async |node| {
+    with_writer(&own.client, async |node| {
         let value = source.read_all(node.rules().max_value).await;
         let value = value.map_err(|failure| {
             failure.with_hint("store larger data with 'kad-node put', and its key in this record")
@@ -91,20 +91,20 @@ pub(crate) async fn put(args: PutArgs) -> CommandResult {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     own: OwnerArgs,
-    /// Number of nodes that must acknowledge
+    /// Nodes that must acknowledge
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=32))]
-    quorum: u16,
+    min_copies: u16,
 }
 
 pub(crate) async fn delete(args: DeleteArgs) -> CommandResult {
-    let DeleteArgs { own, quorum } = args;
+    let DeleteArgs { own, min_copies } = args;
     let owner = own.signer.keypair()?;
     let mut options = MutableOptions::default();
     options.put = PutOptions::default()
-        .quorum(usize::from(quorum))
+        .min_copies(usize::from(min_copies))
         .wait_for_all(true);
     options.expected = own.expected;
-    with_node(&own.client, async |node| {
+    with_writer(&own.client, async |node| {
         let stored = node.delete_mutable(&owner, own.salt.as_bytes(), options).await?;
         if stored.seq == 1 {
             output::eprint_line("there was no such record; check --salt and --sign-with");
@@ -121,7 +121,7 @@ fn stored_output(owner: &Keypair, salt: &str, stored: &Stored<QuicAddress>) -> O
     fields["salt"] = json!(salt);
     fields["seq"] = json!(seq);
     let text = format!("owner    {owner}\nversion  {seq}\n{}", stored_text(stored));
-    Output::new(fields, text)
+    Output::of_write(fields, text, &stored.copies)
 }
 
 #[derive(Debug, Args)]

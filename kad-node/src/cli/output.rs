@@ -9,17 +9,20 @@ use std::sync::OnceLock;
 use kad_net::quic;
 use kad_node::files::GetFileError;
 use kad_node::identity::KeyFileError;
-use kad_node::{ConnectError, DenyFileError, JoinError, NodeError, SpawnError};
+use kad_node::{ConnectError, CopyCount, DenyFileError, JoinError, NodeError, SpawnError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::signal::unix::SignalKind;
 
+use super::copies;
 use super::untrusted::Untrusted;
 
 /// Exit status: not found, too few replicas, or no answer.
 pub(crate) const EXIT_FAILURE: u8 = 1;
 /// Exit status: wrong usage or input.
 pub(crate) const EXIT_USAGE: u8 = 2;
+/// Exit status of `status`: the node is unhealthy, or not running.
+pub(crate) const EXIT_UNHEALTHY: u8 = 3;
 /// Shells add this to the number of the signal that ended a command.
 const EXIT_SIGNAL_BASE: u8 = 128;
 
@@ -37,6 +40,22 @@ pub(crate) struct Output {
 impl Output {
     pub(crate) fn new(json: Value, text: String) -> Self {
         Self { code: 0, json, text }
+    }
+
+    /// The output of a write. Prints a warning if copies are missing.
+    pub(crate) fn of_write(json: Value, text: String, count: &CopyCount) -> Self {
+        if let Some(warning) = copies::warning(count) {
+            warn(&warning);
+        }
+        Self::new(copies::with_copies(json, count), text)
+    }
+
+    pub(crate) const fn is_success(&self) -> bool {
+        self.code == 0
+    }
+
+    pub(crate) fn with_status(self, code: u8) -> Self {
+        Self { code, ..self }
     }
 
     /// Output that is printed only with `--json`.
@@ -147,6 +166,11 @@ pub(crate) fn notice(text: &str) {
     }
 }
 
+/// Prints a warning to standard error, also if notices are hidden.
+pub(crate) fn warn(text: &str) {
+    eprint_line(&format!("warning: {text}"));
+}
+
 /// Prints to standard output. Write errors, such as a closed pipe, are ignored.
 pub(crate) fn print_line(text: impl AsRef<[u8]>) {
     let _ = try_print_line(text);
@@ -210,6 +234,10 @@ impl Failure {
         Self::with_code(0, "")
     }
 
+    pub(crate) fn with_status(self, code: u8) -> Self {
+        Self { code, ..self }
+    }
+
     /// Appends a hint, after a semicolon.
     pub(crate) fn with_hint(self, hint: &str) -> Self {
         Self::with_code(self.code, format!("{}; {hint}", self.message))
@@ -250,14 +278,13 @@ impl From<NodeError> for Failure {
                  shorter one with --ttl",
             ),
             NodeError::Record(error) => Self::usage(error),
-            NodeError::QuorumNotMet { acknowledged: 0, .. } => {
-                Self::new("no node acknowledged the record; try again")
+            NodeError::TooFewCopies { copies, .. } => {
+                let failure = Self::new(error).with_hint(&copies::remedy(&copies));
+                match copies.copies {
+                    0 => failure,
+                    made => failure.with_hint(&format!("or accept fewer copies with --min-copies {made}")),
+                }
             }
-            NodeError::QuorumNotMet { acknowledged, quorum } => Self::new(format!(
-                "quorum not met: {acknowledged} of {quorum} acknowledgements; the stored copies remain until they expire; \
-                 try again, or lower --quorum"
-            )),
-            NodeError::HoldersFailed { .. } => Self::new(error).with_hint("try again later, or add nodes"),
             NodeError::Denied(refusal) => Self::usage(format!("this node refuses the record: {refusal}")),
             NodeError::Conflict { current: 0 } => {
                 Self::new("the record does not exist; create it with --expected 0")
@@ -397,11 +424,12 @@ mod tests {
         let lost = Failure::from(JoinError::NoBootstrapNodes);
         assert_eq!(lost.code, EXIT_USAGE);
         assert!(lost.message.contains("--bootstrap"));
-        let few = Failure::from(NodeError::QuorumNotMet {
-            acknowledged: 1,
-            quorum: 3,
-        });
+        let mut copies = CopyCount::default();
+        (copies.copies, copies.wanted, copies.full, copies.unreachable) = (1, 3, 1, 1);
+        let few = Failure::from(NodeError::TooFewCopies { copies, needed: 2 });
         assert_eq!(few.code, EXIT_FAILURE);
-        assert!(few.message.contains("--quorum"));
+        for remedy in ["--max-storage", "kad-node forget ID", "--min-copies 1"] {
+            assert!(few.message.contains(remedy), "{few:?}");
+        }
     }
 }

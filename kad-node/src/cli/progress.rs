@@ -68,6 +68,10 @@ impl Progress {
         }
     }
 
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.0.is_hidden()
+    }
+
     /// Hides the bar while `write` prints to the terminal.
     pub(crate) fn suspend(&self, write: impl FnOnce()) {
         self.0.suspend(write);

@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
-use super::client::{dht_client, with_node, with_own_node};
+use super::client::{dht_client, with_node, with_own_node, with_writer};
 use super::format::{addresses, hex, stored_json, stored_text, table, until, with_expiry};
 use super::lists::{ItemReporter, KeysArgs};
 use super::output::{CommandResult, Failure, Output};
@@ -79,7 +79,7 @@ impl ProvideArgs {
 pub(crate) async fn provide(args: ProvideArgs) -> CommandResult {
     let withdraw = args.withdraw;
     let (announcement, client) = args.read().await?;
-    with_node(&client, async |node| {
+    with_writer(&client, async |node| {
         if let [key] = announcement.keys[..] {
             return announcement.store_one(node, key, withdraw).await;
         }
@@ -112,7 +112,7 @@ impl Announcement {
         fields["withdrawn"] = json!(withdraw);
         let verb = if withdraw { "withdrew" } else { "provides" };
         let text = format!("{verb} {}\n{}", stored.key, stored_text(&stored));
-        Ok(Output::new(fields, text))
+        Ok(Output::of_write(fields, text, &stored.copies))
     }
 
     async fn announce(
@@ -140,11 +140,7 @@ fn report(reporter: &mut ItemReporter, result: KeyOutcome<Stored<QuicAddress>>) 
     let key = result.key.to_string();
     let fields = json!({ "key": key });
     match result.outcome {
-        Ok(stored) => {
-            let mut fields = with_expiry(fields, stored.expires);
-            fields["copies"] = json!(stored.replicas());
-            reporter.success(&fields, &key);
-        }
+        Ok(stored) => reporter.stored(with_expiry(fields, stored.expires), &key, &stored.copies),
         Err(error) => reporter.failure(fields, &key, &error.into()),
     }
 }
@@ -222,6 +218,9 @@ async fn renew(node: &Node, announcement: &Announcement) -> Failure {
     let mut failed: BTreeSet<Key> = BTreeSet::new();
     let mut is_first = true;
     loop {
+        if let Err(error) = node.count_storing_nodes().await {
+            return error.into();
+        }
         let now = Instant::now();
         let mut keys = Vec::from_iter(std::mem::take(&mut failed));
         if now >= next {

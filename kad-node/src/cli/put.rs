@@ -16,7 +16,7 @@ use kad_node::{Node, NodeError, RecordError};
 use serde_json::{Value, json};
 
 use super::arguments::{ClientArgs, StoreArgs};
-use super::client::with_node;
+use super::client::with_writer;
 use super::file_io::Source;
 use super::format::{contact_json, replicas, until, with_expiry};
 use super::lists::{self, ItemReporter, Line};
@@ -40,6 +40,8 @@ const UNENCRYPTED_NOTICE: &str = "not encrypted, any node can read it; 'put --en
                   find photos -type f | kad-node put --bootstrap 192.0.2.7:4000 --list - > keys\n\n\
                   For several files, the output has one line with key and name for each, which 'get --list' and \
                   'pin add --list' read.\n\n\
+                  Exit status 0 needs more than half of the wanted copies of every chunk; fewer than all is a warning. \
+                  A put that fails or is interrupted gives its space back after about an hour.\n\n\
                   The key of an encrypted file is KEY#SECRET. Any user with the secret can read the file; without it, the \
                   file is lost. Nodes that store the file can see its approximate size."
 )]
@@ -53,7 +55,7 @@ pub(crate) struct PutArgs {
     /// Encrypt the file; the printed key then contains the secret
     #[arg(long)]
     encrypt: bool,
-    /// Replicas of each chunk; files of up to 240 KiB always have 20
+    /// Copies of each chunk, or one on each node of a smaller network; files of up to 240 KiB get up to 20
     #[arg(long, value_name = "N", value_parser = ["20", "10", "5"], default_value = "5")]
     copies: String,
     /// Add parity for lost chunks: 20+5 adds 5 parity chunks to every 20, and any 20 of the 25 restore the data; or
@@ -98,18 +100,18 @@ pub(crate) async fn put(args: PutArgs) -> CommandResult {
     let options = PutFileOptions::default()
         .replicas(replicas)
         .code(args.code.0)
-        .put(args.store.options())
+        .put(args.store.options().wanted(replicas))
         .encrypt(args.encrypt);
     if let ([file], None) = (&args.files[..], &args.list) {
         let source = Source::open(file).await?;
-        return with_node(&args.client, async |node| {
+        return with_writer(&args.client, async |node| {
             let progress = Progress::bytes("storing", source.size());
             Ok(stored_output(&upload(node, source, options, &progress).await?))
         })
         .await;
     }
     let files = files_to_store(args.files, args.list.as_deref()).await?;
-    with_node(&args.client, async |node| {
+    with_writer(&args.client, async |node| {
         let mut reporter = ItemReporter::new("storing", files.len());
         let expires = until(UnixTime::system() + options.put.ttl);
         put_files(node, files, options, &mut reporter).await?;
@@ -138,7 +140,6 @@ fn stored_output(stored: &StoredFile<QuicAddress>) -> Output {
         "chunks": stored.chunks,
         "parity": stored.parity,
         "indexes": stored.indexes,
-        "copies": stored.min_replicas,
         "copies_mean": stored.mean_replicas,
         "record_bytes": stored.record_bytes,
         "stored_bytes": stored.stored_bytes,
@@ -159,12 +160,16 @@ fn stored_output(stored: &StoredFile<QuicAddress>) -> Output {
         DecimalBytes(stored.stored_bytes)
     ));
     let holders = &stored.root_holders;
-    let copies = match (stored.indexes, stored.min_replicas) {
+    let copies = match (stored.indexes, stored.copies.copies) {
         (0, copies) => copies.to_string(),
         (_, copies) => format!("{copies} of each chunk, {} of the index", holders.len()),
     };
     lines.push(replicas(stored.expires, &copies, holders));
-    Output::new(with_expiry(fields, stored.expires), lines.join("\n"))
+    Output::of_write(
+        with_expiry(fields, stored.expires),
+        lines.join("\n"),
+        &stored.copies,
+    )
 }
 
 /// Stores the content of a source.
@@ -175,17 +180,23 @@ async fn upload(
     progress: &Progress,
 ) -> Result<StoredFile<QuicAddress>, Failure> {
     let report = |done: kad_node::files::Progress| progress.set_bytes(done.bytes, None);
+    let options = options.size(source.size());
     let stored = node.files().put(source.reader(), options, report).await;
     let stored = stored.inspect(|stored| source.warn_if_changed(stored.bytes));
     stored.map_err(|error| match error {
         PutFileError::Read(error) => source.failed(&error),
-        // The fault is in the options, not in this chunk.
-        PutFileError::Chunk {
-            source: source @ NodeError::Record(RecordError::BadLifetime),
-            ..
-        } => source.into(),
+        PutFileError::LifetimeTooLong => NodeError::Record(RecordError::BadLifetime).into(),
+        PutFileError::NoSpace { needed, available } => Failure::new(format!(
+            "not enough space: {} takes {} with its parity, and the nodes have space for {}; nothing was stored; raise \
+             --max-storage on the nodes, add a node, or wait until other files expire",
+            source.name,
+            DecimalBytes(needed),
+            DecimalBytes(available)
+        )),
+        PutFileError::Lost { .. } => Failure::new(error).with_hint("store the file again"),
         PutFileError::Chunk { ref source, .. }
         | PutFileError::Parity { ref source, .. }
+        | PutFileError::Renewal { ref source, .. }
         | PutFileError::Index { ref source, .. } => Failure::from(source.clone()).with_description(&error),
         other => Failure::usage(other),
     })
@@ -248,16 +259,11 @@ async fn put_files(
             Ok((source, _)) => match upload(node, source, options, &Progress::hidden()).await {
                 Ok(stored) => {
                     let reference = stored.reference().reveal();
-                    let fields = fields(
-                        &name,
-                        &reference,
-                        stored.bytes,
-                        stored.chunks,
-                        stored.min_replicas,
-                    );
-                    reporter.success(
-                        &with_expiry(fields, stored.expires),
+                    let fields = fields(&name, &reference, stored.bytes, stored.chunks);
+                    reporter.stored(
+                        with_expiry(fields, stored.expires),
                         lists::line(&reference, &name),
+                        &stored.copies,
                     );
                 }
                 Err(failure) => failed(reporter, &name, &failure),
@@ -286,8 +292,12 @@ async fn put_small(
         match result.outcome {
             Ok(stored) => {
                 let key = stored.key.to_string();
-                let fields = fields(name, &key, size as u64, 1, stored.replicas());
-                reporter.success(&with_expiry(fields, stored.expires), lists::line(&key, name));
+                let fields = fields(name, &key, size as u64, 1);
+                reporter.stored(
+                    with_expiry(fields, stored.expires),
+                    lists::line(&key, name),
+                    &stored.copies,
+                );
             }
             Err(error) => failed(reporter, name, &error.into()),
         }
@@ -301,7 +311,7 @@ fn failed(reporter: &mut ItemReporter, name: &Path, failure: &Failure) {
     reporter.failure(json!({ "file": name }), &name, failure);
 }
 
-fn fields(name: &Path, reference: &str, bytes: u64, chunks: u64, copies: usize) -> Value {
+fn fields(name: &Path, reference: &str, bytes: u64, chunks: u64) -> Value {
     json!({
         "file": name.display().to_string(),
         "key": reference.split('#').next(),
@@ -309,6 +319,5 @@ fn fields(name: &Path, reference: &str, bytes: u64, chunks: u64, copies: usize) 
         "encrypted": reference.contains('#'),
         "bytes": bytes,
         "chunks": chunks,
-        "copies": copies,
     })
 }

@@ -9,7 +9,7 @@ use kad_node::{NodeError, PutOptions, RecordError};
 use serde_json::json;
 
 use super::arguments::ClientArgs;
-use super::client::{with_kind_hint, with_node};
+use super::client::{DigitsKind, with_kind_hint, with_node};
 use super::output::{CommandResult, Output};
 use super::parse::{parse_bytes, parse_duration, parse_key};
 use super::progress::Progress;
@@ -55,7 +55,9 @@ pub(crate) async fn repair(args: RepairArgs) -> CommandResult {
         drop(progress);
         let file = match result {
             Ok(file) => file,
-            Err(error) => return Err(with_kind_hint(node, key.to_bytes(), error.into()).await),
+            Err(error) => {
+                return Err(with_kind_hint(node, key.to_bytes(), DigitsKind::FileKey, error.into()).await);
+            }
         };
         let (checked, stored, failed) = (file.repair.checked, file.repair.stored, file.repair.failed);
         let fields = json!({

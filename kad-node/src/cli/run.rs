@@ -15,6 +15,7 @@ use kad_node::files::pin_list::{PinList, PinListError};
 use kad_node::{Builder, DenyList, JoinError, Mdns, NetworkSecret, Node};
 use serde_json::{Map, json};
 use tokio::signal::unix::{Signal, SignalKind};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
@@ -22,6 +23,7 @@ use self::control::Control;
 use super::arguments::JoinArgs;
 use super::config::{ModeSetting, Settings, given_or};
 use super::control::given_directory;
+use super::format::counted;
 use super::forward::serve::ForwardPolicy;
 use super::key::{client_key, read_key};
 use super::log::{Log, LogFormat};
@@ -29,7 +31,7 @@ use super::output::{self, CommandResult, Failure, Output};
 use super::parse::{parse_duration, parse_external_address, parse_listen, parse_max_storage};
 use super::pinner::Pinner;
 use super::signals::{Signals, catch_signal};
-use super::status::{AddressSettings, RunningNode, STANDALONE_HINT};
+use super::status::{AddressSettings, HealthCache, RunningNode, STANDALONE_HINT};
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -39,8 +41,8 @@ use super::status::{AddressSettings, RunningNode, STANDALONE_HINT};
                   kad-node run --config /etc/kad-node.toml --log-format json\n\n\
                   Without --listen, --bootstrap, --network or a secret, a new node serves only the commands of this \
                   machine.\n\n\
-                  SIGINT or SIGTERM stops the node, which saves its data and hands its records over; a second signal ends it \
-                  at once. SIGHUP reloads the deny list. With --json, the first line of standard output has the id, the \
+                  SIGINT or SIGTERM stops the node, which saves its data and says how many chunks no other node holds; a second \
+                  signal ends it at once. To retire the node, run 'kad-node leave'. SIGHUP reloads the deny list. With --json, the first line of standard output has the id, the \
                   addresses and the network, and the last line has what was saved, and which records were refused."
 )]
 pub(crate) struct Args {
@@ -160,6 +162,9 @@ impl Args {
     }
 }
 
+/// How long a node that stops counts the chunks that only it holds. Docker kills a process 10 s after SIGTERM.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The signal to a process that writes beyond its limit on file sizes. It is 25 on all systems but MIPS.
 const SIGXFSZ: i32 = 25;
 
@@ -193,6 +198,8 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
     };
     let node = signals.interruptible(builder.spawn().err_into()).await?;
     let mut tasks = JoinSet::new();
+    let (left, mut leave_commands) = mpsc::channel(1);
+    let mut leave_command = None;
     let started = async {
         forward.serve(&node)?;
         announce::announce(&node, &settings);
@@ -203,6 +210,11 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
             addresses: AddressSettings::of(&settings),
             data: settings.data.clone(),
             started: Instant::now(),
+            pinner: data
+                .map(|data| open_pins(&node, data, pin))
+                .transpose()?
+                .flatten(),
+            health: HealthCache::default(),
         };
         if let Some(listener) = metrics {
             tasks.spawn(metrics::serve(listener, running.clone()));
@@ -211,19 +223,23 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
             tasks.spawn(report(running.clone(), every));
         }
         if let Some(data) = data {
-            let pinner = open_pins(&node, data, pin)?;
-            let control = Control {
-                running,
-                network: args.join.network.resolved(&settings, &node, secret),
-                k: usize::from(settings.parameters.k),
-                pinner: pinner.clone(),
-            };
+            let (pinner, network) = (
+                running.pinner.clone(),
+                args.join.network.resolved(&settings, &node, secret),
+            );
+            let control = Control::new(running, network, settings.parameters.k.into(), left);
             tasks.spawn(control.serve(data.to_owned()));
             if let Some(pinner) = pinner {
                 tasks.spawn(pinner.run(node.stats().await?.storage.max_bytes));
             }
         }
-        wait_for_stop(&node, signals.recv()).await
+        let stop = async {
+            tokio::select! {
+                _ = signals.recv() => {}
+                Some(command) = leave_commands.recv() => leave_command = Some(command),
+            }
+        };
+        wait_for_stop(&node, stop).await
     };
     let outcome = started.await;
     // No other line may follow the last one, which reports the end.
@@ -234,7 +250,10 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
         return Err(failure);
     }
     tracing::info!("stopping; a second signal ends the process at once");
-    signals.interruptible(shut_down(&node, data)).await
+    // The `leave` command ends when its connection closes, after the shutdown.
+    signals
+        .interruptible(shut_down(&node, leave_command.is_some(), data))
+        .await
 }
 
 /// Prints the status at an interval, until the node stops.
@@ -244,28 +263,50 @@ async fn report(running: RunningNode, every: Duration) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let Ok(status) = running.status().await else {
+        let Some(health) = running.recent_assessment().await else {
+            continue;
+        };
+        let Ok(status) = running.status(&health).await else {
             return;
         };
         output::print_item(&json!({ "report": status.json }), status.text);
     }
 }
 
-async fn shut_down(node: &Node, data: Option<&Path>) -> CommandResult {
+async fn shut_down(node: &Node, has_left: bool, data: Option<&Path>) -> CommandResult {
+    let only_here = match has_left {
+        true => Some(0),
+        false => {
+            let counted = tokio::time::timeout(COUNT_TIMEOUT, node.copies()).await;
+            counted.ok().and_then(Result::ok).map(|copies| copies.only_here)
+        }
+    };
     let stats = node.stats().await?.core;
     let refused: Map<_, _> = (stats.refused.by_name().into_iter())
         .map(|(reason, count)| (reason.to_owned(), count.into()))
         .collect();
     let report = node.shutdown().await?;
     let (contacts, records) = (report.contacts, report.records);
-    let text = match data.map(Path::display) {
+    let mut text = match data.map(Path::display) {
         Some(data) => format!("stopped; {contacts} contacts and {records} records are saved in {data}"),
         None => "stopped; nothing was saved (no --data directory)".to_owned(),
+    };
+    text += &match only_here {
+        Some(0) if has_left => "\nthe node has left its network".to_owned(),
+        Some(0) => "\nother nodes hold all of its chunks".to_owned(),
+        Some(chunks) => format!(
+            "\nno other node holds {} of this node; 'kad-node leave' hands chunks over before a node stops",
+            counted(chunks, "chunk")
+        ),
+        None => "\nit is not known whether other nodes hold all of its chunks: not all answered in time"
+            .to_owned(),
     };
     let fields = json!({
         "stopped": true,
         "contacts": contacts,
         "records": records,
+        "left": has_left,
+        "only_here": only_here,
         "stored": stats.records_stored,
         "refused": refused,
         "invalid_responses": stats.invalid_responses,
@@ -274,7 +315,7 @@ async fn shut_down(node: &Node, data: Option<&Path>) -> CommandResult {
     Ok(Output::new(fields, text))
 }
 
-/// Waits for a signal. If the node stops without one, the command fails, so that a service manager restarts it.
+/// Waits for a signal, or until the node has left. If the node stops before, the command fails, so that a service manager restarts it.
 async fn wait_for_stop(node: &Node, signal: impl Future) -> Result<(), Failure> {
     tokio::select! {
         _ = signal => Ok(()),

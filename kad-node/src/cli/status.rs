@@ -1,50 +1,50 @@
 //! `status` and `peers`: the health of a running node, and the contacts in its routing table.
 
 mod addresses;
+mod command;
+mod health;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use indicatif::DecimalBytes;
-use kad_node::{DiskSpace, JoinError, JoinState, Mode, Node, NodeError};
-use serde_json::json;
+use kad_core::MAX_RECORD;
+use kad_node::{DiskSpace, HealthState, Mode, Node, NodeError, StorageStats};
+use serde_json::{Value, json};
 
 pub(crate) use self::addresses::{AddressSettings, STANDALONE_HINT};
-use super::format::{addresses, contact_list};
-use super::output::Output;
-
-/// Free space below which a disk counts as nearly full: this, or a twentieth of a smaller disk.
-const MIN_FREE_BYTES: u64 = 1_000_000_000;
+pub(crate) use self::command::{StatusArgs, status};
+pub(crate) use self::health::{Assessment, HealthCache};
+use super::format::{addresses, contact_list, counted};
+use super::output::{CommandResult, EXIT_UNHEALTHY, Failure, Output};
+use super::pinner::Pinner;
 
 /// Clocks that differ by more seconds get a warning. Records of a clock ten minutes ahead are refused.
 const CLOCK_WARNING_SECS: u64 = 60;
 
-pub(crate) const STATUS_HELP: &str = "Examples:\n  kad-node status\n  kad-node status --data /var/lib/kad-node --json\n\n\
-    Exit status 0: the node is healthy. Exit status 1: it is not running, has no peers, cannot store records, or its disk is \
-    nearly full.";
-
 pub(crate) const PEERS_HELP: &str = "Example:\n  kad-node peers --data /var/lib/kad-node";
 
 /// A running node, and how it was started.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct RunningNode {
     pub(crate) node: Node,
     pub(crate) addresses: AddressSettings,
     pub(crate) data: Option<PathBuf>,
     pub(crate) started: Instant,
+    /// `None` without a data directory, or if the list of pinned files is damaged.
+    pub(crate) pinner: Option<Arc<Pinner>>,
+    pub(crate) health: HealthCache,
 }
 
 impl RunningNode {
     /// The answer to `status`.
-    pub(crate) async fn status(&self) -> Result<Output, NodeError> {
+    pub(crate) async fn status(&self, health: &Assessment) -> Result<Output, NodeError> {
         let node = &self.node;
         let stats = node.stats().await?;
         let (core, transport, storage) = (&stats.core, &stats.transport, &stats.storage);
         let reachability = node.reachability().unwrap_or_default();
         let disk = self.data.as_deref().and_then(DiskSpace::of);
-        let problems = problems(node, core.contacts, disk);
-        let is_healthy = problems.is_empty();
-        let health = if is_healthy { "healthy" } else { "unhealthy" };
         let skew = core
             .clock_offset
             .filter(|offset| offset.unsigned_abs() > CLOCK_WARNING_SECS);
@@ -55,7 +55,10 @@ impl RunningNode {
             "another node has used this node's key; stop the copy, then restart the original".to_owned()
         });
         let network = self.addresses.status(node).await?;
-        let mut warnings: Vec<String> = clock_warning.into_iter().chain(key_warning).collect();
+        let is_first = core.contacts == 0 && health.state == HealthState::Healthy;
+        let alone_warning = is_first.then(|| format!("the node has no peers; {}", self.second_node_hint()));
+        let warnings = [space_warning(storage), alone_warning, clock_warning, key_warning];
+        let mut warnings: Vec<String> = warnings.into_iter().flatten().collect();
         warnings.extend(network.warnings);
         let (candidates, relays) = (reachability.candidates.iter(), reachability.relays.iter());
         let mut at = addresses(&node.local().address);
@@ -70,8 +73,8 @@ impl RunningNode {
 
         let mut lines = Vec::new();
         let mut row = |name: &str, value: String| lines.push(format!("{name:<10} {value}"));
-        row("health", health.to_owned());
-        for problem in &problems {
+        row("health", health.verdict());
+        for problem in &health.problems {
             row("problem", problem.clone());
         }
         for warning in &warnings {
@@ -87,11 +90,15 @@ impl RunningNode {
         let mut peers = format!("{}, {} connections", core.contacts, transport.connections);
         peers.extend(size.map(|size| format!(", in a network of about {size} nodes")));
         row("peers", peers);
-        let (records, bytes) = (storage.records, DecimalBytes(storage.bytes));
-        row("records", format!("{records}, {bytes}"));
+        row("storage", storage_text(storage));
         if let Some(disk) = disk {
             row("disk", format!("{} free", DecimalBytes(disk.free)));
         }
+        let (too_few, left) = (health.copies.under_replicated, health.left_to_fetch);
+        row(
+            "copies",
+            format!("{} with too few, {left} left to fetch", counted(too_few, "chunk")),
+        );
         let [sent, received] = [transport.bytes_sent, transport.bytes_received].map(DecimalBytes);
         row("traffic", format!("{sent} sent, {received} received"));
         if let Some(offset) = core.clock_offset {
@@ -101,8 +108,12 @@ impl RunningNode {
         row("uptime", format!("{duration}, version {version}"));
 
         let fields = json!({
-            "health": health,
-            "problems": problems,
+            "health": health.state.to_string(),
+            "problems": health.problems,
+            "under_replicated": too_few,
+            "only_here": health.copies.only_here,
+            "left_to_fetch": left,
+            "unreachable": health.unreachable,
             "warnings": warnings,
             "id": node.id().to_string(),
             "mode": mode,
@@ -115,17 +126,39 @@ impl RunningNode {
             "contacts": core.contacts,
             "connections": transport.connections,
             "network_size": size,
-            "records": storage.records,
-            "record_bytes": storage.bytes,
             "free_bytes": disk.map(|disk| disk.free),
             "bytes_sent": transport.bytes_sent,
             "bytes_received": transport.bytes_received,
+            "repaired_chunks": core.records_pulled + core.records_pushed,
             "repair_bytes": stats.repair_bytes,
             "clock_offset": core.clock_offset,
             "uptime_s": uptime.as_secs(),
             "version": version,
         });
-        Ok(Output::new(fields, lines.join("\n")).failed_if(!is_healthy))
+        Ok(Output::new(with_storage(fields, storage), lines.join("\n")).with_status(health.exit_status()))
+    }
+
+    /// The answer to `status --alive`, which sends no request.
+    pub(crate) async fn alive(&self) -> CommandResult {
+        if let Some(error) = self.node.store_error() {
+            let failure = Failure::new(format!("the store fails: {error}"));
+            return Err(failure
+                .with_hint(health::STORE_REMEDY)
+                .with_status(EXIT_UNHEALTHY));
+        }
+        let storage = self.node.stats().await?.storage;
+        Ok(Output::new(
+            with_storage(json!({ "alive": true }), &storage),
+            "alive".to_owned(),
+        ))
+    }
+
+    /// How a node without peers gets one.
+    fn second_node_hint(&self) -> &'static str {
+        match self.node.is_standalone() {
+            true => STANDALONE_HINT,
+            false => "start a second node with --bootstrap and an address of this one",
+        }
     }
 
     /// The answer to `peers`.
@@ -139,38 +172,43 @@ impl RunningNode {
     }
 }
 
-fn is_nearly_full(disk: &DiskSpace) -> bool {
-    disk.free < MIN_FREE_BYTES.min(disk.size / 20)
+fn storage_text(storage: &StorageStats) -> String {
+    let [used, limit, pinned, on_disk] = [
+        storage.counted_bytes,
+        storage.max_bytes,
+        storage.pinned_bytes,
+        storage.disk_bytes,
+    ]
+    .map(DecimalBytes);
+    let mut text = format!("{used} of {limit} used by {}", counted(storage.records, "chunk"));
+    text.extend((pinned.0 > 0).then(|| format!(", {pinned} pinned")));
+    text.extend((on_disk.0 > 0).then(|| format!(", {on_disk} on disk")));
+    text
 }
 
-/// The reasons why a node is unhealthy, each with a hint.
-pub(crate) fn problems(node: &Node, contacts: usize, disk: Option<DiskSpace>) -> Vec<String> {
-    let mut problems = Vec::new();
-    if let Some(error) = node.store_error() {
-        problems.push(format!(
-            "the store refuses records: {error}; make space on its disk, or replace the disk"
-        ));
-    } else if let Some(disk) = disk.filter(is_nearly_full) {
-        let free = DecimalBytes(disk.free);
-        problems.push(format!(
-            "the disk is nearly full, {free} are free; make space, or lower --max-storage"
-        ));
-    }
-    if contacts == 0 {
-        problems.push(match node.join_state() {
-            _ if node.is_standalone() => STANDALONE_HINT.to_owned(),
-            JoinState::Failed(error @ (JoinError::NoMemberFound | JoinError::MainlineUnreachable(_))) => {
-                format!("the node has no peers: {error}")
-            }
-            JoinState::Failed(error) => {
-                format!("the node has no peers: {error}; check that its bootstrap nodes run, and that no firewall blocks UDP")
-            }
-            _ => "the node has no peers; start others with --bootstrap and an address of this one, or restart this one with \
-                  --bootstrap"
-                .to_owned(),
-        });
-    }
-    problems
+fn with_storage(mut fields: Value, storage: &StorageStats) -> Value {
+    fields["records"] = storage.records.into();
+    fields["record_bytes"] = storage.bytes.into();
+    fields["storage_used_bytes"] = storage.counted_bytes.into();
+    fields["storage_limit_bytes"] = storage.max_bytes.into();
+    fields["storage_free_bytes"] = storage.free_bytes.into();
+    fields["storage_pinned_bytes"] = storage.pinned_bytes.into();
+    fields["storage_disk_bytes"] = storage.disk_bytes.into();
+    fields
+}
+
+/// A full store is not a problem of health, because other nodes take its copies.
+fn space_warning(storage: &StorageStats) -> Option<String> {
+    let warning = if storage.is_disk_full {
+        "the disk is nearly full, so the node refuses new data; make space on it"
+    } else if storage.free_bytes < MAX_RECORD as u64 {
+        "the store is full, so the node refuses new data; restart it with a larger --max-storage, or add a node"
+    } else if storage.counted_bytes > storage.max_bytes / 10 * 9 {
+        "over 90 % of the space is used; restart the node with a larger --max-storage, or add a node"
+    } else {
+        return None;
+    };
+    Some(warning.to_owned())
 }
 
 pub(crate) fn mode_name(node: &Node) -> &'static str {

@@ -15,6 +15,10 @@ use crate::error::NodeError;
 /// node.
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The first and the longest pause of a query that waits because the node runs too many.
+const MIN_BUSY_DELAY: Duration = Duration::from_millis(10);
+const MAX_BUSY_DELAY: Duration = Duration::from_millis(500);
+
 /// Sends commands to the driver and waits for their outcome.
 #[derive(Clone)]
 pub(crate) struct DriverHandle<A> {
@@ -77,15 +81,31 @@ impl<A: Clone> DriverHandle<A> {
         command: Command<A>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let Some(startup) = self.startup.as_ref().filter(|startup| !startup.is_over()) else {
-            return self.query_once(command).await;
+            return self.query_in_turn(command).await;
         };
-        match self.query_once(command.clone()).await {
+        match self.query_in_turn(command.clone()).await {
             Err(NodeError::Query(QueryError::NoContacts)) => {}
             ended => return ended,
         }
         match timeout(FIRST_CONTACT_TIMEOUT, startup.clone().first_contact()).await {
-            Ok(true) => self.query_once(command).await,
+            Ok(true) => self.query_in_turn(command).await,
             Ok(false) | Err(_) => Err(QueryError::NoContacts.into()),
+        }
+    }
+
+    /// Waits while the node runs too many queries. Each of these ends within its own timeout.
+    async fn query_in_turn<T: Outcome<A>>(
+        &self,
+        command: Command<A>,
+    ) -> Result<(QueryId, T, QueryStats), NodeError> {
+        let mut delay = MIN_BUSY_DELAY;
+        loop {
+            match self.query_once(command.clone()).await {
+                Err(NodeError::Query(QueryError::TooMany)) => {}
+                ended => return ended,
+            }
+            tokio::time::sleep(delay).await;
+            delay = MAX_BUSY_DELAY.min(delay * 2);
         }
     }
 

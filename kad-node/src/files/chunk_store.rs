@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::record::Content;
-use kad_core::{Key, Kind, QueryError, Record, UnixTime};
+use kad_core::{Key, Kind, QueryError, Record, ReplicaClass, UnixTime};
 use kad_net::WireAddress;
 use tracing::Instrument as _;
 
 use super::CHUNK_ATTEMPTS;
+use crate::node::Renewed;
 use crate::storage::{blocking, slot};
 use crate::{Node, NodeError, PutOptions, Stored, Value};
 
@@ -17,13 +18,29 @@ pub(super) trait ChunkStore: Sync {
     /// Address of a holder.
     type Address: Send;
 
-    /// Stores a chunk or an index node, as [`Node::put`] stores a value. The quorum is limited to its replicas.
+    /// Stores a chunk or an index node, as [`Node::put`] stores a value.
     fn put(
         &self,
         content: Content,
         value: &Bytes,
         options: PutOptions,
     ) -> impl Future<Output = Result<Stored<Self::Address>, NodeError>> + Send;
+
+    /// Extends the lifetime of stored values of one class.
+    fn renew(
+        &self,
+        keys: Vec<Key>,
+        replicas: ReplicaClass,
+        expiry: UnixTime,
+        options: PutOptions,
+    ) -> impl Future<Output = Result<Renewed, NodeError>> + Send;
+
+    /// The bytes of new values of a class that still fit; `None` if that is unknown.
+    fn capacity(
+        &self,
+        replicas: ReplicaClass,
+        options: PutOptions,
+    ) -> impl Future<Output = Option<u64>> + Send;
 
     /// Finds a value, as [`Node::get`] does.
     fn get(&self, key: Key) -> impl Future<Output = Result<Option<Value>, NodeError>> + Send;
@@ -59,10 +76,23 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         value: &Bytes,
         options: PutOptions,
     ) -> Result<Stored<A>, NodeError> {
-        let quorum = options.quorum.min(content.replicas().of(self.inner.k));
         let now = UnixTime::system();
         let record = Record::with_content(content, value, now + options.ttl, self.rules(), now)?;
-        self.store(record, options.quorum(quorum)).await
+        self.store(record, options).await
+    }
+
+    async fn renew(
+        &self,
+        keys: Vec<Key>,
+        replicas: ReplicaClass,
+        expiry: UnixTime,
+        options: PutOptions,
+    ) -> Result<Renewed, NodeError> {
+        Self::renew(self, keys, replicas, expiry, options).await
+    }
+
+    async fn capacity(&self, replicas: ReplicaClass, options: PutOptions) -> Option<u64> {
+        Self::capacity(self, replicas, options).await
     }
 
     async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
@@ -161,10 +191,7 @@ async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
 /// Whether the same operation may succeed a moment later.
 pub(super) fn is_transient(error: &NodeError) -> bool {
     match error {
-        NodeError::QuorumNotMet { .. }
-        | NodeError::HoldersFailed { .. }
-        | NodeError::NotPinned
-        | NodeError::RateLimited { .. } => true,
+        NodeError::TooFewCopies { .. } | NodeError::NotPinned | NodeError::RateLimited { .. } => true,
         NodeError::Query(query) => !matches!(query, QueryError::NoContacts),
         NodeError::Record(_)
         | NodeError::Denied(_)

@@ -9,15 +9,15 @@ use super::ErasureCode;
 use super::tree::IndexError;
 use crate::NodeError;
 
-/// Why a file was not stored. Chunks that were stored remain in the network until they expire, without a root that
-/// names them. Storing the same file again starts from the beginning and gives the same key, unless it is encrypted.
+/// Why a file was not stored. Chunks that were stored expire soon; see [`Files::put`](super::Files::put).
+/// Storing the same file again starts from the beginning and gives the same key, unless it is encrypted.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PutFileError {
     /// The source could not be read.
     #[error("the file cannot be read: {0}")]
     Read(#[source] io::Error),
-    /// A chunk was not acknowledged by a quorum in any attempt.
+    /// A chunk did not get enough copies in any attempt.
     #[error("chunk {index} (at byte {offset}, key {key}) could not be stored: {source}")]
     Chunk {
         /// Number of the chunk, from 0.
@@ -29,7 +29,7 @@ pub enum PutFileError {
         /// Error of the last attempt.
         source: NodeError,
     },
-    /// A parity chunk was not acknowledged by a quorum in any attempt.
+    /// A parity chunk did not get enough copies in any attempt.
     #[error("parity chunk {index} of stripe {stripe} (key {key}) could not be stored: {source}")]
     Parity {
         /// Number of the stripe, from 0.
@@ -41,7 +41,7 @@ pub enum PutFileError {
         /// Error of the last attempt.
         source: NodeError,
     },
-    /// An index node was not acknowledged by a quorum in any attempt.
+    /// An index node did not get enough copies in any attempt.
     #[error("an index of level {level} (key {key}) could not be stored: {source}")]
     Index {
         /// Its level, from 1.
@@ -50,6 +50,34 @@ pub enum PutFileError {
         key: Key,
         /// Error of the last attempt.
         source: NodeError,
+    },
+    /// The network has too little space for a file of the [expected size](super::PutFileOptions::size). Nothing was
+    /// stored.
+    #[error(
+        "not enough space: the file takes {needed} bytes with its parity, and the nodes have space for {available}"
+    )]
+    NoSpace {
+        /// Bytes of its chunks and parity chunks.
+        needed: u64,
+        /// Bytes that can get enough copies.
+        available: u64,
+    },
+    /// The time to live is longer than the network allows. Nothing was stored.
+    #[error("the lifetime is longer than this network allows")]
+    LifetimeTooLong,
+    /// A stored record had too few copies in every attempt to extend its lifetime.
+    #[error("the lifetime of chunk {key} could not be extended: {source}")]
+    Renewal {
+        /// Its key.
+        key: Key,
+        /// Error of the last attempt.
+        source: NodeError,
+    },
+    /// A stored index node was not found again: its holders are gone, or the upload paused until it expired.
+    #[error("the index node {key} was lost during the upload")]
+    Lost {
+        /// Its key.
+        key: Key,
     },
     /// The file has more chunks than a tree can have. With chunks of the default size the limit is more than half an
     /// exabyte.

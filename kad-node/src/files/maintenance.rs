@@ -70,7 +70,9 @@ impl<C: ChunkStore> Fetcher<'_, C> {
                 .is_under_replicated(content, value, min_replicas)
                 .await?
             {
-                put_with_retries(self.chunks, content, value, repair.put, self.plan.retry_delay).await?;
+                // Any copy improves on what there is, and a pin matters most when other nodes are down.
+                let put = repair.put.min_copies(repair.put.min_copies.unwrap_or(1));
+                put_with_retries(self.chunks, content, value, put, self.plan.retry_delay).await?;
                 repaired.stored = 1;
             } else if pin {
                 self.chunks.pin(content, value, repair.put.ttl, expires).await?;

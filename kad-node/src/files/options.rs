@@ -11,7 +11,7 @@ use crate::PutOptions;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PutFileOptions {
-    /// How each record is stored: time to live, quorum, and with `pin` whether this node pins the file, that is, holds
+    /// How each record is stored: time to live, needed copies, and with `pin` whether this node pins the file, that is, holds
     /// all of it and republishes it.
     pub put: PutOptions,
     /// Chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default [`DEFAULT_PARALLEL`]. Each
@@ -27,6 +27,9 @@ pub struct PutFileOptions {
     /// replica. Short files, of one chunk or of fewer chunks than the code adds, have all replicas and no parity, which
     /// would at least double their upload.
     pub code: Option<ErasureCode>,
+    /// The expected size in bytes. Default `None`. With it, a file that cannot fit into a network of at most k nodes
+    /// fails with [`PutFileError::NoSpace`](super::PutFileError::NoSpace) before anything is stored.
+    pub size: Option<u64>,
 }
 
 /// The default erasure code. With a quarter of the replicas, a large file takes 6.3 times its size across the network
@@ -44,6 +47,7 @@ impl Default for PutFileOptions {
             encrypt: false,
             replicas: ReplicaClass::Quarter,
             code: Some(DEFAULT_CODE),
+            size: None,
         }
     }
 }
@@ -64,8 +68,15 @@ impl PutFileOptions {
 
     /// Sets how many holders must acknowledge each record.
     #[must_use]
-    pub fn quorum(mut self, quorum: usize) -> Self {
-        self.put.quorum = quorum;
+    pub fn min_copies(mut self, min_copies: impl Into<Option<usize>>) -> Self {
+        self.put.min_copies = min_copies.into();
+        self
+    }
+
+    /// Sets or removes the expected size in bytes.
+    #[must_use]
+    pub fn size(mut self, size: impl Into<Option<u64>>) -> Self {
+        self.size = size.into();
         self
     }
 

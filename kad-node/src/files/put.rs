@@ -13,14 +13,20 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use super::chunk_store::{ChunkStore, put_with_retries};
 use super::encryption::Cipher;
 use super::tree::{Format, IndexNode, Shape, SizeLimits, TreeBuilder};
+use super::upload::{Tally, Upload};
 use super::{ErasureCode, Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredFile};
-use crate::{PutOptions, Stored};
+use crate::{CopyCount, PutOptions, Stored};
 
 impl<A: WireAddress> Files<'_, A> {
     /// Stores all bytes of `reader` as one file. The length need not be known, so pipes work too.
     ///
-    /// [`PutOptions::quorum`] holders must acknowledge each record, within [`CHUNK_ATTEMPTS`](super::CHUNK_ATTEMPTS)
-    /// attempts. The root is stored last, so a returned key always names a complete file.
+    /// Each record needs [enough copies](PutOptions::min_copies) within [`CHUNK_ATTEMPTS`](super::CHUNK_ATTEMPTS)
+    /// attempts; [`StoredFile::copies`] says whether all wanted copies were made. The root is stored last, so a returned
+    /// key always names a complete file.
+    ///
+    /// Records get their time to live only when all of them are stored. Until then they live for an hour plus the
+    /// duration of the upload so far, so that a put that fails gives its space back. Pinned files and files of at most
+    /// four chunks get their time to live at once.
     ///
     /// `progress` is called after each record and must not block.
     ///
@@ -38,6 +44,9 @@ impl<A: WireAddress> Files<'_, A> {
         options: PutFileOptions,
         progress: impl FnMut(Progress) + Send,
     ) -> Result<StoredFile<A>, PutFileError> {
+        if options.put.ttl > self.node.rules().max_lifetime {
+            return Err(PutFileError::LifetimeTooLong);
+        }
         let plan = self.plan(options.parallel);
         let secret = match options.encrypt {
             true => Some(Secret::generate().map_err(PutFileError::Entropy)?),
@@ -50,31 +59,58 @@ impl<A: WireAddress> Files<'_, A> {
 pub(super) async fn store<C: ChunkStore>(
     chunks: &C,
     plan: Plan,
-    options: PutFileOptions,
+    mut options: PutFileOptions,
     secret: Option<Secret>,
     mut reader: impl AsyncRead + Unpin + Send,
     mut progress: impl FnMut(Progress) + Send,
 ) -> Result<StoredFile<C::Address>, PutFileError> {
+    options.put.wanted = options.replicas;
     let mut chunker = Chunker::new(plan.limits, options, secret.as_ref())?;
-    let mut file = StoredFile::empty(secret);
-    let mut replicas = 0;
-    let mut on_stored = |(job, stored): (Job, Stored<C::Address>)| {
-        replicas += stored.replicas();
-        progress(file.add(&job, stored));
-    };
+    let (mut file, mut tally) = (StoredFile::empty(secret), Tally::default());
+    let mut upload = Upload::new(chunks, plan, options);
     let mut in_flight = FuturesUnordered::new();
-    let mut at_end = false;
+    let (mut at_end, mut unchecked_size) = (false, options.size);
     loop {
+        if let Some(first) = chunker.queue.front()
+            && let Some(size) = unchecked_size.take()
+            && chunker.chunks > 1
+        {
+            check_space(chunks, first, chunker.stored_bytes(size), options.put).await?;
+        }
+        let is_provisional = chunker.is_long() && upload.is_provisional();
         while in_flight.len() < plan.parallel
             && let Some(job) = chunker.queue.pop_front()
         {
-            in_flight.push(job.store(chunks, plan, options.put));
+            let put = if is_provisional {
+                upload.provisional_options()
+            } else {
+                options.put
+            };
+            in_flight.push(job.store(chunks, plan, put));
         }
-        let may_read = !at_end && in_flight.len() < plan.parallel;
+        if at_end && in_flight.is_empty() {
+            break;
+        }
+        // A renewal needs all queued records to be stored, so reading pauses when one is due.
+        let is_due = is_provisional && upload.due <= tokio::time::Instant::now();
+        if is_due && in_flight.is_empty() {
+            upload
+                .renew(chunker.unindexed(), upload.provisional_options().ttl)
+                .await?;
+            continue;
+        }
+        let may_read = !at_end && !is_due && in_flight.len() < plan.parallel;
         let free_bytes = chunker.free_bytes();
         let mut buffer = (&mut chunker.buffer).limit(free_bytes);
         tokio::select! {
-            Some(stored) = in_flight.next() => on_stored(stored?),
+            Some(stored) = in_flight.next() => {
+                let (job, stored) = stored?;
+                if let JobKind::Index { level } = job.kind {
+                    upload.add_index(level, job.key);
+                }
+                tally.add(stored.copies);
+                progress(file.add(&job, stored));
+            }
             read = reader.read_buf(&mut buffer), if may_read => {
                 at_end = read.map_err(PutFileError::Read)? == 0;
                 if at_end {
@@ -83,15 +119,40 @@ pub(super) async fn store<C: ChunkStore>(
                     chunker.end_chunk(false).await?;
                 }
             }
-            else => break,
+            () = tokio::time::sleep_until(upload.due), if is_provisional && !is_due => {}
         }
+    }
+    if chunker.is_long() && upload.is_provisional() {
+        file.expires = UnixTime::system() + options.put.ttl;
+        tally = upload.renew(chunker.unindexed(), options.put.ttl).await?;
+        file.requests += upload.requests;
     }
     // One index node per level remains, and all their children are stored.
     for node in chunker.builder.finish() {
-        on_stored(Job::index(node).store(chunks, plan, options.put).await?);
+        let (job, stored) = Job::index(node).store(chunks, plan, options.put).await?;
+        tally.add(stored.copies);
+        progress(file.add(&job, stored));
     }
-    file.mean_replicas = replicas as f64 / (file.chunks + file.parity + file.indexes) as f64;
+    (file.copies, file.min_replicas) = (tally.weakest, tally.min);
+    file.mean_replicas = tally.sum as f64 / tally.records as f64;
     Ok(file)
+}
+
+/// Fails if a file that takes `needed` bytes cannot fit. If its first chunk exists, the file may be stored already, and
+/// then needs no space.
+async fn check_space(
+    chunks: &impl ChunkStore,
+    first: &Job,
+    needed: u64,
+    options: PutOptions,
+) -> Result<(), PutFileError> {
+    let capacity = chunks.capacity(first.content.replicas(), options).await;
+    match capacity.filter(|available| *available < needed) {
+        Some(available) if matches!(chunks.get(first.key).await, Ok(None)) => {
+            Err(PutFileError::NoSpace { needed, available })
+        }
+        _ => Ok(()),
+    }
 }
 
 impl<A> StoredFile<A> {
@@ -103,7 +164,8 @@ impl<A> StoredFile<A> {
             chunks: 0,
             parity: 0,
             indexes: 0,
-            min_replicas: usize::MAX,
+            copies: CopyCount::default(),
+            min_replicas: 0,
             mean_replicas: 0.0,
             record_bytes: 0,
             stored_bytes: 0,
@@ -126,7 +188,6 @@ impl<A> StoredFile<A> {
         self.record_bytes += job.bytes.len() as u64;
         self.stored_bytes += (job.bytes.len() * stored.replicas()) as u64;
         self.requests += u64::from(stored.stats.requests);
-        self.min_replicas = self.min_replicas.min(stored.replicas());
         self.expires = self.expires.min(stored.expires);
         (self.key, self.root_holders) = (stored.key, stored.holders);
         Progress {
@@ -268,6 +329,28 @@ impl Chunker {
         })
     }
 
+    /// Whether the file has more chunks than a short one.
+    fn is_long(&self) -> bool {
+        self.chunks > ErasureCode::max_short_chunks(self.shape.format.code)
+    }
+
+    /// Bytes of the chunks and parity chunks of this file, if it has `size` bytes.
+    fn stored_bytes(&self, size: u64) -> u64 {
+        let stripes = size.div_ceil(self.shape.payload() * self.shape.data);
+        let parity = if self.is_long() {
+            stripes.saturating_mul(self.shape.parity)
+        } else {
+            0
+        };
+        size.saturating_add(parity.saturating_mul(self.shape.chunk))
+    }
+
+    /// The keys of the complete chunks that no complete index node lists.
+    fn unindexed(&self) -> Vec<Key> {
+        let stripe = self.stripe.iter().map(|(key, _)| *key);
+        self.builder.unindexed().chain(stripe).collect()
+    }
+
     /// Free bytes in the current chunk.
     fn free_bytes(&self) -> usize {
         self.shape.payload() as usize - self.buffer.len()
@@ -296,7 +379,7 @@ impl Chunker {
         self.stripe.push((job.key, job.bytes.clone()));
         self.held_back.push(job);
         self.chunks += 1;
-        if self.chunks > ErasureCode::max_short_chunks(shape.format.code) {
+        if self.is_long() {
             self.queue.extend(self.held_back.drain(..));
         }
         Ok(())

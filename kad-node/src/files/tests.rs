@@ -3,6 +3,7 @@
 mod defaults;
 mod encrypted;
 mod faulty;
+mod lifetimes;
 mod parity;
 mod pinned;
 mod survival;
@@ -236,7 +237,7 @@ async fn a_put_retries_a_chunk_and_then_fails_with_its_number() {
     assert_eq!(
         error.to_string(),
         format!(
-            "chunk 7 (at byte 56, key {key}) could not be stored: quorum not met: 1 of 1 acknowledgements"
+            "chunk 7 (at byte 56, key {key}) could not be stored: too few copies: 0 of 1 copy, but at least 1 needed"
         )
     );
     assert_eq!(

@@ -70,6 +70,12 @@ pub(super) fn children(index: &bytes::Bytes, limits: SizeLimits) -> Vec<kad_core
     }
 }
 
+/// All keys that an index node lists; `None` if it is invalid.
+pub(super) fn keys(index: &bytes::Bytes, limits: SizeLimits) -> Option<Vec<kad_core::Key>> {
+    let index = Index::parse(index, limits).ok()?;
+    Some((0..).map_while(|position| index.key(position)).collect())
+}
+
 /// An index node with these keys, valid or not.
 #[cfg(test)]
 pub(super) fn node(format: Format, level: u8, total: u64, keys: &[u8]) -> bytes::Bytes {

@@ -17,7 +17,6 @@ use kad_net::WireAddress;
 
 use self::batches::batches;
 use super::announcer::Announcer;
-use super::write::WriteOutcome;
 use super::{Node, PutOptions, Stored, Value};
 use crate::NodeError;
 
@@ -28,7 +27,7 @@ const MAX_BUFFERED: usize = 16_384;
 const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
 /// Regions that are stored in parallel. Each has up to 2 k STOREs in flight.
-const PARALLEL_REGIONS: usize = 4;
+pub(super) const PARALLEL_REGIONS: usize = 4;
 
 /// Writes and reads of single keys that run in parallel: a sixteenth of the queries that an application can run.
 const PARALLEL_KEYS: usize = 16;
@@ -232,6 +231,14 @@ impl<A: WireAddress> Node<A> {
         }
     }
 
+    /// The length of the prefix that the keys of a region share.
+    pub(super) async fn region_bits(&self) -> Result<u8, NodeError> {
+        self.inner
+            .engine
+            .inspect(|machine| machine.region_of(Key::default()).len())
+            .await
+    }
+
     /// Stores records in batches, some in parallel. Returns those that need lookups of their own.
     async fn store_by_region(
         &self,
@@ -239,11 +246,7 @@ impl<A: WireAddress> Node<A> {
         options: PutOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
     ) -> Result<Vec<Numbered>, NodeError> {
-        let bits = self
-            .inner
-            .engine
-            .inspect(|machine| machine.region_of(Key::default()).len());
-        let mut queries = stream::iter(batches(records, bits.await?))
+        let mut queries = stream::iter(batches(records, self.region_bits().await?))
             .map(|batch| async move {
                 let records = batch.iter().map(|(_, record)| record.clone()).collect();
                 let pin = options.pin;
@@ -269,8 +272,8 @@ impl<A: WireAddress> Node<A> {
                 if placement.needs_lookup {
                     rest.push((position, record));
                 } else {
-                    let written = WriteOutcome::new(&record, placement.stored, query, stats);
-                    reporter.add(position, record.key(), written.check(options.quorum))?;
+                    let written = self.write_outcome(&record, options, placement.stored, query, stats);
+                    reporter.add(position, record.key(), written.check())?;
                 }
             }
         }

@@ -4,7 +4,9 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Instant;
 
 use kad_core::record::{mutable_key, next_version, precedence};
-use kad_core::{Key, Keypair, Kind, NodeId, PublicKey, QueryError, QueryStats, Read, Record, UnixTime};
+use kad_core::{
+    Key, Keypair, Kind, NodeId, PublicKey, QueryError, QueryStats, Read, Record, UnixTime, Verdict,
+};
 
 use super::{MutableValue, Node, PutOptions, Stored, VersionCache};
 use crate::{NodeError, Refusal};
@@ -109,21 +111,23 @@ impl<A: kad_net::WireAddress> Node<A> {
                 return Err(NodeError::Conflict { current: after.seq() });
             }
         }
-        // Nodes that decline to hold the key count like unreachable ones.
+        // Nodes that are full or decline to hold the key count like unreachable ones.
         let refused = written
             .refusals
             .iter()
-            .filter(|verdict| !verdict.declines_key())
+            .filter(|verdict| !verdict.declines_key() && **verdict != Verdict::Full)
             .count();
         let acknowledged = written.stored.replicas();
         let quorum = match options.expected {
-            Some(_) => put.quorum.max((3 * (acknowledged + refused)).div_ceil(4)),
-            None => put.quorum,
+            Some(_) => (3 * (acknowledged + refused)).div_ceil(4),
+            None => 0,
         };
-        if let Some(current) = reported.filter(|_| acknowledged < quorum) {
-            return Err(NodeError::Conflict { current });
-        }
-        let stored = written.check_quorum(quorum)?;
+        let stored = written
+            .check_copies(quorum)
+            .map_err(|error| match (error, reported) {
+                (NodeError::TooFewCopies { .. }, Some(current)) => NodeError::Conflict { current },
+                (error, _) => error,
+            })?;
         self.remember(key, Some(record));
         Ok(stored)
     }

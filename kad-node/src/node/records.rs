@@ -22,7 +22,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Record`] if the value is too large or the lifetime too long, [`NodeError::Denied`] if the deny list
-    /// or the validator of this node refuses it, [`NodeError::QuorumNotMet`], [`NodeError::Query`].
+    /// or the validator of this node refuses it, [`NodeError::TooFewCopies`], [`NodeError::Query`].
     pub async fn put(&self, value: impl AsRef<[u8]>, options: PutOptions) -> Result<Stored<A>, NodeError> {
         let now = UnixTime::system();
         let record = Record::immutable(value.as_ref(), now + options.ttl, &self.inner.rules, now)?;

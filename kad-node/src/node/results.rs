@@ -7,6 +7,8 @@ pub use kad_core::outcome::Pong;
 use kad_core::record::Content;
 use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, QueryStats, Record, UnixTime, outcome};
 
+use super::CopyCount;
+
 /// The nodes closest to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -70,6 +72,8 @@ impl Value {
 pub struct Stored<A> {
     /// The key.
     pub key: Key,
+    /// The copies that were made and wanted, and why some are missing.
+    pub copies: CopyCount,
     /// The nodes that have written the record to disk.
     pub holders: Vec<Contact<A>>,
     /// Whether this node is one of the closest and holds a replica too.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use kad_core::{Command, QueryId, QueryStats, Record, UnixTime, Verdict, outcome};
+use kad_core::{Command, QueryId, QueryStats, Record, ReplicaClass, UnixTime, Verdict, outcome};
 use tokio::sync::oneshot;
 
-use super::{DEFAULT_LIFETIME, Node, Stored};
+use super::{CopyCount, DEFAULT_LIFETIME, Node, Stored};
 use crate::NodeError;
 use crate::engine::driver::DriverCommand;
 
@@ -22,10 +22,14 @@ pub struct PutOptions {
     /// cannot, the put fails with [`NodeError::StoreFull`] or [`NodeError::NotPinned`], even if other nodes have stored
     /// the record. With a `ttl` below 10 s the put fails with [`NodeError::LifetimeTooShort`], and nothing is stored.
     pub pin: bool,
-    /// Acknowledgements that the put needs. Default 1, as small networks have few nodes; the result has their number.
-    pub quorum: usize,
+    /// The nodes that must acknowledge the record. Default `None`: the put needs more than half of the
+    /// [wanted copies](CopyCount::wanted), and a deletion or a withdrawal needs one copy.
+    pub min_copies: Option<usize>,
+    /// Limit on the wanted copies. The record still gets all copies of its own class, but needs only these to count as
+    /// complete. Default [`ReplicaClass::All`]; a put of a file sets it to the class of its chunks.
+    pub wanted: ReplicaClass,
     /// Whether to wait for the answers of all k closest nodes. Default false: the put succeeds once three quarters of
-    /// them ([`Config::write_quorum`](kad_core::Config::write_quorum)), or `quorum` if that is more, have acknowledged
+    /// them ([`Config::write_quorum`](kad_core::Config::write_quorum)), or `min_copies` if that is more, have acknowledged
     /// it, and continues in the background.
     pub wait_for_all: bool,
 }
@@ -35,7 +39,8 @@ impl Default for PutOptions {
         Self {
             ttl: DEFAULT_LIFETIME,
             pin: false,
-            quorum: 1,
+            min_copies: None,
+            wanted: ReplicaClass::All,
             wait_for_all: false,
         }
     }
@@ -60,10 +65,17 @@ impl PutOptions {
         Self { ttl, ..self }
     }
 
-    /// Sets `quorum`.
+    /// Sets `min_copies`.
     #[must_use]
-    pub fn quorum(self, quorum: usize) -> Self {
-        Self { quorum, ..self }
+    pub fn min_copies(self, min_copies: impl Into<Option<usize>>) -> Self {
+        let min_copies = min_copies.into();
+        Self { min_copies, ..self }
+    }
+
+    /// Sets `wanted`.
+    #[must_use]
+    pub fn wanted(self, wanted: ReplicaClass) -> Self {
+        Self { wanted, ..self }
     }
 
     /// Sets `wait_for_all`.
@@ -81,7 +93,7 @@ impl PutOptions {
 
 impl<A: kad_net::WireAddress> Node<A> {
     pub(crate) async fn store(&self, record: Record, options: PutOptions) -> Result<Stored<A>, NodeError> {
-        self.write(&record, None, options).await?.check(options.quorum)
+        self.write(&record, None, options).await?.check()
     }
 
     /// Sends a record to the closest nodes, and returns their verdicts unchecked.
@@ -100,11 +112,60 @@ impl<A: kad_net::WireAddress> Node<A> {
             // Any of the holders may have a concurrent version, so a conditional write needs all answers.
             quorum: match options.wait_for_all || expected.is_some() {
                 true => usize::MAX,
-                false => record.replicas().of(self.inner.write_quorum).max(options.quorum),
+                false => record
+                    .replicas()
+                    .of(self.inner.write_quorum)
+                    .max(options.min_copies.unwrap_or(1)),
             },
         };
         let (query, stored, stats) = self.inner.engine.query(command).await?;
-        Ok(WriteOutcome::new(record, stored, query, stats))
+        Ok(self.write_outcome(record, options, stored, query, stats))
+    }
+
+    pub(super) fn write_outcome(
+        &self,
+        record: &Record,
+        options: PutOptions,
+        outcome: outcome::Stored<A>,
+        query: QueryId,
+        stats: QueryStats,
+    ) -> WriteOutcome<A> {
+        WriteOutcome {
+            stored: Stored {
+                key: record.key(),
+                copies: self.count_copies(&outcome, record.replicas(), options),
+                holders: outcome.holders,
+                local: outcome.local,
+                refused: outcome.refused.len(),
+                seq: record.seq(),
+                expires: record.expiry(),
+                stats,
+                query,
+            },
+            refusals: outcome.refused.into_iter().map(|(_, verdict)| verdict).collect(),
+            // A removal must work when the network is in trouble, and repair spreads it.
+            min_copies: options.min_copies.or_else(|| record.is_tombstone().then_some(1)),
+            pinned: outcome.pinned,
+        }
+    }
+
+    pub(super) fn count_copies(
+        &self,
+        outcome: &outcome::Stored<A>,
+        replicas: ReplicaClass,
+        options: PutOptions,
+    ) -> CopyCount {
+        let configured = replicas.of(self.inner.k).min(options.wanted.of(self.inner.k));
+        let mut count = CopyCount::new(outcome, self.network_kind(), configured);
+        // If copies are missing, all nodes were asked. The outcome has the refusals of the other nodes only.
+        if self.is_storing() && !outcome.local && count.subnets.is_none() && count.copies < count.wanted {
+            count.unreachable = count.unreachable.saturating_sub(1);
+            match self.store_error() {
+                Some(_) => count.failing += 1,
+                None => count.full += 1,
+            }
+        }
+        count
     }
 
     /// Pins a record without publishing it before `due`.
@@ -120,33 +181,13 @@ impl<A: kad_net::WireAddress> Node<A> {
 pub(super) struct WriteOutcome<A> {
     pub(super) stored: Stored<A>,
     pub(super) refusals: Vec<Verdict>,
+    /// The acknowledgements that the write needs, if not more than half of the wanted copies.
+    min_copies: Option<usize>,
     /// The verdict of this node's store, if the record was to be pinned.
     pinned: Option<Verdict>,
 }
 
 impl<A> WriteOutcome<A> {
-    pub(super) fn new(
-        record: &Record,
-        outcome: outcome::Stored<A>,
-        query: QueryId,
-        stats: QueryStats,
-    ) -> Self {
-        Self {
-            stored: Stored {
-                key: record.key(),
-                holders: outcome.holders,
-                local: outcome.local,
-                refused: outcome.refused.len(),
-                seq: record.seq(),
-                expires: record.expiry(),
-                stats,
-                query,
-            },
-            refusals: outcome.refused.into_iter().map(|(_, verdict)| verdict).collect(),
-            pinned: outcome.pinned,
-        }
-    }
-
     /// The newer versions that refusals report. They are not verified.
     pub(super) fn reported_versions(&self) -> impl Iterator<Item = u64> {
         self.refusals.iter().filter_map(|verdict| match verdict {
@@ -155,18 +196,18 @@ impl<A> WriteOutcome<A> {
         })
     }
 
-    /// Fails if more holders report a newer version than have stored this one, or as [`Self::check_quorum`] does.
-    pub(super) fn check(self, quorum: usize) -> Result<Stored<A>, NodeError> {
+    /// Fails if more holders report a newer version than have stored this one, or as [`Self::check_copies`] does.
+    pub(super) fn check(self) -> Result<Stored<A>, NodeError> {
         // A single false report must not fail the put.
         let is_outvoted = self.reported_versions().count() > self.stored.replicas();
         match self.reported_versions().max() {
             Some(current) if is_outvoted => Err(NodeError::Conflict { current }),
-            _ => self.check_quorum(quorum),
+            _ => self.check_copies(0),
         }
     }
 
-    /// Fails if fewer than `quorum` nodes have stored the record, or if this node could not pin it.
-    pub(super) fn check_quorum(self, quorum: usize) -> Result<Stored<A>, NodeError> {
+    /// Fails if the record has too few copies or fewer than `quorum`, or if this node could not pin it.
+    pub(super) fn check_copies(self, quorum: usize) -> Result<Stored<A>, NodeError> {
         let count = |verdict| self.refusals.iter().filter(|other| **other == verdict).count();
         let (acknowledged, refused) = (self.stored.replicas(), count(Verdict::RateLimited));
         // A read would more likely find an older version than this one.
@@ -176,22 +217,9 @@ impl<A> WriteOutcome<A> {
                 refused,
             });
         }
-        if acknowledged >= quorum {
-            self.pinned.map_or(Ok(()), check_pinned)?;
-            return Ok(self.stored);
-        }
-        let (refused, reason) = match (count(Verdict::Failed), count(Verdict::Full)) {
-            (0, 0) => {
-                return Err(NodeError::QuorumNotMet { acknowledged, quorum });
-            }
-            (0, full) => (full, "their stores are full"),
-            (failed, _) => (failed, "their disks are full or fail"),
-        };
-        Err(NodeError::HoldersFailed {
-            acknowledged,
-            refused,
-            reason,
-        })
+        self.stored.copies.check(self.min_copies)?.check(Some(quorum))?;
+        self.pinned.map_or(Ok(()), check_pinned)?;
+        Ok(self.stored)
     }
 }
 

@@ -223,7 +223,7 @@ fn content(number: u64) -> Vec<u8> {
 
 /// Stores a file. Returns its key if enough replicas were acknowledged.
 async fn put(node: &Node, number: u64) -> Option<Key> {
-    let options = PutFileOptions::default().quorum(QUORUM);
+    let options = PutFileOptions::default().min_copies(QUORUM);
     let stored = node.files().put(&content(number)[..], options, |_| ()).await;
     stored.ok().map(|stored| stored.key)
 }

@@ -61,7 +61,7 @@ fn a_stored_value_is_fetched_by_its_key() {
         at,
         "--ttl",
         "2h",
-        "--quorum",
+        "--min-copies",
         "3",
         path(&input),
     ])
@@ -172,7 +172,7 @@ fn too_few_replicas_give_exit_status_1() {
     let arguments = [
         "put",
         "--json",
-        "--quorum",
+        "--min-copies",
         "2",
         "--bootstrap",
         &daemon.address,
@@ -180,7 +180,8 @@ fn too_few_replicas_give_exit_status_1() {
     ];
     let sentence = run_with_input(&arguments, b"x").failure(1);
     assert!(
-        sentence.contains("quorum not met: 1 of 2") && sentence.contains("--quorum"),
+        sentence.contains("too few copies: 1 copy, but at least 2 needed")
+            && sentence.contains("--min-copies"),
         "{sentence}"
     );
 }

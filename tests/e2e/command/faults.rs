@@ -43,15 +43,17 @@ fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
     let refused = run(&["put", &at, path(large.path())]);
     assert_eq!(refused.status.code(), Some(1));
     assert!(
-        refused.stderr.contains("disks are full or fail"),
+        refused.stderr.contains("1 node fails or is overloaded"),
         "{}",
         refused.stderr
     );
-    assert!(!refused.stderr.contains("--quorum"), "{}", refused.stderr);
+    assert!(!refused.stderr.contains("--min-copies"), "{}", refused.stderr);
     assert_eq!(stores(), json!(false));
     let status = run(&["status", "--json", "--data", path(dir.path())]);
-    assert_eq!(status.status.code(), Some(1));
+    assert_eq!(status.status.code(), Some(3));
     assert!(String::from_utf8_lossy(&status.stdout).contains("cannot access the disk"));
+    let alive = run(&["status", "--alive", "--data", path(dir.path())]);
+    assert!(alive.failure(3).contains("cannot access the disk"));
     assert_eq!(run(&["get", &at, &before]).text(), "before");
 
     limit_files(&daemon, "unlimited");

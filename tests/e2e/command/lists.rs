@@ -45,7 +45,7 @@ fn get_and_provide_read_the_output_of_put() {
     let daemons = Daemon::network(3);
     let at = format!("--bootstrap={}", daemons[0].address);
     let names = files(dir.path(), &[0, 1, 5000, 61_440, 61_441, 200_000]);
-    let arguments: Vec<&str> = ["put", &at, "--quorum", "3"]
+    let arguments: Vec<&str> = ["put", &at, "--min-copies", "3"]
         .into_iter()
         .chain(names.iter().map(String::as_str))
         .collect();
@@ -172,8 +172,10 @@ fn one_failed_file_is_named_and_stops_no_other() {
     let get = ["get", &at, "--list", "-", "-o", path(&nested)];
     assert_eq!(run_with_input(&get, missing.as_bytes()).status.code(), Some(1));
     assert!(!dir.path().join("a").exists());
-    let too_few = run(&["put", &at, "--quorum", "2", &names[0], &names[1]]);
-    assert!(too_few.stderr.contains("quorum not met: 1 of 2") && too_few.stderr.contains("2 of 2 files"));
+    let too_few = run(&["put", &at, "--min-copies", "2", &names[0], &names[1]]);
+    assert!(
+        too_few.stderr.contains("1 copy, but at least 2 needed") && too_few.stderr.contains("2 of 2 files")
+    );
     assert_eq!((too_few.status.code(), too_few.stdout.len()), (Some(1), 0));
 }
 

@@ -1,14 +1,25 @@
 //! The output of a command that has ended, and the format that it must have.
 
+use std::fmt;
 use std::process::ExitStatus;
 
 use serde_json::Value;
 
-#[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) status: ExitStatus,
     pub(crate) stdout: Vec<u8>,
     pub(crate) stderr: String,
+}
+
+impl fmt::Debug for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let stdout = String::from_utf8_lossy(&self.stdout);
+        write!(
+            f,
+            "{}, standard error {:?}, standard output {stdout:?}",
+            self.status, self.stderr
+        )
+    }
 }
 
 impl Outcome {
@@ -30,6 +41,25 @@ impl Outcome {
             .unwrap_or_else(|| panic!("nothing was printed"));
         let value: Value = serde_json::from_str(last).unwrap();
         assert!(value.is_object(), "{last}");
+        value
+    }
+
+    /// The object on the last line, whatever the exit status.
+    #[track_caller]
+    pub(crate) fn last_json(&self) -> Value {
+        let last = self.stdout.trim_ascii_end().rsplit(|byte| *byte == b'\n').next();
+        serde_json::from_slice(last.unwrap()).unwrap_or_else(|_| panic!("no object: {self:?}"))
+    }
+
+    /// The object of a command that succeeded with a warning, which standard error must have too.
+    #[track_caller]
+    pub(crate) fn json_with_warning(self) -> Value {
+        assert_eq!(self.status.code(), Some(0), "{self:?}");
+        let value = self.last_json();
+        let warning = value["warning"]
+            .as_str()
+            .unwrap_or_else(|| panic!("no warning: {self:?}"));
+        assert_eq!(self.stderr, format!("warning: {warning}\n"));
         value
     }
 

@@ -301,8 +301,13 @@ impl Daemon {
     }
 
     /// Stops it, and returns its exit status and its last line.
-    pub(crate) fn stop(mut self, signal: Signal) -> (Option<i32>, Value) {
+    pub(crate) fn stop(self, signal: Signal) -> (Option<i32>, Value) {
         self.signal(signal);
+        self.wait()
+    }
+
+    /// Waits for its end, and returns its exit status and its last line.
+    pub(crate) fn wait(mut self) -> (Option<i32>, Value) {
         let mut last = None;
         loop {
             match self.stdout.recv_timeout(DEADLINE) {

@@ -83,7 +83,7 @@ fn invalid_arguments() {
     );
     refused(&["put", "-", "--ttl", "soon"], &["24h"]);
     refused(&["put", "-", "--ttl", "0s"], &["1s"]);
-    refused(&["put", "-", "--quorum", "0"], &["1..=32"]);
+    refused(&["put", "-", "--min-copies", "0"], &["1..=32"]);
     refused(&["put-mutable", "-", "--salt", &"s".repeat(65)], &["limit is 64"]);
     refused(
         &["provide", KEY, "--payload", &"p".repeat(1025)],

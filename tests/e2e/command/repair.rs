@@ -1,14 +1,12 @@
 //! Records move to the closest nodes while daemons are killed, start and stop.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Instant;
 
 use kad_core::{Key, Kind, NodeId, Parameters};
 use kad_node::{ModePolicy, Node, PutOptions};
-use nix::sys::signal::Signal;
 
-use crate::command::process::{DEADLINE, Daemon};
+use crate::command::process::{DEADLINE, Daemon, path, run};
 
 /// Replicas of a value, fewer than there are daemons.
 const K: usize = 4;
@@ -48,7 +46,6 @@ impl Network {
     fn start(&mut self) {
         let disk = self.disks.path().join(self.started.to_string());
         self.started += 1;
-        let path = |path: &Path| path.display().to_string();
         let mut arguments = vec![
             format!("--config={}", path(&self.config())),
             format!("--data={}", path(&disk)),
@@ -159,23 +156,20 @@ async fn replicas_lost_with_killed_nodes_are_restored_on_the_next_closest_and_on
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_daemon_that_stops_hands_its_records_over_to_the_next_closest() {
+async fn a_daemon_that_leaves_hands_its_records_over_to_the_next_closest() {
     // No repair happens in time.
     let mut network = Network::new(9, "1h");
     let keys = network.filled().await;
     let leaving = network.daemons.remove(4);
     let before = network.lacking(&keys).await;
-    let (code, last) = leaving.stop(Signal::SIGTERM);
-    assert_eq!(code, Some(0));
-    let given = last["handed_off"]
-        .as_u64()
-        .expect("there was time for all records");
+    let left = run(&["leave", "--json", "--data", path(&network.disks.path().join("4"))]).json();
+    assert!(left["sent"].as_u64() > Some(0), "{left}");
+    let (code, last) = leaving.wait();
+    assert_eq!((code, last["left"].as_bool()), (Some(0), Some(true)));
     let after = network.lacking(&keys).await;
-    // The stopping daemon may not know all others yet.
     assert!(
-        before > 5 && after < before,
+        before > 5 && after == 0,
         "{before} values lacked a replica before, {after} after"
     );
-    assert!(given > 0);
     network.reads_back(&keys).await;
 }

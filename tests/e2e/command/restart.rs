@@ -18,7 +18,7 @@ fn a_restarted_daemon_has_its_identity_records_and_contacts() {
     let put = [
         "put",
         "--json",
-        "--quorum",
+        "--min-copies",
         "2",
         "--bootstrap",
         &daemon.address,

@@ -22,11 +22,12 @@ fn a_running_node_reports_its_health_and_its_peers() {
     let data = ["--data", path(dir.path())];
     let status = |more: &[&str]| run(&[&["status"], &data[..], more].concat());
 
-    let alone = status(&["--json"]);
-    assert_eq!(alone.status.code(), Some(1));
-    let alone: serde_json::Value = serde_json::from_slice(&alone.stdout).unwrap();
-    assert_eq!(alone["health"], "unhealthy");
-    assert!(text(&alone["problems"][0]).contains("--bootstrap"), "{alone}");
+    let alone = status(&["--json"]).json();
+    assert_eq!(
+        alone["health"], "healthy",
+        "a first node without data has nothing to lose"
+    );
+    assert!(text(&alone["warnings"][0]).contains("--bootstrap"), "{alone}");
 
     let second = Daemon::start(&["--bootstrap", first.address.as_str()]);
     first.wait_for_contact(&second.id);
@@ -52,7 +53,26 @@ fn a_running_node_reports_its_health_and_its_peers() {
 
     assert_eq!(first.stop(Signal::SIGTERM).0, Some(0));
     assert!(status(&[]).stderr.contains("kad-node run --data"));
-    assert_eq!(status(&[]).status.code(), Some(1));
+    assert_eq!(status(&[]).status.code(), Some(3));
+}
+
+#[test]
+fn a_node_that_cannot_join_is_unhealthy_but_alive() {
+    let (dir, other) = (tempfile::tempdir().unwrap(), Daemon::start(&["--network=other"]));
+    let _lost = Daemon::with_data(dir.path(), Some(&other));
+    let status = run(&["status", "--wait", "--alive", "--data", path(dir.path())]);
+    assert_eq!(status.status.code(), Some(2));
+    until("it is alive", || {
+        run(&["status", "--alive", "--data", path(dir.path())])
+            .status
+            .success()
+    });
+    let status = run(&["status", "--json", "--data", path(dir.path())]);
+    assert_eq!(status.status.code(), Some(3));
+    assert!(
+        text(&status.last_json()["problems"][0]).contains("has no peers"),
+        "{status:?}"
+    );
 }
 
 #[test]

@@ -96,7 +96,7 @@ impl<A: WireAddress> Client<A> {
 
 fn options(seq: u64, expected: Option<u64>) -> MutableOptions {
     let mut options = MutableOptions::default();
-    options.put = PutOptions::default().quorum(QUORUM);
+    options.put = PutOptions::default().min_copies(QUORUM);
     (options.seq, options.expected) = (Some(seq), expected);
     options
 }

@@ -201,7 +201,7 @@ async fn a_node_stops_when_its_store_panics() {
     };
     let backend = Arc::default();
     let last = node(&network, 4, Observed { backend, before }, LONG_INTERVAL).await;
-    let options = PutOptions::default().quorum(1);
+    let options = PutOptions::default().min_copies(1);
     nodes[0].put(b"value", options).await.unwrap();
     tokio::time::timeout(TIMEOUT, last.stopped())
         .await

@@ -49,7 +49,7 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
     let nodes = network(8, 4).await;
     let bytes = noise(4_000_000);
     let options = PutFileOptions::default()
-        .quorum(3)
+        .min_copies(3)
         .replicas(ReplicaClass::All)
         .code(None);
     let mut reported = 0;
@@ -180,7 +180,7 @@ async fn small_values_are_files_and_what_is_not_there_is_not_found() {
         .await;
     assert!(matches!(error, Err(GetFileError::NotFound { key }) if key == unknown));
 
-    let demanding = PutFileOptions::default().quorum(4);
+    let demanding = PutFileOptions::default().min_copies(4);
     let error = nodes[0].files().put(&b"four copies"[..], demanding, |_| ()).await;
     assert!(matches!(error, Err(PutFileError::Chunk { index: 0, .. })));
     for node in &nodes {

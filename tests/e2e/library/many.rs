@@ -37,7 +37,7 @@ async fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() 
     let mut keys = BTreeMap::new();
     let mut refused = Vec::new();
     let report = nodes[1]
-        .put_many(&values, PutOptions::default().quorum(5), |one| {
+        .put_many(&values, PutOptions::default().min_copies(5), |one| {
             match one.outcome {
                 Ok(stored) => {
                     assert_eq!((stored.replicas(), stored.key), (5, one.key));
@@ -75,7 +75,7 @@ async fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_announcements_are_made_and_withdrawn_and_an_impossible_quorum_is_reported_for_each() {
+async fn many_announcements_are_made_and_withdrawn_and_too_few_copies_are_reported_for_each() {
     let nodes = network(3).await;
     let provider = Keypair::from_secret(&[7; 32]);
     let keys: Vec<Key> = (0..200_u64)
@@ -83,7 +83,7 @@ async fn many_announcements_are_made_and_withdrawn_and_an_impossible_quorum_is_r
         .collect();
     let providers = async |key| nodes[2].providers(key, 10).await.unwrap();
 
-    let options = PutOptions::default().quorum(3);
+    let options = PutOptions::default().min_copies(3);
     let provided = nodes[0].provide_many(&provider, keys.iter().copied(), b"here", options, |one| {
         assert_eq!(one.outcome.unwrap().replicas(), 3);
     });
@@ -102,7 +102,7 @@ async fn many_announcements_are_made_and_withdrawn_and_an_impossible_quorum_is_r
     assert!(providers(keys[77]).await.is_empty());
 
     let mut failures = 0;
-    let options = PutOptions::default().quorum(4);
+    let options = PutOptions::default().min_copies(4);
     let values = (0..10_u8).map(|n| [n; 3]);
     let report = nodes[0]
         .put_many(values, options, |one| {
@@ -110,10 +110,7 @@ async fn many_announcements_are_made_and_withdrawn_and_an_impossible_quorum_is_r
             assert!(
                 matches!(
                     error,
-                    NodeError::QuorumNotMet {
-                        acknowledged: 3,
-                        quorum: 4
-                    }
+                    NodeError::TooFewCopies { copies, needed: 4 } if copies.copies == 3
                 ),
                 "{error}"
             );

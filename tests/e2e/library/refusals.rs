@@ -64,7 +64,7 @@ async fn a_node_neither_stores_nor_reads_nor_publishes_what_its_application_refu
     let client = node(&network, 2, Node::builder().mode(ModePolicy::Client)).await;
     let put = client.put("bad", PutOptions::default()).await;
     assert!(
-        matches!(put, Err(NodeError::QuorumNotMet { acknowledged: 0, .. })),
+        matches!(put, Err(NodeError::TooFewCopies { copies, .. }) if copies.copies == 0),
         "{put:?}"
     );
     client.put("good", PutOptions::default()).await.unwrap();
@@ -98,7 +98,7 @@ async fn a_version_that_the_validator_refuses_does_not_replace_the_stored_one() 
     }
     let newer = client.put_mutable(owner, b"", "more", options).await;
     assert!(
-        matches!(newer, Err(NodeError::QuorumNotMet { acknowledged: 0, .. })),
+        matches!(newer, Err(NodeError::TooFewCopies { copies, .. }) if copies.copies == 0),
         "{newer:?}"
     );
     let read = client.get_mutable(&owner.public(), b"").await.unwrap().unwrap();

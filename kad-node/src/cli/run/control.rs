@@ -9,6 +9,7 @@ use std::time::Duration;
 use kad_core::{Key, NodeId};
 use serde_json::json;
 use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -18,30 +19,54 @@ use crate::cli::format::counted;
 use crate::cli::output::{CommandResult, Failure, Output};
 use crate::cli::parse::parse_key;
 use crate::cli::pin::list::{PinReport, unpinned};
-use crate::cli::pinner::Pinner;
-use crate::cli::proxy;
 use crate::cli::status::RunningNode;
+use crate::cli::{leave, proxy};
 
 /// Limit on a request in bytes: twice the longest list of keys.
 const MAX_REQUEST: u64 = 512 << 10;
 
-/// Limit on the time to read a request, and to write an answer. Other commands wait meanwhile.
+/// Limit on the time to read a request, and to write an answer.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Commands whose requests this node sends at a time. Further ones fail.
+/// Commands whose requests this node sends at a time. Further ones wait.
 const MAX_PROXIES: usize = 128;
 
+/// Commands that are connected at a time: half of the usual limit on open files. Further ones wait to be accepted.
+const MAX_CONNECTIONS: usize = 512;
+
 pub(super) struct Control {
-    pub(super) running: RunningNode,
-    pub(super) network: NetworkArgs,
+    running: RunningNode,
+    network: NetworkArgs,
     /// Number of replicas of a record.
-    pub(super) k: usize,
-    /// `None` if the list of pinned files is damaged.
-    pub(super) pinner: Option<Arc<Pinner>>,
+    k: usize,
+    /// Gets the connection of the `leave` command once the node has left.
+    left: mpsc::Sender<UnixStream>,
+    proxies: Semaphore,
+    /// Requests about pins are answered one at a time, because pinned files may share chunks.
+    pinning: Mutex<()>,
+    /// A second `leave` waits for the first one.
+    leaving: Mutex<()>,
 }
 
 impl Control {
-    /// Answers one command after another. Never returns, unless the socket cannot be opened.
+    pub(super) fn new(
+        running: RunningNode,
+        network: NetworkArgs,
+        k: usize,
+        left: mpsc::Sender<UnixStream>,
+    ) -> Self {
+        Self {
+            running,
+            network,
+            k,
+            left,
+            proxies: Semaphore::new(MAX_PROXIES),
+            pinning: Mutex::new(()),
+            leaving: Mutex::new(()),
+        }
+    }
+
+    /// Answers each command in a task of its own. Never returns, unless the socket cannot be opened.
     pub(super) async fn serve(self, data: PathBuf) {
         let listener = match listen(&data) {
             Ok(listener) => listener,
@@ -50,41 +75,52 @@ impl Control {
                 return;
             }
         };
-        let mut proxies = JoinSet::new();
+        let (control, mut connections) = (Arc::new(self), JoinSet::new());
         loop {
-            match listener.accept().await {
-                Ok((stream, _)) => {
-                    if let Err(error) = self.answer(stream, &mut proxies).await {
+            tokio::select! {
+                Some(answered) = connections.join_next() => {
+                    if let Ok(Err(error)) = answered {
                         tracing::debug!(%error, "a command got no answer");
                     }
                 }
-                // The process has too many open files.
-                Err(error) => {
-                    tracing::warn!(%error, "a command could not connect");
-                    tokio::time::sleep(IO_TIMEOUT).await;
-                }
+                accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                    Ok((stream, _)) => drop(connections.spawn(control.clone().answer(stream))),
+                    // The process has too many open files.
+                    Err(error) => {
+                        tracing::warn!(%error, "a command could not connect");
+                        tokio::time::sleep(IO_TIMEOUT).await;
+                    }
+                },
             }
         }
     }
 
-    async fn answer(&self, mut stream: UnixStream, proxies: &mut JoinSet<()>) -> io::Result<()> {
+    async fn answer(self: Arc<Self>, mut stream: UnixStream) -> io::Result<()> {
         let line = timeout(IO_TIMEOUT, read_line(&mut stream, MAX_REQUEST)).await??;
-        while proxies.try_join_next().is_some() {}
-        let mut command = None;
+        let mut proxied = None;
         let answer = match serde_json::from_slice(&line) {
-            Ok(Request::Proxy(_)) if proxies.len() >= MAX_PROXIES => Err(Failure::usage(format!(
-                "{MAX_PROXIES} commands use the running node; try again later, or give --bootstrap"
-            ))),
+            Ok(Request::Leave) => return self.leave(stream).await,
             Ok(request @ Request::Proxy(id)) => {
-                command = Some(NodeId::from_bytes(id));
+                proxied = Some((NodeId::from_bytes(id), self.proxies.acquire().await));
                 self.respond(request).await
             }
             Ok(request) => self.respond(request).await,
             Err(_) => Err(Failure::usage("the running node has another version; restart it")),
         };
         timeout(IO_TIMEOUT, write_line(&mut stream, &answer)).await??;
-        if let Some(command) = command {
-            proxies.spawn(proxy::serve(self.running.node.clone(), command, stream));
+        if let Some((command, _permit)) = proxied {
+            proxy::serve(self.running.node.clone(), command, stream).await;
+        }
+        Ok(())
+    }
+
+    async fn leave(&self, mut stream: UnixStream) -> io::Result<()> {
+        let _turn = self.leaving.lock().await;
+        let pinner = self.running.pinner.as_ref();
+        let pinned_files = pinner.map_or(0, |pinner| pinner.files().files().len());
+        if leave::serve(&self.running.node, pinned_files, &mut stream).await {
+            // This fails only if the node is stopping already.
+            let _ = self.left.try_send(stream);
         }
         Ok(())
     }
@@ -94,11 +130,21 @@ impl Control {
         let key = |text: &String| parse_key(text).map_err(Failure::usage);
         let pinner = || {
             let damaged = "the list of pinned files is damaged; the log of the node says what to do";
-            self.pinner.as_ref().ok_or_else(|| Failure::usage(damaged))
+            self.running
+                .pinner
+                .as_ref()
+                .ok_or_else(|| Failure::usage(damaged))
+        };
+        let _turn = match request {
+            Request::Pinned | Request::Pin(_) | Request::Unpin(_) => Some(self.pinning.lock().await),
+            _ => None,
         };
         match request {
-            Request::Status => Ok(self.running.status().await?),
+            Request::Status => Ok(self.running.status(&self.running.assess().await?).await?),
+            Request::Alive => self.running.alive().await,
+            Request::Forget(id) => leave::serve_forget(node, NodeId::from_bytes(id)).await,
             Request::Peers => Ok(self.running.peers().await?),
+            Request::Leave => Err(Failure::usage("this request has a response of several lines")),
             Request::Join | Request::Proxy(_) => {
                 let membership = Membership::of(node, self.network.clone()).await?;
                 Ok(Output::json_only(json!(membership)))

@@ -10,7 +10,7 @@ use hyper::header::CONTENT_TYPE;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use kad_node::{DiskSpace, NodeError};
+use kad_node::{DiskSpace, HealthState, NodeError};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
 use tokio::net::TcpListener;
@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::cli::output::Failure;
-use crate::cli::status::{RunningNode, problems};
+use crate::cli::status::{Assessment, RunningNode};
 
 /// Requests that are answered at a time; further connections wait.
 const MAX_REQUESTS: usize = 8;
@@ -83,10 +83,11 @@ async fn respond(request: Request<Incoming>, running: &RunningNode) -> hyper::ht
 /// All metrics. Names that end in `_total` are counters since the start, the others are gauges.
 async fn text(running: &RunningNode) -> Result<String, NodeError> {
     let node = &running.node;
+    let health = running.recent_assessment().await;
     let stats = node.stats().await?;
     let (core, transport, storage) = (&stats.core, &stats.transport, &stats.storage);
     let disk = running.data.as_deref().and_then(DiskSpace::of);
-    let is_healthy = problems(node, core.contacts, disk).is_empty();
+    let assessed = |figure: fn(&Assessment) -> u64| health.as_ref().map(|health| figure(health) as f64);
     let flag = |is_set: bool| Some(f64::from(is_set));
     let number = |number: u64| Some(number as f64);
     let size = core.network_size.map(|size| size.nodes as f64);
@@ -95,7 +96,15 @@ async fn text(running: &RunningNode) -> Result<String, NodeError> {
     let refused = core.rejected + transport.requests_refused;
     #[rustfmt::skip]
     let metrics = [
-        ("kad_healthy", "Whether the node can do its work; 'kad-node status' says why not", flag(is_healthy)),
+        ("kad_healthy", "Whether any one machine may now be lost", assessed(|health| (health.state == HealthState::Healthy).into())),
+        ("kad_health_status", "Exit status of 'kad-node status': 0 healthy, 1 degraded, 3 unhealthy", assessed(|health| health.exit_status().into())),
+        ("kad_chunks_under_replicated", "Chunks of this node with too few copies", assessed(|health| health.copies.under_replicated)),
+        ("kad_chunks_only_here", "Chunks that no other node holds", assessed(|health| health.copies.only_here)),
+        ("kad_chunks_left_to_fetch", "Chunks that this node has yet to fetch", assessed(|health| health.left_to_fetch)),
+        ("kad_unreachable_nodes", "Storing nodes that do not answer", assessed(|health| health.unreachable.len() as u64)),
+        ("kad_storage_used_bytes", "Bytes that count against --max-storage", number(storage.counted_bytes)),
+        ("kad_storage_limit_bytes", "The value of --max-storage", number(storage.max_bytes)),
+        ("kad_storage_disk_bytes", "Size of the store on its disk", number(storage.disk_bytes)),
         ("kad_server_mode", "Whether the node is in server mode", flag(!node.is_client())),
         ("kad_contacts", "Contacts in the routing table", Some(core.contacts as f64)),
         ("kad_network_nodes", "Estimated number of nodes in the network", size),

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, QueryError, QueryId, QueryStats, UnixTime};
+use kad_core::{Key, QueryError, QueryId, QueryStats, ReplicaClass, UnixTime};
+use tokio::time::Instant;
 
 use crate::files::chunk_store::ChunkStore;
-use crate::{NodeError, PutOptions, Stored, Value};
+use crate::node::Renewed;
+use crate::{CopyCount, NodeError, PutOptions, Stored, Value};
 
 #[derive(Default)]
 pub(super) struct Map {
@@ -17,6 +19,12 @@ pub(super) struct Map {
     pub(super) calls: Mutex<Calls>,
     /// Number of puts that fail, by key.
     pub(super) put_failures: Mutex<HashMap<Key, u32>>,
+    /// When each value expires. Only renewals treat an expired value as absent.
+    pub(super) expiries: Mutex<HashMap<Key, Instant>>,
+    /// Number of renewals that fail, by key.
+    pub(super) renewal_failures: Mutex<HashMap<Key, u32>>,
+    /// The bytes that the network says it has space for.
+    pub(super) space: Option<u64>,
     /// Number of gets that find nothing, by key.
     pub(super) hidden: Mutex<HashMap<Key, u32>>,
     /// Number of gets that fail because no node answers, by key.
@@ -110,6 +118,22 @@ impl Map {
     }
 }
 
+fn copies(copies: usize) -> CopyCount {
+    CopyCount {
+        copies,
+        configured: 1,
+        wanted: 1,
+        ..CopyCount::default()
+    }
+}
+
+fn too_few_copies() -> NodeError {
+    NodeError::TooFewCopies {
+        copies: copies(0),
+        needed: 1,
+    }
+}
+
 impl ChunkStore for Map {
     type Address = u32;
 
@@ -123,11 +147,12 @@ impl ChunkStore for Map {
         let key = immutable_key(content, value);
         self.wait(key).await;
         if fails(&self.put_failures, key) {
-            return Err(NodeError::QuorumNotMet {
-                acknowledged: 1,
-                quorum: options.quorum,
-            });
+            return Err(too_few_copies());
         }
+        self.expiries
+            .lock()
+            .unwrap()
+            .insert(key, Instant::now() + options.ttl);
         self.replace(key, content, value.clone());
         self.lacking.lock().unwrap().remove(&key);
         self.calls.lock().unwrap().put_in_order.push(key);
@@ -136,6 +161,7 @@ impl ChunkStore for Map {
         }
         Ok(Stored {
             key,
+            copies: copies(1),
             holders: Vec::new(),
             local: true,
             refused: 0,
@@ -147,6 +173,36 @@ impl ChunkStore for Map {
             },
             query: QueryId(0),
         })
+    }
+
+    async fn renew(
+        &self,
+        keys: Vec<Key>,
+        replicas: ReplicaClass,
+        expiry: UnixTime,
+        _: PutOptions,
+    ) -> Result<Renewed, NodeError> {
+        let (now, ttl) = (
+            Instant::now(),
+            Duration::from_secs(expiry.secs_since(UnixTime::system())),
+        );
+        let renew = |key: Key| {
+            assert_eq!(self.values.lock().unwrap()[&key].0.replicas(), replicas);
+            let mut expiries = self.expiries.lock().unwrap();
+            if expiries[&key] <= now || fails(&self.renewal_failures, key) {
+                return (key, Err(too_few_copies()));
+            }
+            expiries.insert(key, now + ttl);
+            (key, Ok(copies(1)))
+        };
+        Ok(Renewed {
+            outcomes: keys.into_iter().map(renew).collect(),
+            requests: 0,
+        })
+    }
+
+    async fn capacity(&self, _: ReplicaClass, _: PutOptions) -> Option<u64> {
+        self.space
     }
 
     async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {

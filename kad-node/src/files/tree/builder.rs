@@ -82,6 +82,12 @@ impl TreeBuilder {
         Ok(complete)
     }
 
+    /// The keys of the chunks that no complete index node lists yet.
+    pub(crate) fn unindexed(&self) -> impl Iterator<Item = Key> {
+        let keys = self.levels.first().map_or(&[][..], |lowest| &lowest.keys);
+        keys.as_chunks().0.iter().copied().map(Key::from_bytes)
+    }
+
     /// Returns the remaining nodes, children before parents, so the root is the last. A single chunk is its own root,
     /// unless it is encrypted: then an index node holds the commitment.
     pub(crate) fn finish(mut self) -> Vec<IndexNode> {

@@ -1,0 +1,117 @@
+//! A put takes space only if it can succeed, and gives it back if it fails.
+
+use std::time::Duration;
+
+use kad_core::summary::UPLOAD_LIFETIME;
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::{Instant, sleep};
+
+use super::faulty::Map;
+use super::{CHUNK, Pipe, chunk_key, contents, plain, plan, store};
+use crate::files::tree::shape::tests::limits;
+use crate::files::{CHUNK_ATTEMPTS, ErasureCode, Plan, PutFileError, PutFileOptions, put};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// A plan and options for stripes of two chunks and one parity chunk, two of them in an index node.
+fn with_parity() -> (Plan, PutFileOptions) {
+    let plan = Plan {
+        limits: limits(CHUNK, 6),
+        ..plan(4)
+    };
+    (
+        plan,
+        PutFileOptions::default().code(ErasureCode::new(2, 1).unwrap()),
+    )
+}
+
+/// The shortest and the longest lifetime that a value has left.
+fn lifetimes(map: &Map) -> (Duration, Duration) {
+    let expiries = map.expiries.lock().unwrap();
+    let left = || expiries.values().map(|expiry| *expiry - Instant::now());
+    (left().min().unwrap(), left().max().unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_put_leaves_records_of_an_hour_and_a_complete_one_has_its_lifetime() {
+    let (map, bytes) = (Map::default(), contents(40 * CHUNK));
+    map.put_failures
+        .lock()
+        .unwrap()
+        .insert(chunk_key(&bytes, 39), CHUNK_ATTEMPTS);
+    store(&map, &bytes).await.unwrap_err();
+    assert!(lifetimes(&map).1 < UPLOAD_LIFETIME + Duration::from_secs(60));
+
+    map.renewal_failures
+        .lock()
+        .unwrap()
+        .insert(chunk_key(&bytes, 3), CHUNK_ATTEMPTS - 1);
+    store(&map, &bytes).await.unwrap();
+    assert!(lifetimes(&map).0 > DAY - Duration::from_secs(60));
+}
+
+#[tokio::test]
+async fn a_chunk_that_has_lost_its_copies_fails_the_put_before_the_root_is_stored() {
+    let bytes = contents(20 * CHUNK);
+    let root = store(&Map::default(), &bytes).await.unwrap().key;
+    let (map, lost) = (Map::default(), chunk_key(&bytes, 3));
+    map.renewal_failures.lock().unwrap().insert(lost, CHUNK_ATTEMPTS);
+    let error = store(&map, &bytes).await.unwrap_err();
+    assert!(
+        matches!(error, PutFileError::Renewal { key, .. } if key == lost),
+        "{error}"
+    );
+    assert!(!map.values.lock().unwrap().contains_key(&root));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_expires_during_an_upload_of_two_days_that_stalls_for_one() {
+    let (map, bytes) = (Map::default(), contents(48 * CHUNK));
+    let (mut writer, reader) = tokio::io::duplex(CHUNK as usize);
+    let writing = async {
+        for (number, chunk) in bytes.chunks(CHUNK as usize).enumerate() {
+            writer.write_all(chunk).await.unwrap();
+            sleep(if number == 20 { DAY } else { DAY / 48 }).await;
+        }
+        drop(writer);
+    };
+    let (plan, options) = with_parity();
+    let (stored, ()) = tokio::join!(put::store(&map, plan, options, None, reader, |_| ()), writing);
+    assert_eq!(stored.unwrap().parity, 24);
+    assert!(lifetimes(&map).0 > DAY - Duration::from_secs(60));
+}
+
+#[tokio::test]
+async fn a_file_that_cannot_fit_with_its_parity_stores_nothing_unless_it_is_stored_already() {
+    let (bytes, (plan, options)) = (contents(20 * CHUNK), with_parity());
+    let put =
+        async |map: &Map| put::store(map, plan, options.size(20 * CHUNK), None, Pipe(&bytes), |_| ()).await;
+    let mut map = Map {
+        space: Some(30 * CHUNK - 1),
+        ..Map::default()
+    };
+    let error = put(&map).await.unwrap_err();
+    assert!(
+        matches!(error, PutFileError::NoSpace { needed, .. } if needed == 30 * CHUNK),
+        "{error}"
+    );
+    assert!(map.values.lock().unwrap().is_empty());
+
+    map.space = Some(30 * CHUNK);
+    put(&map).await.unwrap();
+    map.space = Some(0);
+    put(&map).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pinned_file_gets_its_lifetime_at_once() {
+    let (map, bytes) = (Map::default(), contents(9 * CHUNK));
+    map.renewal_failures
+        .lock()
+        .unwrap()
+        .insert(chunk_key(&bytes, 3), CHUNK_ATTEMPTS);
+    put::store(&map, plan(4), plain().pin(true), None, Pipe(&bytes), |_| ())
+        .await
+        .unwrap();
+    assert_eq!(lifetimes(&map), (DAY, DAY));
+}

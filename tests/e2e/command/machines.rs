@@ -1,0 +1,273 @@
+//! The machines of one operator: daemons with a data directory, a fixed address and a limit on their space.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Child;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kad_node::{Key, Kind, ModePolicy, Node, Peer};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use crate::command::outcome::Outcome;
+use crate::command::process::{DEADLINE, Daemon, kad_node, noise, outcome, path, text, until};
+
+/// More space than a test uses, unless it says otherwise.
+pub(crate) const LARGE: Option<u64> = Some(1_000_000_000);
+
+/// A store with less free space takes no chunk of a file.
+const CHUNK_BYTES: u64 = 64 << 10;
+
+pub(crate) struct Machine {
+    /// `None` while it is stopped.
+    pub(crate) daemon: Option<Daemon>,
+    pub(crate) id: String,
+    pub(crate) data: PathBuf,
+    pub(crate) address: String,
+    /// `--max-storage`, from its next start on.
+    pub(crate) limit: Option<u64>,
+}
+
+impl Machine {
+    /// Starts a command for this node.
+    pub(crate) fn spawn(&self, arguments: &[&str]) -> Child {
+        kad_node()
+            .args(arguments)
+            .args(["--data", path(&self.data)])
+            .spawn()
+            .unwrap()
+    }
+
+    pub(crate) fn run(&self, arguments: &[&str]) -> Outcome {
+        outcome(self.spawn(arguments))
+    }
+
+    pub(crate) fn status(&self) -> Value {
+        let outcome = self.run(&["status", "--json"]);
+        let status = outcome.last_json();
+        let expected = ["healthy", "degraded", "", "unhealthy"];
+        assert_eq!(
+            status["health"],
+            expected[outcome.status.code().unwrap() as usize],
+            "{outcome:?}"
+        );
+        status
+    }
+
+    /// A figure of `status --alive`, which starts no comparison.
+    pub(crate) fn figure(&self, name: &str) -> u64 {
+        self.run(&["status", "--alive", "--json"]).json()[name]
+            .as_u64()
+            .unwrap()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.figure("storage_free_bytes") < CHUNK_BYTES
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        self.daemon.as_ref().unwrap().signal(signal);
+    }
+
+    /// Stops it with a signal, and returns its last line.
+    pub(crate) fn stop(&mut self, signal: Signal) -> Value {
+        let (code, last) = self.daemon.take().unwrap().stop(signal);
+        assert!(code == Some(0) || signal == Signal::SIGKILL, "{code:?}: {last}");
+        last
+    }
+}
+
+pub(crate) struct Machines {
+    pub(crate) all: Vec<Machine>,
+    /// The keys and paths of the files whose put has succeeded.
+    pub(crate) acknowledged: Vec<(String, PathBuf)>,
+    directory: tempfile::TempDir,
+    subnet: u8,
+    added: u8,
+    files: u64,
+}
+
+impl Machines {
+    /// Starts a machine for each limit, and waits until they know each other.
+    pub(crate) fn start(limits: &[Option<u64>]) -> Self {
+        static SUBNETS: AtomicU8 = AtomicU8::new(1);
+        let mut machines = Self {
+            all: Vec::new(),
+            acknowledged: Vec::new(),
+            directory: tempfile::tempdir().unwrap(),
+            subnet: SUBNETS.fetch_add(1, Ordering::Relaxed),
+            added: 0,
+            files: 0,
+        };
+        for limit in limits {
+            machines.add(*limit);
+        }
+        machines.wait_until_healthy();
+        machines
+    }
+
+    /// Starts a new machine, and returns its index.
+    pub(crate) fn add(&mut self, limit: Option<u64>) -> usize {
+        self.added += 1;
+        // Port 0 never yields a port below 32,768, so the address stays free while the machine is stopped.
+        let port = 20_000 + std::process::id() % 10_000;
+        self.all.push(Machine {
+            daemon: None,
+            id: String::new(),
+            data: self.directory.path().join(self.added.to_string()),
+            address: format!("127.27.{}.{}:{port}", self.subnet, self.added),
+            limit,
+        });
+        self.boot(self.all.len() - 1);
+        self.all.len() - 1
+    }
+
+    /// Starts a stopped machine, with the running ones as its bootstrap nodes.
+    pub(crate) fn boot(&mut self, index: usize) {
+        let mut arguments: Vec<String> = self
+            .running()
+            .map(|other| format!("--bootstrap={}", other.address))
+            .collect();
+        let (has_peers, machine) = (!arguments.is_empty(), &mut self.all[index]);
+        arguments.push(format!("--data={}", path(&machine.data)));
+        arguments.extend(machine.limit.map(|limit| format!("--max-storage={limit}")));
+        let mut daemon = Daemon::start_at(&machine.address, &arguments);
+        if has_peers {
+            daemon.wait_for_log("joined the network");
+        }
+        machine.id.clone_from(&daemon.id);
+        machine.daemon = Some(daemon);
+        until("the node answers commands", || {
+            machine.run(&["status", "--alive"]).status.success()
+        });
+    }
+
+    pub(crate) fn restart_with(&mut self, index: usize, limit: Option<u64>) {
+        self.all[index].stop(Signal::SIGTERM);
+        self.all[index].limit = limit;
+        self.boot(index);
+    }
+
+    /// Kills a machine, and starts it again with an empty disk.
+    pub(crate) fn wipe(&mut self, index: usize) {
+        self.all[index].stop(Signal::SIGKILL);
+        fs::remove_dir_all(&self.all[index].data).unwrap();
+        self.boot(index);
+    }
+
+    pub(crate) fn running(&self) -> impl Iterator<Item = &Machine> {
+        self.all.iter().filter(|machine| machine.daemon.is_some())
+    }
+
+    /// Waits until all running machines are healthy in one round of checks.
+    #[track_caller]
+    pub(crate) fn wait_until_healthy(&self) {
+        let deadline = Instant::now() + DEADLINE;
+        while let Some(status) = self
+            .running()
+            .map(Machine::status)
+            .find(|status| status["health"] != "healthy")
+        {
+            assert!(Instant::now() < deadline, "never healthy: {status:#}");
+            thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    /// Pauses these machines for 300 ms.
+    pub(crate) fn pause(machines: &[Machine]) {
+        machines
+            .iter()
+            .for_each(|machine| machine.signal(Signal::SIGSTOP));
+        thread::sleep(Duration::from_millis(300));
+        machines
+            .iter()
+            .for_each(|machine| machine.signal(Signal::SIGCONT));
+    }
+
+    /// Writes a file with new content.
+    pub(crate) fn file(&mut self, bytes: usize) -> PathBuf {
+        self.files += 1;
+        let path = self.directory.path().join(format!("file-{}", self.files));
+        fs::write(&path, noise(self.files, bytes)).unwrap();
+        path
+    }
+
+    /// Starts to put a new file through a machine.
+    pub(crate) fn start_put(&mut self, index: usize, bytes: usize) -> (Child, PathBuf) {
+        let file = self.file(bytes);
+        (self.all[index].spawn(&["put", "--json", path(&file)]), file)
+    }
+
+    /// Like [`start_put`](Self::start_put), but the command reads standard input and does not know the size.
+    pub(crate) fn start_piped_put(&mut self, index: usize, bytes: usize) -> (Child, PathBuf) {
+        let file = self.file(bytes);
+        let mut command = kad_node();
+        command.args(["put", "--json", "-", "--data", path(&self.all[index].data)]);
+        (
+            command.stdin(fs::File::open(&file).unwrap()).spawn().unwrap(),
+            file,
+        )
+    }
+
+    /// Waits for a put, and remembers its file if it succeeds.
+    pub(crate) fn finish_put(&mut self, (child, file): (Child, PathBuf)) -> Outcome {
+        let outcome = outcome(child);
+        if outcome.status.success() {
+            self.acknowledged.push((text(&outcome.last_json()["key"]), file));
+        }
+        outcome
+    }
+
+    pub(crate) fn put(&mut self, index: usize, bytes: usize) -> Outcome {
+        let put = self.start_put(index, bytes);
+        self.finish_put(put)
+    }
+
+    /// Fetches all acknowledged files through a machine, and compares them.
+    #[track_caller]
+    pub(crate) fn assert_readable(&self, index: usize) {
+        assert!(!self.acknowledged.is_empty());
+        let copies = tempfile::tempdir().unwrap();
+        let lines = (0..)
+            .zip(&self.acknowledged)
+            .map(|(number, (key, _))| format!("{key}  {number}\n"));
+        let list = copies.path().join("list");
+        fs::write(&list, lines.collect::<String>()).unwrap();
+        self.all[index]
+            .run(&["get", "--json", "--list", path(&list), "-o", path(copies.path())])
+            .json();
+        for (number, (key, file)) in self.acknowledged.iter().enumerate() {
+            let copy = copies.path().join(number.to_string());
+            assert!(
+                fs::read(copy).unwrap() == fs::read(file).unwrap(),
+                "{key} differs"
+            );
+        }
+    }
+
+    /// The fewest machines that hold one of these values.
+    pub(crate) fn fewest_holders(&self, keys: impl Iterator<Item = Key>) -> usize {
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let peer: Peer = self.running().next().unwrap().address.parse().unwrap();
+            let node = Node::builder()
+                .mode(ModePolicy::Client)
+                .bootstrap(peer)
+                .spawn()
+                .await
+                .unwrap();
+            node.joined().await.unwrap();
+            let mut fewest = usize::MAX;
+            for key in keys {
+                fewest = fewest.min(node.holders(key, Kind::Immutable).await.unwrap().len());
+            }
+            node.shutdown().await.unwrap();
+            fewest
+        })
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+}

@@ -1,0 +1,149 @@
+//! Machines are added, replaced and retired: `status`, `leave`, `forget`, and a normal stop.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+
+use crate::command::machines::{LARGE, Machines};
+use crate::command::process::{outcome, text};
+
+#[test]
+fn no_file_is_lost_when_three_nodes_are_replaced_one_by_one() {
+    let mut machines = Machines::start(&[LARGE; 3]);
+    for bytes in [10, 100_000, 2_000_000] {
+        machines.put(0, bytes).json();
+    }
+    for index in 0..3 {
+        machines.wipe(index);
+        let status = machines.all[index].run(&["status", "--wait", "--json"]).json();
+        assert_eq!(status["health"], "healthy");
+    }
+    machines.all[0].stop(Signal::SIGTERM);
+    machines.all[1].stop(Signal::SIGTERM);
+    machines.assert_readable(2);
+}
+
+#[test]
+fn a_single_node_with_data_is_degraded_and_cannot_leave_until_a_second_one_has_joined() {
+    let mut machines = Machines::start(&[LARGE]);
+    machines.put(0, 1000).json();
+    let status = machines.all[0].run(&["status"]);
+    let shown = String::from_utf8_lossy(&status.stdout);
+    assert_eq!(status.status.code(), Some(1));
+    assert!(
+        shown.starts_with("health     degraded: one copy\n") && shown.contains("--bootstrap"),
+        "{shown}"
+    );
+    assert!(machines.all[0].run(&["status", "--alive"]).status.success());
+    let error = machines.all[0].run(&["leave"]).failure(1);
+    assert!(error.contains("no other storing node answers"), "{error}");
+    assert_eq!(machines.put(0, 1000).json()["copies"], 1);
+
+    assert!(machines.all[0].stop(Signal::SIGTERM)["only_here"].as_u64() >= Some(2));
+    for arguments in [&["status"][..], &["status", "--alive"]] {
+        assert!(
+            machines.all[0]
+                .run(arguments)
+                .failure(3)
+                .contains("no node is running")
+        );
+    }
+    let mut waiting = machines.all[0].spawn(&["status", "--wait"]);
+    machines.boot(0);
+    assert_eq!(machines.all[0].status()["health"], "degraded");
+    assert!(waiting.try_wait().unwrap().is_none());
+    machines.add(LARGE);
+    let waited = outcome(waiting);
+    assert!(
+        waited.status.success() && waited.stderr.starts_with("waiting: "),
+        "{waited:?}"
+    );
+    assert_eq!(machines.all[0].stop(Signal::SIGTERM)["only_here"], 0);
+    machines.assert_readable(1);
+}
+
+#[test]
+fn leaving_fails_without_space_and_two_nodes_can_leave_at_once() {
+    let mut machines = Machines::start(&[LARGE, LARGE, Some(1_000_000)]);
+    machines.put(0, 3_000_000).json_with_warning();
+    machines.all[1].run(&["leave", "--json"]).json();
+    let error = machines.all[0].run(&["leave", "--json"]).failure(1);
+    assert!(
+        error.contains("too little space") && error.contains("--max-storage"),
+        "{error}"
+    );
+
+    machines.all[1].daemon = None;
+    machines.boot(1);
+    machines.wait_until_healthy();
+    machines.restart_with(2, LARGE);
+    let leaving = [0, 1].map(|index| machines.all[index].spawn(&["leave", "--json"]));
+    for left in leaving.map(outcome) {
+        assert_eq!(left.json()["left"], true);
+    }
+    for machine in machines.all.drain(..2) {
+        assert_eq!(machine.daemon.unwrap().wait().0, Some(0));
+        fs::remove_dir_all(machine.data).unwrap();
+    }
+    assert_eq!(machines.put(0, 1000).json()["wanted"], 1);
+    machines.assert_readable(0);
+}
+
+#[test]
+fn a_node_that_leaves_says_that_its_pins_are_no_longer_renewed() {
+    let mut machines = Machines::start(&[LARGE; 2]);
+    let key = text(&machines.put(0, 1000).json()["key"]);
+    machines.all[0].run(&["pin", "add", "--json", &key]).json();
+    machines.wait_until_healthy();
+    let left = machines.all[0].run(&["leave", "--json"]).json_with_warning();
+    assert!(
+        text(&left["warning"]).contains("no longer renews 1 pinned file"),
+        "{left}"
+    );
+
+    machines.all[1]
+        .run(&["pin", "add", "--json", &"ab".repeat(32)])
+        .json();
+    let problems = machines.all[1].status()["problems"].to_string();
+    assert!(problems.contains("lacks chunks of 1 pinned file"), "{problems}");
+}
+
+#[test]
+fn machines_that_are_down_count_until_they_are_forgotten() {
+    let mut machines = Machines::start(&[LARGE; 4]);
+    let ids: Vec<String> = machines.all.iter().map(|machine| machine.id.clone()).collect();
+    let error = machines.all[0].run(&["forget", &ids[3]]).failure(1);
+    assert!(
+        error.contains("still answers") && error.contains("kad-node leave"),
+        "{error}"
+    );
+    machines.all[2].stop(Signal::SIGTERM);
+    machines.all[3].stop(Signal::SIGTERM);
+
+    let error = machines.put(0, 1000).failure(1);
+    assert!(
+        error.contains("2 of 4 copies (2 nodes are unreachable)") && error.contains("kad-node forget ID"),
+        "{error}"
+    );
+    let status = machines.all[0].status();
+    assert_eq!(status["health"], "degraded");
+    assert!(
+        status["problems"]
+            .to_string()
+            .contains(&format!("kad-node forget {}", ids[3])),
+        "{status}"
+    );
+
+    let forgetting = [2, 3].map(|index| machines.all[0].spawn(&["forget", "--json", &ids[index]]));
+    for forgotten in forgetting.map(outcome) {
+        assert_eq!(forgotten.json()["notified"], 1);
+    }
+    machines.wait_until_healthy();
+    assert_eq!(machines.put(1, 1000).json()["wanted"], 2);
+    assert!(
+        machines.all[0]
+            .run(&["forget", &ids[3]])
+            .failure(1)
+            .contains("is not one of")
+    );
+}

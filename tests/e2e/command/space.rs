@@ -1,0 +1,162 @@
+//! Stores that are full: nothing acknowledged is lost, and puts say what they could not do.
+
+use std::fs;
+use std::io::Write as _;
+use std::process::Stdio;
+
+use kad_core::summary::UPLOAD_LIFETIME;
+use kad_core::{Content, ReplicaClass, UnixTime, record::immutable_key};
+use kad_node::files::tree::MAX_CHUNK;
+use nix::sys::signal::Signal;
+
+use crate::command::machines::{LARGE, Machine, Machines};
+use crate::command::process::{kad_node, noise, path, text, until};
+
+#[test]
+fn nightly_backups_that_do_not_fit_fail_before_they_upload_and_destroy_no_earlier_one() {
+    // A backup takes 1.3 MB with its parity.
+    let mut machines = Machines::start(&[Some(6_000_000); 3]);
+    for night in 0..4 {
+        assert_eq!(machines.put(night % 3, 1_000_000).json()["copies"], 3);
+    }
+    let used = machines.all[0].figure("storage_used_bytes");
+    let error = machines.put(1, 1_000_000).failure(1);
+    assert!(
+        error.contains("not enough space") && error.contains("--max-storage"),
+        "{error}"
+    );
+    assert!(machines.all[0].figure("storage_used_bytes") < used + MAX_CHUNK);
+
+    for night in 0..2 {
+        let put = machines.start_piped_put(night, 1_000_000);
+        let error = machines.finish_put(put).failure(1);
+        assert!(
+            error.contains("full") && error.contains("--max-storage"),
+            "{error}"
+        );
+    }
+    let status = machines.all[2].status();
+    assert!(text(&status["warnings"][0]).contains("--max-storage"), "{status}");
+    assert_eq!(status["storage_limit_bytes"], 6_000_000);
+
+    let (key, first) = &machines.acknowledged[0];
+    let again = machines.all[0]
+        .run(&["put", "--json", "--ttl=7d", path(first)])
+        .json();
+    assert_eq!((&text(&again["key"]), again["copies"].as_u64()), (key, Some(3)));
+    machines.assert_readable(2);
+}
+
+#[test]
+fn one_sender_may_use_the_whole_store() {
+    let mut machines = Machines::start(&[Some(5_000_000); 2]);
+    // With its parity, it takes 92 % of each store.
+    assert_eq!(machines.put(0, 3_680_000).json()["copies"], 2);
+    machines.assert_readable(1);
+}
+
+#[test]
+fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
+    let mut machines = Machines::start(&[LARGE, LARGE, Some(1_000_000)]);
+    let key = machines.directory().join("owner.key");
+    assert!(
+        kad_node()
+            .args(["key", "new", "--out", path(&key)])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    let record = ["--json", "--salt=name", "--sign-with", path(&key)];
+    let value = machines.file(10_000);
+    machines.all[0]
+        .run(&[&["put-mutable", path(&value)], &record[..]].concat())
+        .json();
+
+    let stored = machines.put(0, 1_000_000).json_with_warning();
+    assert_eq!(
+        [&stored["copies"], &stored["wanted"], &stored["missing"]["full"]],
+        [2, 3, 1]
+    );
+    assert!(
+        text(&stored["warning"]).contains("2 of 3 copies (1 node is full); raise --max-storage"),
+        "{stored}"
+    );
+
+    machines.restart_with(1, Some(1_000_000));
+    let file = machines.file(MAX_CHUNK as usize);
+    let error = machines.all[0].run(&["put", path(&file)]).failure(1);
+    assert!(
+        error.contains("1 of 3 copies (2 nodes are full)") && error.contains("--min-copies 1"),
+        "{error}"
+    );
+    let accepted = machines.all[0].run(&["put", "--json", "--min-copies=1", path(&file)]);
+    assert_eq!(accepted.json_with_warning()["copies"], 1);
+
+    machines.all[1].stop(Signal::SIGTERM);
+    machines.all[2].stop(Signal::SIGTERM);
+    let deleted = machines.all[0].run(&[&["delete-mutable"], &record[..]].concat());
+    assert_eq!(deleted.json_with_warning()["missing"]["unreachable"], 2);
+}
+
+#[test]
+fn a_killed_put_leaves_chunks_for_an_hour_and_a_complete_one_for_their_lifetime() {
+    let machines = Machines::start(&[LARGE; 2]);
+    let (machine, bytes) = (&machines.all[0], noise(0, 1_000_000));
+    let first = immutable_key(
+        Content::Plain(ReplicaClass::Quarter),
+        &bytes[..MAX_CHUNK as usize],
+    )
+    .to_string();
+    let seconds_left = || {
+        let found = machine
+            .run(&["get", &first, "--json", "-o", "/dev/null"])
+            .last_json();
+        Some(found["expires_unix"].as_u64()? - UnixTime::system().as_secs())
+    };
+    let mut command = kad_node();
+    command.args(["put", "-", "--data", path(&machine.data)]);
+    let mut put = command.stdin(Stdio::piped()).spawn().unwrap();
+    put.stdin.as_ref().unwrap().write_all(&bytes).unwrap();
+    until("the first chunk is stored", || seconds_left().is_some());
+    put.kill().unwrap();
+    put.wait().unwrap();
+    assert!(seconds_left() < Some(UPLOAD_LIFETIME.as_secs() + 60));
+
+    let file = machines.directory().join("complete");
+    fs::write(&file, &bytes).unwrap();
+    machine.run(&["put", "--json", path(&file)]).json();
+    assert!(seconds_left() > Some(86_000));
+}
+
+#[test]
+fn with_half_of_twelve_nodes_full_all_copies_are_made_and_return_after_a_wipe() {
+    let mut machines = Machines::start(&[[LARGE; 6], [Some(1_000_000); 6]].concat());
+    while !machines.all[6..].iter().all(Machine::is_full) {
+        machines.put(0, 2_000_000).json();
+    }
+    let stored = machines.put(7, 2_000_000).json();
+    assert_eq!([&stored["copies"], &stored["wanted"]], [5, 5]);
+    machines.wait_until_healthy();
+
+    machines.wipe(3);
+    machines.wait_until_healthy();
+    // Only the count of the holders themselves is independent of what the nodes report.
+    let bytes = fs::read(&machines.acknowledged.last().unwrap().1).unwrap();
+    let keys = bytes
+        .chunks(MAX_CHUNK as usize)
+        .map(|chunk| immutable_key(Content::Plain(ReplicaClass::Quarter), chunk));
+    let fewest = machines.fewest_holders(keys);
+    assert!(fewest >= 5, "a chunk has {fewest} copies");
+
+    let moved = || {
+        machines
+            .running()
+            .map(|machine| machine.status()["repaired_chunks"].as_u64().unwrap())
+            .sum::<u64>()
+    };
+    let before = moved();
+    assert!(before > 0);
+    assert_eq!([moved(), moved()], [before; 2], "repair is idle");
+    machines.assert_readable(3);
+}
