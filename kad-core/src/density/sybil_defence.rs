@@ -68,16 +68,8 @@ impl SybilDefence {
         if self.k <= CLUSTER_THRESHOLD {
             return self.has_clustered_candidates(lookup);
         }
-        // A read may have continued beyond k results, which would make an outdated estimate look like a cluster.
-        let distances = || {
-            lookup
-                .results()
-                .take(self.k)
-                .map(|result| result.id.distance(self.key))
-        };
-        distances()
-            .max()
-            .is_some_and(|farthest| self.is_cluster(distances().count() as u64, farthest))
+        let farthest = lookup.results().map(|result| result.id.distance(self.key)).max();
+        farthest.is_some_and(|farthest| self.is_cluster(lookup.results().count() as u64, farthest))
     }
 
     /// Whether the candidates of a lookup of the key, asked or not, look like a cluster: the closest n of them, for any

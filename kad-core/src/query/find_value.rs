@@ -35,6 +35,8 @@ pub(crate) struct FindValueTask<A> {
     holder_id: Option<NodeId>,
     /// The number of nodes that are asked if the first k have no record.
     reach: usize,
+    /// Whether the read has continued beyond the first k nodes, which were not a Sybil cluster.
+    is_widened: bool,
     local: LocalOp,
     records: Vec<Record>,
     holders: Vec<Holder<A>>,
@@ -64,6 +66,7 @@ impl<A: Address> FindValueTask<A> {
             read,
             holder_id: None,
             reach: 0,
+            is_widened: false,
             local: LocalOp::NotStarted,
             records: Vec::new(),
             holders: Vec::new(),
@@ -284,13 +287,17 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             Step::Done if self.wants_late_answers() && self.is_response_overdue(lookup) => QueryAction::Wait,
             Step::Done if self.defence.is_probing() => self.ask_part(lookup, idle),
             Step::Done
-                if idle && self.read != Read::CountReplicas && self.defence.has_clustered_results(lookup) =>
+                if idle
+                    && !self.is_widened
+                    && self.read != Read::CountReplicas
+                    && self.defence.has_clustered_results(lookup) =>
             {
                 self.asked.extend(lookup.results().map(|contact| contact.id));
                 QueryAction::probe_next_part(&mut self.defence)
             }
             // If the first k nodes have refused a record, later ones hold it.
             Step::Done if idle && self.holders.is_empty() && lookup.widen(self.reach) => {
+                self.is_widened = true;
                 self.next(Some(lookup), idle)
             }
             Step::Done => QueryAction::finish_if(idle),
