@@ -10,8 +10,8 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::{Key, Keypair, NodeId, PublicKey};
 use kad_node::{Builder, Mdns, Mode, ModePolicy, Node};
 
-use super::arguments::ClientArgs;
-use super::config::Settings;
+use super::arguments::{ClientArgs, Membership};
+use super::config::{KindSetting, Settings};
 use super::control::{ControlClient, Request};
 use super::key::client_key;
 use super::output::{CommandResult, EXIT_FAILURE, Failure, notice};
@@ -21,6 +21,9 @@ use super::signals::Signals;
 
 /// Limit on the shutdown of a node. Peers are notified at once; the rest only waits for unanswered dials.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Attempts to reach a running node in server mode, which can only be busy.
+const PROXIED_ATTEMPTS: usize = 5;
 
 /// Runs `work` through the running node. Without one, joins the network with a [`dht_client`].
 pub(crate) async fn with_node(
@@ -118,18 +121,17 @@ async fn spawn_proxied(
     let data = data.display();
     notice(&format!("using the node running in {data}"));
     let (proxy, connection) = Proxy::start(id, control.stream);
-    let builder = client(membership.network.settings()?.network_builder()?, keypair.clone());
+    let settings = membership.network.settings()?;
+    let mut core = settings.core();
+    if settings.network_kind == Some(KindSetting::Own) {
+        // A new command has seen too few responses to know how long many other commands can delay them, and no other
+        // machine replaces one that is given up. So each request gets the longest timeout.
+        let timeouts = &mut core.tuning.timeouts;
+        (timeouts.floor, timeouts.initial) = (timeouts.cap, timeouts.cap);
+    }
+    let builder = client(settings.network_builder()?.config(core), keypair.clone());
     let node = builder.spawn_with(keypair, proxy).await?;
-    // A server returns further contacts from its routing table.
-    let count = if membership.is_server { 1 } else { usize::MAX };
-    let ping = |contact| {
-        let node = node.clone();
-        tokio::spawn(async move { node.ping(contact).await })
-    };
-    let pings: FuturesUnordered<_> = membership.contacts().take(count).map(ping).collect();
-    let has_contact = pings.any(|pong| ready(matches!(pong, Ok(Ok(_))))).await;
-    // The regions of bulk writes and the Sybil defence need the size of the network, which this lookup estimates.
-    if !has_contact || node.closest(id.to_key()).await.is_err() {
+    if !find_peers(&node, &membership).await {
         return Err(Failure::usage(format!(
             "the node running in {data} reaches no peer; 'kad-node status --data {data}' says why"
         )));
@@ -138,6 +140,28 @@ async fn spawn_proxied(
         "the node in {data} has stopped; start it, and run the command again"
     ));
     Ok((node, connection.map(|_| stopped).boxed()))
+}
+
+/// Fills the routing table of a proxied node, and returns whether any peer answers.
+async fn find_peers(node: &Node, membership: &Membership) -> bool {
+    // A server returns further contacts from its routing table.
+    let (count, attempts) = match membership.is_server {
+        true => (1, PROXIED_ATTEMPTS),
+        false => (usize::MAX, 1),
+    };
+    let ping = |contact| {
+        let node = node.clone();
+        tokio::spawn(async move { node.ping(contact).await })
+    };
+    for _ in 0..attempts {
+        let pings: FuturesUnordered<_> = membership.contacts().take(count).map(ping).collect();
+        let has_contact = pings.any(|pong| ready(matches!(pong, Ok(Ok(_))))).await;
+        // The regions of bulk writes and the Sybil defence need the size of the network, which this lookup estimates.
+        if has_contact && node.closest(node.id().to_key()).await.is_ok() {
+            return true;
+        }
+    }
+    false
 }
 
 /// What a command takes 64 hexadecimal digits for.

@@ -335,7 +335,7 @@ impl Settings {
         }
     }
 
-    fn core(&self) -> Config {
+    pub(crate) fn core(&self) -> Config {
         let (limits, intervals) = (&self.limits, &self.intervals);
         let mut core = Config::for_network(&self.parameters);
         core.refresh_interval = intervals.refresh;

@@ -217,8 +217,8 @@ impl<A> WriteOutcome<A> {
                 refused,
             });
         }
-        self.stored.copies.check(self.min_copies)?.check(Some(quorum))?;
         self.pinned.map_or(Ok(()), check_pinned)?;
+        self.stored.copies.check(self.min_copies)?.check(Some(quorum))?;
         Ok(self.stored)
     }
 }

@@ -12,6 +12,7 @@ use kad_store::{Limits, RedbBackend, RedbConfig, Store};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
+use crate::command::machines::Machines;
 use crate::command::process::{
     Daemon, finish, kad_node, noise, outcome, path, run, run_with_input, text, until,
 };
@@ -180,21 +181,18 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
         sentence.contains("stripe 0 (at byte 0) needs 4 chunks, and 3 were found"),
         "{sentence}"
     );
+    assert!(!sentence.contains("this is the key of a file"), "{sentence}");
     assert_eq!(fs::read(&output).unwrap(), b"what was there before");
 }
 
 #[test]
 fn a_repair_stores_only_records_with_too_few_replicas() {
-    let first = Daemon::start::<&str>(&[]);
-    let at = format!("--bootstrap={}", first.address);
-    let bytes = noise(1, 300_000);
-    let put = run_with_input(&["put", "--json", &at, "-"], &bytes).json();
+    let (machines, put) = Machines::with_one_copy(300_000, &[]);
+    let at = format!("--bootstrap={}", machines.all[0].address);
     assert_eq!(
         (put["copies"].as_u64(), put["chunks"].as_u64()),
         (Some(1), Some(5))
     );
-    let mut second = Daemon::start(&[&at]);
-    second.wait_for_log("joined the network");
 
     let key = text(&put["key"]);
     let repair = ["repair", &key, &at];
@@ -214,8 +212,7 @@ fn a_repair_stores_only_records_with_too_few_replicas() {
         report.starts_with("all records have enough replicas (11 checked)"),
         "more replicas than nodes are impossible: {report}"
     );
-    let got = run(&["get", &key, &at]);
-    assert!(got.status.success() && got.stdout == bytes);
+    machines.assert_readable(1);
 }
 
 #[test]

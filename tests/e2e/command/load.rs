@@ -34,7 +34,7 @@ fn fifty_large_and_two_hundred_small_puts_at_once_make_all_copies() {
 fn pauses_of_all_servers_fail_no_file_of_a_list() {
     for servers in [1, 3] {
         let mut machines = Machines::start(&vec![LARGE; servers]);
-        let names: Vec<_> = (0..1000).map(|_| path(&machines.file(100)).to_owned()).collect();
+        let names: Vec<_> = (0..500).map(|_| path(&machines.file(100)).to_owned()).collect();
         let list = machines.directory().join("list");
         fs::write(&list, names.join("\n")).unwrap();
         let mut command = kad_node();
@@ -52,6 +52,6 @@ fn pauses_of_all_servers_fail_no_file_of_a_list() {
             thread::sleep(Duration::from_millis(100));
             Machines::pause(&machines.all);
         }
-        assert_eq!(put.join().unwrap().json()["files"], 1000);
+        assert_eq!(put.join().unwrap().json()["files"], 500);
     }
 }

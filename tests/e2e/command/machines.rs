@@ -101,6 +101,7 @@ impl Machines {
             added: 0,
             files: 0,
         };
+        fs::write(machines.deny_list(), "").unwrap();
         for limit in limits {
             machines.add(*limit);
         }
@@ -130,7 +131,9 @@ impl Machines {
             .running()
             .map(|other| format!("--bootstrap={}", other.address))
             .collect();
-        let (has_peers, machine) = (!arguments.is_empty(), &mut self.all[index]);
+        let has_peers = !arguments.is_empty();
+        arguments.push(format!("--deny={}", path(&self.deny_list())));
+        let machine = &mut self.all[index];
         arguments.push(format!("--data={}", path(&machine.data)));
         arguments.extend(machine.limit.map(|limit| format!("--max-storage={limit}")));
         let mut daemon = Daemon::start_at(&machine.address, &arguments);
@@ -223,6 +226,42 @@ impl Machines {
     pub(crate) fn put(&mut self, index: usize, bytes: usize) -> Outcome {
         let put = self.start_put(index, bytes);
         self.finish_put(put)
+    }
+
+    /// Starts two machines, of which only the first holds a new file. The second was full during the put, and has no reason
+    /// to repair before its next periodic repair. Also returns the result of the put.
+    pub(crate) fn with_one_copy(bytes: usize, options: &[&str]) -> (Self, Value) {
+        let mut machines = Self::start(&[LARGE, Some(1_000_000)]);
+        let fillers = [[60_000; 16].as_slice(), &[10; 16]]
+            .concat()
+            .into_iter()
+            .map(|bytes| machines.file(bytes));
+        let (fillers, file): (Vec<_>, _) = (fillers.collect(), machines.file(bytes));
+        let put = |more: &[&str]| machines.all[0].run(&[&["put", "--min-copies=1"], more].concat());
+        let mut keys = String::new();
+        for files in fillers.chunks(16) {
+            let listed = put(&files.iter().map(|file| path(file)).collect::<Vec<_>>()).stdout;
+            keys.extend(
+                String::from_utf8(listed)
+                    .unwrap()
+                    .lines()
+                    .map(|line| format!("{}\n", &line[..64])),
+            );
+        }
+        let stored = put(&[&["--json", path(&file)], options].concat()).json_with_warning();
+        fs::write(machines.deny_list(), keys).unwrap();
+        machines.all[1].signal(Signal::SIGHUP);
+        machines.all[1]
+            .daemon
+            .as_mut()
+            .unwrap()
+            .wait_for_log("the deny list was reloaded");
+        machines.acknowledged.push((text(&stored["reference"]), file));
+        (machines, stored)
+    }
+
+    fn deny_list(&self) -> PathBuf {
+        self.directory.path().join("denied")
     }
 
     /// Fetches all acknowledged files through a machine, and compares them.

@@ -10,6 +10,7 @@ use std::path::Path;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
+use crate::command::machines::Machines;
 use crate::command::process::{Daemon, noise, path, run, run_with_input, text, until};
 
 /// Stores data, and returns its key alone and with its secret.
@@ -309,11 +310,9 @@ fn a_running_node_pins_further_files_and_refuses_malformed_requests() {
 
 #[test]
 fn an_encrypted_file_is_repaired_without_its_secret() {
-    let first = Daemon::start::<&str>(&[]);
-    let at = format!("--bootstrap={}", first.address);
-    let (key, reference) = put(&at, &noise(1, 100_000), &["--encrypt", "--code", "2+1"]);
-    let mut second = Daemon::start(&[&at]);
-    second.wait_for_log("joined the network");
+    let (machines, stored) = Machines::with_one_copy(100_000, &["--encrypt", "--code", "2+1"]);
+    let at = format!("--bootstrap={}", machines.all[0].address);
+    let (key, reference) = (text(&stored["key"]), text(&stored["reference"]));
     let report = run(&["repair", &key, &at, "--json"]).json();
     assert_eq!(
         report["repair"],

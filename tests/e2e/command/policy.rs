@@ -90,7 +90,7 @@ fn denied_records_are_removed_refused_and_not_served() {
     assert!(
         write(b"hello again", &bootstrap)
             .failure(1)
-            .contains("acknowledged")
+            .contains("1 node refuses it")
     );
     let (code, last) = daemon.stop(Signal::SIGTERM);
     assert_eq!((code, last["records"].as_u64()), (Some(0), Some(1)));

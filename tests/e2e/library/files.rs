@@ -2,6 +2,8 @@
 #![allow(clippy::print_stdout, reason = "figures are printed with --nocapture")]
 
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kad_core::record::immutable_key;
 use kad_core::{Content, Kind, Parameters, ReplicaClass};
@@ -9,7 +11,19 @@ use kad_net::WireAddress;
 use kad_node::files::{
     ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions, RepairOptions,
 };
-use kad_node::{ModePolicy, Node, PutOptions};
+use kad_node::{ModePolicy, Node, PutOptions, Record, Refusal, Validator};
+
+/// Refuses all records while its flag is set.
+struct Refuser(Arc<AtomicBool>);
+
+impl Validator for Refuser {
+    fn admit(&self, _: &Record) -> Result<(), Refusal> {
+        match self.0.load(Ordering::Relaxed) {
+            true => Err(Refusal::new("not now")),
+            false => Ok(()),
+        }
+    }
+}
 
 /// Nodes of which `k` hold each record.
 async fn network(size: usize, k: u16) -> Vec<Node> {
@@ -191,6 +205,21 @@ async fn small_values_are_files_and_what_is_not_there_is_not_found() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_its_reference() {
     let mut nodes = network(4, 20).await;
+    // The fifth node refuses the file at first, and then holds nothing until a repair runs.
+    let is_refusing = Arc::new(AtomicBool::new(true));
+    let fifth = Node::builder()
+        .listen("127.0.0.1:0".parse().unwrap())
+        .bootstrap(nodes[0].local().address.sockets()[0]);
+    nodes.push(
+        fifth
+            .validator(Refuser(is_refusing.clone()))
+            .spawn()
+            .await
+            .unwrap(),
+    );
+    for node in nodes.iter().rev() {
+        node.health().await.unwrap();
+    }
     let bytes = noise(2_000_000);
     let options = PutFileOptions::default()
         .encrypt(true)
@@ -201,13 +230,7 @@ async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_i
     assert_eq!((stored.bytes, stored.chunks, stored.parity), (2_000_000, 33, 15));
     assert_eq!((stored.indexes, stored.min_replicas), (1, 4));
 
-    // The node that joins later holds nothing until a repair runs.
-    let bootstrap = nodes[0].local().address.sockets()[0];
-    let late = Node::builder()
-        .listen("127.0.0.1:0".parse().unwrap())
-        .bootstrap(bootstrap);
-    nodes.push(late.spawn().await.unwrap());
-    nodes[4].joined().await.unwrap();
+    is_refusing.store(false, Ordering::Relaxed);
     let repair = RepairOptions::default().put(PutOptions::default().wait_for_all(true));
     let options = GetFileOptions::default().repair(repair);
     let mut copy = Vec::new();

@@ -65,8 +65,9 @@ async fn a_full_store_retains_what_it_has_acknowledged_and_counts_its_refusals()
     let (second, backend) = node(&network, 2, small, LONG_INTERVAL).await;
     let mut keys: Vec<Key> = Vec::new();
     for n in 0..20 {
-        let options = PutOptions::default().wait_for_all(true);
+        let options = PutOptions::default().wait_for_all(true).min_copies(1);
         let stored = first.put(format!("value {n}"), options).await.unwrap();
+        assert_eq!(stored.copies.full, u16::from(n >= 5));
         keys.push(stored.key);
     }
     let mut earliest = keys[..5].to_vec();
