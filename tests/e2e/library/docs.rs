@@ -1,4 +1,4 @@
-//! `docs/defaults.md` matches the code, and the tests that `docs/security.md` names exist.
+//! `docs/defaults.md` matches the code, and the tests that `docs/security.md` and `docs/guarantees.md` name exist.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -114,6 +114,53 @@ fn every_attack_on_reaching_is_shown_by_a_test() {
     let shown = rows.filter_map(|line| line.trim_end_matches(" |").rsplit(" | ").next());
     let shown = shown.inspect(|shown| is_shown(shown)).count();
     assert!(shown >= 35, "the table could not be read");
+}
+
+#[test]
+fn every_guarantee_names_a_test_that_exists() {
+    let text = fs::read_to_string(root().join("docs/guarantees.md")).expect("docs/guarantees.md");
+    let (_, promises) = text.split_once("\n## ").expect("a section");
+    let mut sources = String::new();
+    for directory in [
+        "kad-core",
+        "kad-net",
+        "kad-store",
+        "kad-node",
+        "tests/e2e",
+        "tests/netns",
+        "tests/sim",
+    ] {
+        read_sources(&root().join(directory), &mut sources);
+    }
+    let rows = promises
+        .lines()
+        .filter(|line| line.starts_with("| ") && !line.ends_with("| test |"));
+    let cells: Vec<&str> = rows
+        .filter_map(|row| row.trim_end_matches(" |").rsplit(" | ").next())
+        .collect();
+    assert!(cells.len() >= 50, "the tables could not be read");
+    for test in cells.iter().flat_map(|cell| cell.split(", ")) {
+        let test = test.trim_matches('`');
+        let is_defined = ["fn", "def"]
+            .iter()
+            .any(|keyword| sources.contains(&format!("{keyword} {test}(")));
+        assert!(is_defined, "there is no test {test}");
+    }
+}
+
+/// Appends all Rust and Python files below a directory.
+fn read_sources(directory: &Path, sources: &mut String) {
+    for entry in fs::read_dir(directory).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() && !path.ends_with("target") {
+            read_sources(&path, sources);
+        } else if path
+            .extension()
+            .is_some_and(|extension| extension == "rs" || extension == "py")
+        {
+            sources.push_str(&fs::read_to_string(&path).expect("a text file"));
+        }
+    }
 }
 
 /// A cell names a file and a test in it.
