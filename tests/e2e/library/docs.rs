@@ -141,9 +141,13 @@ fn every_guarantee_names_a_test_that_exists() {
     assert!(cells.len() >= 50, "the tables could not be read");
     for test in cells.iter().flat_map(|cell| cell.split(", ")) {
         let test = test.trim_matches('`');
-        let is_defined = ["fn", "def"]
-            .iter()
-            .any(|keyword| sources.contains(&format!("{keyword} {test}(")));
+        // The last form is that of the macro which runs a test on each backend.
+        let forms = [
+            format!("fn {test}("),
+            format!("def {test}("),
+            format!(" {test}: "),
+        ];
+        let is_defined = forms.iter().any(|form| sources.contains(form));
         assert!(is_defined, "there is no test {test}");
     }
 }
