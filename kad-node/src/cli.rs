@@ -126,7 +126,7 @@ enum Command {
     Put(put::PutArgs),
     /// Fetch a file by its key
     Get(get::GetArgs),
-    /// Restore missing replicas of a file
+    /// Restore missing copies of a file
     Repair(repair::RepairArgs),
     /// Publish a new version of a signed, mutable record
     PutMutable(mutable::PutArgs),

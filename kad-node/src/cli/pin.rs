@@ -18,9 +18,9 @@ use super::run;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Pin files: store a full copy, and renew its records and replicas while the node runs
+    /// Pin files: store a full copy, and renew the copies on other nodes while the node runs
     Add(Box<AddArgs>),
-    /// List pinned files and records, and how many replicas exist
+    /// List pinned files and records, and how many copies exist
     Ls(list::ListArgs),
     /// Unpin a file or record
     Rm(RemoveArgs),
@@ -66,7 +66,7 @@ pub(crate) async fn add(args: AddArgs) -> CommandResult {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kad-node pin rm KEY\n  kad-node pin rm KEY --data /var/lib/kad-node\n\n\
-                  Replicas on other nodes stay until they expire."
+                  Copies on other nodes stay until they expire."
 )]
 pub(crate) struct RemoveArgs {
     /// Key to unpin

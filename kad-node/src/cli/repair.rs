@@ -24,11 +24,11 @@ pub(crate) struct RepairArgs {
     /// Key of the file
     #[arg(value_name = "KEY", value_parser = parse_key)]
     file: Key,
-    /// Repair chunks that have fewer than N of 20 replicas; N is scaled down for files stored with fewer replicas
+    /// Repair chunks that have fewer than N of 20 copies; N is scaled down for files stored with fewer copies
     #[arg(long, value_name = "N", default_value_t = DEFAULT_MIN_REPLICAS as u16,
           value_parser = clap::value_parser!(u16).range(1..=32))]
     copies: u16,
-    /// Lifetime of restored replicas
+    /// Lifetime of restored copies
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "24h")]
     ttl: Duration,
     /// Largest file to repair, in bytes: a malicious file of a few records can describe endless data

@@ -140,7 +140,7 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
                 match outcome {
                     // A node that missed the value may have been too busy to fetch it.
                     Ok(copies) if attempt < CHUNK_ATTEMPTS && !copies.is_complete() && copies.failing > 0 => {
-                        keys.push(key)
+                        keys.push(key);
                     }
                     Ok(copies) => tally.add(copies),
                     Err(error) if attempt < CHUNK_ATTEMPTS && is_transient(&error) => keys.push(key),
