@@ -407,13 +407,16 @@ class TestSpace:
             finally:
                 self.daemons.stop()
 
-    async def test_a_stopped_node_counts_until_it_is_forgotten_and_a_running_one_is_not_forgotten(self, start):
+    async def test_a_stopped_node_counts_until_it_is_forgotten_and_a_running_one_counts_again(self, start):
         first, second, third = await start((3, "--max-storage", "50MB"))
         async with asyncio.timeout(SETTLE_SECONDS):
             while (space := await self.client.space_at(first)).storing_nodes < 3:
                 await asyncio.sleep(0.1)
         assert 40_000_000 < space.free <= 50_000_000
-        assert (await self.client.forget_at(first, second.id)).storing_nodes == 3
+        await self.client.forget_at(first, second.id)
+        async with asyncio.timeout(SETTLE_SECONDS):
+            while (await self.client.space_at(first)).storing_nodes < 3:
+                await asyncio.sleep(0.1)
         self.daemons.nodes[2].process.terminate()
         await asyncio.to_thread(self.daemons.nodes[2].process.wait, SETTLE_SECONDS)
         assert (await self.client.space_at(first)).storing_nodes == 3

@@ -76,11 +76,13 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A peer has left, or says that another node is gone. Another node stays while it answers this one.
+    /// A peer has left, or says that another node is gone. This node may not have noticed that yet, so the other node
+    /// is forgotten in any case. If it is alive, it counts again after the repair that follows.
     pub(super) fn on_forget_request(&mut self, from: NodeId, id: NodeId) {
-        if id == from || !self.is_answering(id) {
-            self.forget(id);
+        if id != from && self.is_answering(id) {
+            self.repair_after_arrival();
         }
+        self.forget(id);
     }
 
     /// Another node has answered a request to this contact.

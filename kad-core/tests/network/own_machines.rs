@@ -184,7 +184,7 @@ fn full_and_unreachable_machines_count_until_they_are_forgotten() {
     );
     assert_eq!(next_put(&mut world, writer), (1, 3));
 
-    // A machine that answers is not forgotten.
+    // A machine that answers counts again.
     for id in [world.id(1), world.id(2)] {
         assert!(
             world
@@ -193,9 +193,20 @@ fn full_and_unreachable_machines_count_until_they_are_forgotten() {
                 .is_ok()
         );
     }
+    world.run_for(2 * SECOND);
     let known = world.nodes[0].machine.machine().storing_nodes();
     assert_eq!(Vec::from_iter(known.iter().map(|node| node.contact.address)), [1]);
     assert_eq!(next_put(&mut world, 0), (1, 2));
+}
+
+#[test]
+fn a_machine_is_forgotten_also_by_nodes_that_have_not_noticed_its_failure() {
+    let mut world = machines(712, 3);
+    world.kill(2);
+    let (contact, id) = (world.contact(1), world.id(2));
+    assert!(world.ask::<Space>(0, Command::Forget { contact, id }).0.is_ok());
+    world.run_for(10 * SECOND);
+    assert_eq!(next_put(&mut world, 1), (2, 2));
 }
 
 #[test]
