@@ -77,7 +77,7 @@ pub enum NodeError {
     #[error(transparent)]
     Record(#[from] RecordError),
     /// Too few nodes acknowledged the record. Those that did store it until it expires.
-    #[error("too few copies: {copies}, but at least {needed} needed")]
+    #[error("{}", .copies.shortfall(*.needed))]
     TooFewCopies {
         /// The copies that were made, and why others are missing.
         copies: CopyCount,

@@ -31,7 +31,7 @@ pub(crate) fn warning(count: &CopyCount) -> Option<String> {
 pub(crate) fn remedy(count: &CopyCount) -> String {
     let remedies = match count.subnets {
         None => [
-            "raise --max-storage on the full nodes, or add a node",
+            "raise --max-storage on the full nodes, make space on their disks, or add a node",
             "see 'kad-node status' on the failing nodes",
             "check the deny lists and clocks of the nodes",
             "start the unreachable nodes, or run 'kad-node forget ID' for one that is gone for good",

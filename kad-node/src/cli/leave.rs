@@ -3,7 +3,7 @@
 use clap::Args;
 use indicatif::DecimalBytes;
 use kad_core::NodeId;
-use kad_node::{ForgetError, LeaveError, Node};
+use kad_node::{ForgetError, LeaveError, NetworkKind, Node};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
@@ -58,7 +58,7 @@ pub(crate) async fn leave(args: NodeArgs) -> CommandResult {
         match serde_json::from_str(&line) {
             Ok(Update::Progress { sent, total }) => {
                 progress.set_count(sent as usize, total.max(sent) as usize);
-                if progress.is_hidden() && Instant::now() >= next_notice {
+                if progress.is_hidden() && total > 0 && Instant::now() >= next_notice {
                     next_notice = Instant::now() + NOTICE_INTERVAL;
                     output::notice(&format!("handing over {}: {sent} sent", counted(total, "chunk")));
                 }
@@ -118,16 +118,20 @@ impl From<LeaveError> for Failure {
     fn from(error: LeaveError) -> Self {
         let hint = match &error {
             LeaveError::NoOtherNode { .. } => {
-                "start another node with --bootstrap and an address of this one".to_owned()
+                "if other nodes do not answer, start them, as they may hold copies; otherwise start another server with \
+                 --bootstrap and an address of this one".to_owned()
             }
             LeaveError::NoSpace { needed, free, .. } => format!(
-                "they take about {}, and {} are free; raise --max-storage on the other nodes, or add a node",
+                "about {} are needed, and {} are free; raise --max-storage on the other nodes, make space on their disks, \
+                 or add a node",
                 DecimalBytes(*needed),
                 DecimalBytes(*free)
             ),
             _ => "'kad-node status' on each node says what to do".to_owned(),
         };
-        Self::new(format!("the node stays, because {error}")).with_hint(&hint)
+        Self::new(format!("the node stays, because {error}"))
+            .with_hint(&hint)
+            .with_hint_lines()
     }
 }
 
@@ -138,6 +142,8 @@ pub(crate) async fn forget(args: ForgetArgs) -> CommandResult {
 /// The answer to `forget`.
 pub(crate) async fn serve_forget(node: &Node, id: NodeId) -> CommandResult {
     let notified = node.forget(id).await.map_err(|error| match error {
+        ForgetError::Unknown(_) if node.network_kind() == NetworkKind::Open => Failure::new(error)
+            .with_hint("an open network counts only nodes that answer, so there is nothing to forget"),
         ForgetError::Unknown(_) => {
             Failure::new(error).with_hint("'kad-node status' lists the nodes that do not answer")
         }

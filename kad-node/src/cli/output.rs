@@ -141,7 +141,7 @@ pub(crate) fn finish(outcome: CommandResult, is_pipe: bool) -> ExitCode {
             if is_json() && !is_pipe {
                 print_line(object.to_string());
             }
-            eprint_line(&format!("error: {}", failure.message));
+            failure.lines().for_each(|line| eprint_line(&line));
             if is_json() && is_pipe {
                 eprint_json(&object);
             }
@@ -206,12 +206,19 @@ fn exit_status(signal: SignalKind) -> u8 {
 pub(crate) struct Failure {
     pub(crate) code: u8,
     pub(crate) message: String,
+    /// Whether each hint is printed on a line of its own.
+    #[serde(default)]
+    has_hint_lines: bool,
 }
 
 impl Failure {
     fn with_code(code: u8, message: impl Display) -> Self {
         let message = message.to_string();
-        Self { code, message }
+        Self {
+            code,
+            message,
+            has_hint_lines: false,
+        }
     }
 
     /// Exit status 1: not found, too few replicas, or no answer.
@@ -241,6 +248,26 @@ impl Failure {
     /// Appends a hint, after a semicolon.
     pub(crate) fn with_hint(self, hint: &str) -> Self {
         Self::with_code(self.code, format!("{}; {hint}", self.message))
+    }
+
+    /// Prints each part of the finished message that follows a semicolon as a `hint:` line.
+    pub(crate) fn with_hint_lines(self) -> Self {
+        Self {
+            has_hint_lines: true,
+            ..self
+        }
+    }
+
+    /// The lines for standard error. With `--json`, one line has the same text as the object.
+    fn lines(&self) -> impl Iterator<Item = String> {
+        let parts = if self.has_hint_lines && !is_json() {
+            usize::MAX
+        } else {
+            1
+        };
+        let labels = std::iter::once("error").chain(std::iter::repeat("hint"));
+        let lines = labels.zip(self.message.splitn(parts, "; "));
+        lines.map(|(label, text)| format!("{label}: {text}"))
     }
 
     /// Replaces the description of the error. The hint stays.
@@ -431,5 +458,9 @@ mod tests {
         for remedy in ["--max-storage", "kad-node forget ID", "--min-copies 1"] {
             assert!(few.message.contains(remedy), "{few:?}");
         }
+        assert_eq!(few.lines().count(), 1);
+        let lines: Vec<String> = few.with_hint_lines().lines().collect();
+        assert!(lines[0].starts_with("error: too few copies"), "{lines:?}");
+        assert_eq!(lines[3..], ["hint: or accept fewer copies with --min-copies 1"]);
     }
 }

@@ -59,7 +59,8 @@ impl Pinner {
         Ok(removed.or_else(|| was_listed.then(Unpinned::default)))
     }
 
-    /// Checks the pinned files according to the schedule, and never returns. `max_bytes` limits the size of a file.
+    /// Checks the pinned files according to the schedule, and never returns. `max_bytes` limits the size of a
+    /// file that is not complete yet.
     pub(crate) async fn run(self: Arc<Self>, max_bytes: u64) {
         let options = GetFileOptions::default().max_bytes(max_bytes);
         let mut schedule = Schedule::default();
@@ -78,7 +79,15 @@ impl Pinner {
 
     async fn check(&self, due: Vec<PinnedFile>, options: GetFileOptions, schedule: &mut Schedule) {
         let checking = stream::iter(due)
-            .map(|file| async move { (file, self.node.files().pin(file.key, options, |_| ()).await) })
+            .map(|file| async move {
+                // A complete file needs no further space, even if the limit was lowered below its size.
+                let options = if file.is_complete {
+                    options.max_bytes(u64::MAX)
+                } else {
+                    options
+                };
+                (file, self.node.files().pin(file.key, options, |_| ()).await)
+            })
             .buffer_unordered(MAX_FILES);
         let mut checking = std::pin::pin!(checking);
         while let Some((file, checked)) = checking.next().await {

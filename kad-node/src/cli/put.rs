@@ -187,17 +187,17 @@ async fn upload(
         PutFileError::Read(error) => source.failed(&error),
         PutFileError::LifetimeTooLong => NodeError::Record(RecordError::BadLifetime).into(),
         PutFileError::NoSpace { needed, available } => Failure::new(format!(
-            "not enough space: {} takes {} with its parity, and the nodes have space for {}; nothing was stored; raise \
-             --max-storage on the nodes, add a node, or wait until other files expire",
+            "not enough space: {} takes {} with its parity, and the nodes have space for {}, so nothing was stored; \
+             raise --max-storage on the nodes, make space on their disks, add a node, or wait until other files expire",
             source.name,
             DecimalBytes(needed),
             DecimalBytes(available)
-        )),
+        )).with_hint_lines(),
         PutFileError::Lost { .. } => Failure::new(error).with_hint("store the file again"),
         PutFileError::Chunk { ref source, .. }
         | PutFileError::Parity { ref source, .. }
         | PutFileError::Renewal { ref source, .. }
-        | PutFileError::Index { ref source, .. } => Failure::from(source.clone()).with_description(&error),
+        | PutFileError::Index { ref source, .. } => Failure::from(source.clone()).with_description(&error).with_hint_lines(),
         other => Failure::usage(other),
     })
 }

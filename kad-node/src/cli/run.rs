@@ -288,7 +288,11 @@ async fn shut_down(node: &Node, has_left: bool, data: Option<&Path>) -> CommandR
     let report = node.shutdown().await?;
     let (contacts, records) = (report.contacts, report.records);
     let mut text = match data.map(Path::display) {
-        Some(data) => format!("stopped; {contacts} contacts and {records} records are saved in {data}"),
+        Some(data) => format!(
+            "stopped; {} and {} are saved in {data}",
+            counted(contacts as u64, "contact"),
+            counted(records, "chunk")
+        ),
         None => "stopped; nothing was saved (no --data directory)".to_owned(),
     };
     text += &match only_here {

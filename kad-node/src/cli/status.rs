@@ -157,7 +157,10 @@ impl RunningNode {
     fn second_node_hint(&self) -> &'static str {
         match self.node.is_standalone() {
             true => STANDALONE_HINT,
-            false => "start a second node with --bootstrap and an address of this one",
+            false => {
+                "start a second node with --bootstrap and an address of this one; it must be a server, which this \
+                      node can reach"
+            }
         }
     }
 

@@ -30,7 +30,7 @@ pub enum PutFileError {
         source: NodeError,
     },
     /// A parity chunk did not get enough copies in any attempt.
-    #[error("parity chunk {index} of stripe {stripe} (key {key}) could not be stored: {source}")]
+    #[error("a parity chunk (key {key}) could not be stored: {source}")]
     Parity {
         /// Number of the stripe, from 0.
         stripe: u64,
@@ -51,13 +51,13 @@ pub enum PutFileError {
         /// Error of the last attempt.
         source: NodeError,
     },
-    /// The network has too little space for a file of the [expected size](super::PutFileOptions::size). Nothing was
-    /// stored.
+    /// The network has too little space for a file of the [expected size](super::PutFileOptions::size). Nothing new
+    /// was stored.
     #[error(
         "not enough space: the file takes {needed} bytes with its parity, and the nodes have space for {available}"
     )]
     NoSpace {
-        /// Bytes of its chunks and parity chunks.
+        /// Bytes that stores count for its chunks, parity chunks and index nodes.
         needed: u64,
         /// Bytes that can get enough copies.
         available: u64,
@@ -122,7 +122,7 @@ pub enum GetFileError {
     },
     /// A stripe has lost more chunks than its parity can restore.
     #[error(
-        "the file is incomplete: stripe {stripe} (at byte {offset}) needs {needed} chunks, \
+        "the file is incomplete: the part at byte {offset} needs {needed} chunks, \
          and {found} were found"
     )]
     LostStripe {
@@ -137,9 +137,7 @@ pub enum GetFileError {
     },
     /// A chunk is missing, and the parity that the index names was not computed from the chunks of its stripe. The
     /// publisher made this mistake.
-    #[error(
-        "the file is malformed: the parity of stripe {stripe} (at byte {offset}) does not match its chunks"
-    )]
+    #[error("the file is malformed: the parity of the part at byte {offset} does not match its chunks")]
     BadParity {
         /// Number of the stripe, from 0.
         stripe: u64,

@@ -28,7 +28,8 @@ pub struct PutFileOptions {
     /// would at least double their upload.
     pub code: Option<ErasureCode>,
     /// The expected size in bytes. Default `None`. With it, a file that cannot fit into a network of at most k nodes
-    /// fails with [`PutFileError::NoSpace`](super::PutFileError::NoSpace) before anything is stored.
+    /// fails with [`PutFileError::NoSpace`](super::PutFileError::NoSpace) before it takes any space.
+    /// Chunks at its beginning that are stored already need no space.
     pub size: Option<u64>,
 }
 

@@ -6,8 +6,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, UnixTime};
+use kad_core::{ID_BYTES, Key, UnixTime};
 use kad_net::WireAddress;
+use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::chunk_store::{ChunkStore, put_with_retries};
@@ -17,12 +18,15 @@ use super::upload::{Tally, Upload};
 use super::{ErasureCode, Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredFile};
 use crate::{CopyCount, PutOptions, Stored};
 
+/// The bytes that a record adds to its immutable value: version, kind and content type.
+const RECORD_OVERHEAD: u64 = 3;
+
 impl<A: WireAddress> Files<'_, A> {
     /// Stores all bytes of `reader` as one file. The length need not be known, so pipes work too.
     ///
     /// Each record needs [enough copies](PutOptions::min_copies) within [`CHUNK_ATTEMPTS`](super::CHUNK_ATTEMPTS)
-    /// attempts; [`StoredFile::copies`] says whether all wanted copies were made. The root is stored last, so a returned
-    /// key always names a complete file.
+    /// attempts; [`StoredFile::copies`] says whether all wanted copies were made. The root is stored last, and gets
+    /// its time to live last, so its key always names a complete file.
     ///
     /// Records get their time to live only when all of them are stored. Until then they live for an hour plus the
     /// duration of the upload so far, so that a put that fails gives its space back. Pinned files and files of at most
@@ -70,23 +74,43 @@ pub(super) async fn store<C: ChunkStore>(
     let mut upload = Upload::new(chunks, plan, options);
     let mut in_flight = FuturesUnordered::new();
     let (mut at_end, mut unchecked_size) = (false, options.size);
+    let mut shortage = None;
     loop {
         if let Some(first) = chunker.queue.front()
             && let Some(size) = unchecked_size.take()
             && chunker.chunks > 1
         {
-            check_space(chunks, first, chunker.stored_bytes(size), options.put).await?;
+            let capacity = chunks.capacity(first.content.replicas(), options.put).await;
+            shortage = capacity.and_then(|available| Shortage::new(chunker.counted_bytes(size), available));
         }
         let is_provisional = chunker.is_long() && upload.is_provisional();
-        while in_flight.len() < plan.parallel
-            && let Some(job) = chunker.queue.pop_front()
-        {
+        while in_flight.len() < plan.parallel {
+            // The rest of the file fits, but takes no space until all records before it were found.
+            if shortage.is_some_and(|shortage| shortage.excess == 0) {
+                if !in_flight.is_empty() {
+                    break;
+                }
+                shortage = None;
+            }
+            let Some(job) = chunker.queue.pop_front() else {
+                break;
+            };
+            if let Some(shortage) = &mut shortage {
+                shortage.excess = shortage
+                    .excess
+                    .saturating_sub(counted_bytes(job.bytes.len() as u64));
+            }
             let put = if is_provisional {
                 upload.provisional_options()
             } else {
                 options.put
             };
-            in_flight.push(job.store(chunks, plan, put));
+            in_flight.push(async move {
+                if let Some(shortage) = shortage {
+                    shortage.check(chunks, job.key).await?;
+                }
+                job.store(chunks, plan, put).await
+            });
         }
         if at_end && in_flight.is_empty() {
             break;
@@ -99,7 +123,7 @@ pub(super) async fn store<C: ChunkStore>(
                 .await?;
             continue;
         }
-        let may_read = !at_end && !is_due && in_flight.len() < plan.parallel;
+        let may_read = !at_end && !is_due && in_flight.len() < plan.parallel && chunker.queue.is_empty();
         let free_bytes = chunker.free_bytes();
         let mut buffer = (&mut chunker.buffer).limit(free_bytes);
         tokio::select! {
@@ -122,37 +146,65 @@ pub(super) async fn store<C: ChunkStore>(
             () = tokio::time::sleep_until(upload.due), if is_provisional && !is_due => {}
         }
     }
-    if chunker.is_long() && upload.is_provisional() {
-        file.expires = UnixTime::system() + options.put.ttl;
-        tally = upload.renew(chunker.unindexed(), options.put.ttl).await?;
-        file.requests += upload.requests;
-    }
+    let is_provisional = chunker.is_long() && upload.is_provisional();
+    let put = if is_provisional {
+        upload.provisional_options()
+    } else {
+        options.put
+    };
+    let (unindexed, mut last_indexes) = (chunker.unindexed(), Vec::new());
     // One index node per level remains, and all their children are stored.
     for node in chunker.builder.finish() {
-        let (job, stored) = Job::index(node).store(chunks, plan, options.put).await?;
+        let (job, stored) = Job::index(node).store(chunks, plan, put).await?;
+        last_indexes.push(job.key);
         tally.add(stored.copies);
         progress(file.add(&job, stored));
+    }
+    if is_provisional {
+        file.expires = UnixTime::system() + options.put.ttl;
+        tally = upload.finish(unindexed, last_indexes).await?;
+        file.requests += upload.requests;
     }
     (file.copies, file.min_replicas) = (tally.weakest, tally.min);
     file.mean_replicas = tally.sum as f64 / tally.records as f64;
     Ok(file)
 }
 
-/// Fails if a file that takes `needed` bytes cannot fit. If its first chunk exists, the file may be stored already, and
-/// then needs no space.
-async fn check_space(
-    chunks: &impl ChunkStore,
-    first: &Job,
+/// The lack of space for a file, if all of its records were new. Records that exist need no space, so the put continues
+/// while its records exist, until the rest fits.
+#[derive(Clone, Copy)]
+struct Shortage {
     needed: u64,
-    options: PutOptions,
-) -> Result<(), PutFileError> {
-    let capacity = chunks.capacity(first.content.replicas(), options).await;
-    match capacity.filter(|available| *available < needed) {
-        Some(available) if matches!(chunks.get(first.key).await, Ok(None)) => {
-            Err(PutFileError::NoSpace { needed, available })
-        }
-        _ => Ok(()),
+    available: u64,
+    /// The bytes of further records that must exist.
+    excess: u64,
+}
+
+impl Shortage {
+    /// `None` if the file fits.
+    fn new(needed: u64, available: u64) -> Option<Self> {
+        (needed > available).then(|| Self {
+            needed,
+            available,
+            excess: needed - available,
+        })
     }
+
+    /// Fails if a record does not exist. If the lookup fails, the put of the record decides.
+    async fn check(self, chunks: &impl ChunkStore, key: Key) -> Result<(), PutFileError> {
+        match chunks.get(key).await {
+            Ok(None) => Err(PutFileError::NoSpace {
+                needed: self.needed,
+                available: self.available,
+            }),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The bytes that a store counts for an immutable value of this length.
+fn counted_bytes(length: u64) -> u64 {
+    (length + RECORD_OVERHEAD).max(MIN_COUNTED_BYTES)
 }
 
 impl<A> StoredFile<A> {
@@ -334,15 +386,30 @@ impl Chunker {
         self.chunks > ErasureCode::max_short_chunks(self.shape.format.code)
     }
 
-    /// Bytes of the chunks and parity chunks of this file, if it has `size` bytes.
-    fn stored_bytes(&self, size: u64) -> u64 {
-        let stripes = size.div_ceil(self.shape.payload() * self.shape.data);
-        let parity = if self.is_long() {
-            stripes.saturating_mul(self.shape.parity)
+    /// An upper bound of the bytes that stores count for all records of this file, if it has `size` bytes.
+    fn counted_bytes(&self, size: u64) -> u64 {
+        let shape = if self.is_long() {
+            self.shape
         } else {
-            0
+            self.short_shape
         };
-        size.saturating_add(parity.saturating_mul(self.shape.chunk))
+        let (full, rest) = (size / shape.payload(), size % shape.payload());
+        // The last chunk of an encrypted file is padded.
+        let last = if self.cipher.is_some() { shape.chunk } else { rest };
+        let total = full.saturating_mul(shape.chunk).saturating_add(last);
+        let (chunks, indexes) = (shape.children(1, total), shape.index_nodes(total));
+        let short = u64::from(last > 0);
+        [
+            (chunks.saturating_sub(short), counted_bytes(shape.chunk)),
+            (short, counted_bytes(last)),
+            // The minimum covers the header of an index node, and its key in the parent.
+            (indexes, MIN_COUNTED_BYTES),
+            (chunks, ID_BYTES as u64),
+        ]
+        .into_iter()
+        .fold(0, |sum, (count, bytes)| {
+            sum.saturating_add(count.saturating_mul(bytes))
+        })
     }
 
     /// The keys of the complete chunks that no complete index node lists.

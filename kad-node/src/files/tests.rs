@@ -236,9 +236,7 @@ async fn a_put_retries_a_chunk_and_then_fails_with_its_number() {
     let error = store(&map, &bytes).await.unwrap_err();
     assert_eq!(
         error.to_string(),
-        format!(
-            "chunk 7 (at byte 56, key {key}) could not be stored: too few copies: 0 of 1 copy, but at least 1 needed"
-        )
+        format!("chunk 7 (at byte 56, key {key}) could not be stored: no node took a copy")
     );
     assert_eq!(
         map.put_failures.lock().unwrap()[&key],

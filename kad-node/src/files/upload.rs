@@ -111,6 +111,23 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
         Ok(tally)
     }
 
+    /// Gives all records their full lifetime. `last_indexes` are the index nodes that the end of the file completed,
+    /// children before parents, so the root lives long only if all other records do.
+    pub(super) async fn finish(
+        &mut self,
+        unindexed: Vec<Key>,
+        last_indexes: Vec<Key>,
+    ) -> Result<Tally, PutFileError> {
+        let ttl = self.options.put.ttl;
+        let expiry = UnixTime::system() + ttl;
+        let mut tally = self.renew(unindexed, ttl).await?;
+        for key in last_indexes {
+            self.renew_keys(vec![key], ReplicaClass::All, expiry, &mut tally)
+                .await?;
+        }
+        Ok(tally)
+    }
+
     /// The keys that a stored index node lists.
     async fn read_keys(&self, index: Key) -> Result<Vec<Key>, PutFileError> {
         let found = get_with_retries(self.chunks, index, true, self.plan.retry_delay).await;

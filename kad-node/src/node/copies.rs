@@ -82,7 +82,6 @@ impl CopyCount {
 /// For example `2 of 3 copies (1 node is full)`.
 impl fmt::Display for CopyCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let plural = |count: usize, one, many| if count == 1 { one } else { many };
         let (copies, wanted) = (self.copies, self.wanted);
         match self.subnets {
             None if copies < wanted => {
@@ -93,6 +92,25 @@ impl fmt::Display for CopyCount {
         if let Some(subnets) = self.subnets.filter(|subnets| (1..wanted).contains(subnets)) {
             write!(f, " in {subnets} of {wanted} subnets")?;
         }
+        f.write_str(&self.reasons())
+    }
+}
+
+const fn plural(count: usize, one: &'static str, many: &'static str) -> &'static str {
+    if count == 1 { one } else { many }
+}
+
+impl CopyCount {
+    /// The text of the error for a write that needed more copies.
+    pub(crate) fn shortfall(&self, needed: usize) -> String {
+        match self.copies {
+            0 => format!("no node took a copy{}", self.reasons()),
+            _ => format!("too few copies: {self}, but the minimum is {needed}"),
+        }
+    }
+
+    /// Why copies are missing, in parentheses after a space. Empty if no reason is known.
+    fn reasons(&self) -> String {
         let reasons = [
             (self.full, "node is full", "nodes are full"),
             (
@@ -108,8 +126,8 @@ impl fmt::Display for CopyCount {
             .map(|(count, one, many)| format!("{count} {}", plural(count.into(), one, many)))
             .collect();
         match reasons.is_empty() {
-            true => Ok(()),
-            false => write!(f, " ({})", reasons.join(", ")),
+            true => String::new(),
+            false => format!(" ({})", reasons.join(", ")),
         }
     }
 }

@@ -180,7 +180,7 @@ fn too_few_replicas_give_exit_status_1() {
     ];
     let sentence = run_with_input(&arguments, b"x").failure(1);
     assert!(
-        sentence.contains("too few copies: 1 copy, but at least 2 needed")
+        sentence.contains("too few copies: 1 copy, but the minimum is 2")
             && sentence.contains("--min-copies"),
         "{sentence}"
     );

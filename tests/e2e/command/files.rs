@@ -178,7 +178,7 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
     let (_daemon, at) = without(daemon, &chunks[..3]);
     let sentence = get(&at, &[]).failure(1);
     assert!(
-        sentence.contains("stripe 0 (at byte 0) needs 4 chunks, and 3 were found"),
+        sentence.contains("the part at byte 0 needs 4 chunks, and 3 were found"),
         "{sentence}"
     );
     assert!(!sentence.contains("this is the key of a file"), "{sentence}");

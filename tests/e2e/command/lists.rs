@@ -174,7 +174,7 @@ fn one_failed_file_is_named_and_stops_no_other() {
     assert!(!dir.path().join("a").exists());
     let too_few = run(&["put", &at, "--min-copies", "2", &names[0], &names[1]]);
     assert!(
-        too_few.stderr.contains("1 copy, but at least 2 needed") && too_few.stderr.contains("2 of 2 files")
+        too_few.stderr.contains("1 copy, but the minimum is 2") && too_few.stderr.contains("2 of 2 files")
     );
     assert_eq!((too_few.status.code(), too_few.stdout.len()), (Some(1), 0));
 }

@@ -81,6 +81,7 @@ impl Outcome {
             assert_eq!(last["error"], message);
             assert_eq!(last.as_object().unwrap().len(), 1);
         }
-        message.to_owned()
+        let hints = self.stderr.lines().filter_map(|line| line.strip_prefix("hint: "));
+        hints.fold(message.to_owned(), |message, hint| format!("{message}; {hint}"))
     }
 }

@@ -183,7 +183,7 @@ fn pinned_files_are_listed_with_their_replicas_and_can_be_unpinned() {
 
     let alone = run(&[&list[..], &["--bootstrap=127.0.0.1:9"]].concat());
     assert!(
-        alone.status.success() && alone.stderr.contains("replicas are not counted"),
+        alone.status.success() && alone.stderr.contains("copies are not counted"),
         "{alone:?}"
     );
     assert!(

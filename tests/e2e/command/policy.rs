@@ -86,7 +86,11 @@ fn denied_records_are_removed_refused_and_not_served() {
     daemon.wait_for_log("the deny list was reloaded entries=2 removed=2");
     assert!(!is_served(&daemon, &unwanted) && !read(&bootstrap) && is_served(&daemon, &wanted));
     let refused = run_with_input(&["put", "--bootstrap", &bootstrap, "--json", "-"], b"unwanted");
-    assert!(refused.failure(1).contains("0 of 1 copy (1 node refuses it)"));
+    assert!(
+        refused
+            .failure(1)
+            .contains("no node took a copy (1 node refuses it)")
+    );
     assert!(
         write(b"hello again", &bootstrap)
             .failure(1)

@@ -48,6 +48,19 @@ fn nightly_backups_that_do_not_fit_fail_before_they_upload_and_destroy_no_earlie
 }
 
 #[test]
+fn a_pinned_file_stays_complete_when_the_limit_is_lowered_below_its_size() {
+    let mut machines = Machines::start(&[LARGE; 2]);
+    let key = text(&machines.put(0, 1_500_000).json()["key"]);
+    machines.all[0].run(&["pin", "add", "--json", &key]).json();
+    machines.wait_until_healthy();
+    machines.restart_with(0, Some(1_000_000));
+    // The node checks its pins once it has joined, and reports nothing if they are complete.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    let problems = machines.all[0].status()["problems"].to_string();
+    assert!(!problems.contains("pinned file"), "{problems}");
+}
+
+#[test]
 fn one_sender_may_use_the_whole_store() {
     let mut machines = Machines::start(&[Some(5_000_000); 2]);
     // With its parity, it takes 92 % of each store.

@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::cli::arguments::JoinArgs;
 use crate::cli::client::{dht_client, with_own_node};
 use crate::cli::control::{ControlClient, NodeArgs, Request};
-use crate::cli::format::{date, table, until};
+use crate::cli::format::{counted, date, table, until};
 use crate::cli::output::{self, CommandResult, Failure, Output};
 use crate::cli::progress::Progress;
 
@@ -35,7 +35,7 @@ impl From<OfflinePinsError> for Failure {
 #[command(after_help = "Examples:\n  kad-node pin ls --data /var/lib/kad-node\n  \
                   kad-node pin ls --data /var/lib/kad-node --bootstrap 192.0.2.7:4000\n\n\
                   The list includes the values and signed records that this node publishes. With a bootstrap node, the \
-                  command counts the replicas on other nodes, of up to 33 records of each file.")]
+                  command counts the copies on other nodes, of up to 33 chunks of each file.")]
 pub(crate) struct ListArgs {
     #[command(flatten)]
     node: NodeArgs,
@@ -63,7 +63,7 @@ pub(crate) async fn list(args: ListArgs) -> CommandResult {
         };
         if let Err(failure) = counted.await {
             let reason = failure.message;
-            output::eprint_line(&format!("warning: replicas are not counted: {reason}"));
+            output::eprint_line(&format!("warning: copies are not counted: {reason}"));
         }
     }
     let text = pinned.to_string();
@@ -79,11 +79,10 @@ pub(crate) fn unpinned(key: Key, removed: Option<Unpinned>) -> CommandResult {
         )));
     };
     let fields = json!({ "key": key.to_string(), "records": records, "shared": shared });
+    let removed = counted(records, "chunk");
     let text = match shared {
-        0 => format!("unpinned; {records} records were removed"),
-        _ => format!(
-            "unpinned; {records} records were removed, and {shared} stay, since they belong to other pinned files"
-        ),
+        0 => format!("unpinned; removed {removed}"),
+        _ => format!("unpinned; removed {removed}, and kept {shared} for other pinned files"),
     };
     Ok(Output::new(fields, text))
 }
@@ -174,7 +173,7 @@ impl PinReport {
         // A small network has fewer nodes than a record should have replicas.
         let nodes = node.closest(*first).await?.contacts.len();
         let (mut counts, total) = (vec![Vec::new(); self.pinned.len()], records.len());
-        let progress = Progress::items("counting replicas", total);
+        let progress = Progress::items("counting copies", total);
         let counting = stream::iter(records)
             .map(|(index, key, kind, seq)| async move { (index, seq, node.holders(key, kind).await) })
             .buffer_unordered(MAX_PARALLEL_COUNTS);
@@ -271,8 +270,8 @@ impl EntryKind {
 
 impl fmt::Display for PinReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let replicas = "replicas (min / median / max)";
-        let mut table = table(&["key", "kind", "bytes", "records", "expires", replicas]);
+        let replicas = "copies (min / median / max)";
+        let mut table = table(&["key", "kind", "bytes", "chunks", "expires", replicas]);
         for row in &self.pinned {
             let records = match row.missing {
                 0 => row.records.to_string(),
@@ -298,7 +297,7 @@ impl fmt::Display for PinReport {
         }
         match self.damaged {
             0 => Ok(()),
-            damaged => write!(f, "\n{damaged} records are damaged on this disk"),
+            damaged => write!(f, "\ndamaged on this disk: {}", counted(damaged, "chunk")),
         }
     }
 }

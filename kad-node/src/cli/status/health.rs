@@ -76,7 +76,12 @@ impl RunningNode {
         });
         let unreachable: Vec<String> = unreachable.collect();
         let is_alone = unreachable.is_empty() && self.node.contacts().await?.is_empty();
-        let describe = |problem| format!("{problem}; {}", self.remedy(problem, is_alone));
+        let describe = |problem| {
+            format!(
+                "{problem}; {}",
+                self.remedy(problem, is_alone, !unreachable.is_empty())
+            )
+        };
         let pins = self.pin_problem();
         let assessment = Assessment {
             state: health.state().max(
@@ -114,7 +119,7 @@ impl RunningNode {
         latest.borrow().clone()
     }
 
-    fn remedy(&self, problem: &Problem<QuicAddress>, is_alone: bool) -> String {
+    fn remedy(&self, problem: &Problem<QuicAddress>, is_alone: bool, has_unreachable: bool) -> String {
         let remedy = match problem {
             Problem::StoreFails(_) => STORE_REMEDY,
             Problem::NotJoined(JoinError::Unreachable(_)) => {
@@ -123,14 +128,18 @@ impl RunningNode {
             Problem::NotJoined(_) => "the node keeps trying",
             Problem::Leaving => "wait for 'kad-node leave' to end, or interrupt it",
             Problem::OneCopy(_) if is_alone => self.second_node_hint(),
+            Problem::OneCopy(_) | Problem::UnderReplicated(_) if has_unreachable => {
+                "start the nodes that do not answer, or run 'kad-node forget ID' for one that is gone for good"
+            }
             Problem::OneCopy(_) | Problem::UnderReplicated(_) => {
-                "repair copies them to nodes that answer and have space; if this lasts, add a node, or raise --max-storage \
-                 on the others"
+                "repair copies them to nodes that answer and have space; if this lasts, add a node, raise --max-storage \
+                 on the others, or make space on their disks"
             }
             Problem::Unreachable(node) => {
                 let (since, id) = (date(node.last_seen), node.contact.id);
                 return format!(
-                    "it last did at {since}; start it, or run 'kad-node forget {id}' if it is gone for good"
+                    "it last did at {since}, and is down or is in client mode; start it as a server, or run \
+                     'kad-node forget {id}' if it is gone for good"
                 );
             }
             _ => "keep all nodes running, and wait with 'kad-node status --wait'",

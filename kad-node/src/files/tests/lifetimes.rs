@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kad_core::summary::UPLOAD_LIFETIME;
+use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep};
 
@@ -51,7 +52,7 @@ async fn a_failed_put_leaves_records_of_an_hour_and_a_complete_one_has_its_lifet
 }
 
 #[tokio::test]
-async fn a_chunk_that_has_lost_its_copies_fails_the_put_before_the_root_is_stored() {
+async fn a_chunk_that_has_lost_its_copies_fails_the_put_before_the_root_gets_its_lifetime() {
     let bytes = contents(20 * CHUNK);
     let root = store(&Map::default(), &bytes).await.unwrap().key;
     let (map, lost) = (Map::default(), chunk_key(&bytes, 3));
@@ -61,7 +62,21 @@ async fn a_chunk_that_has_lost_its_copies_fails_the_put_before_the_root_is_store
         matches!(error, PutFileError::Renewal { key, .. } if key == lost),
         "{error}"
     );
-    assert!(!map.values.lock().unwrap().contains_key(&root));
+    assert!(map.expiries.lock().unwrap()[&root] < Instant::now() + UPLOAD_LIFETIME + Duration::from_secs(60));
+}
+
+#[tokio::test]
+async fn a_put_whose_root_is_refused_leaves_records_of_an_hour() {
+    let bytes = contents(20 * CHUNK);
+    let root = store(&Map::default(), &bytes).await.unwrap().key;
+    let map = Map::default();
+    map.put_failures.lock().unwrap().insert(root, CHUNK_ATTEMPTS);
+    let error = store(&map, &bytes).await.unwrap_err();
+    assert!(
+        matches!(error, PutFileError::Index { key, .. } if key == root),
+        "{error}"
+    );
+    assert!(lifetimes(&map).1 < UPLOAD_LIFETIME + Duration::from_secs(60));
 }
 
 #[tokio::test(start_paused = true)]
@@ -86,21 +101,44 @@ async fn a_file_that_cannot_fit_with_its_parity_stores_nothing_unless_it_is_stor
     let (bytes, (plan, options)) = (contents(20 * CHUNK), with_parity());
     let put =
         async |map: &Map| put::store(map, plan, options.size(20 * CHUNK), None, Pipe(&bytes), |_| ()).await;
+    // 20 chunks, 10 parity chunks and 6 index nodes, which list the keys of the chunks.
+    let space = 36 * MIN_COUNTED_BYTES + 30 * 32;
     let mut map = Map {
-        space: Some(30 * CHUNK - 1),
+        space: Some(space - 1),
         ..Map::default()
     };
     let error = put(&map).await.unwrap_err();
     assert!(
-        matches!(error, PutFileError::NoSpace { needed, .. } if needed == 30 * CHUNK),
+        matches!(error, PutFileError::NoSpace { needed, .. } if needed == space),
         "{error}"
     );
     assert!(map.values.lock().unwrap().is_empty());
 
-    map.space = Some(30 * CHUNK);
+    map.space = Some(space);
     put(&map).await.unwrap();
     map.space = Some(0);
     put(&map).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_file_that_has_grown_takes_space_only_if_its_new_part_fits() {
+    let (bytes, (plan, options)) = (contents(40 * CHUNK), with_parity());
+    let put = async |map: &Map, size: u64| {
+        let reader = Pipe(&bytes[..size as usize]);
+        put::store(map, plan, options.size(size), None, reader, |_| ()).await
+    };
+    let mut map = Map::default();
+    put(&map, 20 * CHUNK).await.unwrap();
+    let records = map.values.lock().unwrap().len();
+    // The new part has 30 chunks with its parity, and at least 6 index nodes.
+    for space in [0, 20, 35] {
+        map.space = Some(space * MIN_COUNTED_BYTES);
+        let error = put(&map, 40 * CHUNK).await.unwrap_err();
+        assert!(matches!(error, PutFileError::NoSpace { .. }), "{error}");
+        assert_eq!(map.values.lock().unwrap().len(), records);
+    }
+    map.space = Some(45 * MIN_COUNTED_BYTES);
+    assert_eq!(put(&map, 40 * CHUNK).await.unwrap().chunks, 40);
 }
 
 #[tokio::test(start_paused = true)]
