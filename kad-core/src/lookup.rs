@@ -229,11 +229,13 @@ impl<A: Address> Lookup<A> {
 
     /// The part of a region whose holders are known from a lookup of `results` nodes around one of its keys.
     ///
-    /// If the network has grown, the region may have more nodes than expected. If even the last node found is in the
-    /// region, only the holders of the part up to that node are known.
+    /// If the network has grown, the region may have more nodes than expected. If even the farthest node found is in
+    /// the region, only the holders of the part up to that node are known. The last result need not be the farthest: ids
+    /// next to a key take late turns of their address group.
     pub(crate) fn known_part(&self, region: Prefix, results: usize) -> Prefix {
-        let last = self.answered().nth(results.saturating_sub(1));
-        match last.map(|last| last.distance.leading_zeros()) {
+        let distances = || self.answered().take(results).map(|result| result.distance);
+        let farthest = distances().max().filter(|_| distances().count() == results);
+        match farthest.map(|farthest| farthest.leading_zeros()) {
             Some(in_common) if in_common >= u32::from(region.len()) => {
                 let bits = u8::try_from(in_common + 1).unwrap_or(u8::MAX);
                 Prefix::new(self.target().to_limbs()[0], bits)
@@ -365,6 +367,18 @@ impl<A: Address> Lookup<A> {
             candidate.state = State::New;
         }
         self.shortlist.settle();
+    }
+
+    /// A peer has rejected a request, or sent an invalid response. In an open network it has used a turn of its address
+    /// group, or the ids of one group could come first one after another, and fill the shortlist.
+    pub(crate) fn on_rejection(&mut self, from: &Contact<A>) {
+        if self.config.order == NetworkKind::Open
+            && self.end_request(from.id, State::Refused).is_some()
+            && let Some(candidate) = self.shortlist.get_mut(from.id)
+        {
+            candidate.set_verified(from.address.clone());
+            self.shortlist.settle();
+        }
     }
 
     /// The peer cannot be dialled yet. [`next`](Self::next) returns it again once another request of this lookup has

@@ -190,6 +190,13 @@ impl<A: Address> Kademlia<A> {
         {
             query.last_error = end.error();
             query.stats.failures += u32::from(is_first);
+            if matches!(
+                end,
+                RequestEnd::Refused | RequestEnd::Invalid | RequestEnd::ClientMode
+            ) && let Some(lookup) = &mut query.lookup
+            {
+                lookup.on_rejection(&request.contact);
+            }
             query.on_failure(id);
             self.advance(handle);
         }

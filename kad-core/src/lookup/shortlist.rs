@@ -95,6 +95,17 @@ impl<A: PartialEq> Candidate<A> {
         }
     }
 
+    /// The address whose group gives it its turn in the order of holders.
+    ///
+    /// A failed candidate takes no turn, or made-up ids at the address of an honest node would move that node to the end.
+    /// Neither does a candidate with a further address to try, or a peer could hide an honest node among its own ids.
+    fn ranked_address(&self) -> Option<&A> {
+        let is_proven = matches!(self.state, State::Answered | State::Refused);
+        let has_other = matches!(self.addresses.get(usize::from(self.in_use) + 1), Some(Some(_)));
+        let (address, _) = self.address()?;
+        (is_proven || !self.state.is_out() && !has_other).then_some(address)
+    }
+
     /// The address in use, and the peers that returned it.
     pub(super) fn address(&self) -> Option<&(A, Referrers)> {
         self.addresses.get(usize::from(self.in_use))?.as_ref()
@@ -219,14 +230,10 @@ impl<A: Address> Shortlist<A> {
     }
 
     /// Restores the order, and drops the last untried candidates beyond the capacity.
-    ///
-    /// Failed candidates take no turn of their address group, or made-up ids at the address of an honest node would
-    /// move that node to the end.
     pub(super) fn settle(&mut self) {
         if self.kind == NetworkKind::Open {
             self.is_reordered = holders::sort(&mut self.candidates, self.kind, |candidate| {
-                let address = candidate.address().filter(|_| !candidate.state.is_out());
-                (candidate.distance, address.map(|(address, _)| address))
+                (candidate.distance, candidate.ranked_address())
             });
         }
         while self.candidates.len() > self.capacity
@@ -267,5 +274,35 @@ impl<A: Address> Shortlist<A> {
                 self.candidates.insert(index, candidate);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::net::SocketAddr;
+
+    use super::*;
+
+    #[test]
+    fn a_node_that_is_named_at_a_hostile_address_keeps_its_turn() {
+        let (hostile, honest) = ([66, 0, 0, 1], [11, 0, 0, 1]);
+        let id = |distance| NodeId::from_limbs([distance, 0, 0, 0]);
+        let mut shortlist = Shortlist::new(id(99), Key::default(), 64, NetworkKind::Open, 40);
+        let mut name = |distance, host: [u8; 4]| {
+            let address = SocketAddr::from((host, 4000));
+            let hint = Hint { rtt: 0, depth: 2 };
+            shortlist.insert(
+                Contact::new(id(distance), address),
+                Referrers::peer(&address),
+                0,
+                hint,
+            );
+            shortlist.settle();
+            shortlist.search(id(distance))
+        };
+        for distance in 1..=10 {
+            assert_eq!(name(distance, hostile), Ok(distance as usize - 1));
+        }
+        assert_eq!(name(10, honest), Ok(1));
     }
 }

@@ -276,6 +276,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         match response {
             Response::Stored { verdicts, closer } => {
                 let verdict = *verdicts.first().ok_or(InvalidResponse)?;
+                self.replicas.set_verified(from);
                 let is_final = self.replicas.on_verdict(from.id, verdict);
                 let is_excluded = is_final && verdict.needs_other_holder();
                 Ok(LookupUpdate { closer, is_excluded })

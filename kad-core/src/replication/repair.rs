@@ -52,23 +52,35 @@ impl<A: Address> Planner<'_, A> {
             return AntiEntropy::new(self.kind, vec![round.collect()], true);
         }
         let count = REPAIR_PEERS.max(if thorough { self.k } else { 0 });
-        let mut rounds: Vec<_> = (0..count).map(|_| self.round(&segments, &mut chosen)).collect();
+        // The ids of one address group can lie in every segment, and would each claim to cover some of them.
+        let contacts = self.table.contacts().map(|entry| entry.contact);
+        let is_wide = thorough && holders::count(contacts, self.kind) < self.table.len();
+        let mut rounds: Vec<_> = (0..count)
+            .map(|_| self.round(&segments, &mut chosen, is_wide))
+            .collect();
         let spare = rounds.split_off(REPAIR_PEERS);
         AntiEntropy::new(self.kind, rounds, thorough).or_else(spare)
     }
 
     /// A few peers that together should hold all records of these segments (a greedy set cover), without those `chosen`
-    /// before.
-    fn round(&mut self, segments: &[Segment], chosen: &mut BTreeSet<NodeId>) -> Vec<Assignment<A>> {
+    /// before. A peer is chosen once, so in a wide round it gets every segment that it may hold, even if another
+    /// peer has covered the segment: that peer may lie.
+    fn round(
+        &mut self,
+        segments: &[Segment],
+        chosen: &mut BTreeSet<NodeId>,
+        is_wide: bool,
+    ) -> Vec<Assignment<A>> {
         let mut uncovered: Vec<(Segment, Vec<Contact<A>>)> = Vec::with_capacity(segments.len());
         for &segment in segments {
             let key = self.rng.key_in(segment.prefix);
             // A holder of this key may not be one of the other keys of the segment; the closer half likely is.
-            let mut holders = self.holders(key, segment.replicas.of(self.k).div_ceil(2));
+            let replicas = segment.replicas.of(self.k);
+            let mut holders = self.holders(key, if is_wide { replicas } else { replicas.div_ceil(2) });
             holders.retain(|holder| !chosen.contains(&holder.id));
             uncovered.push((segment, holders));
         }
-        let mut assignments = Vec::new();
+        let (mut assignments, mut covered) = (Vec::new(), Vec::new());
         loop {
             // The peer that covers most segments; a random one, if there are several.
             let mut coverage: BTreeMap<NodeId, (usize, u64, &Contact<A>)> = BTreeMap::new();
@@ -83,10 +95,14 @@ impl<A: Address> Planner<'_, A> {
                 return assignments;
             };
             chosen.insert(peer.id);
-            let covered = uncovered.extract_if(.., |(_, holders)| holders.contains(&peer));
-            let mut covered: Vec<Segment> = covered.map(|(segment, _)| segment).collect();
-            covered.sort_unstable();
-            assignments.push((peer, covered));
+            if !is_wide {
+                covered.clear();
+            }
+            covered.extend(uncovered.extract_if(.., |(_, holders)| holders.contains(&peer)));
+            let held = covered.iter().filter(|(_, holders)| holders.contains(&peer));
+            let mut held: Vec<Segment> = held.map(|&(segment, _)| segment).collect();
+            held.sort_unstable();
+            assignments.push((peer, held));
         }
     }
 

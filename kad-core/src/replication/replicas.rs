@@ -172,6 +172,13 @@ impl<A: Address> Replicas<A> {
         }
     }
 
+    /// A node has answered. It counts for the group of this address, and not for those that other peers have named.
+    pub(crate) fn set_verified(&mut self, node: &Contact<A>) {
+        if let Some(replica) = self.get_mut(node.id) {
+            replica.node = node.clone();
+        }
+    }
+
     pub(crate) fn contains(&self, node: NodeId) -> bool {
         self.get(node).is_some()
     }
