@@ -37,7 +37,10 @@ impl<A: WireAddress> Files<'_, A> {
         progress: impl FnMut(Progress) + Send,
     ) -> Result<FetchedFile, GetFileError> {
         let plan = self.plan(options.parallel);
-        let maintenance = Maintenance::Pin(options.repair.unwrap_or_default());
+        let repair = options.repair.unwrap_or_default();
+        // The default exceeds the longest lifetime of some networks, and a pin is renewed anyway.
+        let ttl = repair.put.ttl.min(self.node.rules().max_lifetime);
+        let maintenance = Maintenance::Pin(repair.put(repair.put.ttl(ttl)));
         maintain(self.node, plan, key, options, maintenance, progress).await
     }
 
