@@ -86,7 +86,7 @@ pub(crate) fn try_nat_answer(frame: &Bytes, asked: &NatRequest) -> Option<NatRes
 }
 
 /// One request of each kind, as what was asked.
-pub(crate) fn questions() -> [Request; 8] {
+pub(crate) fn questions() -> [Request; 10] {
     let find = FindValue {
         key: Key::default(),
         kind: Kind::Provider,
@@ -114,6 +114,10 @@ pub(crate) fn questions() -> [Request; 8] {
         Request::Fetch {
             segment: Prefix::ALL.into(),
             marks: vec![0],
+        },
+        Request::Space,
+        Request::Forget {
+            id: Key::default().to_node_id(),
         },
     ]
 }

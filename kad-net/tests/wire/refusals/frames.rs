@@ -41,7 +41,7 @@ fn an_unknown_version_is_refused() {
 
 #[test]
 fn an_unknown_kind_is_unsupported_and_not_malformed() {
-    for kind in [0, 8, 0x7f, 0x80, 0x81, 0xff] {
+    for kind in [0, 10, 0x7f, 0x80, 0x81, 0xff] {
         let refused = request(&[1, kind, 0, 0]).unwrap_err();
         assert_eq!(refused, DecodeError::UnknownKind(kind));
         assert_eq!(refused.rejection(), Rejection::Unsupported);

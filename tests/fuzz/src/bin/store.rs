@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use kad_core::{
-    Due, FindValue, Found, Prefix, Record, StoreOp, StoreReply, UnixTime, Verdict, Want,
+    Due, FindValue, Found, Prefix, Record, Source, StoreOp, StoreReply, UnixTime, Verdict, Want,
 };
 use kad_fuzz::frames::{self, NOW, rules};
 use kad_store::answer::execute;
@@ -91,6 +91,11 @@ fn check(mut input: &[u8]) -> bool {
             segment,
             marks,
         },
+        StoreOp::Renew {
+            values: RECORDS.iter().map(|record| (record.key(), record.expiry())).collect(),
+            source: Source::new(1),
+        },
+        StoreOp::Space { source: Source::new(1) },
         StoreOp::Expire { now: NOW, limit: 8 },
     ] {
         match execute(&mut store, op, &rules(), NOW) {
