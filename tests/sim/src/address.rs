@@ -1,6 +1,6 @@
 //! Four-byte addresses of simulated nodes, and their address groups.
 
-use kad_core::{Address, AddressGroups};
+use kad_core::{Address, AddressGroups, MAX_HOSTS};
 
 /// The address of a simulated node: its number and its subnet.
 ///
@@ -20,10 +20,21 @@ pub enum Site {
     Scattered,
     /// One of 200 shared subnets, each a /24; subnets with the same number divided by four share a /16.
     Shared(u8),
+    /// One host with a port for each node, in a subnet of its own.
+    OneHost,
 }
 
 /// The number of /16 prefixes of [`Site::Scattered`] nodes. About as many are announced on the internet.
 pub const WIDE_GROUPS: u32 = 40_000;
+
+/// The tag of [`Site::OneHost`], after those of the shared subnets.
+const ONE_HOST: u32 = 203;
+
+/// The tag of an address [with a decoy](SimAddress::with_decoy).
+const WITH_DECOY: u32 = 204;
+
+/// Decoys are the hosts of the first 32 nodes.
+const DECOYS: u32 = 32;
 
 impl SimAddress {
     /// The highest node number.
@@ -47,8 +58,16 @@ impl SimAddress {
                 assert!(site <= 200, "there are 200 shared sites");
                 2 + u32::from(site)
             }
+            Site::OneHost => ONE_HOST,
         };
         Self(tag << NUMBER_BITS | number)
+    }
+
+    /// The address of a node of [`Site::OneHost`] as a liar names it: with the host of a [`Site::Scattered`] node before
+    /// the real one. A response shows the requester which of them is real.
+    #[must_use]
+    pub const fn with_decoy(self) -> Self {
+        Self(WITH_DECOY << NUMBER_BITS | self.0 & Self::MAX_NUMBER)
     }
 
     /// The number of the node.
@@ -64,6 +83,8 @@ impl std::fmt::Debug for SimAddress {
         match self.0 >> NUMBER_BITS {
             0 => write!(f, "#{}", self.number()),
             1 => write!(f, "#{}@net", self.number()),
+            ONE_HOST => write!(f, "#{}@host", self.number()),
+            WITH_DECOY => write!(f, "#{}@host+decoy", self.number()),
             tag => write!(f, "#{}@site{}", self.number(), tag - 2),
         }
     }
@@ -79,11 +100,23 @@ impl Address for SimAddress {
                 narrow: 1 << 32 | u64::from(number),
                 host: 2 << 32 | u64::from(number),
             }),
+            ONE_HOST => Some(AddressGroups {
+                wide: 5 << 32,
+                narrow: 6 << 32,
+                host: 7 << 32,
+            }),
+            WITH_DECOY => Self::new(number % DECOYS, Site::Scattered).groups(),
             tag => Some(AddressGroups {
                 wide: 3 << 32 | u64::from((tag - 2) / 4),
                 narrow: 4 << 32 | u64::from(tag - 2),
                 host: 2 << 32 | u64::from(number),
             }),
         }
+    }
+
+    fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
+        let has_decoy = self.0 >> NUMBER_BITS == WITH_DECOY;
+        let real = has_decoy.then_some(Self(ONE_HOST << NUMBER_BITS));
+        [self.groups(), real.and_then(|real| real.groups()), None, None]
     }
 }

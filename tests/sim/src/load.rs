@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::{Command, Duration, Event, Instant, Outcome, QueryId, QueryStats, Record, Slot, UnixTime};
+use kad_core::{
+    Command, Duration, Event, Instant, MAX_BULK, Outcome, QueryError, QueryId, QueryStats, Record, Slot,
+    UnixTime, outcome,
+};
 
 use crate::{Notification, SimAddress, World};
 
@@ -87,6 +90,40 @@ pub(crate) fn publish(
         },
     );
     slots
+}
+
+/// Stores records as a node stores the chunks of a file: in bulk, and singly those that need a lookup of their own.
+/// Returns the outcome for each record.
+pub fn store_in_bulk(
+    world: &mut World,
+    node: usize,
+    records: &[Record],
+    pin: bool,
+) -> Vec<Result<outcome::Stored<SimAddress>, QueryError>> {
+    let mut outcomes = Vec::new();
+    for batch in records.chunks(MAX_BULK) {
+        let records = batch.to_vec();
+        let placements = match world.ask(node, Command::StoreMany { records, pin }).0 {
+            Ok(outcome::StoredMany { placements }) => placements,
+            Err(error) => {
+                outcomes.extend(batch.iter().map(|_| Err(error)));
+                continue;
+            }
+        };
+        for (record, placement) in batch.iter().zip(placements) {
+            let singly = Command::Store {
+                record: record.clone(),
+                expected: None,
+                pin,
+                quorum: usize::MAX,
+            };
+            outcomes.push(match placement.needs_lookup {
+                true => world.ask(node, singly).0,
+                false => Ok(placement.stored),
+            });
+        }
+    }
+    outcomes
 }
 
 /// Starts `count` operations, `per_second` a second, and runs the world until all have finished, reporting each in

@@ -1,7 +1,7 @@
 //! The store of a simulated node: `kad-store`'s memory backend, used as in the daemon.
 
-use kad_core::{Rules, Slot, StoreOp, StoreReply, UnixTime};
-use kad_store::{Limits, Store, answer};
+use kad_core::{Key, Rules, Slot, StoreOp, StoreReply, UnixTime};
+use kad_store::{Limits, MAX_PAGE_RECORDS, Scan, Store, answer};
 
 /// A memory store that executes the core's store operations.
 #[derive(Debug)]
@@ -22,6 +22,16 @@ impl TestStore {
     /// Whether a slot has a record.
     pub(crate) fn holds(&self, slot: &Slot) -> bool {
         self.0.reader().get(slot).is_ok_and(|held| held.is_some())
+    }
+
+    /// The keys of all records.
+    pub(crate) fn keys(&self) -> Vec<Key> {
+        let (mut keys, mut scan) = (Vec::new(), Some(Scan::all(MAX_PAGE_RECORDS)));
+        while let Some(page) = scan.and_then(|scan| self.0.reader().entries(&scan).ok()) {
+            keys.extend(page.0.iter().map(|(slot, _)| slot.key));
+            scan = page.1.map(|slot| Scan::all(MAX_PAGE_RECORDS).after(slot));
+        }
+        keys
     }
 
     /// Executes one operation.

@@ -78,6 +78,8 @@ pub struct World {
     sides: Vec<u8>,
     /// Bootstrap nodes, which a rejoining node uses besides its saved contacts.
     bootstrap_nodes: Vec<Contact<SimAddress>>,
+    /// Whether comparisons find differences, so that repair transfers records.
+    repairs: bool,
     rng: SimRng,
     link_rng: SimRng,
     trace: Trace,
@@ -219,6 +221,7 @@ impl World {
             connect_states: Vec::new(),
             sides: Vec::new(),
             bootstrap_nodes: Vec::new(),
+            repairs: true,
             link_rng: rng.fork(),
             rng,
             trace: Trace::new(seed),
@@ -290,6 +293,11 @@ impl World {
                 None => unreachable!("a node that is up always has a timer"),
             }
         }
+    }
+
+    /// Turns repair off, also that of a node which joins: every comparison finds that both nodes hold the same records.
+    pub const fn disable_repair(&mut self) {
+        self.repairs = false;
     }
 
     /// Schedules a [`Notification::Wakeup`].
@@ -426,6 +434,7 @@ impl World {
                 id: RequestId(0),
                 sent: self.now,
                 timed: false,
+                has_decoy: false,
                 dials: false,
                 seen: 0,
                 port: 0,

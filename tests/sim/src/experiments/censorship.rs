@@ -2,7 +2,7 @@
 //!
 //! An attacker generates Sybil ids closer to a key than any honest node and announces them to the honest nodes nearby.
 //! A node that has never looked up the key then puts its value, and other such nodes read it. Success is counted per
-//! reader. The attacker has enough addresses to stay below every limit on address groups.
+//! reader. At first each Sybil node has an address group of its own; then the attacker has only a few subnets.
 
 mod flood;
 mod sybils;
@@ -13,7 +13,7 @@ use kad_core::{Command, Config, Contact, Content, Duration, Key, Kind, Read, Rec
 
 use self::sybils::{Behaviour, ROUND_INTERVAL, Sybils, sybil_id};
 use super::{Experiment, Setup, node_bytes};
-use crate::load::drive;
+use crate::load::{drive, store_in_bulk};
 use crate::report::{Chart, Curve, Report, Row, Samples, Target};
 use crate::{Growth, Links, SimAddress, Site, World};
 
@@ -32,6 +32,9 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const SYBILS: [usize; 3] = [15, 30, 45];
 /// Sybils around each chunk of a file, which has five replicas: five Sybils could be the only nodes that writers find.
 const CHUNK_SYBILS: usize = 10;
+/// Sybils around a key that share a few subnets, and the numbers of these subnets.
+const SHARING_SYBILS: usize = 45;
+const SUBNETS: [u8; 4] = [1, 5, 20, 45];
 /// Keys for each number of Sybils and behaviour; fewer in networks of fewer nodes.
 const KEYS: usize = 100;
 /// Network nodes per attacked key.
@@ -104,15 +107,44 @@ fn run(setup: &Setup<'_>) -> Report {
     let name = format!("{CHUNK_SYBILS} lying sybils at each chunk of a file: chunks found");
     // Parity can restore a fifth of the chunks.
     report.push(Row::new(name, "%", round.found.mean()).target(Target::AtLeast(80.0)));
+    by_subnets(setup, &mut world, plan, &mut report);
     report.close(&world);
     flood::flood(setup, &mut report);
     report.notes.push(
         "The Sybil nodes join first, then the value is stored, then other nodes read it: the hardest order. Each \
-         Sybil node has an address group of its own, so that no limit applies. Undefended nodes read and write at \
+         Sybil node has an address group of its own, except in the rows that name subnets; these store in bulk, as \
+         the command stores a file. Undefended nodes read and write at \
          the k closest nodes only (Tuning::sybil_defence is off); one node in eight is undefended."
             .into(),
     );
     report
+}
+
+/// Measures how many subnets an attack needs, with and without the Sybil defence.
+fn by_subnets(setup: &Setup<'_>, world: &mut World, plan: Plan, report: &mut Report) {
+    setup.progress.stage("subnets", SUBNETS.len() as u64);
+    for (step, subnets) in (1..).zip(SUBNETS) {
+        for (replicas, records) in [(ReplicaClass::All, "values"), (ReplicaClass::Quarter, "chunks")] {
+            for defence in Defence::ALL {
+                let plan = Plan {
+                    replicas,
+                    subnets: Some(subnets),
+                    ..plan
+                };
+                let round = attack(world, plan, SHARING_SYBILS, Behaviour::Lying, defence);
+                let name = format!(
+                    "sybils in {subnets} of the subnets{}: {records} found",
+                    defence.name()
+                );
+                let row = Row::new(name, "%", round.found.mean());
+                report.push(match usize::from(subnets) < replicas.of(Config::default().k) {
+                    true => row.target(Target::AtLeast(99.0)),
+                    false => row,
+                });
+            }
+        }
+        setup.progress.done(step);
+    }
 }
 
 /// Which keys are attacked in each round.
@@ -123,6 +155,8 @@ struct Plan {
     batch: usize,
     /// Replicas of each value.
     replicas: ReplicaClass,
+    /// The subnets of the Sybils, if they share any. The values are then stored in bulk.
+    subnets: Option<u8>,
 }
 
 impl Plan {
@@ -133,6 +167,7 @@ impl Plan {
             batches,
             batch,
             replicas: ReplicaClass::All,
+            subnets: None,
         }
     }
 }
@@ -168,7 +203,7 @@ impl Defence {
     fn config(self) -> Arc<Config> {
         let mut config = Config::default();
         config.tuning.sybil_defence &= self == Self::Default;
-        // Hand-offs would be counted as stores of the put, and would add holders after it.
+        // Repairs would be counted as stores of the put, and would add holders after it.
         config.repair_interval = Duration::from_secs(7 * 86_400);
         Arc::new(config)
     }
@@ -236,10 +271,19 @@ fn attack(world: &mut World, plan: Plan, sybils: usize, behaviour: Behaviour, de
         let records: Vec<_> = (0..plan.batch).map(|_| value(world, plan.replicas)).collect();
         let mut attackers = Vec::new();
         for record in &records {
-            attackers.extend(start_sybils(world, record.key(), sybils, behaviour));
+            attackers.extend(start_sybils(world, record.key(), sybils, plan.subnets, behaviour));
         }
         world.run_for((ANNOUNCE_ROUNDS as u32 + 1) * ROUND_INTERVAL);
-        put_and_read(world, &records, defence, &mut round);
+        match plan.subnets {
+            None => put(world, &records, defence, &mut round),
+            Some(_) => {
+                for record in &records {
+                    let writer = distant_node(world, record.key(), defence);
+                    store_in_bulk(world, writer, std::slice::from_ref(record), false);
+                }
+            }
+        }
+        read(world, &records, defence, &mut round);
         world.retire(&attackers);
         // Lets peers detect that the Sybils are gone before the next keys are attacked.
         world.run_for(Duration::from_secs(10));
@@ -255,14 +299,22 @@ fn value(world: &mut World, replicas: ReplicaClass) -> Record {
 }
 
 /// Starts a Sybil cluster around a key.
-fn start_sybils(world: &mut World, key: Key, sybils: usize, behaviour: Behaviour) -> Vec<usize> {
+fn start_sybils(
+    world: &mut World,
+    key: Key,
+    sybils: usize,
+    subnets: Option<u8>,
+    behaviour: Behaviour,
+) -> Vec<usize> {
     let neighbours = world.serving().closest(key, NEIGHBOURS);
     let Some(closest) = neighbours.first().filter(|_| sybils > 0) else {
         return Vec::new();
     };
     let closest = closest.id.distance(key);
+    // Each fourth shared subnet is in another /16.
+    let site = |nth: usize| subnets.map_or(Site::Scattered, |subnets| Site::Shared(nth as u8 % subnets * 4));
     let members: Vec<_> = (0..sybils)
-        .map(|_| (sybil_id(key, closest, world.rng()), Site::Scattered))
+        .map(|nth| (sybil_id(key, closest, world.rng()), site(nth)))
         .collect();
     let first = world.len() as u32;
     let sybil_nodes = members
@@ -279,7 +331,7 @@ fn start_sybils(world: &mut World, key: Key, sybils: usize, behaviour: Behaviour
     world.add_adversary(&members, Box::new(sybils))
 }
 
-fn put_and_read(world: &mut World, records: &[Record], defence: Defence, round: &mut Round) {
+fn put(world: &mut World, records: &[Record], defence: Defence, round: &mut Round) {
     let mut next = records.iter();
     let put = |world: &mut World| {
         let record = next.next().expect("one for each put").clone();
@@ -298,6 +350,9 @@ fn put_and_read(world: &mut World, records: &[Record], defence: Defence, round: 
     let each = |all: u64| all as f64 / records.len() as f64;
     round.stores.push(each(world.traffic().stores - before));
     round.holders.push(each(held(world) - held_before));
+}
+
+fn read(world: &mut World, records: &[Record], defence: Defence, round: &mut Round) {
     let mut next = 0;
     let read = |world: &mut World| {
         let key = records[next / READERS].key();

@@ -1,89 +1,131 @@
-//! Experiment 7: durability of records over three days of churn.
+//! Experiment 7: durability of files over three days of churn, and what repair is worth.
 //!
-//! Values are put once into a network with the session lengths measured in IPFS. Returning holders still have their
-//! records. One run has no repair (like IPFS between two publications); in the other, holders repair every hour.
+//! Files are put once into a network with the session lengths measured in IPFS. Each file is one stripe of 20 data and
+//! 5 parity chunks, and each chunk has 5 replicas. Most nodes return with their records; the others are gone for good,
+//! and strangers replace them. One run has no repair, like IPFS between two publications.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Record, Slot, outcome};
+use kad_core::{Config, Content, Duration, Key, NodeId, Record, ReplicaClass};
 
 use super::{Experiment, Setup, node_bytes};
+use crate::load::store_in_bulk;
 use crate::report::{Chart, Curve, Report, Row, Target};
 use crate::{Growth, Links, Notification, Sessions, Site, World};
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "durability",
     number: 7,
-    question: "How many values are lost in three days of churn, and what does repair cost?",
-    source: "Trautwein et al. 2022 (IPFS): without repair 13 to 16 of 20 holders are up after 36 h, nothing lost in 24 h",
+    question: "How many files with 5 replicas are lost in three days of churn, and what does repair cost?",
+    source: "Trautwein et al. 2022 (IPFS) for the session lengths; an oracle for the cost of repair",
     nodes: 1_000,
     small: 200,
-    // Each node stores about 200 values, and stopped nodes store more.
+    // Each node stores about 125 chunks, and stopped nodes store more.
     memory: |nodes| nodes as u64 * (node_bytes(nodes, 20) + 1_000_000),
     run,
 };
 
-/// Holders are counted hourly for one value in 10, and for all values at the end.
-const SAMPLE_STEP: usize = 10;
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// The survival of the values in one network.
+/// Chunks of a file, and how many of them parity can restore.
+const STRIPE: usize = 25;
+const PARITY: usize = 5;
+
+const REPLICAS: usize = 5;
+
+/// A STORE of a chunk of 1 KiB and its answer without contacts.
+const COPY_BYTES: u64 = 1024 + 3 + 5 + 3 + 4 + 2 + 4 + 3 + 1;
+
+/// The length of a run, and how fast its nodes disappear.
+#[derive(Clone, Copy)]
+struct Churn {
+    hours: u64,
+    /// The probability that a node which stops is gone for good.
+    gone: f64,
+}
+
+const FULL: Churn = Churn {
+    hours: 72,
+    gone: 0.15,
+};
+
+/// The small run loses a similar share of its nodes in a sixth of the time.
+const SMALL: Churn = Churn { hours: 12, gone: 0.8 };
+
+/// The survival of the files in one network.
+#[derive(Default)]
 struct Survival {
-    /// Running holders per value, by hour.
+    /// Running holders per chunk, by hour.
     alive: Vec<(f64, f64)>,
-    lost: usize,
-    /// Values that repair has transferred.
+    /// Chunks that no node holds, up or not, and files with more of them than parity restores.
+    lost_chunks: usize,
+    lost_files: usize,
+    /// The most chunks without a running holder at the end of an hour, and the most files with too many of them.
+    unreadable_chunks: usize,
+    unreadable_files: usize,
+    /// The share of the first nodes that is gone for good.
+    gone: f64,
+    /// Chunks that repair has transferred.
     moved: u64,
     /// Bytes of repair traffic.
     repair_bytes: u64,
-    /// The holders of each value under repair by an oracle, up or not, and what it would have sent.
-    oracle: Vec<BTreeSet<usize>>,
-    oracle_bytes: u64,
+    /// The nodes that have had each chunk under repair by an oracle, and the number of chunks that it has sent.
+    oracle: Vec<Vec<NodeId>>,
     oracle_moved: u64,
 }
 
 fn run(setup: &Setup<'_>) -> Report {
     let mut report = Report::default();
-    let full = setup.nodes >= EXPERIMENT.nodes;
-    // The small run only exercises the code.
-    let hours = if full { 72 } else { 12 };
-    let keys = 10 * setup.nodes;
+    let churn = if setup.nodes >= EXPERIMENT.nodes {
+        FULL
+    } else {
+        SMALL
+    };
     let mut chart = Chart {
-        title: "Holders that are up, of 20".into(),
+        title: "Holders of a chunk that are up".into(),
         x: "hours".into(),
         y: "holders".into(),
-        log_x: false,
-        curves: Vec::new(),
+        ..Chart::default()
     };
     for (name, repair) in [("without repair", false), ("with repair", true)] {
-        setup.progress.stage(name, hours);
-        let survival = simulate(setup, &mut report, keys, hours, repair);
-        let key_days = keys as f64 * hours as f64 / 24.0;
-        let at = |hour: usize| survival.alive.get(hour).map_or(f64::NAN, |&(_, holders)| holders);
-        if !repair && full {
-            let row = Row::new(format!("{name}: holders up after 36 h"), "of 20", at(36));
-            report.push(row.reference(14.5));
-        }
-        report.push(Row::new(
-            format!("{name}: holders up at the end"),
-            "",
-            at(hours as usize),
-        ));
-        let row = Row::new(format!("{name}: values lost"), "values", survival.lost as f64);
+        setup.progress.stage(name, churn.hours);
+        let survival = simulate(setup, &mut report, churn, repair);
+        let row = |what: &str, unit, result| Row::new(format!("{name}: {what}"), unit, result);
+        let holders = survival.alive.last().map_or(f64::NAN, |&(_, holders)| holders);
+        report.push(row("first nodes that are gone", "%", 100.0 * survival.gone));
+        report.push(row("holders up at the end", "", holders));
+        report.push(row("chunks lost", "chunks", survival.lost_chunks as f64));
+        let lost = row("files lost", "files", survival.lost_files as f64);
         report.push(if repair {
-            row.target(Target::AtMost(0.0))
+            lost.target(Target::AtMost(0.0))
         } else {
-            row
+            lost
         });
+        report.push(row(
+            "chunks unreadable at the worst hour",
+            "chunks",
+            survival.unreadable_chunks as f64,
+        ));
+        report.push(row(
+            "files unreadable at the worst hour",
+            "files",
+            survival.unreadable_files as f64,
+        ));
+        report.push(row("chunks moved", "chunks", survival.moved as f64));
         if repair {
-            let bytes = survival.repair_bytes as f64 / key_days;
-            report.push(Row::new("repair: bytes per value and day", "bytes", bytes));
-            let ratio = survival.repair_bytes as f64 / survival.oracle_bytes as f64;
+            let chunk_days = (STRIPE * setup.nodes) as f64 * churn.hours as f64 / 24.0;
+            let bytes = survival.repair_bytes as f64;
+            report.push(Row::new(
+                "repair: bytes per chunk and day",
+                "bytes",
+                bytes / chunk_days,
+            ));
+            let ratio = bytes / (survival.oracle_moved * COPY_BYTES) as f64;
             report
                 .push(Row::new("repair: bytes, to an oracle's", "times", ratio).target(Target::AtMost(1.3)));
             let ratio = survival.moved as f64 / survival.oracle_moved as f64;
-            report.push(Row::new("repair: values moved, to an oracle's", "times", ratio));
+            report.push(Row::new("repair: chunks moved, to an oracle's", "times", ratio));
         }
         chart.curves.push(Curve {
             name: name.into(),
@@ -92,59 +134,49 @@ fn run(setup: &Setup<'_>) -> Report {
     }
     report.charts.push(chart);
     report.notes.push(format!(
-        "{keys} values of 1 KiB among {} nodes that are up most of the time, {hours} h. The oracle sends a value \
-         once to each node that is among the 20 closest at the end of an hour and lacks it. Repair bytes count \
-         COMPARE, FETCH and STORE with their answers.",
-        setup.nodes,
+        "{nodes} files of 20+5 chunks of 1 KiB among {nodes} nodes that are up most of the time, {} h. {:.0} % of the \
+         nodes that stop are gone for good. The oracle sends a chunk once to each node that is among the 5 closest at \
+         the end of an hour and lacks it. Repair bytes count SPACE, COMPARE, FETCH and STORE with their answers.",
+        churn.hours,
+        100.0 * churn.gone,
+        nodes = setup.nodes,
     ));
     report
 }
 
-fn simulate(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, repair: bool) -> Survival {
+fn simulate(setup: &Setup<'_>, report: &mut Report, churn: Churn, repair: bool) -> Survival {
     let mut config = Config::default();
-    if !repair {
-        config.repair_interval = Duration::from_secs(30 * 86_400);
-    }
     let mut world = setup.world(Links::quick());
+    if !repair {
+        // The longer interval only saves the time of useless comparisons.
+        config.repair_interval = Duration::from_secs(30 * 86_400);
+        world.disable_repair();
+    }
     world.grow(setup.nodes, Site::Private, &Arc::new(config), Growth::default());
     world.run_for(Duration::from_secs(300));
-    let expiry = world.now().unix + Duration::from_secs(6 * 86_400);
-    let mut slots = Vec::new();
-    for _ in 0..keys {
-        let mut value = vec![0; 1024];
-        value[..32].copy_from_slice(&world.rng().key().to_bytes());
-        let record =
-            Record::immutable(&value, expiry, world.rules(), world.now().unix).expect("a small value");
-        slots.push(record.slot());
-        let writer = world.random_server();
-        let command = Command::Store {
-            record,
-            expected: None,
-            pin: false,
-            quorum: usize::MAX,
-        };
-        let _ = world.ask::<outcome::Stored<_>>(writer, command);
-    }
+    let keys = put_files(&mut world, setup.nodes);
+    let first: Vec<NodeId> = (0..world.len()).map(|node| world.contact(node).id).collect();
     let before = world.traffic();
     world.churn(Sessions::ipfs());
     let mut survival = Survival {
-        alive: Vec::new(),
-        lost: 0,
-        moved: 0,
-        repair_bytes: 0,
-        oracle: vec![BTreeSet::new(); keys],
-        oracle_bytes: 0,
-        oracle_moved: 0,
+        oracle: vec![Vec::new(); keys.len()],
+        ..Survival::default()
     };
-    survival.sample(&world, &slots, 0, SAMPLE_STEP);
-    for hour in 1..=hours {
+    survival.sample(&world, &keys, 0);
+    for hour in 1..=churn.hours {
         let until = world.now().monotonic + HOUR;
         while let Some(notification) = world.next(until) {
-            assert!(!matches!(notification, Notification::Wakeup { .. }));
+            if let Notification::Down { node } = notification
+                && world.rng().chance(churn.gone)
+            {
+                world.replace(node);
+            }
         }
-        survival.sample(&world, &slots, hour, if hour == hours { 1 } else { SAMPLE_STEP });
+        survival.sample(&world, &keys, hour);
         setup.progress.done(hour);
     }
+    let gone = (0..first.len()).filter(|&node| world.contact(node).id != first[node]);
+    survival.gone = gone.count() as f64 / first.len() as f64;
     let traffic = world.traffic() - before;
     survival.moved = traffic.fetched + traffic.records;
     survival.repair_bytes = traffic.repair_bytes + traffic.store_bytes;
@@ -152,36 +184,67 @@ fn simulate(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, rep
     survival
 }
 
+/// Stores files, and returns the key of each chunk with its number. The chunks of a file have consecutive numbers.
+fn put_files(world: &mut World, files: usize) -> BTreeMap<Key, usize> {
+    let now = world.now().unix;
+    let (content, expiry) = (Content::Plain(ReplicaClass::Quarter), now + 6 * 24 * HOUR);
+    let chunk = |_| {
+        let mut bytes = vec![0; 1024];
+        bytes[..32].copy_from_slice(&world.rng().key().to_bytes());
+        Record::with_content(content, &bytes, expiry, world.rules(), now).expect("a small value")
+    };
+    let mut chunks: Vec<Record> = (0..files * STRIPE).map(chunk).collect();
+    let keys = chunks.iter().map(Record::key).zip(0..).collect();
+    // Neighbouring keys share a lookup.
+    chunks.sort_unstable_by_key(Record::key);
+    let writer = world.random_server();
+    store_in_bulk(world, writer, &chunks, false);
+    keys
+}
+
 impl Survival {
-    /// Counts the holders of one in `step` values, and the repairs of an oracle.
-    fn sample(&mut self, world: &World, slots: &[Slot], hour: u64, step: usize) {
-        let (mut holders, mut looked_at) = (0, 0);
-        self.lost = 0;
-        for slot in slots.iter().step_by(step) {
-            looked_at += 1;
-            let up = world
-                .serving()
-                .iter()
-                .filter(|contact| world.holds(contact.address.number(), slot))
-                .count();
-            // A holder that is down may come back with it.
-            let exists = up > 0 || (0..world.len()).any(|node| world.holds(node, slot));
-            self.lost += usize::from(!exists);
-            holders += up;
+    /// Counts the holders of each chunk, and the repairs of an oracle.
+    fn sample(&mut self, world: &World, keys: &BTreeMap<Key, usize>, hour: u64) {
+        let (mut all, mut up) = (vec![0; keys.len()], vec![0; keys.len()]);
+        for node in 0..world.len() {
+            for chunk in world.keys_at(node).iter().filter_map(|key| keys.get(key)) {
+                all[*chunk] += 1;
+                up[*chunk] += usize::from(world.kademlia(node).is_some());
+            }
         }
-        self.alive
-            .push((hour as f64, holders as f64 / f64::from(looked_at)));
-        for (slot, has) in slots.iter().zip(&mut self.oracle) {
-            for contact in world.serving().closest(slot.key, 20) {
-                // The initial copies come from the publisher.
-                if has.insert(contact.address.number()) && hour > 0 {
-                    self.oracle_bytes += COPY_BYTES;
-                    self.oracle_moved += 1;
+        let holders = up.iter().sum::<usize>() as f64 / keys.len() as f64;
+        self.alive.push((hour as f64, holders));
+        (self.lost_chunks, self.lost_files) = without_holder(&all);
+        let (chunks, files) = without_holder(&up);
+        self.unreadable_chunks = self.unreadable_chunks.max(chunks);
+        self.unreadable_files = self.unreadable_files.max(files);
+        for (&key, &chunk) in keys {
+            for contact in world.serving().closest(key, REPLICAS) {
+                if !self.oracle[chunk].contains(&contact.id) {
+                    self.oracle[chunk].push(contact.id);
+                    // The initial copies come from the publisher.
+                    self.oracle_moved += u64::from(hour > 0);
                 }
             }
         }
     }
 }
 
-/// A STORE of a value of 1 KiB and its answer without contacts.
-const COPY_BYTES: u64 = 1024 + 3 + 5 + 3 + 4 + 2 + 4 + 3 + 1;
+/// The chunks without a holder, and the files with more of them than parity restores.
+fn without_holder(holders: &[usize]) -> (usize, usize) {
+    let missing = |chunks: &[usize]| chunks.iter().filter(|&&holders| holders == 0).count();
+    let files = holders.chunks(STRIPE).filter(|file| missing(file) > PARITY);
+    (missing(holders), files.count())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_lost_with_its_sixth_chunk() {
+        let mut holders = [1; 2 * STRIPE];
+        holders[STRIPE - 5..STRIPE + 6].fill(0);
+        assert_eq!(without_holder(&holders), (11, 1));
+    }
+}

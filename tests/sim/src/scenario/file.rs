@@ -53,6 +53,7 @@ pub(super) enum SiteName {
 pub(super) struct ConfigTable {
     pub(super) k: Option<Between<1, { MAX_CLOSER as i64 }>>,
     pub(super) alpha: Option<Count>,
+    pub(super) network_kind: Peers,
     pub(super) max_paths: Option<Between<1, 8>>,
     pub(super) sybil_defence: Option<bool>,
     pub(super) refresh_interval: Option<HumanDuration>,
@@ -76,6 +77,14 @@ pub(super) struct TableTable {
     pub(super) replacements: Option<Between<0, 1024>>,
     pub(super) failures: Option<Between<1, 100>>,
     pub(super) groups: Groups,
+}
+
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Peers {
+    #[default]
+    Open,
+    Own,
 }
 
 #[derive(Debug, Clone, Copy, Default, Deserialize)]

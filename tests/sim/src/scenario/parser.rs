@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use kad_core::table::GroupLimits;
-use kad_core::{Config, Duration, Parameters};
+use kad_core::{Config, Duration, NetworkKind, Parameters};
 use toml::Spanned;
 
 use super::file::*;
@@ -109,6 +109,9 @@ fn config(table: &ConfigTable) -> Config {
     set(&mut parameters.k, table.k.map(|k| k.get() as u16));
     let mut config = Config::for_network(&parameters);
     set(&mut config.alpha, count(table.alpha));
+    if let Peers::Own = table.network_kind {
+        config.network_kind = NetworkKind::Own;
+    }
     set(&mut config.tuning.max_paths, table.max_paths.map(Between::get));
     set(&mut config.tuning.sybil_defence, table.sybil_defence);
     set(&mut config.refresh_interval, span(table.refresh_interval));

@@ -17,6 +17,8 @@ pub(super) struct Call {
     pub(super) sent: Instant,
     /// Whether the time until the answer is a round trip.
     pub(super) timed: bool,
+    /// Whether the requester has named further hosts than that of the receiver.
+    pub(super) has_decoy: bool,
     /// Whether it opens a connection.
     pub(super) dials: bool,
     /// The request's observed source port, its destination port, and the response's observed source port.

@@ -164,6 +164,14 @@ impl World {
         }
     }
 
+    /// Replaces a stopped node by a stranger: it comes up next with a new id, and without records and contacts.
+    pub fn replace(&mut self, number: usize) {
+        let stranger = &mut self.nodes[number];
+        stranger.id = self.rng.key().to_node_id();
+        stranger.saved_contacts.clear();
+        stranger.clear_store();
+    }
+
     pub(super) fn on_up(&mut self, node: u32) {
         if !matches!(self.nodes[node as usize].handler, Handler::Down) {
             return;
@@ -174,11 +182,7 @@ impl World {
             ..
         }) = self.sessions
         {
-            let id = self.rng.key().to_node_id();
-            let stranger = &mut self.nodes[node as usize];
-            stranger.id = id;
-            stranger.saved_contacts.clear();
-            stranger.clear_store();
+            self.replace(node as usize);
         }
         self.start(node);
         self.replace_bootstrap_nodes();

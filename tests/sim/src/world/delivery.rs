@@ -80,6 +80,10 @@ impl World {
             return; // The requester has stopped.
         }
         self.record_connection(call.by, call.to);
+        if call.has_decoy {
+            let (id, address) = (call.id, self.nodes[call.to as usize].address);
+            self.feed(call.by, Input::AddressVerified { id, address });
+        }
         let rtt = call.timed.then(|| self.now.since(call.sent));
         self.feed(
             call.by,
@@ -130,6 +134,7 @@ impl World {
             id,
             sent: leaves,
             timed,
+            has_decoy: to.address == to.address.with_decoy(),
             dials,
             seen,
             port,

@@ -1,6 +1,8 @@
 //! Drives each node's core in virtual time, following the driver contract of `kad-core`.
 
-use kad_core::{Command, Event, Finished, Input, Instant, Now, Outbox, Output, QueryId, StoreOp};
+use kad_core::{
+    Command, Difference, Event, Finished, Input, Instant, Now, Outbox, Output, QueryId, StoreOp, StoreReply,
+};
 
 use super::calls::CallId;
 use super::nodes::Handler;
@@ -75,7 +77,12 @@ impl World {
             Output::Store { id, op } => {
                 let writes = matches!(op, StoreOp::Put { .. });
                 let node = &mut self.nodes[number as usize];
-                let reply = node.store(op, &self.rules, now.unix);
+                let reply = match op {
+                    StoreOp::Compare { parts } if !self.repairs => {
+                        StoreReply::Compared(vec![Difference::Same; parts.len()])
+                    }
+                    op => node.store(op, &self.rules, now.unix),
+                };
                 if writes && !self.links.disk.is_zero() {
                     let epoch = node.epoch;
                     self.queue.push(

@@ -231,6 +231,13 @@ impl World {
         self.nodes[number].holds(slot)
     }
 
+    /// The keys of the records that a node stores.
+    #[must_use]
+    pub fn keys_at(&self, number: usize) -> Vec<Key> {
+        let store = self.nodes[number].store.as_ref();
+        store.map(|store| store.keys()).unwrap_or_default()
+    }
+
     /// Requests that reached a node so far.
     #[must_use]
     pub fn served_by(&self, number: usize) -> u32 {
