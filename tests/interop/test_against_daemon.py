@@ -407,7 +407,7 @@ class TestSpace:
             finally:
                 self.daemons.stop()
 
-    async def test_a_stopped_node_counts_until_it_is_forgotten_and_a_running_one_counts_again(self, start):
+    async def test_a_killed_node_counts_until_it_is_forgotten_and_a_running_one_counts_again(self, start):
         first, second, third = await start((3, "--max-storage", "50MB"))
         async with asyncio.timeout(SETTLE_SECONDS):
             while (space := await self.client.space_at(first)).storing_nodes < 3:
@@ -417,7 +417,7 @@ class TestSpace:
         async with asyncio.timeout(SETTLE_SECONDS):
             while (await self.client.space_at(first)).storing_nodes < 3:
                 await asyncio.sleep(0.1)
-        self.daemons.nodes[2].process.terminate()
+        self.daemons.nodes[2].process.kill()
         await asyncio.to_thread(self.daemons.nodes[2].process.wait, SETTLE_SECONDS)
         assert (await self.client.space_at(first)).storing_nodes == 3
         assert (await self.client.forget_at(first, third.id)).storing_nodes == 2

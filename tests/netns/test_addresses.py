@@ -22,7 +22,9 @@ CLIENT_SECONDS = 8
 
 
 def status(data: Path) -> dict:
-    printed = subprocess.run([program("kad-node"), "status", "--json", "--data", data], capture_output=True, check=False)
+    printed = subprocess.run(
+        [program("kad-node"), "status", "--json", "--data", data], capture_output=True, check=False
+    )
     return json.loads(printed.stdout or "{}")
 
 

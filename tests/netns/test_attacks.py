@@ -160,8 +160,8 @@ async def test_forged_initial_packets_do_not_lock_an_address_out() -> None:
 
 async def junk_in_a_store(sources: list[str], family: str, repair: int = 0) -> None:
     """Fills a store for 2,000 records: 30 honest address groups store 20 records each, and `sources` store junk closer
-    to the node's id. Each honest group must keep all its records, and a new group must still be able to store. If `repair`
-    is set, the node also fetches junk from a second node after that number of seconds."""
+    to the node's id. Each honest group must keep all its records, and a new group must still be able to store. If
+    `repair` is set, the node also fetches junk from a second node after that number of seconds."""
     networks, values = 30, 20
     config = 'max_storage = "4100KB"\n'
     if repair:

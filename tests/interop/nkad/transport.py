@@ -70,7 +70,7 @@ def self_signed(private_key) -> x509.Certificate:
     return builder.sign(private_key, None)
 
 
-def _socket_address(socket: wire.Socket) -> tuple:
+def socket_address(socket: wire.Socket) -> tuple:
     """An address in the form of the socket API, which adds flow info and a scope id for IPv6."""
     return (str(socket.ip), socket.port) + ((0, 0) if socket.ip.version == 6 else ())
 
@@ -119,7 +119,7 @@ class Connection(QuicConnectionProtocol):
             lambda: cls(QuicConnection(configuration=configuration)), local_addr=local
         )
         try:
-            connection.connect(_socket_address(socket))
+            connection.connect(socket_address(socket))
             await asyncio.wait_for(connection.wait_connected(), HANDSHAKE_SECONDS)
             connection._learn_peer()
         except (ConnectionError, TimeoutError, Unreachable) as error:

@@ -52,7 +52,8 @@ class Internet(Lab):
         self.internet.ip("route add local 66.0.0.0/8 dev lo", "route add local 2a06::/32 dev lo")
         self.internet.settings({"ipv6/ip_nonlocal_bind": 1})
         enter_namespace(self.internet.name)
-        self.start()
+        if count:
+            self.start()
         with ThreadPoolExecutor(4) as starting:
             list(starting.map(lambda _: self.start(), range(1, count)))
         for daemon in self.daemons[1:]:

@@ -14,7 +14,7 @@ from aioquic.quic.events import QuicEvent, StreamDataReceived
 
 from nkad import wire
 from nkad.records import Identity, Network
-from nkad.transport import HANDSHAKE_SECONDS, REQUEST_STREAM, Connection, configuration
+from nkad.transport import HANDSHAKE_SECONDS, REQUEST_STREAM, Connection, configuration, socket_address
 from nkad.wire import Contact, Socket
 
 # The network of all daemons in the laboratories.
@@ -168,7 +168,7 @@ class Node:
 
         peer._connection_id_issued_handler = issued
         issued(peer._quic.host_cid)
-        peer.connect((str(to.ip), to.port))
+        peer.connect(socket_address(to))
         await asyncio.wait_for(peer.wait_connected(), HANDSHAKE_SECONDS)
         await peer.request(wire.Ping(), client_mode=False)
         return peer

@@ -1,0 +1,212 @@
+"""Stored data in an open network of real daemons, while one address group runs many ids or many groups flood a store.
+
+The simulator runs more variants of the first attack (tests/sim/tests/open_networks.rs). Each test prints one line with
+its measurements.
+"""
+
+import asyncio
+import contextlib
+import os
+import re
+import time
+
+import pytest
+
+from attackers.internet import SERVER, Internet, scenario
+from attackers.peers import Peer
+from attackers.stores import held
+from attackers.swarm import Swarm, ids_next_to
+from lab.nodes import NETWORK as NAME
+from lab.pairs import GENEROUS_SECONDS
+from lab.topology import Home
+from nkad import wire
+from nkad.files import MAX_CHUNK
+from nkad.records import Content, Identity, Immutable, Network, distance
+from nkad.transport import Busy, NoAnswer
+from nkad.wire import Entry, Verdict
+
+HOSTILE_IDS = 300
+FILES = 3
+
+# Data chunks of a stripe, and the number that an attacker must hide.
+STRIPE = 20
+ATTACKED = 6
+
+ONE_ADDRESS = ["66.1.0.1"]
+ONE_SUBNET = [f"66.1.0.{host}" for host in range(1, 251)]
+ONE_V6_SUBNET = [f"2a06:0:1:{network:x}::1" for network in range(HOSTILE_IDS)]
+
+# The address from which the tests count the copies at each daemon.
+AUDITOR = "66.250.0.1"
+
+
+def chunk_keys(content: bytes) -> list[bytes]:
+    return [Immutable(content[at : at + MAX_CHUNK], Content.QUARTER).key for at in range(0, len(content), MAX_CHUNK)]
+
+
+async def put(internet: Internet, home: Home, content: bytes, *options: str, **more) -> dict:
+    return await internet.command(
+        home, "put", internet.file("put", content), *options, seconds=GENEROUS_SECONDS, **more
+    )
+
+
+async def is_readable(internet: Internet, home: Home, stored: dict, content: bytes) -> bool:
+    path = internet.directory / f"got-{time.monotonic_ns()}"
+    got = await internet.command(home, "get", stored["key"], "-o", str(path), seconds=GENEROUS_SECONDS)
+    return got["status"] == 0 and path.read_bytes() == content
+
+
+async def files_survive(honest: int, hosts: list[str], verdict: Verdict, is_aimed: bool = False) -> None:
+    """Puts and gets files while a swarm at these hosts answers every record with `verdict`. Its ids are random, or lie
+    next to six chunks of each file."""
+    contents = [os.urandom(STRIPE * MAX_CHUNK) for _ in range(FILES)]
+    with Internet(honest) as internet, contextlib.closing(Swarm(verdict)) as swarm:
+        home = internet.home("home", "cone", v6="firewall")
+        ids = [bytes.fromhex(daemon.id) for daemon in internet.daemons]
+        identities = [] if is_aimed else [Identity() for _ in range(HOSTILE_IDS)]
+        for content in contents if is_aimed else []:
+            # These chunks are farthest from the honest nodes, and need the fewest key generations.
+            keys = sorted(chunk_keys(content), key=lambda key: min(distance(node, key) for node in ids))
+            for key in keys[-ATTACKED:]:
+                identities += ids_next_to(key, ids, HOSTILE_IDS // (FILES * ATTACKED))
+        await swarm.start(identities, hosts)
+        for node, daemon in zip(ids, internet.daemons):
+            await swarm.introduce(node, daemon.v6 if ":" in hosts[0] else daemon.v4)
+
+        began = time.monotonic()
+        stored = [await put(internet, home, content) for content in contents]
+        took = (time.monotonic() - began) / FILES
+        assert [file["status"] for file in stored] == [0] * FILES, stored
+        readable = [await is_readable(internet, home, *file) for file in zip(stored, contents)]
+        keys = [key for content in contents for key in chunk_keys(content)]
+        auditors = [await Peer.dial(daemon.v4, AUDITOR) for daemon in internet.daemons]
+        copies = [sum([await held(auditor, [key]) for auditor in auditors]) for key in keys]
+        attacked = len(swarm.received.intersection(keys))
+    figures = (
+        f"{sum(readable)} of {FILES} files readable; a put took {took:.1f} s; {len(identities)} ids were asked to "
+    )
+    figures += f"store {attacked} of {len(keys)} chunks; each chunk has at least {min(copies)} honest copies"
+    print(figures)
+    assert attacked >= FILES * ATTACKED, f"the attack has missed: {figures}"
+    assert all(readable) and min(copies) >= (4 if verdict == Verdict.STORED else 5), figures
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("verdict", [Verdict.STORED, Verdict.FULL], ids=["acknowledging", "refusing"])
+@pytest.mark.parametrize("hosts", [ONE_ADDRESS, ONE_SUBNET, ONE_V6_SUBNET], ids=["address", "ipv4", "ipv6"])
+@scenario
+async def test_300_ids_in_one_address_group_hide_no_file(hosts: list[str], verdict: Verdict) -> None:
+    await files_survive(5, hosts, verdict)
+
+
+@pytest.mark.long
+@scenario
+async def test_300_ids_at_one_address_hide_no_file_among_30_nodes() -> None:
+    await files_survive(30, ONE_ADDRESS, Verdict.STORED)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("honest", [5, 30])
+@scenario
+async def test_ids_next_to_the_chunks_of_a_file_do_not_hide_it(honest: int) -> None:
+    await files_survive(honest, ONE_ADDRESS, Verdict.STORED, is_aimed=True)
+
+
+class Sender:
+    """An address group that stores values with the longest lifetime, and remembers which were acknowledged."""
+
+    def __init__(self, peer: Peer, lifetime: int) -> None:
+        self.peer, self.lifetime = peer, lifetime
+        self.expiries: dict[Immutable, float] = {}
+        self.refused = 0
+
+    async def store(self, values: list[Immutable]) -> None:
+        expiry = time.monotonic() + self.lifetime
+        with contextlib.suppress(Busy, NoAnswer):
+            answer = await self.peer.request(wire.Store([Entry(value.on_wire(self.lifetime)) for value in values]))
+            for value, (verdict, _) in zip(values, answer.verdicts if isinstance(answer, wire.Stored) else []):
+                if verdict in (Verdict.STORED, Verdict.UNCHANGED):
+                    self.expiries[value] = expiry
+                self.refused += verdict == Verdict.FULL
+
+    def unexpired(self, margin: float = 0) -> list[Immutable]:
+        return [value for value, expiry in self.expiries.items() if expiry > time.monotonic() + margin]
+
+    async def flood(self) -> None:
+        """Takes all space that the node grants, and renews it."""
+        while True:
+            await self.store([Immutable(os.urandom(30)) for _ in range(wire.MAX_RECORDS)])
+            values = self.unexpired()
+            for at in range(0, len(values), wire.MAX_RECORDS):
+                await self.store(values[at : at + wire.MAX_RECORDS])
+            await asyncio.sleep(self.lifetime / 8)
+
+
+@pytest.mark.long
+@scenario
+async def test_a_flood_from_60_address_groups_removes_nothing_and_locks_no_sender_out() -> None:
+    lifetime, groups = 60, 60
+    ttl = ("--ttl", f"{lifetime}s")
+    network = Network(NAME, max_lifetime=lifetime)
+    with Internet(0, f'[parameters]\nmax_lifetime = "{lifetime}s"\n', later=3) as internet:
+        home, data = internet.home("home", "cone"), ("--data", str(internet.directory / "data"))
+        victim = await asyncio.to_thread(internet.start, *SERVER, "--max-storage", "8MB")
+        publisher = await asyncio.to_thread(internet.start, *SERVER, "--no-store", *data)
+
+        async def sender(source: str) -> Sender:
+            return Sender(await Peer.dial(victim.v4, source, network=network), lifetime)
+
+        hostile = [await sender(f"66.{100 + group}.0.1") for group in range(groups)]
+        # A hostile group sends the pinned value first, so that it counts for that group until it is renewed.
+        content = os.urandom(20_000)
+        await hostile[0].store([Immutable(content)])
+        hostile[0].expiries.clear()
+        pinned, pinned_at = await put(internet, home, content, *ttl), time.monotonic()
+        assert pinned["status"] == 0, pinned
+        added = await internet.command(home, "pin", "add", pinned["key"], *data, known=[])
+        assert added["status"] == 0, added
+        early = await sender("66.1.0.1")
+        await early.store([Immutable(os.urandom(30)) for _ in range(20)])
+        assert len(early.unexpired()) == 20
+
+        floods = [asyncio.ensure_future(group.flood()) for group in hostile]
+        try:
+            while not all(group.refused for group in hostile):
+                await asyncio.sleep(0.5)
+            full_at = time.monotonic()
+            lost = 0
+            for group in (early, *hostile):
+                keys = [value.key for value in group.unexpired(margin=10)]
+                lost += len(keys) - await held(early.peer, keys)
+            assert early.unexpired(margin=10), "the flood began too slowly to test the first values"
+
+            large = os.urandom(2 * STRIPE * MAX_CHUNK)
+            refused = await put(internet, home, large, *ttl)
+            while (small := await put(internet, home, b"of a new sender", *ttl))["status"] != 0:
+                assert time.monotonic() - full_at < lifetime, small
+            waited = time.monotonic() - full_at
+
+            # The pinned value outlives its first lifetime at the victim only if the victim accepts its renewals.
+            await asyncio.sleep(pinned_at + 1.5 * lifetime - time.monotonic())
+            auditor = await Peer.dial(victim.v4, AUDITOR, network=network)
+            is_renewed = await held(auditor, [bytes.fromhex(pinned["key"])]) == 1
+            late = await sender("66.2.0.1")
+            await late.store([Immutable(os.urandom(MAX_CHUNK))])
+
+            spare = await asyncio.to_thread(internet.start)
+            assert await asyncio.to_thread(spare.errors.wait, lambda line: "joined" in line, GENEROUS_SECONDS)
+            elsewhere = await put(internet, home, large, *ttl)
+            assert elsewhere["status"] == 0 and await is_readable(internet, home, elsewhere, large), elsewhere
+            assert not any(flood.done() for flood in floods) and publisher.process.poll() is None
+        finally:
+            for flood in floods:
+                flood.cancel()
+    figures = f"{groups} groups hold {sum(len(group.unexpired()) for group in hostile)} records and were refused "
+    figures += f"{sum(group.refused for group in hostile)}; {lost} acknowledged records were lost; the pin was "
+    figures += (
+        f"{'' if is_renewed else 'not '}renewed; a new sender stored after {waited:.0f} s, and a large file failed "
+    )
+    figures += f"with: {refused.get('error')}"
+    print(figures)
+    assert lost == 0 and is_renewed and late.unexpired(), figures
+    assert refused["status"] != 0 and re.search("full|space", str(refused.get("error"))), figures
