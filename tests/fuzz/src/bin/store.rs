@@ -7,9 +7,7 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use kad_core::{
-    Due, FindValue, Found, Prefix, Record, Source, StoreOp, StoreReply, UnixTime, Verdict, Want,
-};
+use kad_core::{Due, FindValue, Found, Prefix, Record, Source, StoreOp, StoreReply, UnixTime, Verdict, Want};
 use kad_fuzz::frames::{self, NOW, rules};
 use kad_store::answer::execute;
 use kad_store::backend::SLOT_BYTES;
@@ -87,15 +85,17 @@ fn check(mut input: &[u8]) -> bool {
         StoreOp::Summarize {
             segments: vec![segment],
         },
-        StoreOp::Fetch {
-            segment,
-            marks,
-        },
+        StoreOp::Fetch { segment, marks },
         StoreOp::Renew {
-            values: RECORDS.iter().map(|record| (record.key(), record.expiry())).collect(),
+            values: RECORDS
+                .iter()
+                .map(|record| (record.key(), record.expiry()))
+                .collect(),
             source: Source::new(1),
         },
-        StoreOp::Space { source: Source::new(1) },
+        StoreOp::Space {
+            source: Source::new(1),
+        },
         StoreOp::Expire { now: NOW, limit: 8 },
     ] {
         match execute(&mut store, op, &rules(), NOW) {
