@@ -125,6 +125,9 @@ pub struct Copies {
     pub under_replicated: u64,
     /// Of these, the records that no other storing node holds.
     pub only_here: u64,
+    /// Records with fewer replicas than a put would want, because storing nodes are full or refuse them. They are not
+    /// under-replicated for that reason alone: no repair could add a replica.
+    pub short_of_space: u64,
     /// Missing replicas that were sent to other nodes; they do not count as missing.
     pub sent: u64,
 }

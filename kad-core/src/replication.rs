@@ -31,7 +31,9 @@ pub(crate) use self::publish::{Publish, Republish};
 pub(crate) use self::repair::Planner;
 use crate::rng::Rng;
 use crate::task::NextRepublish;
-use crate::{Config, Duration, Instant, MAX_RECORD_BYTES, Now, RENEWED_LIFETIME, StoreEntry, UnixTime};
+use crate::{
+    Config, Duration, Instant, MAX_RECORD_BYTES, NetworkKind, Now, RENEWED_LIFETIME, StoreEntry, UnixTime,
+};
 
 /// Bytes of own records in flight to the nodes of a region when they are republished: one of the largest is sent while
 /// another is acknowledged.
@@ -61,6 +63,9 @@ const EXPIRING_DIVISOR: u32 = 8;
 /// Interval at which a node removes expired records, unless it repairs more often.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Interval at which a few of one's own machines ping each other.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+
 /// When records expire, and are scanned and repaired. Each `poll_*` method returns whether its work is due, and then
 /// schedules the next time.
 #[derive(Debug)]
@@ -68,6 +73,8 @@ pub(crate) struct Replication {
     next_expiry: Instant,
     next_scan: Instant,
     next_repair: Instant,
+    /// When the storing nodes are pinged next; never in an open network.
+    next_heartbeat: Instant,
     /// When a repair in an open network next includes a census.
     next_census: Instant,
     /// Additional scans for own records that are due within two scan intervals. They are at whole seconds, which bounds
@@ -92,6 +99,10 @@ impl Replication {
             next_scan: now + rng.with_jitter(scan_interval(config)),
             next_repair: now + rng.with_jitter(config.repair_interval),
             next_census: now + rng.with_jitter(census_interval(config)),
+            next_heartbeat: match config.network_kind {
+                NetworkKind::Own => now + HEARTBEAT_INTERVAL,
+                NetworkKind::Open => Instant::MAX,
+            },
             early_scans: BTreeSet::new(),
             is_scanning: false,
             more_due: false,
@@ -103,7 +114,11 @@ impl Replication {
 
     /// When the next work is due.
     pub(crate) fn next(&self) -> Instant {
-        let next = self.next_expiry.min(self.next_scan).min(self.next_repair);
+        let next = self
+            .next_expiry
+            .min(self.next_scan)
+            .min(self.next_repair)
+            .min(self.next_heartbeat);
         self.early_scans.first().map_or(next, |&scan| scan.min(next))
     }
 
@@ -113,6 +128,10 @@ impl Replication {
 
     pub(crate) fn poll_repair(&mut self, config: &Config, rng: &mut Rng, now: Instant) -> bool {
         poll(&mut self.next_repair, config.repair_interval, rng, now)
+    }
+
+    pub(crate) fn poll_heartbeat(&mut self, rng: &mut Rng, now: Instant) -> bool {
+        poll(&mut self.next_heartbeat, HEARTBEAT_INTERVAL, rng, now)
     }
 
     pub(crate) fn poll_scan(&mut self, config: &Config, rng: &mut Rng, now: Instant) -> bool {

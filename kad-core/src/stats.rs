@@ -65,7 +65,7 @@ pub struct Stats {
     pub records_republished: u64,
     /// Delay of the most overdue record in the last of these.
     pub republish_lag: Duration,
-    /// An estimate of the records that repair has yet to fetch now.
+    /// An estimate of the records that repair has yet to fetch now, or that the store has refused.
     pub left_to_fetch: u64,
     /// Repairs that have begun.
     pub repairs: u64,

@@ -28,8 +28,7 @@ pub struct StoringNode<A> {
 #[derive(Debug)]
 pub(crate) struct StoringNodes<A> {
     nodes: Vec<StoringNode<A>>,
-    /// The number of storing nodes that a peer counts, and that peer. A client has no history, and relies on this
-    /// number.
+    /// The number of storing nodes that a peer counts, and that peer.
     reported: Option<(usize, NodeId)>,
 }
 
@@ -44,19 +43,13 @@ impl<A: Address> StoringNodes<A> {
         &self.nodes
     }
 
-    /// The greatest number of storing nodes that a peer has reported; 0 without a report.
-    pub(crate) fn reported(&self) -> usize {
-        self.reported.map_or(0, |(count, _)| count)
+    /// The number of storing nodes that a peer has reported, and that peer.
+    pub(crate) const fn reported(&self) -> Option<(usize, NodeId)> {
+        self.reported
     }
 
-    /// A peer counts this number of storing nodes. The greatest number holds until its peer reports another one.
-    pub(crate) fn on_report(&mut self, from: NodeId, count: usize) {
-        if self
-            .reported
-            .is_none_or(|(most, peer)| peer == from || count > most)
-        {
-            self.reported = Some((count, from));
-        }
+    pub(crate) const fn set_reported(&mut self, count: usize, peer: NodeId) {
+        self.reported = Some((count, peer));
     }
 
     /// A peer has answered. `is_storing` says whether its response shows that it stores records. Returns whether the

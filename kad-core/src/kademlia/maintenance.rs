@@ -25,9 +25,11 @@ impl<A: Address> Kademlia<A> {
         if self.replication.poll_expiry(&self.config, &mut self.rng, now) {
             self.fail_lost_operations();
             self.expire();
-            self.check_storing_nodes();
             // Checked periodically instead of at every PONG, because the first few readings may come from wrong clocks.
             self.check_clock();
+        }
+        if self.replication.poll_heartbeat(&mut self.rng, now) {
+            self.check_storing_nodes();
         }
         if self.replication.poll_scan(&self.config, &mut self.rng, now) {
             self.continue_scan(true);

@@ -104,6 +104,10 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn census(&mut self, goal: CensusGoal) -> Task<A> {
+        let answering = self
+            .storing_nodes()
+            .iter()
+            .filter(|node| self.is_answering(node.contact.id));
         let policy = CensusPolicy {
             goal,
             k: self.config.k,
@@ -111,7 +115,10 @@ impl<A: Address> Kademlia<A> {
             holder_id: self.holder_id(),
             is_leaving: self.is_leaving,
             region_bits: self.region_of(self.local_id().to_key()).len(),
-            storing_nodes: self.storing_nodes().iter().map(|node| node.contact.id).collect(),
+            storing_nodes: answering
+                .chain(self.unreachable_nodes())
+                .map(|node| node.contact.id)
+                .collect(),
         };
         Task::Census(Census::new(policy, self.rng.next_u64()))
     }

@@ -33,22 +33,30 @@ impl<A: Address> Kademlia<A> {
     /// The [`storing_nodes`](Self::storing_nodes) that do not answer now. Empty while k storing nodes answer, because
     /// no record then lacks a replica for want of a node.
     pub fn unreachable_nodes(&self) -> impl Iterator<Item = &StoringNode<A>> {
-        let all = self.storing_nodes.all();
-        let answering = all.iter().filter(|node| self.is_answering(node.contact.id));
-        let matters = answering.count() + usize::from(self.holder_id().is_some()) < self.config.k;
-        all.iter()
-            .filter(move |node| matters && !self.is_answering(node.contact.id))
+        let answering = self.count_answering() + usize::from(self.holder_id().is_some());
+        let matters = answering < self.config.k.min(self.count_storing_nodes());
+        let all = self.storing_nodes().iter();
+        all.filter(move |node| matters && !self.is_answering(node.contact.id))
     }
 
-    fn is_answering(&self, id: NodeId) -> bool {
+    pub(super) fn is_answering(&self, id: NodeId) -> bool {
         self.table.get(id).is_some_and(|entry| entry.failures == 0)
     }
 
-    /// The number of storing nodes, this one included.
+    fn count_answering(&self) -> usize {
+        let all = self.storing_nodes().iter();
+        all.filter(|node| self.is_answering(node.contact.id)).count()
+    }
+
+    /// The number of storing nodes, this one included. A node that stores nothing is not notified when a machine
+    /// leaves, and a new client has met no machine that is down, so both rely on the report of a peer that answers.
     pub(super) fn count_storing_nodes(&self) -> usize {
-        match self.client_mode {
-            true => self.storing_nodes().len().max(self.storing_nodes.reported()),
-            false => self.storing_nodes().len() + usize::from(self.holder_id().is_some()),
+        let relies_on_peers = self.client_mode || !self.config.stores;
+        match self.storing_nodes.reported() {
+            Some((count, peer)) if relies_on_peers && self.is_answering(peer) => {
+                count.max(self.count_answering())
+            }
+            _ => self.storing_nodes().len() + usize::from(self.holder_id().is_some()),
         }
     }
 
@@ -72,7 +80,13 @@ impl<A: Address> Kademlia<A> {
             self.emit(Event::StoringNodesChanged);
         }
         if let Response::Space(space) = response {
-            self.storing_nodes.on_report(from.id, space.storing_nodes.into());
+            // The greatest number holds until its peer fails or reports another one.
+            let count = usize::from(space.storing_nodes);
+            let holds =
+                |(most, peer): (usize, NodeId)| most >= count && peer != from.id && self.is_answering(peer);
+            if !self.storing_nodes.reported().is_some_and(holds) {
+                self.storing_nodes.set_reported(count, from.id);
+            }
         }
     }
 
@@ -102,17 +116,16 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Forgets storing nodes after a week, and pings the unreachable ones: a machine that was only cut off does not
-    /// announce its return.
+    /// Forgets storing nodes after a week, and pings them all while there are fewer than k. A machine that was only cut
+    /// off does not announce its return, and a first node that was set up again knows no other.
     pub(super) fn check_storing_nodes(&mut self) {
         if self.storing_nodes.expire(self.now.unix) {
             self.emit(Event::StoringNodesChanged);
         }
-        let unreachable: Vec<_> = self
-            .unreachable_nodes()
-            .map(|node| node.contact.clone())
-            .collect();
-        self.probe_all(unreachable);
+        if self.count_answering() < self.config.k {
+            let all = self.storing_nodes().iter();
+            self.probe_all(all.map(|node| node.contact.clone()).collect());
+        }
     }
 
     /// The storing nodes that have failed within the [`GRACE_PERIOD`] and that no other node can replace.

@@ -171,14 +171,17 @@ impl<A: Clone> AntiEntropy<A> {
         }
     }
 
-    /// An estimate of the records that are left to fetch, from the numbers of records that peers have.
+    /// An estimate of the records that are left to fetch, from the numbers of records that peers have. It includes
+    /// those that the local store refuses, because it is full or a peer has reached its share.
     pub(crate) fn left_to_fetch(&self) -> u64 {
-        if self.is_full || self.is_complete() {
+        if self.is_complete() && !self.is_full {
             return 0;
         }
         let surplus: u64 = self.surplus.values().copied().map(u64::from).sum();
         let is_fetching = self.sessions.iter().any(|session| session.incoming().is_some());
-        surplus.saturating_sub(self.transferred).max(is_fetching.into())
+        surplus
+            .saturating_sub(self.transferred)
+            .max((is_fetching || self.is_full).into())
     }
 
     /// Whether it has ended, and has fetched all that it could. In an open network other peers replace those that fail.

@@ -237,15 +237,20 @@ impl<A: Address> Census<A> {
         let [first, last] = [segment.prefix.first(), segment.prefix.last()].map(|key| {
             let order = part::order(&self.peers, key, &self.policy);
             let holds = |peer: usize| differences[peer] == Difference::Same;
-            Tally::new(&self.peers, &order, segment.replicas, &self.policy, holds, |_| {
-                false
-            })
+            // A full peer with other records may hold older versions, which only a list shows.
+            let accepts = |peer: usize| self.peers[peer].has_space || !is_empty(&differences[peer]);
+            Tally::new(
+                &self.peers,
+                &order,
+                segment.replicas,
+                &self.policy,
+                holds,
+                accepts,
+            )
         });
-        let is_exact = differences.iter().all(|difference| match difference {
-            Difference::Same => true,
-            Difference::Listed(marks) => marks.is_empty(),
-            Difference::Parts(_) => false,
-        });
+        let is_exact = differences
+            .iter()
+            .all(|difference| *difference == Difference::Same || is_empty(difference));
         let may_count_missing = match self.policy.goal {
             CensusGoal::Count => is_exact,
             CensusGoal::CountPins => false,
@@ -376,7 +381,7 @@ impl<A: Address> QueryTask<A> for Census<A> {
                 State::Restoring(listing)
             }
             (State::Restoring(mut listing), StoreReply::Fetched { records, more }) => {
-                listing.on_read(records, more);
+                listing.on_read(records, more, &self.peers);
                 State::Restoring(listing)
             }
             _ => State::Failed,
@@ -390,6 +395,11 @@ impl<A: Address> QueryTask<A> for Census<A> {
         }
         Some(Event::Counted(finished))
     }
+}
+
+/// Whether a peer has no records in a segment.
+const fn is_empty(difference: &Difference) -> bool {
+    matches!(difference, Difference::Listed(marks) if marks.is_empty())
 }
 
 /// The segments of all replica classes under a prefix.

@@ -8,7 +8,7 @@ use kad_core::{
     outcome,
 };
 
-use crate::network::records::{DAY, holds, rules};
+use crate::network::records::{DAY, holds, rules, version};
 use crate::network::repair::insert_directly;
 use crate::network::simulation::Simulation;
 
@@ -227,7 +227,7 @@ fn a_machine_no_longer_counts_once_another_one_answers_at_its_address() {
     let old = world.contact(2);
     world.nodes.swap_remove(2);
     // The new machine has not joined yet.
-    world.repair(0);
+    world.run_for(11 * SECOND);
     assert!(world.nodes[0].events.contains(&Event::StoringNodeReplaced(old)));
     assert_eq!(next_put(&mut world, 0), (2, 2));
     let contacts = vec![world.contact(0)];
@@ -377,6 +377,53 @@ fn a_copy_that_has_missed_its_renewal_does_not_count_and_is_repaired() {
     world.repair(1);
     world.run_for(2 * HOUR);
     assert_eq!(holders(&world, &renewed).len(), 2);
+}
+
+#[test]
+fn a_full_machine_gets_the_renewals_and_versions_that_it_has_missed() {
+    let mut world = machines(713, 3);
+    let (now, chunks) = (world.unix(), chunks(&mut world, 100, HOUR));
+    insert_directly(&mut world, 2, &chunks[0]);
+    insert_directly(&mut world, 2, &version(1, 1, b"old", now));
+    world.nodes[2].store.full = true;
+    let mut newest: Vec<_> = chunks.iter().map(|chunk| chunk.with_expiry(now + DAY)).collect();
+    newest.push(version(1, 2, b"new", now));
+    for node in [0, 1] {
+        newest
+            .iter()
+            .for_each(|record| insert_directly(&mut world, node, record));
+    }
+    let copies = world.repair(0).copies.expect("a census");
+    assert_eq!(
+        (copies.sent, copies.under_replicated, copies.short_of_space),
+        (2, 0, 99)
+    );
+    for record in [&newest[0], &newest[100]] {
+        let held = world.nodes[2].store.get(&record.slot());
+        assert_eq!(held.map(|held| &held.record), Some(record));
+    }
+}
+
+#[test]
+fn a_client_stops_counting_a_machine_that_has_left() {
+    let mut world = machines(714, 3);
+    let (writer, chunk) = (client(&mut world, 0), chunks(&mut world, 1, DAY).remove(0));
+    insert_directly(&mut world, writer, &chunk);
+    world.repair(writer);
+    world.kill(2);
+    let id = world.id(2);
+    (0..2).for_each(|node| world.feed(node, Input::Forget { id }));
+    world.run_for(30 * SECOND);
+    world.repair(writer);
+    assert_eq!(
+        world.nodes[writer as usize]
+            .machine
+            .machine()
+            .unreachable_nodes()
+            .count(),
+        0
+    );
+    assert_eq!(next_put(&mut world, writer), (2, 2));
 }
 
 #[test]

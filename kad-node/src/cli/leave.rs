@@ -3,7 +3,7 @@
 use clap::Args;
 use indicatif::DecimalBytes;
 use kad_core::NodeId;
-use kad_node::{ForgetError, LeaveError, NetworkKind, Node};
+use kad_node::{Copies, ForgetError, LeaveError, NetworkKind, Node};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
@@ -16,6 +16,7 @@ use super::format::counted;
 use super::output::{self, CommandResult, Failure, Output};
 use super::parse::parse_node_id;
 use super::progress::Progress;
+use super::status::short_of_space_warning;
 
 /// Interval of the lines that show the progress where standard error is not a terminal.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(5);
@@ -96,19 +97,25 @@ pub(crate) async fn serve(node: &Node, pinned_files: usize, stream: &mut UnixStr
         }
     };
     let has_left = left.is_ok();
-    let result = left.map(|copies| left_output(copies.sent, pinned_files));
+    let result = left.map(|copies| left_output(copies, pinned_files));
     let _ = write_line(stream, &Update::Done(result.map_err(Failure::from))).await;
     has_left
 }
 
-fn left_output(sent: u64, pinned_files: usize) -> Output {
+fn left_output(copies: Copies, pinned_files: usize) -> Output {
+    let sent = copies.sent;
     let mut fields = json!({ "left": true, "sent": sent, "pinned_files": pinned_files });
+    let mut warnings =
+        Vec::from_iter((copies.short_of_space > 0).then(|| short_of_space_warning(copies.short_of_space)));
     if pinned_files > 0 {
-        fields["warning"] = json!(format!(
+        warnings.push(format!(
             "this node no longer renews {}; run 'kad-node pin add KEY' on another node before the copies expire; \
              'kad-node pin ls' here still lists the keys",
             counted(pinned_files as u64, "pinned file")
         ));
+    }
+    if !warnings.is_empty() {
+        fields["warning"] = json!(warnings.join("; "));
     }
     let text = format!("left the network and stopped; other nodes hold all chunks ({sent} sent)");
     Output::new(fields, text)

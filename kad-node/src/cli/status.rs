@@ -57,7 +57,15 @@ impl RunningNode {
         let network = self.addresses.status(node).await?;
         let is_first = core.contacts == 0 && health.state == HealthState::Healthy;
         let alone_warning = is_first.then(|| format!("the node has no peers; {}", self.second_node_hint()));
-        let warnings = [space_warning(storage), alone_warning, clock_warning, key_warning];
+        let short_of_space = health.copies.short_of_space;
+        let full_warning = (short_of_space > 0).then(|| short_of_space_warning(short_of_space));
+        let warnings = [
+            space_warning(storage),
+            full_warning,
+            alone_warning,
+            clock_warning,
+            key_warning,
+        ];
         let mut warnings: Vec<String> = warnings.into_iter().flatten().collect();
         warnings.extend(network.warnings);
         let (candidates, relays) = (reachability.candidates.iter(), reachability.relays.iter());
@@ -111,6 +119,7 @@ impl RunningNode {
             "health": health.state.to_string(),
             "problems": health.problems,
             "under_replicated": too_few,
+            "short_of_space": short_of_space,
             "only_here": health.copies.only_here,
             "left_to_fetch": left,
             "unreachable": health.unreachable,
@@ -173,6 +182,14 @@ impl RunningNode {
         };
         Ok(Output::new(json!({ "peers": peers }), text))
     }
+}
+
+/// The warning for chunks whose missing copies no node has space for.
+pub(crate) fn short_of_space_warning(chunks: u64) -> String {
+    format!(
+        "nodes are full, so there are fewer copies than wanted of {}; raise --max-storage on those nodes, or add a node",
+        counted(chunks, "chunk")
+    )
 }
 
 fn storage_text(storage: &StorageStats) -> String {

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use kad_core::outcome::{Copies, Repaired};
-use kad_core::{Command, Event, Input, NetworkKind, QueryError, StoringNode};
+use kad_core::{Command, Event, Input, MAX_RECORD, NetworkKind, QueryError, StoringNode};
 use kad_net::WireAddress;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
@@ -61,6 +61,9 @@ pub enum Problem<A> {
     Fetching(u64),
     /// One of the operator's machines does not answer, and no other one can replace it.
     Unreachable(StoringNode<A>),
+    /// The node has no records and no peers. It may be a first node that was set up again, and that its network has not
+    /// contacted yet.
+    Alone,
     /// The comparison with the other nodes has not ended, or a node failed during it.
     Incomplete,
 }
@@ -102,6 +105,7 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
             Self::Unreachable(StoringNode { contact, .. }) => {
                 write!(f, "node {} at {} does not answer", contact.id, contact.address)
             }
+            Self::Alone => f.write_str("the node has no peers"),
             Self::Incomplete => f.write_str("the comparison with the other nodes is not complete"),
         }
     }
@@ -134,11 +138,15 @@ impl<A: WireAddress> Node<A> {
                 (machine.stats(), unreachable, machine.is_leaving())
             })
             .await?;
-        let left_to_fetch = if is_complete { 0 } else { stats.left_to_fetch };
+        let storage = self.inner.storage.stats();
+        // The next nodes replace a full one. None replaces a node that refuses records because of a peer's share.
+        let is_full = is_complete && storage.free_bytes < MAX_RECORD as u64;
+        let left_to_fetch = if is_full { 0 } else { stats.left_to_fetch };
 
         let mut problems = Vec::from_iter(self.store_error().map(Problem::StoreFails));
-        // A server whose other machines are down still serves its data.
-        let is_cut_off = stats.contacts == 0 && (unreachable.is_empty() || self.is_client());
+        // A server whose other machines are down or have left still serves its data.
+        let had_peers = !unreachable.is_empty() || stats.contacts_added > 0 || storage.records > 0;
+        let is_cut_off = stats.contacts == 0 && (self.is_client() || !had_peers);
         if let (true, JoinState::Failed(error)) = (is_cut_off, self.join_state()) {
             problems.push(Problem::NotJoined(error));
         }
@@ -151,6 +159,9 @@ impl<A: WireAddress> Node<A> {
         ));
         problems.extend(unless_zero(left_to_fetch, Problem::Fetching));
         problems.extend(unreachable.into_iter().map(Problem::Unreachable));
+        if problems.is_empty() && stats.contacts == 0 && !self.is_standalone() {
+            problems.push(Problem::Alone);
+        }
         if problems.is_empty() && !(is_complete && has_joined) {
             problems.push(Problem::Incomplete);
         }
@@ -176,11 +187,8 @@ impl<A: WireAddress> Node<A> {
     /// Runs a repair. Returns what is missing, and whether the repair has ended without a failure. The counts of a
     /// repair are exact, because it knows which peers refuse a record.
     async fn compare(&self) -> Result<(Copies, bool), NodeError> {
-        let is_open = self
-            .inner
-            .engine
-            .inspect(|machine| machine.config().network_kind == NetworkKind::Open);
-        let is_open = is_open.await?;
+        // Without peers, every record has one copy, in any kind of network.
+        let is_open = self.network_kind() == NetworkKind::Open && self.stats().await?.core.contacts > 0;
         let mut repair = pin!(self.repair());
         let mut repaired = timeout(QUICK_REPAIR, &mut repair).await.ok().transpose()?;
         let counted = match repaired.and_then(|repaired| repaired.copies).filter(|_| !is_open) {

@@ -1,15 +1,21 @@
 //! Takes a machine out of its network: [`Node::leave`] on a machine that works, [`Node::forget`] for one that is gone.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::join_all;
 use kad_core::outcome::Copies;
-use kad_core::{Command, Contact, Input, NodeId, QueryError, Space, StoringNode};
+use kad_core::summary::EXPIRING_LIFETIME;
+use kad_core::{
+    Command, Contact, Input, Key, Kind, NodeId, QueryError, ReplicaClass, Space, StoringNode, UnixTime,
+};
 use kad_net::WireAddress;
+use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
-use super::Node;
+use super::{Node, PutOptions};
 use crate::NodeError;
+use crate::storage::blocking;
 
 /// The interval at which the progress of leaving is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -19,6 +25,12 @@ const IDLE_ATTEMPTS: u32 = 3;
 
 /// The delay after such a repair.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Keys that are in memory while their lifetimes are handed over: 8 MiB.
+const MAX_RENEWED_KEYS: usize = 1 << 18;
+
+/// Expiries are rounded up to 10 min, so that the chunks of a file are renewed together.
+const EXPIRY_STEP_SECS: u64 = 600;
 
 /// The progress of [`Node::leave`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,7 +102,8 @@ impl<A: WireAddress> Node<A> {
     /// Hands all records over to the other nodes, which then no longer count this one. Call
     /// [`shutdown`](Self::shutdown) next; until then the node serves reads, takes no records, and counts as no holder.
     ///
-    /// It succeeds once each record is at all nodes that should hold it and have space, and at one at least. Pins are
+    /// It succeeds once each record is at all nodes that should hold it and have space, and at one at least, with
+    /// the lifetime that it has here. Pins are
     /// handed over as ordinary records, which expire unless another node pins them. `progress` must not block.
     ///
     /// # Errors
@@ -133,10 +146,35 @@ impl<A: WireAddress> Node<A> {
                 None => return Err(NodeError::from(QueryError::Incomplete).into()),
             }
         };
+        self.hand_over_lifetimes(copies).await?;
         copies.sent = self.stats().await?.core.records_pushed - pushed_before;
         self.notify_gone(self.id()).await?;
         resume.0 = None;
         Ok(copies)
+    }
+
+    /// Renews each value at its holders until its expiry here. A holder that has missed a renewal lists the same mark
+    /// until shortly before its replica expires, so the census has not found it.
+    async fn hand_over_lifetimes(&self, mut copies: Copies) -> Result<(), LeaveError> {
+        let options = PutOptions {
+            min_copies: Some(1),
+            ..PutOptions::default()
+        };
+        let mut scan = Some(Scan::all(MAX_PAGE_RECORDS));
+        while let Some(from) = scan {
+            let reader = self.inner.reader.clone();
+            let (groups, next) = blocking(move || values_by_expiry(&reader, from)).await?;
+            for ((replicas, expiry), keys) in groups {
+                let outcomes = self.renew(keys, replicas, expiry, options).await?.outcomes;
+                copies.under_replicated +=
+                    outcomes.iter().filter(|(_, outcome)| outcome.is_err()).count() as u64;
+            }
+            scan = next;
+        }
+        match copies.under_replicated {
+            0 => Ok(()),
+            _ => Err(LeaveError::NotTaken(copies)),
+        }
     }
 
     /// Fails if the other nodes cannot take this number of records of average size.
@@ -219,4 +257,34 @@ impl<A: WireAddress> Node<A> {
     pub async fn space(&self, contact: Contact<A>) -> Result<Space, NodeError> {
         Ok(self.inner.engine.ask(Command::QuerySpace { contact }).await?.0)
     }
+}
+
+/// Keys of values by their replica class and their expiry.
+type ExpiryGroups = BTreeMap<(ReplicaClass, UnixTime), Vec<Key>>;
+
+/// Reads about [`MAX_RENEWED_KEYS`] values that are not about to expire, and returns the scan of the rest.
+fn values_by_expiry(reader: &Reader, mut scan: Scan) -> Result<(ExpiryGroups, Option<Scan>), StoreError> {
+    let (mut groups, mut keys) = (ExpiryGroups::new(), 0);
+    let soon = UnixTime::system() + EXPIRING_LIFETIME;
+    while keys < MAX_RENEWED_KEYS {
+        let (entries, next) = reader.entries(&scan)?;
+        for (slot, entry) in entries {
+            if slot.kind == Kind::Immutable && entry.expiry > soon {
+                let expiry = UnixTime::from_secs(
+                    entry
+                        .expiry
+                        .as_secs()
+                        .div_ceil(EXPIRY_STEP_SECS)
+                        .saturating_mul(EXPIRY_STEP_SECS),
+                );
+                groups.entry((entry.replicas, expiry)).or_default().push(slot.key);
+                keys += 1;
+            }
+        }
+        match next {
+            Some(slot) => scan = scan.after(slot),
+            None => return Ok((groups, None)),
+        }
+    }
+    Ok((groups, Some(scan)))
 }

@@ -1,11 +1,12 @@
 //! Machines are added, replaced and retired: `status`, `leave`, `forget`, and a normal stop.
 
 use std::fs;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::signal::Signal;
 
 use crate::command::machines::{LARGE, Machines};
-use crate::command::process::{outcome, text};
+use crate::command::process::{Daemon, outcome, path, text};
 
 #[test]
 fn no_file_is_lost_when_three_nodes_are_replaced_one_by_one() {
@@ -21,6 +22,47 @@ fn no_file_is_lost_when_three_nodes_are_replaced_one_by_one() {
     machines.all[0].stop(Signal::SIGTERM);
     machines.all[1].stop(Signal::SIGTERM);
     machines.assert_readable(2);
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn a_wiped_first_node_without_bootstrap_nodes_is_healthy_only_when_it_has_its_data_again() {
+    let mut machines = Machines::start(&[LARGE; 2]);
+    machines.put(0, 300_000).json();
+    let first = &mut machines.all[0];
+    first.stop(Signal::SIGKILL);
+    fs::remove_dir_all(&first.data).unwrap();
+    first.daemon = Some(Daemon::start_at(
+        &first.address,
+        &[format!("--data={}", path(&first.data))],
+    ));
+    assert!(first.run(&["status", "--wait"]).status.success());
+    machines.all[1].stop(Signal::SIGKILL);
+    machines.assert_readable(0);
+}
+
+#[test]
+fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
+    let mut machines = Machines::start(&[LARGE; 2]);
+    let file = machines.file(300_000);
+    let put = |ttl| ["put", "--json", "--min-copies", "1", "--ttl", ttl, path(&file)];
+    machines.all[0].run(&put("3h")).json();
+    machines.all[1].stop(Signal::SIGTERM);
+    let renewed = machines.all[0].run(&put("7d")).json_with_warning();
+    machines.boot(1);
+    machines.wait_until_healthy();
+    machines.all[0].run(&["leave", "--json"]).json();
+
+    let copy = machines.directory().join("copy");
+    let fetched = machines.all[1]
+        .run(&["get", "--json", &text(&renewed["key"]), "-o", path(&copy)])
+        .json();
+    let expires = UNIX_EPOCH + Duration::from_secs(fetched["expires_unix"].as_u64().unwrap());
+    assert!(
+        expires > SystemTime::now() + Duration::from_secs(6 * 86_400),
+        "{fetched}"
+    );
+    assert_eq!(machines.all[1].status()["health"], "degraded");
 }
 
 #[test]
@@ -66,7 +108,8 @@ fn a_single_node_with_data_is_degraded_and_cannot_leave_until_a_second_one_has_j
 fn leaving_fails_without_space_and_two_nodes_can_leave_at_once() {
     let mut machines = Machines::start(&[LARGE, LARGE, Some(1_000_000)]);
     machines.put(0, 3_000_000).json_with_warning();
-    machines.all[1].run(&["leave", "--json"]).json();
+    let left = machines.all[1].run(&["leave", "--json"]).json_with_warning();
+    assert!(text(&left["warning"]).contains("nodes are full"), "{left}");
     let error = machines.all[0].run(&["leave", "--json"]).failure(1);
     assert!(
         error.contains("too little space") && error.contains("--max-storage"),

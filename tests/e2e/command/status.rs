@@ -22,12 +22,11 @@ fn a_running_node_reports_its_health_and_its_peers() {
     let data = ["--data", path(dir.path())];
     let status = |more: &[&str]| run(&[&["status"], &data[..], more].concat());
 
-    let alone = status(&["--json"]).json();
-    assert_eq!(
-        alone["health"], "healthy",
-        "a first node without data has nothing to lose"
-    );
-    assert!(text(&alone["warnings"][0]).contains("--bootstrap"), "{alone}");
+    // It may have been set up again, with its data on machines that have not found it yet.
+    let alone = status(&["--json"]);
+    assert_eq!(alone.status.code(), Some(1));
+    let alone = alone.last_json();
+    assert!(text(&alone["problems"][0]).contains("--bootstrap"), "{alone}");
 
     let second = Daemon::start(&["--bootstrap", first.address.as_str()]);
     first.wait_for_contact(&second.id);

@@ -7,7 +7,7 @@ use crate::outcome::{Copies, is_majority};
 use crate::summary::{Position, covers, is_same_record};
 use crate::task::QueryAction;
 use crate::{
-    Address, Contact, Difference, Key, NetworkKind, Record, ReplicaClass, Request, Segment, StoreEntry,
+    Address, Contact, Difference, Key, Kind, NetworkKind, Record, ReplicaClass, Request, Segment, StoreEntry,
     StoreOp, Verdict, holders,
 };
 
@@ -80,20 +80,21 @@ pub(super) struct Tally {
     /// Whether no peer holds it.
     is_only_here: bool,
     is_under_replicated: bool,
+    is_short_of_space: bool,
 }
 
 impl Tally {
-    /// The record belongs at the first nodes of its `order` that hold it, or have space and have not refused it.
+    /// The record belongs at the first nodes of its `order` that hold it or would accept it.
     pub(super) fn new<A: Address>(
         peers: &[Peer<A>],
         order: &[Option<usize>],
         replicas: ReplicaClass,
         policy: &CensusPolicy,
         holds: impl Fn(usize) -> bool,
-        has_refused: impl Fn(usize) -> bool,
+        accepts: impl Fn(usize) -> bool,
     ) -> Self {
         let holds = |peer: usize| !peers[peer].has_failed && holds(peer);
-        let accepts = |peer: usize| !peers[peer].has_failed && peers[peer].has_space && !has_refused(peer);
+        let accepts = |peer: usize| !peers[peer].has_failed && accepts(peer);
         let willing = order
             .iter()
             .filter(|node| node.is_none_or(|peer| holds(peer) || accepts(peer)));
@@ -110,6 +111,10 @@ impl Tally {
         }
         let others = (0..peers.len()).filter(|&peer| holds(peer)).count();
         let is_answering = |id| peers.iter().any(|peer| peer.contact.id == id && !peer.has_failed);
+        let answering = order
+            .iter()
+            .filter(|node| node.is_none_or(|peer| !peers[peer].has_failed))
+            .count();
         let is_short = match policy.kind {
             NetworkKind::Own if policy.is_leaving => missing > 0,
             // An unreachable node counts, unless enough others replace it.
@@ -126,6 +131,7 @@ impl Tally {
             lacking,
             is_only_here: others == 0,
             is_under_replicated: is_short || others == 0,
+            is_short_of_space: nodes < replicas.of(policy.k).min(answering),
         }
     }
 
@@ -138,6 +144,7 @@ impl Tally {
     pub(super) fn add_to(self, copies: &mut Copies, records: u64) {
         copies.under_replicated += records * u64::from(self.is_under_replicated);
         copies.only_here += records * u64::from(self.is_only_here);
+        copies.short_of_space += records * u64::from(self.is_short_of_space);
     }
 }
 
@@ -148,6 +155,9 @@ pub(super) struct Listing {
     /// What each peer holds.
     differences: Vec<Difference>,
     records: Vec<ListedRecord>,
+    /// The peers that list records which this node lacks, and which may be older versions of its signed records. A
+    /// full peer accepts a new version too.
+    maybe_outdated: PeerSet,
     /// The peer for which the local store is reading, and the marks that it lacks.
     reading: Option<(usize, Vec<u128>)>,
     /// The records that were read, and their peer.
@@ -162,6 +172,8 @@ struct ListedRecord {
     mark: u128,
     order: Vec<Option<usize>>,
     holders: PeerSet,
+    /// The peers whose replica has missed a renewal. A renewal needs no space.
+    expiring_at: PeerSet,
     refused_by: PeerSet,
 }
 
@@ -171,6 +183,7 @@ impl Listing {
             segment,
             differences,
             records: Vec::new(),
+            maybe_outdated: PeerSet(0),
             reading: None,
             ready: None,
             sending: Vec::new(),
@@ -186,24 +199,38 @@ impl Listing {
         policy: &CensusPolicy,
     ) {
         let record = |position: &Position| {
-            let (mark, mut holders) = (position.mark(), PeerSet::default());
+            let (mark, mut holders, mut expiring_at) =
+                (position.mark(), PeerSet::default(), PeerSet::default());
             for (peer, difference) in self.differences.iter().enumerate() {
-                match difference {
-                    Difference::Same => holders.insert(peer),
-                    Difference::Listed(held) if held.iter().any(|&held| covers(held, mark)) => {
-                        holders.insert(peer);
-                    }
-                    Difference::Listed(_) | Difference::Parts(_) => {}
+                let held = match difference {
+                    Difference::Same => Some(&mark),
+                    Difference::Listed(held) => held.iter().find(|&&held| is_same_record(held, mark)),
+                    Difference::Parts(_) => None,
+                };
+                match held {
+                    Some(&held) if covers(held, mark) => holders.insert(peer),
+                    Some(_) => expiring_at.insert(peer),
+                    None => {}
                 }
             }
             ListedRecord {
                 mark,
                 order: order(peers, Key::from_limbs([position.key(), 0, 0, 0]), policy),
                 holders,
+                expiring_at,
                 refused_by: PeerSet::default(),
             }
         };
         self.records = positions.iter().map(record).collect();
+        // Only a STORE shows which version is newer.
+        if policy.goal == CensusGoal::Restore && self.segment.replicas == ReplicaClass::All {
+            let is_unknown = |&mark: &u128| !positions.iter().any(|own| is_same_record(own.mark(), mark));
+            for (peer, difference) in self.differences.iter().enumerate() {
+                if matches!(difference, Difference::Listed(held) if held.iter().any(is_unknown)) {
+                    self.maybe_outdated.insert(peer);
+                }
+            }
+        }
     }
 
     /// One tally for each record.
@@ -214,14 +241,17 @@ impl Listing {
     ) -> impl Iterator<Item = Tally> {
         self.records.iter().map(|record| {
             let holds = |peer| record.holders.contains(peer);
-            let has_refused = |peer| record.refused_by.contains(peer);
+            let accepts = |peer: usize| {
+                let needs_no_space = record.expiring_at.contains(peer) || self.maybe_outdated.contains(peer);
+                (peers[peer].has_space || needs_no_space) && !record.refused_by.contains(peer)
+            };
             Tally::new(
                 peers,
                 &record.order,
                 self.segment.replicas,
                 policy,
                 holds,
-                has_refused,
+                accepts,
             )
         })
     }
@@ -272,7 +302,7 @@ impl Listing {
 
     /// The local store has read the first of the records that a peer lacks. Without `more`, those that it did not
     /// return have expired or are damaged, and no longer count.
-    pub(super) fn on_read(&mut self, mut records: Vec<Record>, more: bool) {
+    pub(super) fn on_read<A>(&mut self, mut records: Vec<Record>, more: bool, peers: &[Peer<A>]) {
         let Some((peer, marks)) = self.reading.take() else {
             return;
         };
@@ -283,6 +313,20 @@ impl Listing {
             self.records
                 .retain(|record| !marks.contains(&record.mark) || was_read(record.mark));
         }
+        // A value has no versions, so a full peer gets it only as a renewal.
+        records.retain(|record| {
+            let mut listed = self.records.iter_mut();
+            let Some(listed) = listed.find(|listed| is_same_record(listed.mark, record.mark())) else {
+                return false;
+            };
+            let fits = peers[peer].has_space
+                || record.kind() != Kind::Immutable
+                || listed.expiring_at.contains(peer);
+            if !fits {
+                listed.refused_by.insert(peer);
+            }
+            fits
+        });
         self.ready = (!records.is_empty()).then_some((peer, records));
     }
 

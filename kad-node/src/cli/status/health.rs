@@ -127,6 +127,11 @@ impl RunningNode {
             }
             Problem::NotJoined(_) => "the node keeps trying",
             Problem::Leaving => "wait for 'kad-node leave' to end, or interrupt it",
+            Problem::Alone => self.second_node_hint(),
+            Problem::Fetching(_) if self.node.network_kind() == NetworkKind::Open => {
+                "wait with 'kad-node status --wait'; if the number stays, the peers have used up their shares of this node's \
+                 space, so raise --max-storage, or use --network-kind own if all machines are yours"
+            }
             Problem::OneCopy(_) if is_alone => self.second_node_hint(),
             Problem::OneCopy(_) | Problem::UnderReplicated(_) if has_unreachable => {
                 "start the nodes that do not answer, or run 'kad-node forget ID' for one that is gone for good"
