@@ -212,12 +212,13 @@ impl<A: Address> Lookup<A> {
             })
     }
 
-    /// Whether this number of candidates is neither late nor out, so that the lookup can do without the late ones.
-    pub(crate) fn has_punctual(&self, count: usize) -> bool {
+    /// Whether the lookup has `count` candidates that are neither late nor out, if it does without this peer.
+    pub(crate) fn can_replace(&self, peer: NodeId, count: usize) -> bool {
+        let distance = peer.distance(self.target());
         let punctual = self
             .shortlist
             .live()
-            .filter(|candidate| candidate.state != State::Late);
+            .filter(|candidate| candidate.state != State::Late && candidate.distance != distance);
         punctual.take(count).count() == count
     }
 

@@ -216,4 +216,7 @@ pub struct QueryStats {
     pub hops: u8,
     /// Whether it ended early, after [`QUERY_TIMEOUT`](crate::QUERY_TIMEOUT).
     pub timed_out: bool,
+    /// Whether the closest nodes looked like a Sybil cluster, so that the query asked further nodes
+    /// ([`Tuning::sybil_defence`](crate::Tuning::sybil_defence)).
+    pub met_sybil_cluster: bool,
 }

@@ -228,8 +228,8 @@ impl<A: Address> Query<A> {
     }
 
     /// Whether it can do without a late peer.
-    pub(crate) fn can_replace_peer(&self) -> bool {
-        self.task.as_dyn().can_replace_peer(self.lookup.as_ref())
+    pub(crate) fn can_replace_peer(&self, peer: NodeId) -> bool {
+        self.task.as_dyn().can_replace_peer(peer, self.lookup.as_ref())
     }
 
     /// Whether a request of a bulk transfer takes much longer than the others.

@@ -42,7 +42,7 @@ pub(crate) trait QueryTask<A: Address> {
     fn on_store_reply(&mut self, _reply: StoreReply) {}
 
     /// Whether the query can do without a late peer. If not, it waits until the request fails.
-    fn can_replace_peer(&self, _lookup: Option<&Lookup<A>>) -> bool {
+    fn can_replace_peer(&self, _peer: NodeId, _lookup: Option<&Lookup<A>>) -> bool {
         true
     }
 

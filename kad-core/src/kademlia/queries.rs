@@ -172,6 +172,7 @@ impl<A: Address> Kademlia<A> {
                 },
                 QueryAction::ProbePart(defence) => {
                     self.stats.sybil_defences += u64::from(defence.is_first_part());
+                    self.queries[handle].stats.met_sybil_cluster = true;
                     let target = defence.random_target(&mut self.rng);
                     self.queries[handle].lookup = Some(self.write_lookup(target, self.config.k));
                 }

@@ -12,7 +12,6 @@
 
 use super::Kademlia;
 use crate::peers::Liveness;
-use crate::query::Query;
 use crate::requests::{PendingRequest, RequestEnd, RequestKind, RequestState, UPLINK_TIMEOUT};
 use crate::slab::Handle;
 use crate::timers::Timer;
@@ -179,18 +178,17 @@ impl<A: Address> Kademlia<A> {
     fn may_abandon(&self, handle: Handle) -> bool {
         self.requests.get(handle).is_some_and(|request| {
             let query = request.query.and_then(|query| self.queries.get(query));
-            query.is_some_and(|query| query.lookup.is_some() && query.can_replace_peer())
+            query.is_some_and(|query| query.lookup.is_some() && query.can_replace_peer(request.contact.id))
                 && !self.is_delay_local(request)
         })
     }
 
     /// Whether the query of a request, if it still runs, can do without its peer.
     pub(super) fn is_replaceable(&self, handle: Handle) -> bool {
-        let query = self
-            .requests
-            .get(handle)
-            .and_then(|request| self.queries.get(request.query?));
-        query.is_none_or(Query::can_replace_peer)
+        self.requests.get(handle).is_none_or(|request| {
+            let query = request.query.and_then(|query| self.queries.get(query));
+            query.is_none_or(|query| query.can_replace_peer(request.contact.id))
+        })
     }
 
     /// Lets a query continue without a response. One that still comes is used; if none comes, the peer has failed.

@@ -302,8 +302,8 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         self.replicas.on_local_verdict(reply.verdicts().next());
     }
 
-    fn can_replace_peer(&self, lookup: Option<&Lookup<A>>) -> bool {
-        lookup.is_none_or(|lookup| lookup.has_punctual(self.wanted))
+    fn can_replace_peer(&self, peer: NodeId, lookup: Option<&Lookup<A>>) -> bool {
+        lookup.is_none_or(|lookup| lookup.can_replace(peer, self.wanted))
     }
 
     /// A few responses do not show whether the others are late.

@@ -336,7 +336,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
     }
 
     /// Among one's own machines, each peer may be the only holder of a record.
-    fn can_replace_peer(&self, _: Option<&Lookup<A>>) -> bool {
+    fn can_replace_peer(&self, _: NodeId, _: Option<&Lookup<A>>) -> bool {
         self.kind == NetworkKind::Open
     }
 

@@ -356,9 +356,9 @@ impl<A: Address> QueryTask<A> for Census<A> {
     }
 
     /// Only the lookup of a large region can do without a peer.
-    fn can_replace_peer(&self, lookup: Option<&Lookup<A>>) -> bool {
+    fn can_replace_peer(&self, peer: NodeId, lookup: Option<&Lookup<A>>) -> bool {
         matches!(self.state, State::LookingUp(_))
-            && lookup.is_some_and(|lookup| lookup.has_punctual(holders::reach(self.policy.k)))
+            && lookup.is_some_and(|lookup| lookup.can_replace(peer, holders::reach(self.policy.k)))
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {

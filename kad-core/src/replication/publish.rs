@@ -435,9 +435,11 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         }
     }
 
-    fn can_replace_peer(&self, lookup: Option<&Lookup<A>>) -> bool {
+    fn can_replace_peer(&self, peer: NodeId, lookup: Option<&Lookup<A>>) -> bool {
         match self.state {
-            State::LookingUp => lookup.is_none_or(|lookup| lookup.has_punctual(self.placement.replicas())),
+            State::LookingUp => {
+                lookup.is_none_or(|lookup| lookup.can_replace(peer, self.placement.replicas()))
+            }
             _ => self.placement.has_spare_node(),
         }
     }

@@ -63,6 +63,8 @@ fn flipped(id: NodeId, index: u32) -> Key {
 #[test]
 fn bucket_by_bucket_a_contact_returns_its_whole_table() {
     let mut world = Simulation::joined(202, 200, &Config::default());
+    // The first repairs of the nodes end.
+    world.run_for(Duration::from_secs(60));
     for asked in 1..20 {
         let contact = world.contact(asked);
         let known = |world: &Simulation| -> BTreeSet<NodeId> {

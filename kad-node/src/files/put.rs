@@ -1,6 +1,7 @@
 //! Stores a file while it is read.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::StreamExt;
@@ -109,7 +110,7 @@ pub(super) async fn store<C: ChunkStore>(
                 if let Some(shortage) = shortage {
                     shortage.check(chunks, job.key).await?;
                 }
-                job.store(chunks, plan, put).await
+                job.store(chunks, plan, put, options.put.ttl).await
             });
         }
         if at_end && in_flight.is_empty() {
@@ -155,7 +156,7 @@ pub(super) async fn store<C: ChunkStore>(
     let (unindexed, mut last_indexes) = (chunker.unindexed(), Vec::new());
     // One index node per level remains, and all their children are stored.
     for node in chunker.builder.finish() {
-        let (job, stored) = Job::index(node).store(chunks, plan, put).await?;
+        let (job, stored) = Job::index(node).store(chunks, plan, put, options.put.ttl).await?;
         last_indexes.push(job.key);
         tally.add(stored.copies);
         progress(file.add(&job, stored));
@@ -295,14 +296,23 @@ impl Job {
         )
     }
 
+    /// Stores the record with the lifetime of `options`. A renewal does not reach the nodes beyond a Sybil cluster, so
+    /// near a cluster the record gets the lifetime of the complete file at once.
     async fn store<C: ChunkStore>(
         self,
         chunks: &C,
         plan: Plan,
         options: PutOptions,
+        file_ttl: Duration,
     ) -> Result<(Self, Stored<C::Address>), PutFileError> {
         let key = self.key;
-        let stored = put_with_retries(chunks, self.content, &self.bytes, options, plan.retry_delay).await;
+        let put = |options| put_with_retries(chunks, self.content, &self.bytes, options, plan.retry_delay);
+        let stored = match put(options).await {
+            Ok(stored) if stored.stats.met_sybil_cluster && options.ttl < file_ttl => {
+                put(options.ttl(file_ttl)).await
+            }
+            stored => stored,
+        };
         let stored = stored.map_err(|source| match self.kind {
             JobKind::Chunk { index, offset, .. } => PutFileError::Chunk {
                 index,

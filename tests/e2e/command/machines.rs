@@ -105,7 +105,10 @@ impl Machines {
         for limit in limits {
             machines.add(*limit);
         }
-        machines.wait_until_healthy();
+        // A single node is never healthy.
+        if limits.len() > 1 {
+            machines.wait_until_healthy();
+        }
         machines
     }
 

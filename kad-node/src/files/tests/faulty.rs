@@ -37,6 +37,8 @@ pub(super) struct Map {
     pub(super) pin_failures: Mutex<HashMap<Key, u32>>,
     /// The most own records, if limited.
     pub(super) capacity: Mutex<Option<usize>>,
+    /// Keys whose puts meet a Sybil cluster.
+    pub(super) clustered: HashSet<Key>,
     /// Keys whose operations never complete.
     pub(super) stuck: HashSet<Key>,
 }
@@ -168,6 +170,7 @@ impl ChunkStore for Map {
             seq: 0,
             expires: UnixTime::from_secs(1000),
             stats: QueryStats {
+                met_sybil_cluster: self.clustered.contains(&key),
                 requests: 2,
                 ..QueryStats::default()
             },

@@ -51,6 +51,21 @@ async fn a_failed_put_leaves_records_of_an_hour_and_a_complete_one_has_its_lifet
     assert!(lifetimes(&map).0 > DAY - Duration::from_secs(60));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_chunk_near_a_sybil_cluster_gets_its_lifetime_without_a_renewal() {
+    let bytes = contents(40 * CHUNK);
+    let (near, other, last) = (chunk_key(&bytes, 3), chunk_key(&bytes, 4), chunk_key(&bytes, 39));
+    let map = Map {
+        clustered: [near].into(),
+        ..Map::default()
+    };
+    map.put_failures.lock().unwrap().insert(last, CHUNK_ATTEMPTS);
+    store(&map, &bytes).await.unwrap_err();
+    let left = |key| map.expiries.lock().unwrap()[&key] - Instant::now();
+    assert!(left(near) > DAY - Duration::from_secs(60));
+    assert!(left(other) < 2 * UPLOAD_LIFETIME);
+}
+
 #[tokio::test]
 async fn a_chunk_that_has_lost_its_copies_fails_the_put_before_the_root_gets_its_lifetime() {
     let bytes = contents(20 * CHUNK);
