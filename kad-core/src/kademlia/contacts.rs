@@ -8,12 +8,19 @@
 use super::Kademlia;
 use crate::lookup::Referrers;
 use crate::peers::Liveness;
+use crate::requests::{PendingRequest, RequestEnd};
 use crate::table::{InsertResult, RemoveResult, ReplaceReason};
 use crate::{Address, Contact, Duration, Event, Instant, NodeId, Request};
 
 impl<A: Address> Kademlia<A> {
     /// Updates the routing table for the sender of a request. An unknown server enters it after it has answered a PING.
     pub(super) fn on_sender(&mut self, from: &Contact<A>, client_mode: bool) {
+        if self.liveness.is_down(from, self.now.monotonic) {
+            // The peer has returned. An earlier PING would delay the next one, and then mark the peer as down again.
+            for handle in self.requests.to(from, PendingRequest::is_probe) {
+                self.end_request(handle, RequestEnd::Cancelled);
+            }
+        }
         self.liveness.mark_alive(from, self.now.monotonic);
         if client_mode {
             self.on_client_request(from);

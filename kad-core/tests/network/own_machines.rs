@@ -264,6 +264,25 @@ fn a_write_waits_for_late_machines_that_no_other_can_replace() {
 }
 
 #[test]
+fn a_machine_that_returns_gets_the_next_put_whenever_it_was_last_pinged() {
+    for tenths in (150..270).step_by(5) {
+        let mut world = machines(tenths.into(), 2);
+        world.kill(1);
+        world.run_for(tenths * SECOND / 10);
+        world.nodes[1].alive = true;
+        let contacts = vec![world.contact(0)];
+        let joined = world.ask::<outcome::Bootstrapped>(1, Command::Bootstrap { contacts });
+        assert!(joined.0.is_ok());
+        world.run_for(SECOND / 4);
+        assert_eq!(
+            next_put(&mut world, 0),
+            (2, 2),
+            "down for {tenths} tenths of a second"
+        );
+    }
+}
+
+#[test]
 fn a_new_machine_fetches_everything_at_once_and_only_then_are_two_copies_counted() {
     let mut world = machines(707, 1);
     let records = chunks(&mut world, 500, DAY);
