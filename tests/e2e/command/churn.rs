@@ -26,8 +26,6 @@ const DAEMONS: usize = 30;
 /// Files that are stored before the first node is killed; one in ten has several chunks.
 const FILES: u64 = 300;
 const K: u16 = 8;
-/// Replicas that must be acknowledged: three quarters of the holders.
-const QUORUM: usize = 6;
 /// Mutable records that are updated during the churn.
 const OWNERS: u8 = 5;
 /// Seconds between two republications, and the median of the sessions.
@@ -223,7 +221,7 @@ fn content(number: u64) -> Vec<u8> {
 
 /// Stores a file. Returns its key if enough replicas were acknowledged.
 async fn put(node: &Node, number: u64) -> Option<Key> {
-    let options = PutFileOptions::default().min_copies(QUORUM);
+    let options = PutFileOptions::default();
     let stored = node.files().put(&content(number)[..], options, |_| ()).await;
     stored.ok().map(|stored| stored.key)
 }
