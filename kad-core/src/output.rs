@@ -66,7 +66,7 @@ pub enum StoreOp {
         origin: Origin,
     },
     /// Extend the lifetimes of immutable values. The reply is [`StoreReply::Put`](crate::StoreReply::Put), with
-    /// [`Verdict::Wanted`](crate::Verdict::Wanted) for a value that is absent, expired or damaged, or
+    /// [`Verdict::Wanted`](crate::Verdict::Wanted) for a value that is absent or expired, or
     /// [`Verdict::Full`](crate::Verdict::Full) if the store has no space for the absent value.
     Renew {
         /// The keys of the values, each with its new expiry.

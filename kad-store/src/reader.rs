@@ -46,6 +46,18 @@ impl Reader {
             .transpose()
     }
 
+    /// Returns the metadata of the record in a slot, even if it has expired. Does not read the record.
+    ///
+    /// # Errors
+    /// Errors of the backend.
+    pub fn entry(&self, slot: &Slot) -> Result<Option<Entry>, StoreError> {
+        let tables = self.0.tables()?;
+        match self.may_hold(slot.key) {
+            true => tables.entry(slot),
+            false => Ok(None),
+        }
+    }
+
     /// Returns a page of the records that match the scan, in the order of their slots. The page lists the slots of
     /// damaged records separately.
     ///

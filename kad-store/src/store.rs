@@ -86,16 +86,19 @@ pub type PutRule = Arc<dyn Fn(Option<&RawRecord>, &Record, Option<u64>) -> Verdi
 struct PendingChange {
     /// The metadata as of the last flush.
     before: Option<Entry>,
-    /// The current record; `None` if it was removed.
-    after: Option<(Entry, RawRecord)>,
-    /// Whether the bytes of the record have changed too.
-    is_rewritten: bool,
+    /// The current metadata; `None` if the record was removed.
+    after: Option<Entry>,
+    /// The bytes to write; `None` if the record was removed, or if only its metadata has changed.
+    body: Option<Bytes>,
 }
 
-impl PendingChange {
-    fn entry(&self) -> Option<Entry> {
-        self.after.as_ref().map(|(entry, _)| *entry)
-    }
+/// The record that a write leaves in a slot.
+#[derive(Debug, Clone, Copy)]
+enum Version<'a> {
+    /// A record whose bytes have to be written.
+    New(&'a RawRecord),
+    /// The stored record with this expiry. The expiry of an immutable value is not a part of its bytes.
+    Stored(Entry, UnixTime),
 }
 
 impl Store {
@@ -190,6 +193,11 @@ impl Store {
         if self.totals.stored_bytes() / 2 > self.limits.max_bytes {
             self.expire(now, EXPIRED_PER_PUT)?;
         }
+        let expiry = put.record.expiry();
+        if slot.kind == Kind::Immutable && matches!(put.origin, Origin::Republished { .. }) {
+            return self.reschedule(slot, put.origin, expiry);
+        }
+        // The stored bytes are read and checked, so that a put replaces a damaged record.
         let stored = self.content_of(&slot)?;
         let old = stored.as_ref().filter(|old| !old.entry.has_expired(now));
         if matches!(put.origin, Origin::Republished { .. }) && old.is_none_or(|old| old.entry.own.is_none()) {
@@ -201,58 +209,77 @@ impl Store {
         let is_hidden = |raw: &&RawRecord| is_local && slot.kind != Kind::Immutable && raw.expiry() <= now;
         let old_raw = old.and_then(|old| old.raw.as_ref()).filter(|raw| !is_hidden(raw));
         let verdict = (self.put_rule)(old_raw, put.record, put.expected);
-        let raw = match (verdict, old_raw, put.origin) {
-            (Verdict::Stored, ..) => copy_of(put.record)?,
-            (Verdict::Unchanged, Some(old), Origin::Pin { .. } | Origin::Republished { .. }) => old.clone(),
+        let is_same = |stored: &&SlotContent| {
+            let bytes = stored.raw.as_ref().map(RawRecord::as_bytes);
+            bytes == Some(put.record.as_bytes())
+        };
+        let version = match (verdict, old.filter(|_| old_raw.is_some()), put.origin) {
+            (Verdict::Stored, ..) => match stored.as_ref().filter(is_same) {
+                Some(same) => Version::Stored(same.entry, expiry),
+                None => Version::New(put.record.as_raw()),
+            },
+            (Verdict::Unchanged, Some(old), Origin::Pin { .. } | Origin::Republished { .. }) => {
+                Version::Stored(old.entry, old.entry.expiry)
+            }
             _ => return Ok(verdict),
         };
-        let is_written = self.write(slot, stored, raw, put.origin, put.record.expiry())?;
+        let before = stored.map(|stored| stored.entry);
+        let is_written = self.write(slot, before, version, put.origin, expiry)?;
         Ok(if is_written { verdict } else { Verdict::Full })
     }
 
+    /// Records that a pinned immutable value was republished with this expiry. Its bytes are neither read nor written.
+    fn reschedule(&mut self, slot: Slot, origin: Origin, expiry: UnixTime) -> Result<Verdict, StoreError> {
+        let Some(old) = self.entry_of(&slot)?.filter(|old| old.own.is_some()) else {
+            return Ok(Verdict::Unchanged);
+        };
+        let version = Version::Stored(old, old.expiry.max(expiry));
+        Ok(match self.write(slot, Some(old), version, origin, expiry)? {
+            true if expiry > old.expiry => Verdict::Stored,
+            true => Verdict::Unchanged,
+            false => Verdict::Full,
+        })
+    }
+
     /// Extends the lifetime of an immutable value, like a [`put`](Self::put) of the value with this expiry. The verdict is
-    /// `Wanted` if the value is absent, expired or damaged, but `Full` if it is absent and a large value would not fit: a full
-    /// node should fetch nothing.
+    /// `Wanted` if the value is absent or expired, but `Full` if a large value would not fit then: a full node should fetch
+    /// nothing. The bytes of the value are neither read nor written, so a renewal does not detect damage.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn renew(&mut self, key: Key, expiry: UnixTime, source: Source) -> Result<Verdict, StoreError> {
         let (kind, provider) = (Kind::Immutable, NodeId::default());
         let slot = Slot { key, kind, provider };
-        let stored = self.content_of(&slot)?;
-        let old = stored
-            .as_ref()
-            .filter(|old| !old.entry.has_expired(self.totals.now()));
-        let raw = match old.and_then(|old| old.raw.as_ref()) {
-            None if old.is_some() => return Ok(Verdict::Wanted),
-            None => {
-                let admitted = self
-                    .admit_large_value(source)
-                    .inspect_err(|full| self.count_refusal(*full));
-                return Ok(admitted.map_or(Verdict::Full, |()| Verdict::Wanted));
-            }
-            Some(raw) if raw.expiry() >= expiry => return Ok(Verdict::Unchanged),
-            Some(raw) => raw.with_expiry(expiry),
+        let now = self.totals.now();
+        let Some(old) = self.entry_of(&slot)?.filter(|old| !old.has_expired(now)) else {
+            let admitted = self
+                .admit_large_value(source)
+                .inspect_err(|full| self.count_refusal(*full));
+            return Ok(admitted.map_or(Verdict::Full, |()| Verdict::Wanted));
         };
-        let is_written = self.write(slot, stored, raw, Origin::Peer(source), expiry)?;
-        Ok(if is_written {
-            Verdict::Stored
-        } else {
-            Verdict::Full
-        })
+        if old.expiry >= expiry {
+            return Ok(Verdict::Unchanged);
+        }
+        let version = Version::Stored(old, expiry);
+        Ok(
+            match self.write(slot, Some(old), version, Origin::Peer(source), expiry)? {
+                true => Verdict::Stored,
+                false => Verdict::Full,
+            },
+        )
     }
 
-    /// Replaces the `stored` content of a slot; returns false if a limit prevents that. `requested` is the expiry that the
-    /// writer has asked for.
+    /// Writes a version to a slot whose current entry is `before`; returns false if a limit prevents that. `requested` is the
+    /// expiry that the writer has asked for.
     fn write(
         &mut self,
         slot: Slot,
-        stored: Option<SlotContent>,
-        raw: RawRecord,
+        before: Option<Entry>,
+        version: Version<'_>,
         origin: Origin,
         requested: UnixTime,
     ) -> Result<bool, StoreError> {
-        let (now, before) = (self.totals.now(), stored.as_ref().map(|stored| stored.entry));
+        let now = self.totals.now();
         let old = before.filter(|old| !old.has_expired(now));
         let pin = old.and_then(|old| old.own.map(|lifetime| (lifetime, old)));
         let lifetime = Duration::from_secs(requested.secs_since(now).min(u32::MAX.into()));
@@ -268,20 +295,32 @@ impl Store {
             (Origin::Peer(_), Some((pinned, old))) => (Some(pinned), old.due, Source::UNKNOWN),
             (Origin::Peer(source), None) => (None, UnixTime::default(), source),
         };
-        let stored_raw = stored.and_then(|stored| stored.raw);
-        let is_rewritten = stored_raw.is_none_or(|stored| stored.as_bytes() != raw.as_bytes());
-        let (length, unchanged) = (raw.as_bytes().len(), before.filter(|_| !is_rewritten));
-        let entry = Entry {
-            expiry: raw.expiry(),
-            due,
-            own,
-            is_tombstone: raw.is_tombstone(),
-            replicas: raw.replicas(),
-            length: length as u64,
-            mark: unchanged.map_or_else(|| raw.mark(), |old| old.mark),
-            source,
+        let (entry, body) = match version {
+            Version::New(raw) => {
+                let entry = Entry {
+                    expiry: raw.expiry(),
+                    due,
+                    own,
+                    is_tombstone: raw.is_tombstone(),
+                    replicas: raw.replicas(),
+                    length: raw.as_bytes().len() as u64,
+                    mark: raw.mark(),
+                    source,
+                };
+                (entry, Some(&raw.as_bytes()[..]))
+            }
+            Version::Stored(stored, expiry) => (
+                Entry {
+                    expiry,
+                    due,
+                    own,
+                    source,
+                    ..stored
+                },
+                None,
+            ),
         };
-        if unchanged == Some(entry) {
+        if body.is_none() && before == Some(entry) {
             return Ok(true);
         }
         let obsolete = match self.admit(&slot, old, &entry)? {
@@ -291,6 +330,7 @@ impl Store {
                 return Ok(false);
             }
         };
+        let length = body.map_or(0, <[u8]>::len);
         self.check_batch(obsolete.iter().map(|(slot, _)| slot).chain([&slot]), length)?;
         for (slot, entry) in obsolete {
             self.delete(slot, entry);
@@ -300,7 +340,8 @@ impl Store {
             .saturating_sub(before.map_or(0, |old| old.counted_bytes()));
         self.disk.data = self.disk.data.saturating_sub(growth);
         self.disk.small_signed = self.disk.small_signed.saturating_sub(growth);
-        self.change(slot, before, Some((entry, raw)), is_rewritten);
+        // A copy, as the record would keep the whole received frame in memory.
+        self.change(slot, before, Some(entry), body.map(Bytes::copy_from_slice));
         Ok(true)
     }
 
@@ -318,11 +359,11 @@ impl Store {
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn remove(&mut self, slot: &Slot) -> Result<bool, StoreError> {
-        let Some(old) = self.content_of(slot)? else {
+        let Some(old) = self.entry_of(slot)? else {
             return Ok(false);
         };
         self.check_batch([slot], 0)?;
-        self.delete(*slot, old.entry);
+        self.delete(*slot, old);
         Ok(true)
     }
 
@@ -351,7 +392,7 @@ impl Store {
         };
         let mut expired = Vec::new();
         for (_, slot) in self.by_expiry.range(..=(now, LAST_SLOT)).take(limit) {
-            let entry = self.changes.get(slot).and_then(PendingChange::entry);
+            let entry = self.changes.get(slot).and_then(|changed| changed.after);
             expired.extend(entry.map(|entry| (*slot, entry)));
         }
         let committed = self
@@ -402,11 +443,11 @@ impl Store {
         if committed.is_ok() {
             let mut index = self.shared.index_mut();
             for (slot, changed) in &changes {
-                index.replace(slot, changed.before, changed.entry());
+                index.replace(slot, changed.before, changed.after);
             }
         } else {
             for (slot, changed) in changes {
-                self.totals.replace(changed.entry(), changed.before);
+                self.totals.replace(changed.after, changed.before);
                 self.uncertain.insert(slot, changed.before);
             }
         }
@@ -463,7 +504,7 @@ impl Store {
         let mut all = Vec::with_capacity(4 * self.changes.len());
         for (slot, changed) in &self.changes {
             let key = slot_to_bytes(slot);
-            let (before, after) = (changed.before, changed.entry());
+            let (before, after) = (changed.before, changed.after);
             let expiry = |entry: Entry| (!entry.is_permanent()).then_some(entry.expiry);
             let due =
                 |entry: Entry| (entry.own.is_some() || entry.due != UnixTime::default()).then_some(entry.due);
@@ -487,9 +528,8 @@ impl Store {
                 continue;
             }
             push(Table::Entries, &key, after.map(Entry::to_bytes));
-            if changed.is_rewritten {
-                let body = changed.after.as_ref().map(|(_, raw)| raw.as_bytes().clone());
-                push(Table::Bodies, &key, body);
+            if after.is_none() || changed.body.is_some() {
+                push(Table::Bodies, &key, changed.body.clone());
             }
         }
         all
@@ -510,16 +550,26 @@ impl Store {
         Ok(())
     }
 
-    fn content_of(&mut self, slot: &Slot) -> Result<Option<SlotContent>, StoreError> {
+    /// The metadata of a record, with the changes since the last flush.
+    fn entry_of(&mut self, slot: &Slot) -> Result<Option<Entry>, StoreError> {
         self.resolve_failed_commit()?;
         match self.changes.get(slot) {
-            Some(changed) => Ok(changed.after.as_ref().map(|(entry, raw)| SlotContent {
-                raw: Some(raw.clone()),
-                entry: *entry,
-            })),
+            Some(changed) => Ok(changed.after),
             None if !self.shared.may_hold(slot.key) => Ok(None),
-            None => self.tables.content_of(slot),
+            None => self.tables.entry(slot),
         }
+    }
+
+    /// A record with its metadata, with the changes since the last flush.
+    fn content_of(&mut self, slot: &Slot) -> Result<Option<SlotContent>, StoreError> {
+        let Some(entry) = self.entry_of(slot)? else {
+            return Ok(None);
+        };
+        let raw = match self.changes.get(slot).and_then(|changed| changed.body.clone()) {
+            Some(body) => RawRecord::parse(body, entry.expiry).ok(),
+            None => self.tables.record(slot, &entry)?,
+        };
+        Ok(Some(SlotContent { raw, entry }))
     }
 
     /// The slots in the range of a scan, with the changes since the last flush; `None` for removed records. The limit
@@ -537,7 +587,7 @@ impl Store {
             };
             // The change replaces the committed entry.
             committed.next_if(|item| item.as_ref().is_ok_and(|(replaced, _)| replaced == slot));
-            Some(Ok((*slot, changed.entry())))
+            Some(Ok((*slot, changed.after)))
         })
     }
 
@@ -553,35 +603,30 @@ impl Store {
         }
     }
 
-    /// Changes a slot whose current entry is `old`, until the next flush.
-    fn change(
-        &mut self,
-        slot: Slot,
-        old: Option<Entry>,
-        new: Option<(Entry, RawRecord)>,
-        is_rewritten: bool,
-    ) {
+    /// Changes a slot whose current entry is `old`, until the next flush. A `new` entry without a `body` keeps the bytes of
+    /// the record.
+    fn change(&mut self, slot: Slot, old: Option<Entry>, new: Option<Entry>, body: Option<Bytes>) {
         let changed = self.changes.entry(slot).or_insert(PendingChange {
             before: old,
             after: None,
-            is_rewritten,
+            body: None,
         });
-        changed.is_rewritten |= is_rewritten;
-        if let Some((entry, raw)) = std::mem::replace(&mut changed.after, new) {
+        if let Some(entry) = std::mem::replace(&mut changed.after, new) {
             self.by_expiry.remove(&(entry.expiry, slot));
-            self.bytes -= raw.as_bytes().len();
         }
-        if let Some((entry, raw)) = &changed.after {
-            self.bytes += raw.as_bytes().len();
-            if !entry.is_permanent() {
-                self.by_expiry.insert((entry.expiry, slot));
-            }
+        if let Some(entry) = new.filter(|entry| !entry.is_permanent()) {
+            self.by_expiry.insert((entry.expiry, slot));
         }
-        self.totals.replace(old, changed.entry());
+        if new.is_none() || body.is_some() {
+            self.bytes -= changed.body.as_ref().map_or(0, Bytes::len);
+            self.bytes += body.as_ref().map_or(0, Bytes::len);
+            changed.body = body;
+        }
+        self.totals.replace(old, new);
     }
 
     fn delete(&mut self, slot: Slot, entry: Entry) {
-        self.change(slot, Some(entry), None, true);
+        self.change(slot, Some(entry), None, None);
     }
 }
 
@@ -625,12 +670,6 @@ fn clear_due_times(tables: &Tables, entries: &[(Slot, Entry)]) {
         // A store on a full disk must still open. The next start tries again.
         let _ = tables.0.commit(&changes.collect::<Vec<_>>());
     }
-}
-
-/// Copies a record, which would otherwise keep the whole received frame in memory.
-fn copy_of(record: &Record) -> Result<RawRecord, StoreError> {
-    let bytes = Bytes::copy_from_slice(record.as_bytes());
-    RawRecord::parse(bytes, record.expiry()).map_err(StoreError::backend)
 }
 
 #[cfg(test)]

@@ -30,12 +30,22 @@ impl Tables {
         Ok(entries.map(|entry| Entry::from_bytes(&entry?).ok()).collect())
     }
 
+    /// The metadata of the record in a slot.
+    pub(crate) fn entry(&self, slot: &Slot) -> Result<Option<Entry>, StoreError> {
+        Ok(self.entries(&[*slot])?.pop().flatten())
+    }
+
     /// The record in a slot.
     pub(crate) fn content_of(&self, slot: &Slot) -> Result<Option<SlotContent>, StoreError> {
-        match self.entries(&[*slot])?[..] {
-            [Some(entry)] => Ok(self.bodies(&[(*slot, entry)])?.pop().flatten()),
-            _ => Ok(None),
+        match self.entry(slot)? {
+            Some(entry) => Ok(self.bodies(&[(*slot, entry)])?.pop().flatten()),
+            None => Ok(None),
         }
+    }
+
+    /// The record in a slot, with the expiry of `entry`; `None` if its bytes do not match `entry`.
+    pub(crate) fn record(&self, slot: &Slot, entry: &Entry) -> Result<Option<RawRecord>, StoreError> {
+        Ok(self.body(slot)?.and_then(|body| entry.parse(body)))
     }
 
     /// The records for these entries, in the same order; `None` for a record that was removed after its entry was read.
@@ -60,10 +70,10 @@ impl Tables {
     /// different commits; otherwise the record is damaged.
     fn read_again(&self, slot: &Slot, mut before: Entry) -> Result<Option<SlotContent>, StoreError> {
         loop {
-            let [Some(entry)] = self.entries(&[*slot])?[..] else {
+            let Some(entry) = self.entry(slot)? else {
                 return Ok(None);
             };
-            let raw = self.body(slot)?.and_then(|body| entry.parse(body));
+            let raw = self.record(slot, &entry)?;
             if raw.is_some() || entry == before {
                 return Ok(Some(SlotContent { raw, entry }));
             }

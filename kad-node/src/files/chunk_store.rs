@@ -121,8 +121,8 @@ impl<A: WireAddress> ChunkStore for Node<A> {
 
     async fn is_pinned(&self, key: Key) -> bool {
         let reader = self.inner.reader.clone();
-        match blocking(move || reader.get(&slot(key, Kind::Immutable))).await {
-            Ok(stored) => stored.is_some_and(|stored| stored.own.is_some()),
+        match blocking(move || reader.entry(&slot(key, Kind::Immutable))).await {
+            Ok(entry) => entry.is_some_and(|entry| entry.own.is_some()),
             Err(error) => {
                 tracing::error!(%key, %error, "the store could not be read");
                 false

@@ -209,6 +209,56 @@ fn opening_and_listing_read_no_record() {
 }
 
 #[test]
+fn renewal_rescheduling_expiry_and_removal_neither_read_nor_write_a_value() {
+    let backend = Arc::new(MemoryBackend::default());
+    let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
+    let [held, pinned] = [1, 2].map(|number| record(number, 5000));
+    store.put(put(&held)).unwrap();
+    store.put(Put::pinned(&pinned, NOW)).unwrap();
+    store.flush().unwrap();
+    let plain = store.reader();
+    let is_body = |change: &Change| change.table == Table::Bodies && change.value.is_some();
+    let before = move |_: &MemoryBackend, call: Call<'_>| match call {
+        Call::Get(Table::Bodies, _) | Call::Range(Table::Bodies) => panic!("a value was read"),
+        Call::Commit(changes) if changes.iter().any(is_body) => panic!("a value was written"),
+        _ => Ok(()),
+    };
+    let mut observed = Store::open(Observed { backend, before }, Limits::default()).unwrap();
+    let later = NOW + Duration::from_secs(600);
+    let renewed = observed.renew(held.key(), later, Source::UNKNOWN);
+    assert_eq!(renewed.unwrap(), Verdict::Stored);
+    let republished = Put {
+        record: &pinned.with_expiry(later),
+        expected: None,
+        origin: Origin::Republished { due: later },
+    };
+    assert_eq!(observed.put(republished).unwrap(), Verdict::Stored);
+    observed.flush().unwrap();
+    assert_eq!(
+        observed.reader().entry(&pinned.slot()).unwrap().unwrap().due,
+        later
+    );
+    for record in [&held, &pinned] {
+        let stored = plain.get(&record.slot()).unwrap().unwrap();
+        assert_eq!(stored.raw, record.as_raw().with_expiry(later));
+    }
+    assert_eq!(observed.expire(later, 9).unwrap(), 1);
+    assert!(observed.remove(&pinned.slot()).unwrap());
+    observed.flush().unwrap();
+}
+
+#[test]
+fn a_value_that_is_renewed_before_its_first_flush_is_written() {
+    let mut store = Store::in_memory(Limits::default());
+    let (record, later) = (record(1, 5000), NOW + Duration::from_secs(600));
+    store.put(put(&record)).unwrap();
+    store.renew(record.key(), later, Source::UNKNOWN).unwrap();
+    store.flush().unwrap();
+    let stored = store.reader().get(&record.slot()).unwrap().unwrap();
+    assert_eq!(stored.raw, record.as_raw().with_expiry(later));
+}
+
+#[test]
 fn a_damaged_entry_costs_only_its_own_record() {
     let backend = Arc::new(MemoryBackend::default());
     let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
