@@ -26,6 +26,7 @@ jobs:
           - mainline
           - connections
           - nat-speed
+          - speed
           - fuzz
           - portability
           - packaging

@@ -13,6 +13,7 @@ REMEDIES = {
     **dict.fromkeys(("public_network", "response_times", "lookups_during_put", "mainline"), EXAMPLES),
     **dict.fromkeys(("ip", "tc", "nft"), "run `.ci/setup`"),
     **dict.fromkeys(("miniupnpd", "aria2c", "node"), "run `.ci/setup long`"),
+    **dict.fromkeys(("ssh", "scp", "sshd", "iperf3"), "run `.ci/setup speed`"),
 }
 
 

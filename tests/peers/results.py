@@ -1,0 +1,90 @@
+"""The results of the benchmark: tables of figures, as Markdown and as a JSON file."""
+
+from __future__ import annotations
+
+import json
+import os
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
+
+MB, GB, MIB = 10**6, 10**9, 1 << 20
+
+
+@dataclass(frozen=True)
+class Figure:
+    """A figure of Nautilus KAD, and of the peer if there is one. A higher rate is better; a higher cost is worse.
+
+    The target applies to the ratio of the two figures, or to our figure if there is no peer.
+    """
+
+    label: str
+    ours: float
+    theirs: float | None = None
+    is_rate: bool = False
+    target: float | None = None
+
+    @property
+    def ratio(self) -> float | None:
+        # Counters stay at 0 for very small files, and for writes to a file system in memory.
+        return self.ours / self.theirs if self.theirs else None
+
+    def verdict(self) -> str:
+        value = self.ours if self.theirs is None else self.ratio
+        if self.target is None or value is None:
+            return ""
+        is_met = value >= self.target if self.is_rate else value <= self.target
+        subject = "" if self.theirs is None else "ratio "
+        return f"{subject}{'≥' if self.is_rate else '≤'} {self.target:,g}: {'met' if is_met else '**missed**'}"
+
+
+@dataclass
+class Table:
+    """The figures of one row of the benchmark. `setting` has the date, the versions and the machine."""
+
+    title: str
+    peer: str = ""
+    figures: list[Figure] = field(default_factory=list)
+    setting: str = ""
+
+    def rate(self, label: str, ours: float, theirs: float | None = None, at_least: float | None = None) -> None:
+        self.figures.append(Figure(label, ours, theirs, is_rate=True, target=at_least))
+
+    def cost(self, label: str, ours: float, theirs: float | None = None, at_most: float | None = None) -> None:
+        self.figures.append(Figure(label, ours, theirs, is_rate=False, target=at_most))
+
+    def __str__(self) -> str:
+        rows = [["", "Nautilus KAD", *([self.peer, "ratio"] if self.peer else []), "target"]]
+        for figure in self.figures:
+            compared = [number(figure.theirs), number(figure.ratio)] if self.peer else []
+            rows.append([figure.label, number(figure.ours), *compared, figure.verdict()])
+        return f"### {self.title}\n\n{markdown(rows)}"
+
+
+def number(value: float | None) -> str:
+    """A count in full, and any other number with about three digits."""
+    if value is None:
+        return ""
+    decimals = 0 if value >= 100 or isinstance(value, int) else 1 if value >= 10 else 2
+    return f"{value:,.{decimals}f}"
+
+
+def markdown(rows: list[list[str]]) -> str:
+    """A table whose head is the first row."""
+    rule = ["---"] + ["---:"] * (len(rows[0]) - 1)
+    return "".join(f"| {' | '.join(row)} |\n" for row in (rows[0], rule, *rows[1:]))
+
+
+def load(path: Path) -> dict[str, Table]:
+    """The tables of a JSON file, by the name of their row."""
+    return {
+        name: Table(**{**table, "figures": [Figure(**figure) for figure in table["figures"]]})
+        for name, table in json.loads(path.read_text()).items()
+    }
+
+
+def save(path: Path, tables: dict[str, Table]) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(json.dumps({name: asdict(table) for name, table in tables.items()}, indent=2) + "\n")

@@ -1,0 +1,120 @@
+#!/usr/bin/env python3
+"""Measures Nautilus KAD beside other programs. Prints a table for each row, and saves it in a JSON file.
+
+Run it as root on an otherwise idle machine. A failed or wrong transfer fails the run; a missed target does not.
+docs/performance.md explains the figures, and report.py writes them into the documents.
+"""
+
+import argparse
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from datetime import date
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "netns"))
+
+import results
+import space
+import transfers
+from lab.namespace import LabError
+from lab.requirements import check_machine, program
+from lab.topology import Lab
+from testbed import Testbed
+
+ROWS = {
+    "files": transfers.files,
+    "tunnel": transfers.tunnel,
+    "line-30ms": transfers.line_30ms,
+    "line-100ms": transfers.line_100ms,
+    "slow-line": transfers.slow_line,
+    "dead-node": transfers.dead_node,
+    "small-files": space.small_files,
+    "large-store": space.large_store,
+}
+
+# These rows take 5 to 15 minutes each.
+LONG_ROWS = ("slow-line", "large-store")
+
+UNITS = {"kB": 10**3, "MB": 10**6, "GB": 10**9}
+
+
+def parse_size(text: str) -> int:
+    found = re.fullmatch(r"([1-9][0-9]*)(kB|MB|GB)", text)
+    if not found:
+        raise argparse.ArgumentTypeError(f"{text} is not a size such as 300MB or 1GB")
+    return int(found[1]) * UNITS[found[2]]
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("rows", nargs="*", metavar="ROW", help=f"{', '.join(ROWS)}, or all [default: all but {', '.join(LONG_ROWS)}]")
+    add("--program", metavar="FILE", help="program to measure [default: kad-node on PATH]")
+    add("--json", type=Path, metavar="FILE", help="results; other rows in the file stay [default: target/speed.json]")
+    for flag, default, meaning in (
+        ("--size", "1GB", "files and tunnel"),
+        ("--line-size", "200MB", "line-30ms and line-100ms"),
+        ("--slow-size", "20MB", "slow-line"),
+        ("--store-size", "10GB", "large-store"),
+    ):
+        add(flag, type=parse_size, default=default, metavar="SIZE", help=f"size for {meaning} [default: {default}]")
+    add("--fast-rate", type=int, metavar="MBIT", help="Mbit/s of line-100ms [default: the most that the line carries]")
+    add("--lab", default="speed", metavar="NAME", help="name of the network namespaces [default: %(default)s]")
+    parser.set_defaults(json=results.TARGET / "speed.json")
+    options = parser.parse_intermixed_args()
+    if options.rows == ["all"]:
+        options.rows = list(ROWS)
+    options.rows = options.rows or [name for name in ROWS if name not in LONG_ROWS]
+    if unknown := set(options.rows) - set(ROWS):
+        parser.error(f"unknown row: {', '.join(unknown)}; the rows are {', '.join(ROWS)}")
+    if options.program and not shutil.which(options.program):
+        parser.error(f"{options.program} is not an executable file")
+    return options
+
+
+def describe_setting(kad_node: str) -> str:
+    """The date, the versions of the programs, and the machine."""
+    ours = subprocess.run([kad_node, "--version"], capture_output=True, text=True, check=True).stdout.strip()
+    theirs = subprocess.run(["ssh", "-V"], capture_output=True, text=True, check=True).stderr.split()[0]
+    model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    cores = f"{len(os.sched_getaffinity(0))} cores, {model[1] if model else os.uname().machine}"
+    return f"Measured on {date.today()} with {ours} and {theirs}, on {cores}."
+
+
+def main() -> None:
+    options = parse_options()
+    check_machine()
+    for name in ("ssh", "scp", "sshd", "iperf3"):
+        program(name)
+    kad_node = options.program or program("kad-node")
+    setting, failed = describe_setting(kad_node), []
+    print(setting, end="\n\n", flush=True)
+    # SIGTERM removes the namespaces and files, as Ctrl-C does.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    for name in options.rows:
+        # A failed row must not leave its earlier figures in the file.
+        table = None
+        try:
+            with tempfile.TemporaryDirectory(prefix="speed-") as directory, Lab(options.lab) as lab:
+                table = ROWS[name](Testbed(lab, Path(directory), kad_node), options)
+            table.setting = setting
+            print(table, flush=True)
+        except (LabError, AssertionError, OSError) as error:
+            print(f"error: {name}: {error}\n", file=sys.stderr, flush=True)
+            failed.append(name)
+        tables = (results.load(options.json) if options.json.exists() else {}) | {name: table}
+        results.save(options.json, {row: tables[row] for row in ROWS if tables.get(row)})
+    if failed:
+        sys.exit(f"error: failed rows: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except LabError as error:
+        sys.exit(f"error: {error}")
