@@ -18,6 +18,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "netns"))
 
+import networks
 import results
 import space
 import transfers
@@ -35,6 +36,10 @@ ROWS = {
     "dead-node": transfers.dead_node,
     "small-files": space.small_files,
     "large-store": space.large_store,
+    "small-values": networks.small_values,
+    "pool": networks.pool,
+    "joins": networks.joins,
+    "dead-nodes": networks.dead_nodes,
 }
 
 # These rows take 5 to 15 minutes each.
@@ -64,8 +69,11 @@ def parse_options() -> argparse.Namespace:
     ):
         add(flag, type=parse_size, default=default, metavar="SIZE", help=f"size for {meaning} [default: {default}]")
     add("--fast-rate", type=int, metavar="MBIT", help="Mbit/s of line-100ms [default: the most that the line carries]")
+    add("--nodes", type=int, metavar="N", help="nodes of the last four rows [default: 100, 500, 1000 and 500]")
+    add("--network-program", metavar="FILE", help="program for these rows [default: build kad-node/benches/network]")
+    add("--peers-target", type=Path, metavar="DIR", help="where the peers are built [default: target/peers]")
     add("--lab", default="speed", metavar="NAME", help="name of the network namespaces [default: %(default)s]")
-    parser.set_defaults(json=results.TARGET / "speed.json")
+    parser.set_defaults(json=results.TARGET / "speed.json", peers_target=results.TARGET / "peers")
     options = parser.parse_intermixed_args()
     if options.rows == ["all"]:
         options.rows = list(ROWS)

@@ -1,0 +1,280 @@
+//! Lookups, puts and gets per second among nodes of rust-libp2p in one process, over QUIC. Prints one JSON object.
+//!
+//! The work equals the scenario `rates` of `kad-node/benches/network`. A failed or wrong operation fails the program.
+//!
+//! ```text
+//! libp2p-rates NODES OPERATIONS
+//! ```
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use libp2p::kad::store::{MemoryStore, MemoryStoreConfig};
+use libp2p::kad::{self, GetRecordOk, K_VALUE, KBucketKey, QueryId, QueryResult, Quorum, Record};
+use libp2p::swarm::{NetworkBehaviour, SwarmEvent};
+use libp2p::{Multiaddr, PeerId, StreamProtocol, Swarm, SwarmBuilder, identify};
+use tokio::sync::{mpsc, oneshot};
+
+const PROTOCOL: StreamProtocol = StreamProtocol::new("/bench/kad/1.0.0");
+
+/// Operations in flight.
+const CONCURRENCY: usize = 32;
+
+const VALUE_BYTES: usize = 1024;
+
+/// Lookups that open connections before the measurement.
+const WARM_UP_LOOKUPS: usize = 200;
+
+/// A lookup may miss this many of the k closest nodes: rust-libp2p does not promise exact results.
+const MAX_MISSED: usize = 2;
+
+/// With the default of 10 s, the measurement would include new handshakes.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Time for the automatic bootstraps that follow the joins.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let arguments: Vec<usize> = std::env::args()
+        .skip(1)
+        .map(|text| text.parse())
+        .collect::<Result<_, _>>()?;
+    let [count, operations] = arguments[..] else {
+        bail!("usage: libp2p-rates NODES OPERATIONS");
+    };
+    ensure!(count > K_VALUE.get() + 1, "gets need a node that holds no copy");
+
+    let mut nodes = vec![Node::spawn(operations).await?];
+    while nodes.len() < count {
+        let node = Node::spawn(operations).await?;
+        node.join(&nodes[0]).await?;
+        nodes.push(node);
+    }
+    tokio::time::sleep(SETTLE_TIME).await;
+
+    // The expected results are computed outside the measured time.
+    let plans: Vec<_> = (0..operations + WARM_UP_LOOKUPS)
+        .map(|number| Plan::new(&nodes, number))
+        .collect();
+    let (warm_up, plans) = plans.split_at(WARM_UP_LOOKUPS);
+    rate(warm_up, async |plan| plan.find_closest().await.map(drop)).await?;
+    let lookups = rate(plans, Plan::lookup).await?;
+    let puts = rate(plans, Plan::put).await?;
+    let gets = rate(plans, Plan::get).await?;
+    println!(r#"{{"lookups_per_second": {lookups}, "puts_per_second": {puts}, "gets_per_second": {gets}}}"#);
+    Ok(())
+}
+
+/// Runs an operation for each plan, and returns the operations per second.
+async fn rate<'a>(plans: &[Plan<'a>], operation: impl AsyncFn(&Plan<'a>) -> Result<()>) -> Result<f64> {
+    let started_at = Instant::now();
+    let operations = stream::iter(plans).map(|plan| operation(plan));
+    operations
+        .buffer_unordered(CONCURRENCY)
+        .try_collect::<()>()
+        .await?;
+    Ok(plans.len() as f64 / started_at.elapsed().as_secs_f64())
+}
+
+/// One key, and the nodes that look it up, store it and read it.
+struct Plan<'a> {
+    record: Record,
+    writer: &'a Node,
+    /// The k closest nodes other than the writer.
+    holders: Vec<PeerId>,
+    /// A node without a copy.
+    reader: &'a Node,
+}
+
+impl<'a> Plan<'a> {
+    fn new(nodes: &'a [Node], number: usize) -> Self {
+        let record = Record::new(
+            number.to_be_bytes().to_vec(),
+            format!("{number:VALUE_BYTES$}").into_bytes(),
+        );
+        let (writer, target) = (&nodes[number % nodes.len()], KBucketKey::new(record.key.clone()));
+        let mut others: Vec<_> = nodes.iter().filter(|node| node.id != writer.id).collect();
+        others.sort_by_cached_key(|node| KBucketKey::from(node.id).distance(&target));
+        let (holders, rest) = others.split_at(K_VALUE.get());
+        Self {
+            record,
+            writer,
+            holders: holders.iter().map(|node| node.id).collect(),
+            reader: rest[number % rest.len()],
+        }
+    }
+
+    async fn find_closest(&self) -> Result<Vec<PeerId>> {
+        let key = self.record.key.to_vec();
+        match self.writer.query(|kad| Ok(kad.get_closest_peers(key))).await? {
+            QueryResult::GetClosestPeers(Ok(found)) => {
+                Ok(found.peers.iter().map(|peer| peer.peer_id).collect())
+            }
+            other => bail!("a lookup failed: {other:?}"),
+        }
+    }
+
+    async fn lookup(&self) -> Result<()> {
+        let found = self.find_closest().await?;
+        let missed = self.holders.iter().filter(|id| !found.contains(id)).count();
+        ensure!(
+            missed <= MAX_MISSED,
+            "a lookup missed {missed} of the closest nodes"
+        );
+        Ok(())
+    }
+
+    async fn put(&self) -> Result<()> {
+        let record = self.record.clone();
+        match self
+            .writer
+            .query(|kad| Ok(kad.put_record(record, Quorum::All)?))
+            .await?
+        {
+            QueryResult::PutRecord(Ok(_)) => Ok(()),
+            other => bail!("a put failed: {other:?}"),
+        }
+    }
+
+    async fn get(&self) -> Result<()> {
+        let key = self.record.key.clone();
+        match self.reader.query(|kad| Ok(kad.get_record(key))).await? {
+            QueryResult::GetRecord(Ok(GetRecordOk::FoundRecord(found)))
+                if found.record.value == self.record.value =>
+            {
+                Ok(())
+            }
+            other => bail!("a get failed: {other:?}"),
+        }
+    }
+}
+
+type Kademlia = kad::Behaviour<MemoryStore>;
+
+/// Kademlia learns the addresses of inbound peers only through identify.
+#[derive(NetworkBehaviour)]
+struct Behaviour {
+    kad: Kademlia,
+    identify: identify::Behaviour,
+}
+
+struct Query {
+    start: Box<dyn FnOnce(&mut Kademlia) -> Result<QueryId> + Send>,
+    reply: oneshot::Sender<Result<QueryResult>>,
+}
+
+/// A handle to the task that drives one swarm.
+struct Node {
+    id: PeerId,
+    address: Multiaddr,
+    queries: mpsc::Sender<Query>,
+}
+
+impl Node {
+    async fn spawn(max_records: usize) -> Result<Self> {
+        let mut swarm = SwarmBuilder::with_new_identity()
+            .with_tokio()
+            .with_quic()
+            .with_behaviour(|key| {
+                let id = key.public().to_peer_id();
+                let limits = MemoryStoreConfig {
+                    max_records,
+                    ..MemoryStoreConfig::default()
+                };
+                Behaviour {
+                    kad: Kademlia::with_config(
+                        id,
+                        MemoryStore::with_config(id, limits),
+                        kad::Config::new(PROTOCOL),
+                    ),
+                    identify: identify::Behaviour::new(identify::Config::new(
+                        "/bench/1".into(),
+                        key.public(),
+                    )),
+                }
+            })?
+            .with_swarm_config(|config| config.with_idle_connection_timeout(IDLE_TIMEOUT))
+            .build();
+        swarm.behaviour_mut().kad.set_mode(Some(kad::Mode::Server));
+        swarm.listen_on("/ip4/127.0.0.1/udp/0/quic-v1".parse()?)?;
+        let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await else {
+            bail!("the node does not listen");
+        };
+        let (id, (queries, inbox)) = (*swarm.local_peer_id(), mpsc::channel(CONCURRENCY));
+        tokio::spawn(drive(swarm, inbox));
+        Ok(Self { id, address, queries })
+    }
+
+    async fn join(&self, first: &Node) -> Result<()> {
+        let (id, address) = (first.id, first.address.clone());
+        let bootstrap = move |kad: &mut Kademlia| {
+            kad.add_address(&id, address);
+            Ok(kad.bootstrap()?)
+        };
+        match self.query(bootstrap).await? {
+            QueryResult::Bootstrap(Ok(_)) => Ok(()),
+            other => bail!("a join failed: {other:?}"),
+        }
+    }
+
+    /// Starts a query, and returns its last result, or the first record that it finds.
+    async fn query(
+        &self,
+        start: impl FnOnce(&mut Kademlia) -> Result<QueryId> + Send + 'static,
+    ) -> Result<QueryResult> {
+        let (start, (reply, result)) = (Box::new(start), oneshot::channel());
+        self.queries
+            .send(Query { start, reply })
+            .await
+            .ok()
+            .context("the node has stopped")?;
+        result.await?
+    }
+}
+
+async fn drive(mut swarm: Swarm<Behaviour>, mut inbox: mpsc::Receiver<Query>) {
+    let mut replies = HashMap::new();
+    loop {
+        let event = tokio::select! {
+            event = swarm.select_next_some() => event,
+            query = inbox.recv() => {
+                let Some(Query { start, reply }) = query else { return };
+                match start(&mut swarm.behaviour_mut().kad) {
+                    Ok(id) => drop(replies.insert(id, reply)),
+                    Err(error) => drop(reply.send(Err(error))),
+                }
+                continue;
+            }
+        };
+        let kad = &mut swarm.behaviour_mut().kad;
+        match event {
+            SwarmEvent::Behaviour(BehaviourEvent::Identify(identify::Event::Received {
+                peer_id,
+                info,
+                ..
+            })) => {
+                for address in info.listen_addrs {
+                    kad.add_address(&peer_id, address);
+                }
+            }
+            SwarmEvent::Behaviour(BehaviourEvent::Kad(kad::Event::OutboundQueryProgressed {
+                id,
+                result,
+                step,
+                ..
+            })) if step.last || matches!(result, QueryResult::GetRecord(_)) => {
+                // A get would continue after its first record.
+                if let Some(mut query) = kad.query_mut(&id) {
+                    query.finish();
+                }
+                if let Some(reply) = replies.remove(&id) {
+                    drop(reply.send(Ok(result)));
+                }
+            }
+            _ => {}
+        }
+    }
+}
