@@ -1,7 +1,7 @@
 //! The settings of the core, with units, defaults and their sources.
 
 use crate::table::TableConfig;
-use crate::{Duration, Parameters};
+use crate::{Duration, NodeId, Parameters, ReplicaClass};
 
 /// Whose machines the peers are, which decides how far a node trusts them with space and copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -21,6 +21,9 @@ pub struct Config {
     /// Replicas of a record, and results of a lookup. Default 20 (paper, section 2.2); at most
     /// [`MAX_CLOSER`](crate::MAX_CLOSER). It is a parameter of the network: see [`Parameters::k`].
     pub k: usize,
+    /// Replicas of a chunk of a file, from 1 to k. Default: a quarter of k, rounded up. All nodes of a network should have
+    /// the same number. It is a part of no key and not of the network's id, so it can be changed one node at a time.
+    pub chunk_replicas: usize,
     /// Requests that a lookup has in flight while it makes progress. Default 3 (paper, section 2.3).
     pub alpha: usize,
     /// Whether this node starts in client mode, in which it does not enter routing tables and stores nothing for
@@ -80,6 +83,9 @@ pub struct Tuning {
     /// 16. Further ones get [`Verdict::RateLimited`](crate::Verdict). Default 1 s. [`Duration::ZERO`] turns the limit
     /// off.
     pub rewrite_interval: Duration,
+    /// The node on this machine through which all requests go. Default none. It shares the uplink of this node, so other
+    /// nodes are not asked to fetch values from it.
+    pub proxy: Option<NodeId>,
 }
 
 /// A query that transfers records ends after this time without progress, and a lookup this long after its start. Both
@@ -106,6 +112,7 @@ impl Config {
         let hour = Duration::from_secs(3600);
         Self {
             k,
+            chunk_replicas: k.div_ceil(4),
             alpha: 3,
             client_mode: false,
             stores: true,
@@ -122,8 +129,23 @@ impl Config {
                 failed_peer_timeout: Duration::from_secs(120),
                 max_pending_requests: 1024,
                 rewrite_interval: Duration::from_secs(1),
+                proxy: None,
             },
         }
+    }
+
+    /// The number of nodes that hold a record of this class.
+    #[must_use]
+    pub fn replicas(&self, class: ReplicaClass) -> usize {
+        class.count(self.k, self.chunk_replicas)
+    }
+
+    /// Converts a number of replicas out of k, such as a quorum, to the same share of a class. Rounds up.
+    #[must_use]
+    pub fn scale_to(&self, class: ReplicaClass, replicas: usize) -> usize {
+        replicas
+            .saturating_mul(self.replicas(class))
+            .div_ceil(self.k.max(1))
     }
 
     /// Acknowledgements of the k closest nodes after which a write succeeds: three quarters of k, as in Optimistic

@@ -26,6 +26,7 @@ mod store;
 mod storing_nodes;
 mod timeouts;
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
@@ -36,7 +37,7 @@ use crate::density::{Density, NetworkSize, Samples};
 use crate::maintenance::Maintenance;
 use crate::peers::{Liveness, PeerCache};
 use crate::query::Query;
-use crate::replication::Replication;
+use crate::replication::{ForwardingCredit, Replication};
 use crate::requests::{Requests, TimeoutEstimator};
 use crate::rng::Rng;
 use crate::slab::{Handle, Slab};
@@ -84,6 +85,8 @@ pub struct Kademlia<A> {
     storing_nodes: StoringNodes<A>,
     samples: Samples,
     write_limits: WriteLimits,
+    /// `None` until a peer has sent a value.
+    forwarding: Option<Box<ForwardingCredit>>,
     clocks: Clocks,
     stats: Stats,
 }
@@ -115,6 +118,7 @@ impl<A: Address> Kademlia<A> {
             replication: Replication::new(&config, &mut rng, now.monotonic),
             maintenance: Maintenance::new(&config, &mut rng, now.monotonic),
             samples: Samples::new(),
+            forwarding: None,
             write_limits: WriteLimits::new(admission::REWRITE_BURST, config.tuning.rewrite_interval),
             clocks: Clocks::new(now.monotonic),
             stats: Stats::default(),

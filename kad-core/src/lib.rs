@@ -185,8 +185,7 @@ pub use self::density::NetworkSize;
 pub use self::holders::sort_holders;
 pub use self::id::{Distance, ID_BITS, ID_BYTES, Key, NodeId, ParseIdError};
 pub use self::input::{
-    Command, DueRecord, Input, MAX_BULK, MAX_SEEDS, Pinned, QueryId, Read, ReplyId, RequestId, StoreId,
-    StoreReply, UnreadValue,
+    Command, DueRecord, Input, MAX_BULK, MAX_SEEDS, QueryId, Read, ReplyId, RequestId, StoreId, StoreReply,
 };
 pub use self::kademlia::Kademlia;
 pub use self::message::{
@@ -197,8 +196,8 @@ pub use self::network::{NetworkId, Parameters};
 pub use self::outcome::{Finished, Holder, Placement, QueryError, QueryStats};
 pub use self::output::{Due, Event, Origin, Outbox, Outcome, Output, StoreOp};
 pub use self::record::{
-    Announcement, Content, Kind, MAX_RECORD, MAX_SALT, MAX_VALUE, MutableVersion, RawRecord, Record,
-    RecordError, ReplicaClass, Rules, Slot, Verdict,
+    Announcement, Content, Kind, MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE, MutableVersion,
+    RawRecord, Record, RecordError, ReplicaClass, Rules, Slot, Verdict,
 };
 pub use self::shares::{Shares, eviction_victim, is_within_share};
 pub use self::source::Source;

@@ -58,6 +58,8 @@ pub(crate) struct LookupConfig {
     /// Requests in flight on the way there, at most alpha. One is enough if late requests are hedged and the number of
     /// requests matters more than the last milliseconds.
     pub(crate) parallelism_far: usize,
+    /// The next request goes to the fastest of this many closest candidates that were not asked yet.
+    pub(crate) choices: usize,
     /// Whether replacements for peers that are likely dead are asked in advance, which saves time and costs requests.
     pub(crate) eager: bool,
     /// The median response time. It weighs a hop against a faster contact.
@@ -79,6 +81,7 @@ impl LookupConfig {
             plausible_radius: Distance::ZERO,
             parallelism_near: parallelism,
             parallelism_far: parallelism,
+            choices: usize::MAX,
             eager: true,
             median_rtt: Duration::ZERO,
             order: NetworkKind::Own,
@@ -306,6 +309,7 @@ impl<A: Address> Lookup<A> {
         };
         let ready =
             closest().filter(|candidate| candidate.state == State::New && self.may_send_to(candidate));
+        let ready = ready.take(self.config.choices);
         if let Some(best) = ready.min_by_key(|candidate| self.estimated_cost(candidate)) {
             return self.shortlist.contact(best).map_or(Step::Wait, Step::Ask);
         }

@@ -114,6 +114,9 @@ pub enum Want {
     Record,
     /// Its version and digest: enough to count copies or to compare.
     Digest,
+    /// The whole value, because an OFFER of a third node has named the holder. A holder answers without the value
+    /// unless it was sent the value lately, so that a small OFFER cannot make it send much.
+    Replica,
 }
 
 /// One record of a STORE.

@@ -11,7 +11,7 @@ pub struct Parameters {
     pub k: u16,
     /// The longest lifetime of a record, `expiry - issued`. Default 7 days.
     pub max_lifetime: Duration,
-    /// The largest value in bytes. Default 64 KiB; never more than [`MAX_VALUE`](crate::MAX_VALUE).
+    /// The largest value in bytes. Default 256 KiB; never more than [`MAX_VALUE`](crate::MAX_VALUE).
     pub max_value: u32,
 }
 

@@ -168,6 +168,14 @@ impl<A: Address> Query<A> {
         }
     }
 
+    /// The response of a peer is late: another peer may be asked as well.
+    pub(crate) fn on_late(&mut self, id: NodeId) {
+        self.task.as_dyn_mut().on_late(id);
+        if let Some(lookup) = &mut self.lookup {
+            lookup.on_late(id);
+        }
+    }
+
     /// The query continues without the response, which is still used if it comes.
     pub(crate) fn on_abandoned(&mut self, id: NodeId) {
         let has_not_stored = self.task.as_dyn_mut().on_abandoned(id);
@@ -225,6 +233,11 @@ impl<A: Address> Query<A> {
     /// Whether it is one of the two halves of a repair.
     pub(crate) const fn is_repair(&self) -> bool {
         self.id.is_none() && matches!(self.task, Task::AntiEntropy(_) | Task::Census(_))
+    }
+
+    /// Whether it is a [`Read::Large`](crate::Read::Large).
+    pub(crate) fn is_large_read(&self) -> bool {
+        matches!(&self.task, Task::FindValue(task) if task.is_large())
     }
 
     /// Whether it can do without a late peer.

@@ -22,14 +22,17 @@ use core::ops::Deref;
 use bytes::Bytes;
 
 pub use self::error::RecordError;
-pub use self::layout::{IMMUTABLE_HEADER_BYTES, MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_SALT, RawRecord};
+pub use self::layout::{MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_SALT, RawRecord};
 pub use self::precedence::{Verdict, precedence, put_status};
 pub use self::versions::{next_clock_version, next_issued, next_version, renew};
 use crate::crypto::{self, Domain, Keypair, PublicKey};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 
-/// The largest value of a record in bytes, 64 KiB.
-pub const MAX_VALUE: usize = 64 * 1024;
+/// The largest immutable value in bytes, 256 KiB: a chunk of a file. `docs/performance.md` compares other sizes.
+pub const MAX_VALUE: usize = 256 * 1024;
+
+/// The largest value of a mutable record in bytes, 64 KiB. Its writer sends each version to each holder.
+pub const MAX_MUTABLE_VALUE: usize = 64 * 1024;
 
 /// The largest payload of a provider record in bytes, enough for a few addresses.
 pub const MAX_PROVIDER_PAYLOAD: usize = 1024;
@@ -62,35 +65,31 @@ impl Kind {
     }
 }
 
-/// How many nodes hold a record.
+/// Which setting of the network decides how many nodes hold a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum ReplicaClass {
     /// k nodes.
     #[default]
     All,
-    /// Half of k.
-    Half,
-    /// A quarter of k, for erasure-coded files, whose parity chunks replace lost ones.
-    Quarter,
+    /// [`Config::chunk_replicas`](crate::Config::chunk_replicas) nodes, for the chunks of files.
+    Chunk,
 }
 
 impl ReplicaClass {
     /// All classes.
-    pub const EACH: [Self; 3] = [Self::All, Self::Half, Self::Quarter];
+    pub const EACH: [Self; 2] = [Self::All, Self::Chunk];
 
-    /// The number of nodes if [`All`](Self::All) has `all`, rounded up.
-    #[must_use]
-    pub const fn of(self, all: usize) -> usize {
+    /// The number of replicas in a network with these settings: at least 1, and at most k.
+    pub(crate) fn count(self, k: usize, chunk_replicas: usize) -> usize {
         match self {
-            Self::All => all,
-            Self::Half => all.div_ceil(2),
-            Self::Quarter => all.div_ceil(4),
+            Self::All => k,
+            Self::Chunk => chunk_replicas.max(1).min(k),
         }
     }
 }
 
-/// The type of the value of an immutable record, and how many nodes hold it. The key is the hash of both, so no peer
-/// can pass a chunk of a file as an index, or change the number of replicas.
+/// The type of the value of an immutable record. The key is the hash of type and value, so no peer can pass a chunk of
+/// a file as an index, or change its replica class. The number of replicas is not a part of the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Content {
     /// Bytes of the application, or a chunk of a file.
@@ -103,14 +102,16 @@ impl Content {
     /// Bytes of the application that k nodes hold.
     pub const PLAIN: Self = Self::Plain(ReplicaClass::All);
 
+    /// A data chunk or a parity chunk of a file that has several chunks.
+    pub const CHUNK: Self = Self::Plain(ReplicaClass::Chunk);
+
     /// The number in messages.
     #[must_use]
     pub const fn to_u8(self) -> u8 {
         match self {
-            Self::Plain(ReplicaClass::All) => 0,
+            Self::PLAIN => 0,
             Self::FileIndex => 1,
-            Self::Plain(ReplicaClass::Half) => 2,
-            Self::Plain(ReplicaClass::Quarter) => 3,
+            Self::CHUNK => 2,
         }
     }
 
@@ -120,13 +121,12 @@ impl Content {
         match number {
             0 => Some(Self::PLAIN),
             1 => Some(Self::FileIndex),
-            2 => Some(Self::Plain(ReplicaClass::Half)),
-            3 => Some(Self::Plain(ReplicaClass::Quarter)),
+            2 => Some(Self::CHUNK),
             _ => None,
         }
     }
 
-    /// How many nodes hold it.
+    /// Its replica class.
     #[must_use]
     pub const fn replicas(self) -> ReplicaClass {
         match self {
@@ -154,7 +154,7 @@ pub struct Rules {
     pub network: NetworkId,
     /// The longest lifetime of a record.
     pub max_lifetime: Duration,
-    /// The largest value in bytes.
+    /// The largest value in bytes. A mutable record also has at most [`MAX_MUTABLE_VALUE`].
     pub max_value: usize,
 }
 

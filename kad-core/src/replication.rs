@@ -15,6 +15,7 @@
 
 mod anti_entropy;
 mod census;
+mod forwarding;
 mod offer;
 mod placement;
 mod publish;
@@ -25,13 +26,16 @@ use alloc::collections::BTreeSet;
 
 pub(crate) use self::anti_entropy::AntiEntropy;
 pub(crate) use self::census::{Census, CensusGoal, CensusPolicy};
+pub(crate) use self::forwarding::ForwardingCredit;
 pub(crate) use self::offer::{IncomingOffer, OfferedValue};
 pub(crate) use self::placement::PlacementPolicy;
 pub(crate) use self::publish::{Publish, Republish};
 pub(crate) use self::repair::Planner;
 use crate::rng::Rng;
 use crate::task::NextRepublish;
-use crate::{Config, Duration, Instant, MAX_RECORD_BYTES, NetworkKind, Now, RENEWED_LIFETIME, UnixTime};
+use crate::{
+    Config, Duration, Instant, MAX_RECORD_BYTES, NetworkKind, Now, RENEWED_LIFETIME, StoreEntry, UnixTime,
+};
 
 /// Bytes of own records in flight to the nodes of a region when they are republished: one of the largest is sent while
 /// another is acknowledged.
@@ -50,9 +54,6 @@ pub(crate) const REPUBLISH_OFFER_THRESHOLD: usize = 128;
 
 /// A record that too few peers have accepted is republished after this time.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(600);
-
-/// A due record with at most this lifetime does not wait for the republishing of other records.
-pub(crate) const URGENT_LIFETIME: Duration = RETRY_DELAY.saturating_mul(2);
 
 /// The shortest time until a record is republished, however soon it expires: a lookup and its STOREs take some seconds.
 const MIN_REPUBLISH_DELAY: Duration = Duration::from_secs(5);
@@ -170,10 +171,11 @@ impl Replication {
         rng: &mut Rng,
         now: Now,
         when: NextRepublish,
-        expiries: impl Iterator<Item = UnixTime>,
+        entries: &[StoreEntry],
     ) -> UnixTime {
+        let records = entries.iter().filter_map(|entry| entry.record.as_ref().ok());
         // An expired record waits for its owner, and an early attempt cannot save it.
-        let lifetimes = expiries.map(|expiry| expiry.secs_since(now.unix));
+        let lifetimes = records.map(|record| record.expiry().secs_since(now.unix));
         let lifetime = lifetimes.filter(|&secs| secs > 0).min();
         let half = lifetime.map_or(Duration::MAX, |secs| Duration::from_secs(secs / 2));
         let wait = match when {

@@ -13,13 +13,13 @@ use crate::{
     is_within_share,
 };
 
-/// The uplink of this node has stalled if no request that waits for it gets through for this time. A request of the
-/// largest size takes half of this at 50 kbit/s. Bytes of a response extend its deadlines by this time at most.
+/// The uplink of this node has stalled if the transport reports no progress of a waiting request for this time.
+/// Bytes of a response extend its deadlines by this time at most.
 pub(crate) const UPLINK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node answers an OFFER within this time, with [`Verdict::Wanted`](crate::Verdict) for the values that it could not
-/// fetch.
-pub(crate) const OFFER_TIMEOUT: Duration = Duration::from_secs(8);
+/// fetch. A holder sends two chunks to four nodes in this time at 1 Mbit/s.
+pub(crate) const OFFER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// PINGs in flight to unknown peers, which might enter the table. Peers beyond the share of their address group are not
 /// pinged this time.
@@ -60,6 +60,20 @@ impl<A: Address> Requests<A> {
     pub(crate) fn to(&self, contact: &Contact<A>, matches: fn(&PendingRequest<A>) -> bool) -> Vec<Handle> {
         let handles = self.handles(|request| request.contact == *contact && matches(request));
         handles.take(MAX_ENDED_AT_ONCE).collect()
+    }
+
+    /// Records are moving to or from a peer. Other records wait for the same link, disk or rate limit, so their wait is
+    /// not a silence of the peer, for up to [`UPLINK_TIMEOUT`].
+    pub(crate) fn on_transfer_progress(&mut self, peer: NodeId, direction: Direction, now: Instant) {
+        for request in self.values_mut() {
+            if request.contact.id == peer
+                && request.kind.transfer() == Some(direction)
+                && request.state != RequestState::Sending
+                && now.since(request.sent) < UPLINK_TIMEOUT
+            {
+                request.last_progress = now;
+            }
+        }
     }
 
     /// Records the current mode of a peer in the requests to it, as their responses may be older.
@@ -201,6 +215,13 @@ pub(crate) enum RequestKind {
     Space,
 }
 
+/// The direction of a transfer of records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    FromPeer,
+    ToPeer,
+}
+
 impl RequestKind {
     pub(crate) fn of(request: &Request) -> Self {
         match request {
@@ -217,6 +238,15 @@ impl RequestKind {
             Request::Compare { parts } => Self::Compare { parts: parts.len() },
             Request::Fetch { .. } => Self::Fetch,
             Request::Space | Request::Forget { .. } => Self::Space,
+        }
+    }
+
+    /// The direction in which records may travel.
+    pub(crate) const fn transfer(&self) -> Option<Direction> {
+        match self {
+            Self::FindValue | Self::Fetch => Some(Direction::FromPeer),
+            Self::Store { .. } => Some(Direction::ToPeer),
+            _ => None,
         }
     }
 

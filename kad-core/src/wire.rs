@@ -41,7 +41,7 @@ use crate::{Request, Response, Rules, UnixTime};
 
 /// Largest frame in bytes, header included: a record of maximum size, a full list of contacts, and the other fields.
 /// A transport refuses larger ones in both directions before it allocates memory for them.
-pub const MAX_FRAME: usize = 80 * 1024;
+pub const MAX_FRAME: usize = 272 * 1024;
 
 /// The protocol version in each frame.
 pub const VERSION: u8 = 1;

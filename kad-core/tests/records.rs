@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kad_core::record::{MAX_PROVIDER_PAYLOAD, precedence, put_status};
 use kad_core::{
-    Announcement, Content, Duration, Key, Keypair, Kind, MAX_RECORD, MAX_SALT, MAX_VALUE, MutableVersion,
-    NetworkId, Parameters, RawRecord, Record, RecordError, ReplicaClass, Rules, UnixTime, Verdict,
+    Announcement, Content, Duration, Key, Keypair, Kind, MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE,
+    MutableVersion, NetworkId, Parameters, RawRecord, Record, RecordError, Rules, UnixTime, Verdict,
 };
 use proptest::prelude::*;
 
@@ -63,12 +63,11 @@ fn of_content(content: Content) -> Record {
     Record::with_content(content, b"value", NOW + DAY, &rules(), NOW).expect("a fair record")
 }
 
-fn one_of_each() -> [Record; 8] {
+fn one_of_each() -> [Record; 7] {
     [
         immutable(b"value"),
         of_content(Content::FileIndex),
-        of_content(Content::Plain(ReplicaClass::Half)),
-        of_content(Content::Plain(ReplicaClass::Quarter)),
+        of_content(Content::CHUNK),
         mutable(3, Some(b"value")),
         mutable(4, None),
         provider(Some(b"here")),
@@ -94,12 +93,12 @@ fn a_new_record_verifies_and_keeps_its_fields() {
 
 #[test]
 fn the_same_bytes_as_another_content_have_another_key() {
-    let [all, index, half, quarter, ..] = one_of_each();
-    let keys = BTreeSet::from([&all, &index, &half, &quarter].map(Record::key));
-    assert_eq!(keys.len(), 4);
+    let [all, index, chunk, ..] = one_of_each();
+    let keys = BTreeSet::from([&all, &index, &chunk].map(Record::key));
+    assert_eq!(keys.len(), 3);
     assert_eq!(
-        [&all, &index, &half, &quarter].map(|record| record.replicas().of(20)),
-        [20, 20, 10, 5]
+        [&all, &index, &chunk].map(|record| kad_core::Config::default().replicas(record.replicas())),
+        [20, 20, 5]
     );
 }
 
@@ -201,8 +200,10 @@ fn a_tombstone_lives_as_long_as_anything_it_must_outlive() {
 fn what_is_too_large_is_refused() {
     let (largest, large) = (vec![7; MAX_VALUE], vec![7; MAX_VALUE + 1]);
     let err = Err(RecordError::TooLarge);
-    assert!(Record::immutable(&largest, NOW + DAY, &rules(), NOW).is_ok());
+    let record = Record::immutable(&largest, NOW + DAY, &rules(), NOW).expect("the largest record");
+    assert_eq!(record.as_bytes().len(), MAX_RECORD);
     assert_eq!(Record::immutable(&large, NOW + DAY, &rules(), NOW), err);
+    let (largest, large) = (vec![7; MAX_MUTABLE_VALUE], vec![7; MAX_MUTABLE_VALUE + 1]);
     assert!(Record::mutable(&owner(1), &version(1, Some(&largest)), &rules(), NOW).is_ok());
     assert_eq!(
         Record::mutable(&owner(1), &version(1, Some(&large)), &rules(), NOW),
@@ -211,8 +212,7 @@ fn what_is_too_large_is_refused() {
     let salt = [1; MAX_SALT + 1];
     let mut salted = version(1, Some(&largest));
     salted.salt = &salt[1..];
-    let record = Record::mutable(&owner(1), &salted, &rules(), NOW).expect("the largest there is");
-    assert_eq!(record.as_bytes().len(), MAX_RECORD);
+    assert!(Record::mutable(&owner(1), &salted, &rules(), NOW).is_ok());
     salted.salt = &salt;
     assert_eq!(Record::mutable(&owner(1), &salted, &rules(), NOW), err);
     let payload = [7; MAX_PROVIDER_PAYLOAD + 1];

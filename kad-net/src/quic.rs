@@ -36,12 +36,14 @@ pub(crate) mod extension;
 mod frame;
 mod gauge;
 pub(crate) mod pool;
+mod rate_limit;
 pub(crate) mod rpc;
 pub(crate) mod socket;
 pub(crate) mod state;
 pub(crate) mod tasks;
 pub(crate) mod tls;
 mod uplink;
+mod window_growth;
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -213,6 +215,7 @@ impl QuicTransport {
             duplicates: Default::default(),
             connections: Default::default(),
             pending_requests: Default::default(),
+            window_budget: Default::default(),
             handshakes: Default::default(),
         });
         let peers = PeerNetwork::start(

@@ -33,6 +33,7 @@ use self::recorded::Recorded;
 use crate::connectivity::join::CHECK_TIMEOUT;
 use crate::connectivity::mode::Reachability;
 use crate::connectivity::saved_contacts;
+use crate::files::Parity;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::OptionalValidator;
 use crate::{DenyList, ModePolicy, Node, Peer, SpawnError, Validator, identity};
@@ -66,6 +67,8 @@ pub struct Builder {
     /// At the start of the node, it is removed unless the node is standalone.
     standalone_secret: Option<NetworkSecret>,
     parameters: Parameters,
+    copies: Option<usize>,
+    parity: Parity,
     listen: Vec<SocketAddr>,
     external_address: Option<SocketAddr>,
     socket: Option<Arc<dyn DatagramSocket>>,
@@ -101,6 +104,8 @@ impl Default for Builder {
             network_kind: None,
             standalone_secret: None,
             parameters: Parameters::default(),
+            copies: None,
+            parity: Parity::default(),
             listen: Vec::new(),
             external_address: None,
             socket: None,
@@ -186,6 +191,23 @@ impl Builder {
     #[must_use]
     pub fn parameters(mut self, parameters: Parameters) -> Self {
         self.parameters = parameters;
+        self
+    }
+
+    /// The copies of each chunk of a file, from 1 to k. Default: a quarter of k, so 5. Give all nodes of a network the
+    /// same number. Keys do not depend on it: after an increase, repair makes the missing copies, and after a decrease,
+    /// the surplus copies expire.
+    #[must_use]
+    pub fn copies(mut self, copies: usize) -> Self {
+        self.copies = Some(copies);
+        self
+    }
+
+    /// The parity of the files that this node stores. Default 20+5. Give all nodes of a network the same parity, so
+    /// that a file has one key. Any node reads files with any parity.
+    #[must_use]
+    pub fn parity(mut self, parity: impl Into<Parity>) -> Self {
+        self.parity = parity.into();
         self
     }
 

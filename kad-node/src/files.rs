@@ -1,4 +1,4 @@
-//! Files of any size, stored as values of at most 64 KiB.
+//! Files of any size, stored as values of at most 256 KiB.
 //!
 //! A file is stored as a tree of content-addressed chunks; [`tree`] describes the layout. The key of the file is the
 //! hash of its root, so readers verify every byte, whichever node sends it. A file that fits into one chunk is a plain
@@ -33,14 +33,14 @@
 //!
 //! Any node with the key can read a file, and holders can read their chunks, unless the file is encrypted
 //! ([`PutFileOptions::encrypt`]). Then readers also need the secret, which is part of the file's [`Reference`] and
-//! never enters the network. An erasure-coded file ([`PutFileOptions::code`]) survives the loss of chunks. Both can be
+//! never enters the network. An erasure-coded file ([`PutFileOptions::parity`]) survives the loss of chunks. Both can be
 //! combined:
 //!
 //! ```no_run
 //! # async fn example(node: kad_node::Node) -> Result<(), Box<dyn std::error::Error>> {
 //! use kad_node::files::{ErasureCode, GetFileOptions, PutFileOptions};
 //!
-//! let options = PutFileOptions::default().encrypt(true).code(ErasureCode::new(10, 6)?);
+//! let options = PutFileOptions::default().encrypt(true).parity(ErasureCode::new(10, 6)?);
 //! let stored = node.files().put(&b"for your eyes only"[..], options, |_| ()).await?;
 //! let reference = stored.reference(); // reference.reveal() is the text to share with readers.
 //!
@@ -56,7 +56,7 @@
 //! [`GetFileOptions::repair`] and [`Files::repair`] restore missing replicas on request.
 
 mod chunk_store;
-mod code;
+pub(crate) mod code;
 mod download;
 mod encryption;
 mod error;
@@ -77,6 +77,7 @@ mod repair;
 mod tests;
 pub mod tree;
 mod upload;
+mod window;
 
 use std::time::Duration;
 
@@ -84,19 +85,18 @@ use kad_core::{Contact, Key, UnixTime};
 use kad_net::WireAddress;
 use kad_net::quic::QuicAddress;
 
-pub use self::code::{ErasureCode, ErasureCodeError, MAX_DATA, MAX_PARITY};
+pub use self::code::{DEFAULT_CODE, ErasureCode, ErasureCodeError, MAX_DATA, MAX_PARITY, Parity};
 pub use self::encryption::Secret;
 pub use self::error::{GetFileError, PutFileError};
-pub use self::options::{DEFAULT_CODE, DEFAULT_MIN_REPLICAS, GetFileOptions, PutFileOptions, RepairOptions};
+pub use self::options::{DEFAULT_MIN_REPLICAS, GetFileOptions, PutFileOptions, RepairOptions};
 pub use self::reference::{Reference, ReferenceError};
 use crate::node::{CopyCount, Node, Value};
 
-/// Chunks stored or fetched at once by default. Transfers are queued for the uplink, so a slow one is not flooded; on
-/// a fast one the lookups of some chunks overlap with the transfers of others. Raise it for fast paths with a long
-/// round-trip time.
-pub const DEFAULT_PARALLEL: usize = 8;
+/// The default limit on chunks in flight: 12 MiB, and three quarters of the requests that one peer accepts at a time. A
+/// transfer starts with 4 chunks, and adds more while each takes less than a second.
+pub const DEFAULT_PARALLEL: usize = 48;
 
-/// The most chunks in flight: a quarter of the queries that a node allows its application, 4 MiB of memory.
+/// The greatest limit on chunks in flight: a quarter of the queries that a node allows its application, 16 MiB of memory.
 pub const MAX_PARALLEL: usize = 64;
 
 /// Attempts for one chunk before the whole file fails, so that short outages do no harm.

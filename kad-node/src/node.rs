@@ -27,7 +27,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kad_core::{
-    Command, Contact, Event, Kademlia, Key, Keypair, NetworkId, NetworkKind, NodeId, Rules, Stats, outcome,
+    Command, Config, Contact, Event, Kademlia, Key, Keypair, NetworkId, NetworkKind, NodeId, Rules, Stats,
+    outcome,
 };
 use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
@@ -61,6 +62,7 @@ use crate::engine::driver::DriverCommand;
 use crate::engine::handle::DriverHandle;
 use crate::engine::membership::JoinState;
 use crate::error::{JoinError, NodeError};
+use crate::files::code::Parity;
 use crate::peer::Peer;
 use crate::storage::deny::DenyList;
 use crate::storage::policy::Policy;
@@ -89,12 +91,10 @@ pub(crate) struct Inner<A> {
     pub(crate) keypair: Keypair,
     pub(crate) network: NetworkId,
     pub(crate) rules: Rules,
-    /// Acknowledgements after which a write succeeds.
-    pub(crate) write_quorum: usize,
-    /// Number of replicas of a record.
-    pub(crate) k: usize,
-    /// Holders that a read of a mutable record waits for.
-    pub(crate) read_quorum: usize,
+    /// The configuration of the state machine.
+    pub(crate) config: Config,
+    /// The parity of files that are stored without one of their own.
+    pub(crate) parity: Parity,
     pub(crate) mode: Receiver<Mode>,
     /// `None` if the transport does not detect how the node can be reached.
     pub(crate) reachability: Option<Receiver<Reachability<A>>>,
@@ -105,7 +105,6 @@ pub(crate) struct Inner<A> {
     pub(crate) version_cache: Mutex<VersionCache>,
     /// The queues of [`Node::proxy_request`].
     pub(crate) turns: Turns,
-    pub(crate) stores: bool,
     pub(crate) policy: Arc<Policy>,
     pub(crate) codec: Codec,
     pub(crate) addresses: Arc<AddressFilter>,
@@ -200,7 +199,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Whether the node stores records for others now.
     #[must_use]
     pub fn is_storing(&self) -> bool {
-        self.inner.stores && !self.is_client()
+        self.inner.config.stores && !self.is_client()
     }
 
     /// Replaces the deny list, and returns the number of stored records that were removed because of it.

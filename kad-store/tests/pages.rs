@@ -142,14 +142,7 @@ fn damage(backend: &MemoryBackend, up_to: NodeId) {
         key,
         value: Some("rot".into()),
     });
-    let (version, changes) = (backend.version().unwrap(), &changes.collect::<Vec<_>>());
-    backend
-        .commit(kad_store::Commit {
-            expected: version,
-            next: version,
-            changes,
-        })
-        .unwrap();
+    backend.commit(&changes.collect::<Vec<_>>()).unwrap();
 }
 
 #[test]

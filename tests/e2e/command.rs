@@ -31,4 +31,5 @@ mod silence;
 mod space;
 mod status;
 mod testnet;
+mod transfers;
 mod year;

@@ -434,7 +434,7 @@ class TestSpace:
         with pytest.raises(WasRejected) as rejected:
             await self.client.space_at(routing)
         assert rejected.value.reason == Reason.STORES_NOTHING
-        chunks = (Immutable(secrets.token_bytes(32), Content.QUARTER) for _ in range(10_000))
+        chunks = (Immutable(secrets.token_bytes(32), Content.CHUNK) for _ in range(10_000))
         chunk = next(chunk for chunk in chunks if chunk.key[0] == routing.id[0])
         verdicts = await self.client.put(chunk)
         assert sorted(code for code, _ in verdicts) == [Verdict.STORED] * 5 + [Verdict.STORES_NOTHING]
@@ -462,17 +462,16 @@ class TestBothWays(AgainstDaemons):
         assert await self.client.get_immutable(bytes.fromhex(key)) == Immutable(value)
 
     async def test_a_file_from_python(self):
-        data = self.identity.id * 6000
+        data = self.identity.id * 20_000
         parts = files.split(data, NETWORK)
         for part in parts:
             assert acknowledged(await self.client.put(part)) == NODES
         assert (await self.fetched("get", parts[-1].key.hex()))[1] == data
 
     async def test_a_file_from_the_command(self):
-        # More than four chunks: short files have no parity.
         data = self.identity.id * 10_000
-        plain = ("--copies", "20", "--code", "none")
-        for options in ((), ("--copies", "10"), plain):
+        plain = ("--copies", "2", "--parity", "none")
+        for options in ((), plain):
             key = bytes.fromhex((await self.daemons.ask("put", "-", *options, stdin=data))["key"])
             assert await self.client.get_file(key) == data
             assert (key == files.split(data, NETWORK)[-1].key) == (options == plain)

@@ -278,7 +278,7 @@ class TestVerification:
         self.assert_refused(Refusal.BAD_SIGNATURE, forged.on_wire())
 
     def test_sizes(self):
-        self.assert_refused(Refusal.TOO_LARGE, self.mutable(value=bytes(records.MAX_VALUE + 1)))
+        self.assert_refused(Refusal.TOO_LARGE, self.mutable(value=bytes(records.MAX_MUTABLE_VALUE + 1)))
         self.assert_refused(Refusal.TOO_LARGE, Immutable(bytes(records.MAX_VALUE + 1)).on_wire(1))
         payload = Provider(ONE.public_key, NOW, END, HELLO.key, bytes(records.MAX_PAYLOAD + 1))
         self.assert_refused(Refusal.TOO_LARGE, payload.signed(ONE, NETWORK).on_wire())
@@ -342,7 +342,7 @@ class TestFiles:
         data = bytes(at % 251 for at in range(files.MAX_CHUNK + 1))
         root = Immutable(vectors["root of the coded file"], Content.FILE_INDEX)
         assert root.key == vectors["key of the coded file"]
-        chunks = [Immutable(data[: files.MAX_CHUNK]), Immutable(data[files.MAX_CHUNK :])]
+        chunks = [Immutable(part, records.Content.CHUNK) for part in (data[: files.MAX_CHUNK], data[files.MAX_CHUNK :])]
         held = {record.key: record for record in [root, *chunks]}
         assert await self.read(root.key, held, NETWORK) == data
 

@@ -18,6 +18,7 @@ from attackers.floods import Flood, forge, hold, repeat, send_from
 from attackers.internet import COMMAND_SECONDS, JOINED, Internet, memory, scenario
 from attackers.peers import Answer, Late, Node, Peer, from_each, node
 from attackers.stores import endless_file, held, junk, provider, store, store_large, store_values
+from lab.files import random_file
 from lab.nodes import NETWORK as NAME
 from lab.nodes import SERVER_MODE_LOG, Daemon, Process
 from lab.pairs import GENEROUS_SECONDS, LOG, PEER_RECORD
@@ -57,6 +58,17 @@ async def seconds_to_join(home: Home, known: list[str], within: float = 3 * JOIN
     return await asyncio.to_thread(join)
 
 
+async def seconds_to_put_and_get(internet: Internet, home: Home, within: float = 60) -> float:
+    """Stores and fetches a new file of 1 MB, and fails unless that works."""
+    with random_file(1_000_000) as files:
+        began = time.monotonic()
+        put = await internet.command(home, "put", "--min-copies=1", str(files.sent), seconds=within)
+        assert put["status"] == 0, put
+        got = await internet.command(home, "get", put["key"], "-o", str(files.received), seconds=within)
+        assert got["status"] == 0 and files.are_alike(), got
+        return time.monotonic() - began
+
+
 async def held_connections(sources: list[str], family: str, nodes: int, deadline: float) -> float:
     """Holds as many connections as possible from `sources` to each node, while honest nodes join, put and get, each
     within `deadline` seconds. Returns the seconds of the slowest join."""
@@ -76,6 +88,7 @@ async def held_connections(sources: list[str], family: str, nodes: int, deadline
                 )
                 done += [put["status"], got["status"]]
             joined = await asyncio.gather(*joining)
+            await seconds_to_put_and_get(internet, homes[0])
             figures = f"{flood.held} connections held with {flood.rate()}; newcomers joined after "
             figures += f"{', '.join(f'{took:.1f}' for took in joined)} s; {done.count(0)} of {len(done)} puts and gets"
     print(figures)
@@ -396,12 +409,31 @@ async def test_a_flood_of_provider_requests_does_not_slow_other_clients_down() -
         async with Flood([repeat(daemon.v4, "66.100.0.1", ask, at_once=12) for _ in range(16)]) as flood:
             await asyncio.sleep(1)
             busy = await internet.delays(home, daemon, 8)
+            await seconds_to_put_and_get(internet, home)
             figures = (
                 f"{flood.rate()} from one host; latency of others {busy['p50_ms']:.1f}, p99 {busy['p99_ms']:.0f} ms; "
             )
             figures += f"without the flood {quiet['p50_ms']:.1f} and {quiet['p99_ms']:.0f} ms"
     print(figures)
     assert busy["p99_ms"] <= 100 and not busy["failed"], figures
+
+
+@scenario
+async def test_peers_that_do_not_read_large_answers_delay_no_transfer() -> None:
+    with Internet(3) as internet:
+        home, attacks = internet.home("home", "cone"), []
+        for daemon in internet.daemons:
+            large = await store_large(await Peer.dial(daemon.v4, "66.200.0.1"))
+            value = wire.FindValue(large, RecordKind.IMMUTABLE)
+            attacks += [hold(daemon.v4, source, value, unread=30) for source in EIGHT_HOSTS[:2]]
+        quiet = await seconds_to_put_and_get(internet, home)
+        async with Flood(attacks) as flood:
+            await flood.settle(len(attacks), 8)
+            await asyncio.sleep(2)
+            attacked = await seconds_to_put_and_get(internet, home)
+    figures = f"a put and a get of 1 MB take {quiet:.1f} s, and {attacked:.1f} s with {flood.held} stalled connections"
+    print(figures)
+    assert attacked <= 3 * quiet + 2, figures
 
 
 @pytest.mark.long
@@ -424,6 +456,7 @@ async def test_all_floods_at_once_leave_answers_quick_and_memory_small() -> None
             waited = await internet.delays(home, daemon, 8)
             joined = await seconds_to_join(home, [daemon.address], mode="client")
             unproven = await seconds_to_join(home, [daemon.address])
+            await seconds_to_put_and_get(internet, home)
             most = memory(daemon)
             figures = f"{flood.rate()} from 8 hosts and one IPv6 network; latency of others {waited['p50_ms']:.1f} ms, "
             figures += f"{waited['p99_ms']:.0f} ms at p99, and {waited['failed']} of their requests failed; "

@@ -41,7 +41,7 @@ AUDITOR = "66.250.0.1"
 
 
 def chunk_keys(content: bytes) -> list[bytes]:
-    return [Immutable(content[at : at + MAX_CHUNK], Content.QUARTER).key for at in range(0, len(content), MAX_CHUNK)]
+    return [Immutable(content[at : at + MAX_CHUNK], Content.CHUNK).key for at in range(0, len(content), MAX_CHUNK)]
 
 
 async def put(internet: Internet, home: Home, content: bytes, *options: str, **more) -> dict:

@@ -6,7 +6,6 @@ the lines and file sizes of the long tests of puts, pipes and lookups, to measur
     pytest tests/netns/test_slow_links.py -k line_rate --line 2mbit --size 1000000
 """
 
-import filecmp
 import json
 import os
 import pty
@@ -20,6 +19,7 @@ from pathlib import Path
 
 import pytest
 
+from lab.files import random_file
 from lab.lines import named
 from lab.nodes import NETWORK, PORT, START_SECONDS, Daemon, Process, PublicNetwork, ask
 from lab.pairs import GENEROUS_SECONDS, LOG, PEER_RECORD, READY_SECONDS, RELAYED, Keys
@@ -107,34 +107,6 @@ class Internet:
     def __exit__(self, *_: object) -> None:
         with ThreadPoolExecutor(8) as ending:
             list(ending.map(Process.end, self.daemons))
-
-
-@dataclass
-class Files:
-    """A file with random bytes, and a path for the received copy."""
-
-    directory: tempfile.TemporaryDirectory
-    size: int
-
-    def __post_init__(self) -> None:
-        self.sent, self.received = (Path(self.directory.name) / name for name in ("sent", "received"))
-        self.sent.write_bytes(os.urandom(self.size))
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.directory.cleanup()
-
-    def are_alike(self) -> bool:
-        return self.received.exists() and filecmp.cmp(self.sent, self.received, shallow=False)
-
-    def arrived(self) -> int:
-        return self.received.stat().st_size if self.received.exists() else 0
-
-
-def random_file(size: int) -> Files:
-    return Files(tempfile.TemporaryDirectory(prefix="natlab-"), size)
 
 
 def measure(where, bootstrap: list[str], file: Path, seconds: float) -> dict:

@@ -44,11 +44,11 @@ const NOT_NEAR_MIN_RANK: u64 = 64;
 /// retries.
 pub(super) const REWRITE_BURST: usize = 16;
 
-/// OFFERs that are carried out at a time. Each may have half a MiB of values in memory.
+/// OFFERs that are carried out at a time. Each may have 1 MiB of values in memory.
 const MAX_OFFERS: usize = 64;
 
-/// OFFERs of one peer that are carried out at a time. A publisher sends one for each region.
-const MAX_OFFERS_PER_PEER: usize = 8;
+/// OFFERs of one peer that are carried out at a time. A publisher sends one for each chunk in flight.
+const MAX_OFFERS_PER_PEER: usize = MAX_OFFERS / 2;
 
 impl<A: Address> Kademlia<A> {
     /// Why a request is refused as a whole, if it is.
@@ -122,6 +122,11 @@ impl<A: Address> Kademlia<A> {
         let record = entry.record.as_ref().map_err(|&error| Verdict::Refused(error))?;
         self.admit_key(record.key(), size)?;
         let slot = record.slot();
+        if slot.kind == Kind::Immutable {
+            self.forwarding
+                .get_or_insert_default()
+                .grant(slot.key, self.config.replicas(record.replicas()));
+        }
         let versions = admitted.iter().filter(|(_, other)| *other == slot).count();
         match versions < self.write_limits.available(&slot, self.now.monotonic) {
             true => Ok(slot),

@@ -28,6 +28,10 @@ use crate::{
 /// How long a query waits before it retries contacts that may not be dialled yet.
 const DIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// A large value is requested from the faster of the two closest nodes. These are holders whatever the number of replicas,
+/// and differ from key to key, so all holders of a file but the slowest share the work.
+const LARGE_READ_CHOICES: usize = 2;
+
 impl<A: Address> Kademlia<A> {
     pub(super) fn on_command(&mut self, id: QueryId, command: Command<A>) {
         let running = self.queries.values().filter(|query| query.is_awaited());
@@ -54,7 +58,7 @@ impl<A: Address> Kademlia<A> {
                 pin,
                 quorum,
             } => {
-                let lookup = self.write_lookup(record.key(), record.replicas().of(k));
+                let lookup = self.write_lookup(record.key(), self.config.replicas(record.replicas()));
                 let policy = self.policy(usize::MAX, OFFER_THRESHOLD);
                 let task = StoreTask::new(record, expected, StoreReason::Publish { pin }, &policy, quorum);
                 (Task::Store(task), Some(lookup))
@@ -120,6 +124,10 @@ impl<A: Address> Kademlia<A> {
         let mut config = self.lookup_config(self.config.k, self.config.alpha);
         match read {
             Read::CountReplicas => request.want = Want::Digest,
+            Read::Large => {
+                (config.parallelism_far, config.parallelism_near) = (1, 1);
+                config.choices = LARGE_READ_CHOICES;
+            }
             // A value from several holders at once wastes bandwidth, but one more request finds a fast holder.
             _ => config.parallelism_near = self.config.alpha + 1,
         }
@@ -152,17 +160,12 @@ impl<A: Address> Kademlia<A> {
                     when,
                     is_first,
                 } => {
-                    let records = entries.iter().filter_map(|entry| entry.record.as_ref().ok());
-                    let due = self.schedule_republish(when, records.map(|record| record.expiry()));
+                    let due = self.schedule_republish(when, &entries);
                     let origin = match is_first {
                         true => Origin::Pin { due },
                         false => Origin::Republished { due },
                     };
                     self.ask_store(Purpose::Query(handle), StoreOp::Put { entries, origin });
-                }
-                QueryAction::Reschedule { values, when } => {
-                    let due = self.schedule_republish(when, values.iter().map(|(_, expiry)| *expiry));
-                    self.ask_store(Purpose::Query(handle), StoreOp::Reschedule { values, due });
                 }
                 QueryAction::PutOthers { entries, from } => {
                     self.put_others(Purpose::Query(handle), entries, from.as_ref());

@@ -46,6 +46,7 @@ impl<A: Address> Kademlia<A> {
             scratch: &mut self.scratch,
             rng: &mut self.rng,
             k: self.config.k,
+            chunk_replicas: self.config.chunk_replicas,
             kind: self.config.network_kind,
         };
         let task = planner.repair(!self.replication.has_repaired);
@@ -111,6 +112,7 @@ impl<A: Address> Kademlia<A> {
         let policy = CensusPolicy {
             goal,
             k: self.config.k,
+            chunk_replicas: self.config.chunk_replicas,
             kind: self.config.network_kind,
             holder_id: self.holder_id(),
             is_leaving: self.is_leaving,

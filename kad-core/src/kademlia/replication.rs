@@ -9,13 +9,13 @@ use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::query::{FindValueTask, StoreReason, StoreTask, Task};
 use crate::replication::{
-    MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish, URGENT_LIFETIME,
+    MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, RETRY_DELAY, Republish,
     max_due_time,
 };
 use crate::task::{NextRepublish, record_query};
 use crate::{
-    Address, Due, DueRecord, Duration, Event, Key, Kind, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Pinned,
-    Prefix, Read, Record, StoreEntry, StoreOp, UnixTime, holders,
+    Address, Due, DueRecord, Duration, Event, Key, Kind, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Prefix, Read,
+    Record, StoreEntry, StoreOp, UnixTime, holders,
 };
 
 /// Expired records removed at once; if there are more, the next batch follows at once.
@@ -79,16 +79,14 @@ impl<A: Address> Kademlia<A> {
 
     /// Republishes the region of a due record, unless that is under way. The last of the [`MAX_REPUBLISHED_REGIONS`]
     /// queries is reserved for records that expire soon.
-    fn republish(&mut self, record: Pinned) {
+    fn republish(&mut self, record: Record) {
         let (key, now, capacity) = (record.key(), self.now.unix, self.republish_capacity());
         let tasks = || self.queries.values().map(|query| &query.task);
         if capacity == 0 || tasks().any(|task| matches!(task, Task::Store(task) if task.republishes(key))) {
             return;
         }
         if capacity == 1 || tasks().any(|task| matches!(task, Task::Publish(task) if task.republishes(key))) {
-            if let Pinned::Record(record) = record
-                && record.expiry() <= now + URGENT_LIFETIME
-            {
+            if record.expiry() <= now + 2 * RETRY_DELAY {
                 self.republish_single(record);
             }
             return;
@@ -110,7 +108,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Republishes a record with a lookup of its own.
     fn republish_single(&mut self, record: Record) {
-        let replicas = record.replicas().of(self.config.k);
+        let replicas = self.config.replicas(record.replicas());
         let lookup = self.write_lookup(record.key(), replicas);
         let policy = self.policy(usize::MAX, REPUBLISH_OFFER_THRESHOLD);
         let task = StoreTask::new(record, None, StoreReason::Republish, &policy, usize::MAX);
@@ -159,15 +157,11 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Returns when own records are due next, and makes sure that a scan finds them in time.
-    pub(super) fn schedule_republish(
-        &mut self,
-        when: NextRepublish,
-        expiries: impl Iterator<Item = UnixTime>,
-    ) -> UnixTime {
+    pub(super) fn schedule_republish(&mut self, when: NextRepublish, entries: &[StoreEntry]) -> UnixTime {
         let (config, rng) = (&self.config, &mut self.rng);
         let due = self
             .replication
-            .schedule_republish(config, rng, self.now, when, expiries);
+            .schedule_republish(config, rng, self.now, when, entries);
         self.set_maintenance_timer();
         due
     }
@@ -189,6 +183,8 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn policy(&self, bytes_in_flight: usize, offer_threshold: usize) -> PlacementPolicy {
         PlacementPolicy {
             k: self.config.k,
+            chunk_replicas: self.config.chunk_replicas,
+            proxy: self.config.tuning.proxy,
             kind: self.config.network_kind,
             holder_id: self.holder_id(),
             network_size: self.density().for_sybil_defence(),

@@ -4,7 +4,8 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::Referrers;
-use crate::requests::{PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator};
+use crate::query::Query;
+use crate::requests::{Direction, PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator};
 use crate::slab::Handle;
 use crate::task::InvalidResponse;
 use crate::timers::Timer;
@@ -85,7 +86,19 @@ impl<A: Address> Kademlia<A> {
         }
         self.stats.responses_received += 1;
         self.liveness.mark_alive(from, now);
-        if !request.kind.waits_for_disk() {
+        let has_records = match &response {
+            Response::Values { found, .. } => !found.is_empty(),
+            _ => request.kind == RequestKind::Fetch,
+        };
+        if let Some(direction) = request.kind.transfer()
+            && (has_records || direction == Direction::ToPeer)
+        {
+            self.requests.on_transfer_progress(from.id, direction, now);
+        }
+        let query = request.query.and_then(|query| self.queries.get(query));
+        if has_records && query.is_some_and(Query::is_large_read) {
+            self.timeouts.sample_large_read(now.since(request.sent));
+        } else if !request.kind.waits_for_disk() {
             let expected = TimeoutEstimator::expected(self.table.get(from.id).as_ref(), request.sent);
             self.timeouts.sample(now.since(request.sent), expected);
         }

@@ -8,7 +8,7 @@ use crate::table::Entry;
 use crate::task::record_query;
 use crate::{
     Address, Contact, Duration, Found, Key, Kind, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output,
-    Rejection, ReplyId, Request, Response, Source, Space, StoreOp, StoreReply,
+    Rejection, ReplyId, Request, Response, Source, Space, StoreOp, StoreReply, Want,
 };
 
 /// Contacts that are looked up beyond those of a response, to replace the requester and failed ones.
@@ -47,6 +47,10 @@ impl<A: Address> Kademlia<A> {
                 let query = record_query(target, Kind::Mutable);
                 (Deferred::FindNode(target), StoreOp::Get { query })
             }
+            Request::FindValue(query) if query.want == Want::Replica && !self.may_forward(query.key) => {
+                let (found, next, closer) = (Vec::new(), None, Vec::new());
+                return self.respond(reply_to, Response::Values { found, next, closer });
+            }
             Request::FindValue(query) => (Deferred::FindValue(query), StoreOp::Get { query }),
             Request::Space | Request::Forget { .. } => {
                 let source = Source::of(&from);
@@ -61,6 +65,11 @@ impl<A: Address> Kademlia<A> {
             }
         };
         self.ask_store(Purpose::Serve(from, reply_to, deferred), op);
+    }
+
+    /// Whether a value may be sent to a node that was offered it, which uses up credit.
+    fn may_forward(&mut self, key: Key) -> bool {
+        self.forwarding.as_mut().is_some_and(|credit| credit.take(key))
     }
 
     /// The response to a request for which the store has replied.

@@ -12,7 +12,8 @@
 
 use super::Kademlia;
 use crate::peers::Liveness;
-use crate::requests::{PendingRequest, RequestEnd, RequestKind, RequestState, UPLINK_TIMEOUT};
+use crate::query::Query;
+use crate::requests::{Direction, PendingRequest, RequestEnd, RequestKind, RequestState, UPLINK_TIMEOUT};
 use crate::slab::Handle;
 use crate::timers::Timer;
 use crate::{Address, Contact, Duration};
@@ -61,7 +62,11 @@ impl<A: Address> Kademlia<A> {
                 query.requests.push(handle);
             }
         }
-        if request.was_unresponsive && !sent && before != RequestState::Sending {
+        let (peer, was_unresponsive) = (request.contact.id, request.was_unresponsive);
+        if sent && before != RequestState::Sending && request.kind.transfer() == Some(Direction::FromPeer) {
+            self.requests.on_transfer_progress(peer, Direction::FromPeer, now);
+        }
+        if was_unresponsive && !sent && before != RequestState::Sending {
             // Another peer is asked at once, as if the request had not been queued.
             self.hedge(handle);
         }
@@ -79,6 +84,9 @@ impl<A: Address> Kademlia<A> {
                 true => self.set_request_timer(handle),
                 false => self.end_request(handle, RequestEnd::UplinkStalled),
             }
+        } else if request.next_deadline() > now {
+            // Other responses of the peer have made progress.
+            self.set_request_timer(handle);
         } else if idle >= request.deadlines.fail {
             self.end_request(handle, RequestEnd::TimedOut);
         } else if idle < request.deadlines.abandon {
@@ -100,7 +108,8 @@ impl<A: Address> Kademlia<A> {
         let request = &self.requests[handle];
         let (contact, kind, was_unresponsive) =
             (request.contact.clone(), request.kind, request.was_unresponsive);
-        if kind.waits_for_disk() && !was_unresponsive && self.is_delay_local(request) {
+        let is_excused = kind.waits_for_disk() && self.is_delay_local(request) || self.is_arriving(request);
+        if is_excused && !was_unresponsive {
             self.requests[handle].deadlines.hedge = extended(now.since(request.sent));
             return self.set_request_timer(handle);
         }
@@ -124,6 +133,17 @@ impl<A: Address> Kademlia<A> {
             }
             self.hedge(handle);
         }
+    }
+
+    /// Whether the request is for a large value, its peer has sent records in the later half of the wait, and the wait is
+    /// not unusually long. Another peer would then only send the value a second time.
+    fn is_arriving(&self, request: &PendingRequest<A>) -> bool {
+        let now = self.now.monotonic;
+        let (waited, idle) = (now.since(request.sent), now.since(request.last_progress));
+        let query = request.query.and_then(|query| self.queries.get(query));
+        query.is_some_and(Query::is_large_read)
+            && 2 * idle < waited
+            && !self.timeouts.is_large_read_slow(waited)
     }
 
     /// Whether most peers of the request's query are late, so that the connection or the processor of this node is the
@@ -152,9 +172,7 @@ impl<A: Address> Kademlia<A> {
             && let Some(query) = self.queries.get_mut(handle)
         {
             self.stats.hedges += 1;
-            if let Some(lookup) = &mut query.lookup {
-                lookup.on_late(request.contact.id);
-            }
+            query.on_late(request.contact.id);
             self.advance(handle);
         }
     }

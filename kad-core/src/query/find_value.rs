@@ -87,6 +87,10 @@ impl<A: Address> FindValueTask<A> {
         Self { reach, ..self }
     }
 
+    pub(crate) fn is_large(&self) -> bool {
+        self.read == Read::Large
+    }
+
     /// A part of the result radius is known: the nodes in it are asked too, a few at a time.
     fn ask_part(&mut self, lookup: &Lookup<A>, idle: bool) -> QueryAction<A> {
         let wanted = |contact: &Contact<A>| {
@@ -111,7 +115,7 @@ impl<A: Address> FindValueTask<A> {
     /// network of fewer nodes, each read would otherwise wait for dead ones.
     fn wants_late_answers(&self) -> bool {
         match self.read {
-            Read::First | Read::Quorum(_) => self.records.is_empty(),
+            Read::First | Read::Large | Read::Quorum(_) => self.records.is_empty(),
             Read::Providers(_) | Read::CountReplicas => !self.has_enough_providers(),
         }
     }
@@ -124,7 +128,7 @@ impl<A: Address> FindValueTask<A> {
 
     fn has_enough_holders(&self, lookup: &Lookup<A>) -> bool {
         match self.read {
-            Read::First => !self.records.is_empty(),
+            Read::First | Read::Large => !self.records.is_empty(),
             // Writes reach the k closest, so only these reliably have the newest version.
             Read::Quorum(holders) => {
                 let closest = self

@@ -60,9 +60,9 @@ impl<A: Address> StoreTask<A> {
     ) -> Self {
         // Only a holder that gets the whole record can check the expected version.
         let offer_threshold = expected.map_or(policy.offer_threshold, |_| usize::MAX);
-        let wanted = record.replicas().of(policy.k);
+        let wanted = policy.replicas(record.replicas());
         Self {
-            replicas: Replicas::new(&Payload::Record(record.clone()), offer_threshold),
+            replicas: Replicas::new(&Payload::Record(record.clone()), policy, offer_threshold),
             defence: SybilDefence::new(record.key(), wanted, policy.network_size),
             record,
             expected,
@@ -118,8 +118,7 @@ impl<A: Address> StoreTask<A> {
     }
 
     fn count(&self, storing_nodes: usize) -> (usize, usize) {
-        self.replicas
-            .count(self.policy.k, self.policy.kind, storing_nodes)
+        self.replicas.count(self.policy.kind, storing_nodes)
     }
 
     fn suspects_cluster(&self, lookup: &Lookup<A>) -> bool {
@@ -165,7 +164,7 @@ impl<A: Address> StoreTask<A> {
             self.schedule = LocalOp::Pending;
             return QueryAction::PutOwn {
                 entries: vec![self.entry(None)],
-                when: self.replicas.next_republish(self.policy.quorum),
+                when: self.replicas.next_republish(&self.policy),
                 is_first: false,
             };
         }
@@ -287,6 +286,10 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
 
     fn on_failure(&mut self, id: NodeId) -> bool {
         self.replicas.on_failure(id)
+    }
+
+    fn on_late(&mut self, id: NodeId) {
+        self.replicas.on_late(id);
     }
 
     fn on_abandoned(&mut self, id: NodeId) -> bool {

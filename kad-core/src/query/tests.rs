@@ -147,7 +147,6 @@ impl World {
                 }
                 QueryAction::PutOthers { .. }
                 | QueryAction::PutOwn { .. }
-                | QueryAction::Reschedule { .. }
                 | QueryAction::Store(_)
                 | QueryAction::AnnounceJoined
                 | QueryAction::NextBucket
@@ -200,6 +199,8 @@ impl World {
     fn put(&mut self, network_size: Option<NetworkSize>) -> Activity {
         let reason = StoreReason::Publish { pin: false };
         let policy = PlacementPolicy {
+            chunk_replicas: 5,
+            proxy: None,
             kind: crate::NetworkKind::Open,
             k: K,
             holder_id: None,

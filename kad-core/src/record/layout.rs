@@ -13,7 +13,8 @@ use core::ops::Range;
 use bytes::Bytes;
 
 use super::{
-    Announcement, Content, Kind, MAX_PROVIDER_PAYLOAD, MAX_VALUE, MutableVersion, RecordError, ReplicaClass,
+    Announcement, Content, Kind, MAX_MUTABLE_VALUE, MAX_PROVIDER_PAYLOAD, MAX_VALUE, MutableVersion,
+    RecordError, ReplicaClass,
 };
 use crate::crypto::{self, Domain, Keypair, PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES};
 use crate::{Key, UnixTime};
@@ -21,8 +22,8 @@ use crate::{Key, UnixTime};
 /// The longest salt in bytes.
 pub const MAX_SALT: usize = 64;
 
-/// The largest record in bytes: a mutable one with the longest salt and the largest value.
-pub const MAX_RECORD: usize = MUTABLE_SALT + MAX_SALT + MAX_VALUE + SIGNATURE_BYTES;
+/// The largest record in bytes: an immutable record with the largest value.
+pub const MAX_RECORD: usize = IMMUTABLE_VALUE + MAX_VALUE;
 
 /// Bytes of a mark. As a number it is a `u128` whose lowest 32 bits are zero.
 pub const MARK_BYTES: usize = 12;
@@ -30,12 +31,10 @@ pub const MARK_BYTES: usize = 12;
 /// The bits of a `u128` that a mark has.
 pub const MARK_MASK: u128 = u128::MAX << (128 - 8 * MARK_BYTES);
 
-/// The bytes of an immutable record before its value.
-pub const IMMUTABLE_HEADER_BYTES: usize = 3;
-
 const VERSION: u8 = 1;
 const TOMBSTONE: u8 = 1;
 
+const IMMUTABLE_VALUE: usize = 3;
 const AUTHOR: usize = 3;
 const AFTER_AUTHOR: usize = AUTHOR + PUBLIC_KEY_BYTES;
 const MUTABLE_SALT: usize = AFTER_AUTHOR + 8 + 8 + 8 + 1;
@@ -66,7 +65,8 @@ impl RawRecord {
         let kind = Kind::from_u8(kind).ok_or(RecordError::UnknownKind)?;
         let mut raw = Self { bytes, expiry };
         let limit = match kind {
-            Kind::Immutable | Kind::Mutable => MAX_VALUE,
+            Kind::Immutable => MAX_VALUE,
+            Kind::Mutable => MAX_MUTABLE_VALUE,
             Kind::Provider => MAX_PROVIDER_PAYLOAD,
         };
         if kind == Kind::Immutable {
@@ -188,7 +188,7 @@ impl RawRecord {
         content.unwrap_or(Content::PLAIN)
     }
 
-    /// How many nodes hold it.
+    /// Its replica class.
     #[must_use]
     pub fn replicas(&self) -> ReplicaClass {
         self.content().replicas()
@@ -237,7 +237,7 @@ impl RawRecord {
 
     pub(super) fn value_range(&self) -> Range<usize> {
         match self.kind() {
-            Kind::Immutable => IMMUTABLE_HEADER_BYTES..self.bytes.len(),
+            Kind::Immutable => IMMUTABLE_VALUE..self.bytes.len(),
             Kind::Mutable => {
                 let salt = usize::from(self.bytes[MUTABLE_SALT - 1]);
                 MUTABLE_SALT + salt..self.bytes.len() - SIGNATURE_BYTES

@@ -33,7 +33,7 @@ const MAX_UNCOMPARED: usize = 16 * MAX_COMPARED * PARTS;
 /// Requests in a row to a stranger that bring no record. A peer may claim that all parts differ.
 const MAX_IDLE_REQUESTS: usize = 4096;
 
-/// Peers that are compared at once. Their responses of up to 64 KiB make 30 Mbit/s with round trips of 50 ms.
+/// Peers that are compared at once. Their responses of up to 256 KiB make 120 Mbit/s with round trips of 50 ms.
 const MAX_SESSIONS: usize = 3;
 
 /// A stranger that transfers no record for this time is dropped: three times the timeout of an unresponsive peer.

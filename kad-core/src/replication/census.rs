@@ -55,6 +55,7 @@ pub(crate) enum CensusGoal {
 pub(crate) struct CensusPolicy {
     pub(crate) goal: CensusGoal,
     pub(crate) k: usize,
+    pub(crate) chunk_replicas: usize,
     pub(crate) kind: NetworkKind,
     /// This node's id, if this node stores for others.
     pub(crate) holder_id: Option<NodeId>,

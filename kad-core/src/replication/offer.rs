@@ -13,14 +13,14 @@ use crate::message::MAX_RECORD_BYTES;
 use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryTask, record_query};
 use crate::{
     Address, Contact, Found, Key, Kind, NodeId, Record, ReplyId, Request, Response, Source, StoreEntry,
-    StoreOp, StoreReply, UnixTime, Verdict,
+    StoreOp, StoreReply, UnixTime, Verdict, Want,
 };
 
 /// Values that are fetched at a time.
 const PARALLEL_FETCHES: usize = 3;
 
 /// Bytes of values that wait in memory to be stored together. Exceeded by at most [`PARALLEL_FETCHES`] values.
-const MAX_BUFFERED_BYTES: usize = 4 * MAX_RECORD_BYTES;
+const MAX_BUFFERED_BYTES: usize = MAX_RECORD_BYTES;
 
 /// An OFFER that has yet to be answered.
 #[derive(Debug)]
@@ -115,6 +115,7 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
         };
         // A response without the value does not name its key, so no holder is asked for two at a time.
         let asked: Vec<NodeId> = self.values.iter().filter_map(fetching).collect();
+        let publisher = self.from.id;
         let is_free = |holder: &Contact<A>| !asked.contains(&holder.id);
         for value in self.in_state(State::Missing) {
             if value.holders.is_empty() {
@@ -124,7 +125,11 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
             {
                 let holder = value.holders.remove(free);
                 value.state = State::Fetching(holder.id);
-                let query = record_query(value.key, Kind::Immutable);
+                let mut query = record_query(value.key, Kind::Immutable);
+                // A node that names itself asks for this request.
+                if holder.id != publisher {
+                    query.want = Want::Replica;
+                }
                 return QueryAction::Ask(holder, Request::FindValue(query));
             }
         }

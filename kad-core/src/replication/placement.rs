@@ -11,11 +11,11 @@ use crate::density::SybilDefence;
 use crate::lookup::{Lookup, MIN_LATE_PEERS};
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::{
-    Address, Contact, Key, NetworkKind, NetworkSize, NodeId, Prefix, Request, UnreadValue, Verdict, holders,
+    Address, Contact, Key, NetworkKind, NetworkSize, NodeId, Prefix, ReplicaClass, Request, Verdict, holders,
 };
 
 /// Bytes of values that a node is offered at a time: two seconds over an uplink of 1 Mbit/s.
-const MAX_OFFERED_BYTES: usize = 4 * MAX_RECORD_BYTES;
+const MAX_OFFERED_BYTES: usize = MAX_RECORD_BYTES;
 
 /// Limit on the failed nodes that are remembered from earlier regions; the oldest is dropped first. Failed nodes get no
 /// further records, because a late response must not count for another STORE. The limit is twice the number of requests
@@ -26,6 +26,9 @@ const MAX_FAILED_NODES: usize = 256;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PlacementPolicy {
     pub(crate) k: usize,
+    pub(crate) chunk_replicas: usize,
+    /// The node on this machine through which all requests go.
+    pub(crate) proxy: Option<NodeId>,
     pub(crate) kind: NetworkKind,
     /// This node's id, if this node stores for others.
     pub(crate) holder_id: Option<NodeId>,
@@ -38,6 +41,12 @@ pub(crate) struct PlacementPolicy {
     pub(crate) offer_threshold: usize,
     /// Replies from the k closest without which a record is soon published once more.
     pub(crate) quorum: usize,
+}
+
+impl PlacementPolicy {
+    pub(crate) fn replicas(&self, class: ReplicaClass) -> usize {
+        class.count(self.k, self.chunk_replicas)
+    }
 }
 
 /// Records, and the nodes of the current region to which they are assigned.
@@ -201,7 +210,7 @@ impl<A: Address> RegionPlacement<A> {
         let replicas = self
             .records
             .iter()
-            .map(|placed| placed.payload.replicas().of(self.policy.k));
+            .map(|placed| self.policy.replicas(placed.payload.replicas()));
         replicas.max().unwrap_or(self.policy.k)
     }
 
@@ -214,7 +223,7 @@ impl<A: Address> RegionPlacement<A> {
     /// Adds a record, which is not assigned to nodes yet.
     pub(super) fn add(&mut self, payload: Payload) {
         self.records.push(PlacedRecord {
-            replicas: Replicas::new(&payload, self.policy.offer_threshold),
+            replicas: Replicas::new(&payload, &self.policy, self.policy.offer_threshold),
             payload,
             progress: Progress::Unassigned,
         });
@@ -240,12 +249,12 @@ impl<A: Address> RegionPlacement<A> {
     /// Assigns a record to its first nodes, unless they are a Sybil cluster.
     fn assign(&mut self, index: usize) {
         let (payload, policy) = (&self.records[index].payload, self.policy);
-        let (key, replicas) = (payload.key(), payload.replicas().of(policy.k));
+        let (key, replicas) = (payload.key(), policy.replicas(payload.replicas()));
         let order = self.order(key);
         let peers = order.iter().flatten().take(policy.k);
         let distances = peers.map(|&node| self.nodes[node].contact.id.distance(key));
         // A renewal goes where the value is, and its holders were checked when it was stored.
-        if payload.has_bytes()
+        if payload.record().is_some()
             && SybilDefence::new(key, policy.k, policy.network_size).is_clustered(distances)
         {
             self.records[index].progress = Progress::NeedsLookup;
@@ -294,20 +303,6 @@ impl<A: Address> RegionPlacement<A> {
         })
     }
 
-    /// An unread value whose bytes are needed: by a node, or for a lookup of its own.
-    pub(super) fn next_to_read(&self) -> Option<UnreadValue> {
-        self.records.iter().find_map(|placed| {
-            let Payload::Unread(value) = placed.payload else {
-                return None;
-            };
-            let needs_bytes = |node: &Recipient<A>| {
-                let id = node.contact.id;
-                placed.replicas.is_waiting(id) && placed.replicas.next_for(id) == Next::Store
-            };
-            (placed.progress == Progress::NeedsLookup || self.nodes.iter().any(needs_bytes)).then_some(value)
-        })
-    }
-
     /// Replaces a node that needs the bytes of a renewed value, because no holder could send them. False if there is
     /// no such node.
     fn give_up_renewal(&mut self) -> bool {
@@ -316,7 +311,7 @@ impl<A: Address> RegionPlacement<A> {
                 let PlacedRecord {
                     payload, replicas, ..
                 } = &self.records[index];
-                !payload.has_bytes() && replicas.next_for(recipient.contact.id) == Next::Store
+                payload.record().is_none() && replicas.next_for(recipient.contact.id) == Next::Store
             };
             let position = recipient.waiting.iter().position(needs_bytes)?;
             (!recipient.has_failed).then_some((node, position))

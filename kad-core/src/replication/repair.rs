@@ -26,6 +26,7 @@ pub(crate) struct Planner<'a, A> {
     pub(crate) scratch: &'a mut ClosestScratch,
     pub(crate) rng: &'a mut Rng,
     pub(crate) k: usize,
+    pub(crate) chunk_replicas: usize,
     pub(crate) kind: NetworkKind,
 }
 
@@ -35,7 +36,7 @@ impl<A: Address> Planner<'_, A> {
         let of_class = |replicas: ReplicaClass| {
             let prefixes = self
                 .table
-                .responsibilities(replicas.of(self.k), self.kind)
+                .responsibilities(replicas.count(self.k, self.chunk_replicas), self.kind)
                 .into_iter();
             prefixes.map(move |prefix| Segment { replicas, prefix })
         };
@@ -75,7 +76,7 @@ impl<A: Address> Planner<'_, A> {
         for &segment in segments {
             let key = self.rng.key_in(segment.prefix);
             // A holder of this key may not be one of the other keys of the segment; the closer half likely is.
-            let replicas = segment.replicas.of(self.k);
+            let replicas = segment.replicas.count(self.k, self.chunk_replicas);
             let mut holders = self.holders(key, if is_wide { replicas } else { replicas.div_ceil(2) });
             holders.retain(|holder| !chosen.contains(&holder.id));
             uncovered.push((segment, holders));

@@ -5,32 +5,29 @@
 //! not once for each replica:
 //!
 //! ```text
-//!   OFFER to all ─► half have answered, none has it: STORE at one ─► OFFER to the others, naming the holders
-//!        │                                                                              │
-//!        └─► some have it already: OFFER to the others, naming these holders            └─► they fetch it
+//!   OFFER to all ─► STORE at the first node that wants it ─► OFFER to the others, naming that node ─► they fetch it
 //! ```
 //!
-//! For each existing replica, two more are created at a time, so that the uplink of no holder is the bottleneck. A node
-//! that could not fetch a value gets its bytes.
+//! A node passes on only values that it was sent, once for each replica (`forwarding.rs`). A node that could not fetch a
+//! value gets its bytes, and can then pass it on too.
 
 use alloc::vec::Vec;
 
+use super::PlacementPolicy;
 use crate::message::{MAX_OFFER_HOLDERS, Offered};
 use crate::task::NextRepublish;
 use crate::{
-    Address, Contact, Key, Kind, MAX_RECORD, NetworkKind, NodeId, Pinned, Record, RecordError, ReplicaClass,
-    Slot, UnixTime, UnreadValue, Verdict, holders, outcome,
+    Address, Contact, Key, Kind, MAX_RECORD, NetworkKind, NodeId, Record, RecordError, ReplicaClass,
+    UnixTime, Verdict, holders, outcome,
 };
 
-/// Replicas of a value that are created at a time, for each existing one.
-const FETCHES_PER_HOLDER: usize = 2;
+/// Nodes that fetch a value from one source at a time: the other holders of a chunk, by default.
+const FETCHES_PER_SOURCE: usize = 4;
 
 /// What a write places.
 #[derive(Debug, Clone)]
 pub(crate) enum Payload {
     Record(Record),
-    /// A pinned value, whose bytes are read from the local store when a node needs them.
-    Unread(UnreadValue),
     /// A later expiry for an immutable value whose bytes are at its holders only.
     Renewal {
         key: Key,
@@ -39,61 +36,38 @@ pub(crate) enum Payload {
     },
 }
 
-impl From<Pinned> for Payload {
-    fn from(pinned: Pinned) -> Self {
-        match pinned {
-            Pinned::Record(record) => Self::Record(record),
-            Pinned::Unread(value) => Self::Unread(value),
-        }
-    }
-}
-
 impl Payload {
-    /// Whether this node can send the record.
-    pub(crate) const fn has_bytes(&self) -> bool {
-        !matches!(self, Self::Renewal { .. })
-    }
-
-    pub(crate) fn slot(&self) -> Slot {
-        let (key, kind, provider) = (self.key(), Kind::Immutable, NodeId::default());
-        self.record().map_or(Slot { key, kind, provider }, Record::slot)
-    }
-
     pub(crate) const fn record(&self) -> Option<&Record> {
         match self {
             Self::Record(record) => Some(record),
-            Self::Unread(_) | Self::Renewal { .. } => None,
+            Self::Renewal { .. } => None,
         }
     }
 
     pub(crate) const fn key(&self) -> Key {
         match self {
             Self::Record(record) => record.key(),
-            Self::Unread(UnreadValue { key, .. }) | Self::Renewal { key, .. } => *key,
+            Self::Renewal { key, .. } => *key,
         }
     }
 
     pub(crate) fn replicas(&self) -> ReplicaClass {
         match self {
             Self::Record(record) => record.replicas(),
-            Self::Unread(UnreadValue { replicas, .. }) | Self::Renewal { replicas, .. } => *replicas,
+            Self::Renewal { replicas, .. } => *replicas,
         }
     }
 
     pub(crate) fn expiry(&self) -> UnixTime {
         match self {
             Self::Record(record) => record.expiry(),
-            Self::Unread(UnreadValue { expiry, .. }) | Self::Renewal { expiry, .. } => *expiry,
+            Self::Renewal { expiry, .. } => *expiry,
         }
     }
 
     /// The most bytes that a new holder receives or fetches.
     pub(crate) fn bytes(&self) -> usize {
-        match self {
-            Self::Record(record) => record.as_bytes().len(),
-            Self::Unread(value) => value.length,
-            Self::Renewal { .. } => MAX_RECORD,
-        }
+        self.record().map_or(MAX_RECORD, |record| record.as_bytes().len())
     }
 
     /// Its entry in an OFFER that names these holders.
@@ -111,7 +85,9 @@ pub(crate) struct Replicas<A> {
     /// Whether this node can send the record to a node that wants it.
     has_bytes: bool,
     is_mutable: bool,
-    class: ReplicaClass,
+    /// The number of replicas in a network with enough nodes.
+    target: usize,
+    proxy: Option<NodeId>,
     replicas: Vec<Replica<A>>,
     /// Whether this node is one of the closest, so that its copy counts as a replica.
     pub(crate) is_local_holder: bool,
@@ -127,6 +103,8 @@ struct Replica<A> {
     sent: Sent,
     /// Whether the node has not answered it yet.
     is_in_flight: bool,
+    /// Whether the response to that message is late.
+    is_late: bool,
     /// Whether the query continues without its response, which may still come.
     is_overdue: bool,
     /// Whether the node has answered any message about the record.
@@ -168,14 +146,15 @@ pub(crate) enum Next {
 
 impl<A: Address> Replicas<A> {
     /// No replicas yet. Immutable records of at least `offer_threshold` bytes are offered before they are sent.
-    pub(crate) fn new(payload: &Payload, offer_threshold: usize) -> Self {
+    pub(crate) fn new(payload: &Payload, policy: &PlacementPolicy, offer_threshold: usize) -> Self {
         let kind = payload.record().map_or(Kind::Immutable, |record| record.kind());
-        let has_bytes = payload.has_bytes();
+        let has_bytes = payload.record().is_some();
         Self {
             is_offered: !has_bytes || kind == Kind::Immutable && payload.bytes() >= offer_threshold,
             has_bytes,
             is_mutable: kind == Kind::Mutable,
-            class: payload.replicas(),
+            target: policy.replicas(payload.replicas()),
+            proxy: policy.proxy,
             replicas: Vec::new(),
             is_local_holder: false,
             local_verdict: None,
@@ -189,6 +168,7 @@ impl<A: Address> Replicas<A> {
                 node,
                 sent: Sent::Nothing,
                 is_in_flight: false,
+                is_late: false,
                 is_overdue: false,
                 has_answered: false,
                 has_failed: false,
@@ -247,7 +227,7 @@ impl<A: Address> Replicas<A> {
 
     /// The replicas that count, and the number that the record should have. `storing_nodes` is the number that is known
     /// among one's own machines.
-    pub(crate) fn count(&self, k: usize, kind: NetworkKind, storing_nodes: usize) -> (usize, usize) {
+    pub(crate) fn count(&self, kind: NetworkKind, storing_nodes: usize) -> (usize, usize) {
         let is_storing = |verdict: Verdict| match kind {
             NetworkKind::Own => !verdict.declines_key(),
             NetworkKind::Open => !verdict.needs_other_holder(),
@@ -263,17 +243,18 @@ impl<A: Address> Replicas<A> {
             NetworkKind::Own => storing.max(storing_nodes),
             NetworkKind::Open => storing,
         };
-        (counted, storing.clamp(1, self.class.of(k).max(1)))
+        (counted, storing.clamp(1, self.target.max(1)))
     }
 
-    /// When to republish the record, if it is pinned. `quorum` answers are needed for k replicas, and fewer in
+    /// When to republish the record, if it is pinned. The policy's quorum of answers is needed for k replicas, and fewer in
     /// proportion for fewer replicas. A permanent refusal counts as well, because it would be the same in ten minutes.
-    pub(crate) fn next_republish(&self, quorum: usize) -> NextRepublish {
+    pub(crate) fn next_republish(&self, policy: &PlacementPolicy) -> NextRepublish {
         let declined = self
             .verdicts()
             .filter(|(_, verdict)| verdict.declines_key())
             .count();
-        let needed = self.class.of(quorum).min(self.replicas.len() - declined);
+        let quorum = (policy.quorum * self.target).div_ceil(policy.k.max(1));
+        let needed = quorum.min(self.replicas.len() - declined);
         let lasting = self.verdicts().filter(|(_, verdict)| !is_temporary(*verdict));
         if self.replicas.is_empty() || self.is_outdated() || lasting.count() - declined < needed {
             NextRepublish::Retry
@@ -358,33 +339,43 @@ impl<A: Address> Replicas<A> {
     /// What a node that waits for the record is sent next. If nothing is in flight, it is not [`Next::Wait`].
     pub(crate) fn next_for(&self, node: NodeId) -> Next {
         let sent = self.get(node).map_or(Sent::Nothing, |replica| replica.sent);
-        if !self.is_offered || sent == Sent::Holders {
+        let is_proxy = |node: NodeId| self.has_bytes && self.proxy == Some(node);
+        if !self.is_offered || sent == Sent::Holders || sent == Sent::Key && is_proxy(node) {
             return Next::Store;
         }
-        let holders = self
-            .replicas
-            .iter()
-            .filter(|replica| !replica.has_failed && replica.is_stored());
-        let holders: Vec<NodeId> = holders.map(|replica| replica.node.id).collect();
-        if !holders.is_empty() {
+        // A renewal names any holders, as one of them may have been sent the value a moment ago.
+        let is_source = |replica: &&Replica<A>| {
+            let was_sent = replica.sent == Sent::Record && !is_proxy(replica.node.id);
+            !replica.has_failed && replica.is_stored() && (was_sent || !self.has_bytes)
+        };
+        let sources = self.replicas.iter().filter(is_source);
+        let mut sources: Vec<NodeId> = sources.map(|replica| replica.node.id).collect();
+        if !sources.is_empty() {
             let fetching = self.in_flight(Sent::Holders).count();
-            if fetching >= FETCHES_PER_HOLDER * holders.len() {
-                return Next::Wait;
+            if fetching >= FETCHES_PER_SOURCE * sources.len() {
+                // A source with a slow uplink gets help from another one.
+                let late = self.in_flight(Sent::Holders).filter(|replica| replica.is_late);
+                let are_slow = late.count() >= FETCHES_PER_SOURCE * sources.len();
+                let adds_source = self.has_bytes && are_slow && self.stores_in_flight() == 0;
+                return if adds_source { Next::Store } else { Next::Wait };
             }
-            // A node asks the first holder first, so each OFFER begins with another one.
-            let (count, first) = (holders.len().min(MAX_OFFER_HOLDERS), fetching % holders.len());
-            return Next::Offer(holders.into_iter().cycle().skip(first).take(count).collect());
+            // A node asks the first holder first. A later source exists because an earlier one was slow or has failed.
+            if self.has_bytes {
+                sources.reverse();
+            }
+            sources.truncate(MAX_OFFER_HOLDERS);
+            return Next::Offer(sources);
         }
         if sent == Sent::Nothing {
             return Next::Offer(Vec::new());
         }
-        // When half of the nodes have answered and none has it, it is new.
-        let unanswered = self.in_flight(Sent::Key).count();
-        let is_new = unanswered == 0 || self.has_bytes && 2 * unanswered <= self.replicas.len();
-        match is_new && self.stores_in_flight() == 0 {
-            true => Next::Store,
-            false => Next::Wait,
-        }
+        let awaits_source = match self.has_bytes {
+            true => self
+                .in_flight(Sent::Record)
+                .any(|replica| !is_proxy(replica.node.id)),
+            false => self.in_flight(Sent::Key).next().is_some(),
+        };
+        if awaits_source { Next::Wait } else { Next::Store }
     }
 
     /// The message of [`next_for`](Self::next_for) was sent.
@@ -398,6 +389,7 @@ impl<A: Address> Replicas<A> {
         if let Some(replica) = self.get_mut(node) {
             // A node that has failed at one address may be asked at another.
             (replica.sent, replica.is_in_flight, replica.has_failed) = (sent, true, false);
+            replica.is_late = false;
         }
     }
 
@@ -412,6 +404,12 @@ impl<A: Address> Replicas<A> {
         }
         replica.verdict = Some(verdict);
         true
+    }
+
+    pub(crate) fn on_late(&mut self, node: NodeId) {
+        if let Some(replica) = self.get_mut(node) {
+            replica.is_late = true;
+        }
     }
 
     /// The query continues without the response of a node, which still counts if it comes.

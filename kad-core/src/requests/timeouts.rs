@@ -61,6 +61,9 @@ const MIN_SAMPLES: u32 = 32;
 /// with its many handshakes, does not predict later response times.
 const HEDGE_FACTOR: u32 = 8;
 
+/// A large value that is still arriving is requested from another peer as well after 4 times the usual duration.
+const LARGE_READ_FACTOR: u32 = 4;
+
 /// Estimates from recent response times when a response is late, and when it will not come.
 ///
 /// Contacts with a known round trip are measured against it. Unknown peers are measured against each other, dialling
@@ -76,6 +79,8 @@ pub(crate) struct TimeoutEstimator {
     unknown_median: Percentile<50>,
     /// Responses of unknown peers, up to [`MIN_SAMPLES`].
     samples: u32,
+    /// The smoothed time in which large values have arrived.
+    large_read: Option<Duration>,
 }
 
 impl TimeoutEstimator {
@@ -94,6 +99,22 @@ impl TimeoutEstimator {
                 self.samples = (self.samples + 1).min(MIN_SAMPLES);
             }
         }
+    }
+
+    /// Adds the time in which a large value has arrived. The estimate follows slower transfers faster than faster ones,
+    /// because the values that are in flight together share the link, and the first of them arrives early.
+    pub(crate) fn sample_large_read(&mut self, elapsed: Duration) {
+        self.large_read = Some(match self.large_read {
+            None => elapsed,
+            Some(usual) if elapsed > usual => (usual + elapsed) / 2,
+            Some(usual) => usual / 16 * 15 + elapsed / 16,
+        });
+    }
+
+    /// Whether a large value that is still arriving after this time takes unusually long.
+    pub(crate) fn is_large_read_slow(&self, elapsed: Duration) -> bool {
+        self.large_read
+            .is_some_and(|usual| elapsed > LARGE_READ_FACTOR * usual)
     }
 
     /// Whether too few unknown peers have answered to predict how long one may take.
@@ -152,7 +173,8 @@ impl TimeoutEstimator {
         let fail = abandon.max(config.initial);
         match kind {
             RequestKind::Offer { fetches: true, .. } => Deadlines {
-                hedge: OFFER_RESPONSE_TIMEOUT,
+                // A PING then finds out whether the peer has died.
+                hedge: config.store_floor.min(OFFER_RESPONSE_TIMEOUT),
                 abandon: OFFER_RESPONSE_TIMEOUT,
                 fail: OFFER_RESPONSE_TIMEOUT,
             },

@@ -11,6 +11,7 @@ use crate::{
 
 const WANT_RECORD: u8 = 0;
 const WANT_DIGEST: u8 = 1;
+const WANT_REPLICA: u8 = 2;
 
 pub(super) const fn kind(request: &Request) -> u8 {
     match request {
@@ -97,6 +98,7 @@ fn write_find_value(body: &mut BodyWriter, find: &FindValue) -> Result<(), Encod
     let want = match find.want {
         Want::Record => WANT_RECORD,
         Want::Digest => WANT_DIGEST,
+        Want::Replica => WANT_REPLICA,
     };
     let after = find.after.map(NodeId::to_bytes);
     body.value(&(find.key.to_bytes(), find.kind as u8, want, find.min_seq, after))
@@ -112,6 +114,7 @@ fn read_find_value(body: &mut BodyReader<'_>) -> Result<FindValue, DecodeError> 
         want: match want {
             WANT_RECORD => Want::Record,
             WANT_DIGEST => Want::Digest,
+            WANT_REPLICA => Want::Replica,
             _ => return Err(DecodeError::UnknownValue("want")),
         },
     })

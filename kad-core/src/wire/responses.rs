@@ -263,7 +263,7 @@ fn read_values<A: EncodeAddress>(
     let count = body.count("records", max, 1 + MIN_RECORD_BYTES)?;
     let mut last = None;
     let found = body.elements(count, |body| match (body.value::<u8>()?, request.want) {
-        (FOUND_RECORD, Want::Record) => {
+        (FOUND_RECORD, Want::Record | Want::Replica) => {
             let record = match cx.read_record(body)? {
                 // All holders may have the same bad provider, which must not hide the other providers.
                 Err(error) if depends_on_clock(error) || request.kind == Kind::Provider => return Ok(None),

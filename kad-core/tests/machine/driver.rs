@@ -112,7 +112,7 @@ impl Choices<'_> {
             kind: self.kind(),
             min_seq: self.below(3) as u64,
             after: [None, Some(NodeId::default())][self.below(2)],
-            want: [Want::Record, Want::Digest][self.below(2)],
+            want: [Want::Record, Want::Digest, Want::Replica][self.below(3)],
         }
     }
 
@@ -171,7 +171,7 @@ impl Choices<'_> {
             },
             Command::Renew { .. } => Command::Renew {
                 keys: (0..[0, 1, 3, 300][self.below(4)]).map(|_| self.key()).collect(),
-                replicas: ReplicaClass::EACH[self.below(3)],
+                replicas: ReplicaClass::EACH[self.below(2)],
                 expiry: UnixTime::from_secs([0, 1_086_400, u64::MAX][self.below(3)]),
             },
             Command::QuerySpace { .. } => Command::QuerySpace { contact: self.contact() },
@@ -203,7 +203,7 @@ impl Choices<'_> {
     fn segment(&mut self) -> Segment {
         let [bits, ..] = self.key().to_limbs();
         Segment {
-            replicas: ReplicaClass::EACH[self.below(3)],
+            replicas: ReplicaClass::EACH[self.below(2)],
             prefix: Prefix::new(bits, [0, 1, 4, 60, 64][self.below(5)]),
         }
     }
@@ -363,18 +363,8 @@ impl Choices<'_> {
     }
 
     fn due_record(&mut self) -> DueRecord {
-        let record = self.record();
-        let value = kad_core::UnreadValue {
-            key: record.key(),
-            replicas: record.replicas(),
-            expiry: record.expiry(),
-            length: [1, 5000][self.below(2)],
-        };
         DueRecord {
-            record: match self.below(2) {
-                0 => kad_core::Pinned::Unread(value),
-                _ => kad_core::Pinned::Record(record),
-            },
+            record: self.record(),
             due: UnixTime::from_secs(self.below(9) as u64),
         }
     }

@@ -13,7 +13,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// Bytes a second of 1 Mbit/s.
 const MEGABIT: u64 = 125_000;
 
-/// Values of 60 KiB, as large files are made of.
+/// Values of 60 KiB.
 fn chunks(world: &Simulation, count: u8) -> Vec<Record> {
     let value = |number| [vec![number], vec![0; 60 * 1024 - 1]].concat();
     let chunk = |number| immutable(&value(number), world.unix(), DAY);

@@ -8,7 +8,7 @@ use kad_core::{
 use crate::network::records::{DAY, holds, immutable, put};
 use crate::network::simulation::Simulation;
 
-/// Values of 60 KiB, as large files are made of.
+/// Values of 60 KiB.
 fn chunks(world: &Simulation, count: u8) -> Vec<Record> {
     let value = |number| [vec![number], vec![0; 60 * 1024 - 1]].concat();
     (0..count)
@@ -131,21 +131,50 @@ fn an_offer_does_not_make_a_node_contact_unknown_peers() {
 }
 
 #[test]
-fn republishing_reads_a_pinned_value_only_if_no_holder_has_it() {
-    let mut config = Config::default();
-    (config.republish_interval, config.repair_interval) = (Duration::from_secs(1000), DAY * 30);
-    let mut world = Simulation::joined(950, 40, &config);
-    let records = chunks(&world, 6);
-    for record in &records {
-        put(&mut world, 7, record, true);
+fn offers_of_a_stranger_make_a_holder_send_no_more_than_the_publisher_has_paid_for() {
+    let mut world = Simulation::joined(921, 6, &Config::default());
+    world.run_for(Duration::from_secs(60));
+    let (records, holder) = (chunks(&world, 16), world.contact(0).id);
+    let entries = records.iter().map(|record| record.clone().into());
+    for entry in entries {
+        world.serve(0, Request::Store { entries: vec![entry] });
     }
-    world.run_for(Duration::from_secs(600));
-    world.nodes[7].store.reads = 0;
-    for node in (0..40).filter(|&node| node != 7) {
-        world.nodes[node].store.remove(&records[0].slot());
-    }
-    world.run_for(Duration::from_secs(2000));
-    assert!(world.nodes[7].machine.machine().stats().records_republished >= 12);
-    assert_eq!(replicas(&world, &records[0]), 20);
-    assert_eq!(world.nodes[7].store.reads, 1);
+    // The values expire at once, so that each round would fetch them again.
+    let mut offer_all = |rounds| {
+        let before = world.nodes[0].uplink.sent;
+        for _ in 0..rounds {
+            for node in 1..6 {
+                let offered = |record: &Record| Offered {
+                    key: record.key(),
+                    expiry: world.unix() + Duration::from_secs(5),
+                    holders: vec![holder],
+                };
+                let entries = records.iter().map(offered).collect();
+                world.receive(node, Request::Offer { entries });
+            }
+            world.run_for(Duration::from_secs(6));
+        }
+        (world.nodes[0].uplink.sent - before) as f64 / bytes(&records)
+    };
+    let (paid, unpaid) = (offer_all(5), offer_all(5));
+    assert!((19.0..21.0).contains(&paid) && unpaid < 0.2, "{paid} {unpaid}");
+}
+
+#[test]
+fn a_first_holder_with_a_slow_uplink_does_not_send_all_replicas() {
+    let mut world = Simulation::joined(922, 30, &Config::default());
+    world.run_for(Duration::from_secs(60));
+    let record = immutable(&vec![1; kad_core::MAX_VALUE], world.unix(), DAY);
+    let order = world.closest(record.key());
+    world.nodes[order[0] as usize].uplink.rate = Some(125_000);
+    let command = Command::Store {
+        record: record.clone(),
+        expected: None,
+        pin: false,
+        quorum: usize::MAX,
+    };
+    let (_, stats) = world.ask::<outcome::Stored<_>>(order[29], command);
+    // All 19 other replicas would take 40 s from that holder.
+    assert!(stats.elapsed < Duration::from_secs(15), "{:?}", stats.elapsed);
+    assert_eq!(replicas(&world, &record), 20);
 }

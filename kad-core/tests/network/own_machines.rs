@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use kad_core::outcome::{Copies, Stored};
 use kad_core::{
-    Command, Config, Content, Duration, Event, FORGET_AFTER, Input, NetworkKind, Record, ReplicaClass, Space,
-    outcome,
+    Command, Config, Content, Duration, Event, FORGET_AFTER, Input, Kind, NetworkKind, Read, Record,
+    ReplicaClass, Space, outcome,
 };
 
 use crate::network::records::{DAY, holds, rules, version};
@@ -46,7 +46,7 @@ fn client(world: &mut Simulation, via: u32) -> u32 {
 
 /// Chunks with five replicas.
 fn chunks(world: &mut Simulation, count: usize, lifetime: Duration) -> Vec<Record> {
-    let (content, now) = (Content::Plain(ReplicaClass::Quarter), world.unix());
+    let (content, now) = (Content::CHUNK, world.unix());
     let chunk = |_| {
         Record::with_content(
             content,
@@ -282,6 +282,49 @@ fn a_machine_that_returns_gets_the_next_put_whenever_it_was_last_pinged() {
     }
 }
 
+/// Reads 60 values of 60,000 bytes through a new client, six at a time. Returns the values that each machine has sent.
+fn read_large_values(world: &mut Simulation, prepare: impl Fn(&mut Simulation)) -> Vec<u64> {
+    let (content, now) = (Content::CHUNK, world.unix());
+    let value = |number| Record::with_content(content, &[number; 60_000], now + DAY, &rules(), now).unwrap();
+    let records: Vec<_> = (0..60).map(value).collect();
+    let (machines, reader) = (world.nodes.len(), client(world, 0));
+    put_many(world, reader, &records);
+    prepare(world);
+    world.nodes.iter_mut().for_each(|node| node.uplink.sent = 0);
+    for records in records.chunks(6) {
+        let (kind, read) = (Kind::Immutable, Read::Large);
+        let mut start = |key| world.command(reader, Command::FindValue { key, kind, read });
+        let reads: Vec<_> = records.iter().map(|record| start(record.key())).collect();
+        for read in reads {
+            assert_eq!(world.wait::<outcome::Found<_>>(read).0.unwrap().records.len(), 1);
+        }
+    }
+    world.nodes[..machines]
+        .iter()
+        .map(|node| node.uplink.sent / 60_000)
+        .collect()
+}
+
+#[test]
+fn a_large_value_is_transferred_once_and_its_holders_share_the_work() {
+    for nodes in [1, 2, 3, 5, 12, 40] {
+        let sent = read_large_values(&mut machines(709, nodes), |_| ());
+        assert!(sent.iter().sum::<u64>() <= 66, "{sent:?}");
+        assert!(nodes < 3 || sent.iter().all(|values| *values < 50), "{sent:?}");
+    }
+}
+
+#[test]
+fn a_holder_that_delays_large_values_does_not_delay_their_reader() {
+    for late in 0..3 {
+        let mut world = machines(710, 3);
+        let began = world.monotonic();
+        read_large_values(&mut world, |world| world.nodes[late].remote = 20 * SECOND);
+        let elapsed = world.monotonic().since(began);
+        assert!(elapsed < 8 * SECOND, "{elapsed:?}");
+    }
+}
+
 #[test]
 fn a_new_machine_fetches_everything_at_once_and_only_then_are_two_copies_counted() {
     let mut world = machines(707, 1);
@@ -363,7 +406,7 @@ fn a_renewal_sends_keys_and_gives_each_holder_the_value_with_its_new_expiry() {
     world.nodes[3].store.full = true;
     put_many(&mut world, 0, &records);
     world.nodes[3].store.full = false;
-    let (replicas, expiry) = (ReplicaClass::Quarter, world.unix() + DAY);
+    let (replicas, expiry) = (ReplicaClass::Chunk, world.unix() + DAY);
     let mut keys: Vec<_> = records.iter().map(Record::key).collect();
     keys.push(world.rng.key());
     let results = bulk(

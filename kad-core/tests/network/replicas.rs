@@ -50,7 +50,7 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
             put(&mut world, 7, &record, false);
             // The record is sent to nodes within the result radius before the closest of them are known. That
             // radius rests on an estimate of the network size, which may be a third too small.
-            let (ranks, replicas) = (ranks(&world, &record), class.of(20));
+            let (ranks, replicas) = (ranks(&world, &record), Config::default().replicas(class));
             let closest = ranks.iter().filter(|&&rank| rank < replicas).count();
             assert!(
                 closest == replicas && ranks.len() <= replicas + (replicas / 2).max(3),
@@ -60,7 +60,7 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
         }
     }
     // Of the closest five to each of some values, three are gone; and a fifth of all nodes is new.
-    for record in records.iter().skip(40).step_by(5) {
+    for record in records.iter().skip(20).step_by(5) {
         for node in world.closest(record.key()).into_iter().take(3) {
             world.kill(node);
         }
@@ -74,11 +74,40 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
     world.run_for(4 * HOUR);
     let reader = world.living().last().expect("some node is alive");
     for record in &records {
-        let (ranks, replicas) = (ranks(&world, record), record.replicas().of(20));
+        let (ranks, replicas) = (
+            ranks(&world, record),
+            Config::default().replicas(record.replicas()),
+        );
         let closest = ranks.iter().filter(|&&rank| rank < replicas).count();
         assert!(closest + 1 >= replicas, "{ranks:?} of {replicas}");
         // Nodes that were among the closest before others joined keep their replicas.
         assert!(ranks.len() <= 2 * replicas, "{ranks:?} of {replicas}");
         assert!(is_found(&mut world, reader, record));
     }
+}
+
+#[test]
+fn more_replicas_of_chunks_keep_their_keys_and_come_from_repair() {
+    let mut config = Config::default();
+    config.chunk_replicas = 2;
+    let mut world = Simulation::joined(802, 8, &config);
+    world.run_for(Duration::from_secs(60));
+    let records: Vec<_> = (0..20)
+        .map(|number| record(&world, ReplicaClass::Chunk, number))
+        .collect();
+    for record in &records {
+        put(&mut world, 7, record, false);
+    }
+    world.run_for(2 * HOUR);
+    let held: Vec<_> = records.iter().map(|record| ranks(&world, record)).collect();
+    assert!(held.iter().all(|ranks| ranks.starts_with(&[0, 1])), "{held:?}");
+    assert!(held.concat().len() < 3 * records.len(), "{held:?}");
+
+    config.chunk_replicas = 9;
+    let id = world.rng.key().to_node_id();
+    let node = world.add(id, &Arc::new(config));
+    let contacts = vec![world.contact(0)];
+    let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
+    world.run_for(2 * HOUR);
+    assert!(records.iter().all(|record| holds(&world, node, record)));
 }

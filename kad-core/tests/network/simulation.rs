@@ -487,6 +487,11 @@ impl Simulation {
 
     /// A node's immediate response to a request from outside the simulation.
     pub(crate) fn serve(&mut self, index: u32, request: Request) -> Response<u32> {
+        self.receive(index, request).expect("it answers at once")
+    }
+
+    /// Like [`serve`](Self::serve), for a request whose response may come later.
+    pub(crate) fn receive(&mut self, index: u32, request: Request) -> Option<Response<u32>> {
         let (now, reply_to) = (self.clocks_of(index), ReplyId(self.next_reply));
         self.next_reply += 1;
         let unknown = Contact::new(NodeId::from_limbs([1, 2, 3, 4]), u32::MAX);
@@ -512,7 +517,7 @@ impl Simulation {
             }
         }
         self.arm(index);
-        answer.expect("it answers at once")
+        answer
     }
 
     fn carry_out(&mut self, index: u32, output: Output<u32>) {
@@ -549,10 +554,10 @@ impl Simulation {
                 self.push(delay, to.address, arrival);
             }
             Output::Response { reply_to, response } => {
-                let asked = self.nodes[index as usize]
-                    .replies
-                    .remove(&reply_to)
-                    .expect("asked once");
+                // A request from outside the simulation has no sender here.
+                let Some(asked) = self.nodes[index as usize].replies.remove(&reply_to) else {
+                    return;
+                };
                 let uplink = &mut self.nodes[index as usize].uplink;
                 let delay = uplink.send(self.now, response_bytes(&response)) + self.delay();
                 let delay = delay + self.nodes[index as usize].remote;

@@ -6,8 +6,7 @@ use kad_core::record::{put_status, renew};
 use kad_core::summary::{EXPIRING_LIFETIME, MAX_LISTED, Position, covers, is_same_record, listed_mark};
 use kad_core::{
     Difference, DueRecord, Duration, FindValue, Fingerprint, Found, Key, Keypair, Kind, MAX_RECORD_BYTES,
-    MAX_RECORDS, NodeId, Origin, Pinned, Record, Segment, Slot, Source, StoreOp, StoreReply, UnixTime,
-    UnreadValue, Verdict, Want,
+    MAX_RECORDS, NodeId, Origin, Record, Segment, Slot, Source, StoreOp, StoreReply, UnixTime, Verdict, Want,
 };
 
 use crate::network::records::rules;
@@ -28,8 +27,6 @@ pub(crate) struct TestStore {
     pub(crate) owner: Option<Keypair>,
     /// How often it was asked for records that are due.
     pub(crate) scans: u64,
-    /// How often it was asked for the record under a key.
-    pub(crate) reads: u64,
     /// The time of the current operation.
     now: UnixTime,
 }
@@ -83,17 +80,12 @@ impl TestStore {
     pub(crate) fn carry_out(&mut self, op: StoreOp, now: UnixTime) -> StoreReply {
         self.now = now;
         match op {
-            StoreOp::Get { query } => {
-                self.reads += 1;
-                self.find(&query, now)
-            }
-            StoreOp::Put { .. } | StoreOp::Renew { .. } | StoreOp::Reschedule { .. } if self.broken => {
-                StoreReply::Failed
-            }
+            StoreOp::Get { query } => self.find(&query, now),
+            StoreOp::Put { .. } | StoreOp::Renew { .. } if self.broken => StoreReply::Failed,
             StoreOp::Put { entries, .. } if self.refuses => {
                 StoreReply::Put(vec![Verdict::Failed; entries.len()])
             }
-            StoreOp::Renew { values, .. } | StoreOp::Reschedule { values, .. } if self.refuses => {
+            StoreOp::Renew { values, .. } if self.refuses => {
                 StoreReply::Put(vec![Verdict::Failed; values.len()])
             }
             StoreOp::Put { entries, origin } => {
@@ -104,12 +96,8 @@ impl TestStore {
                 StoreReply::Put(entries.into_iter().map(put).collect())
             }
             StoreOp::Renew { values, source } => {
-                let renew = |(key, expiry)| self.extend(key, expiry, Origin::Peer(source));
+                let renew = |(key, expiry)| self.extend(key, expiry, source);
                 StoreReply::Put(values.into_iter().map(renew).collect())
-            }
-            StoreOp::Reschedule { values, due } => {
-                let reschedule = |(key, expiry)| self.extend(key, expiry, Origin::Republished { due });
-                StoreReply::Put(values.into_iter().map(reschedule).collect())
             }
             StoreOp::Space { .. } if self.broken || self.refuses || self.full => StoreReply::Space(0),
             StoreOp::Space { .. } => StoreReply::Space(1 << 40),
@@ -130,7 +118,7 @@ impl TestStore {
                         && !held.has_expired(now)
                 });
                 let due = due.take(asked.limit).map(|(_, held)| DueRecord {
-                    record: unread_if_allowed(self.renewed(held, now), now),
+                    record: self.renewed(held, now),
                     due: held.due,
                 });
                 StoreReply::Due(due.collect())
@@ -232,12 +220,11 @@ impl TestStore {
         }
     }
 
-    fn extend(&mut self, key: Key, expiry: UnixTime, origin: Origin) -> Verdict {
+    fn extend(&mut self, key: Key, expiry: UnixTime, source: Source) -> Verdict {
         let (kind, provider) = (Kind::Immutable, NodeId::default());
         let held = self.records.get(&Slot { key, kind, provider });
         match held.and_then(|held| held.served(self.now)) {
-            Some(record) => self.put(record.with_expiry(expiry), None, origin),
-            None if matches!(origin, Origin::Republished { .. }) => Verdict::Unchanged,
+            Some(record) => self.put(record.with_expiry(expiry), None, Origin::Peer(source)),
             None if self.full => Verdict::Full,
             None => Verdict::Wanted,
         }
@@ -290,7 +277,9 @@ impl TestStore {
         page.truncate(MAX_RECORDS);
         let next: Option<NodeId> = page.last().filter(|_| more).map(|(slot, _)| slot.provider);
         let found = page.into_iter().map(|(_, held)| match query.want {
-            Want::Record => Found::Record(held.served(now).expect("the page has only served records")),
+            Want::Record | Want::Replica => {
+                Found::Record(held.served(now).expect("the page has only served records"))
+            }
             Want::Digest => Found::Digest {
                 seq: held.record.seq(),
                 digest: held.record.digest(),
@@ -300,18 +289,5 @@ impl TestStore {
             found: found.collect(),
             next,
         }
-    }
-}
-
-fn unread_if_allowed(record: Record, now: UnixTime) -> Pinned {
-    let value = UnreadValue {
-        key: record.key(),
-        replicas: record.replicas(),
-        expiry: record.expiry(),
-        length: record.as_bytes().len(),
-    };
-    match record.kind() == Kind::Immutable && value.is_allowed(now) {
-        true => Pinned::Unread(value),
-        false => Pinned::Record(record),
     }
 }

@@ -77,7 +77,7 @@ const PATH_KEEP_ALIVE: Duration = Duration::from_secs(5);
 const APPLICATION_STREAMS: u32 = 80;
 
 /// Unacknowledged bytes kept for one peer.
-const APPLICATION_SEND_WINDOW: u64 = 2 * 1024 * 1024;
+const APPLICATION_SEND_WINDOW: u64 = 4 * 1024 * 1024;
 
 /// Idle timeout of application connections in milliseconds. The session ends them earlier if they have no path.
 const APPLICATION_IDLE_TIMEOUT_MS: u32 = 180_000;

@@ -1,5 +1,6 @@
 //! Limits of the DHT transport.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 /// Limits of a QUIC transport. Each says what happens when it is reached.
@@ -15,7 +16,7 @@ pub struct QuicLimits {
     /// Concurrent requests of one peer on one connection. Default 64: more than any node sends at once. Full: the
     /// peer's transport waits.
     pub streams_per_connection: u32,
-    /// Complete requests of all peers that wait for their answer. Default 1024: at most 80 MiB of frames. Full: refused
+    /// Complete requests of all peers that wait for their answer. Default 1024: at most 272 MiB of frames. Full: refused
     /// as busy. One connection may have its even share of one half, two by default, plus a seventh of what is free in
     /// the other half.
     pub inbound_requests: usize,
@@ -33,9 +34,15 @@ pub struct QuicLimits {
     /// Timeout of dials and inbound handshakes. Default 5 seconds: three lost packets on a path with a round trip of
     /// 300 ms.
     pub handshake_timeout: Duration,
-    /// Time for an inbound request from the opening of its stream to its end, and for a peer to read an answer. Default
-    /// 10 seconds.
+    /// Time in which a peer must send each 64 KiB of a request, and read 64 KiB while an answer waits. Default 10
+    /// seconds.
     pub stream_deadline: Duration,
+    /// Bytes per second of all large DHT requests and answers that this node sends. Default: no limit. Lookups and
+    /// application connections are not limited. Peers give up below about 20 kB/s.
+    pub max_upload: Option<NonZeroU64>,
+    /// Bytes per second of all large DHT requests and answers that this node receives, on average: a frame is delayed
+    /// after it has arrived, and so is the next. Default: no limit. Peers give up their writes below about 100 kB/s.
+    pub max_download: Option<NonZeroU64>,
     /// Whether connections probe for a larger MTU than 1200 bytes. Default `false`, as the probes cost short
     /// connections more than they gain.
     pub mtu_discovery: bool,
@@ -62,6 +69,8 @@ impl Default for QuicLimits {
             keep_alive: None,
             handshake_timeout: Duration::from_secs(5),
             stream_deadline: Duration::from_secs(10),
+            max_upload: None,
+            max_download: None,
             mtu_discovery: false,
             path_timeout: Duration::from_secs(120),
             path_linger: Duration::from_secs(30),

@@ -16,6 +16,7 @@ use quinn::{
 
 use super::config::QuicLimits;
 use super::error::BindError;
+use super::rate_limit::RateLimit;
 use super::tls::{NetworkSecret, Tls};
 use super::uplink::Uplink;
 use crate::transport::MAX_FRAME;
@@ -27,8 +28,10 @@ pub(crate) struct Setup {
     /// TLS client configuration of application connections.
     pub(crate) application_tls: Arc<QuicClientConfig>,
     pub(crate) reset: ResetKey,
-    /// Paces large frames of all DHT connections.
+    /// Paces large requests of all DHT connections.
     pub(crate) uplink: Arc<Uplink>,
+    pub(super) max_upload: Option<RateLimit>,
+    pub(super) max_download: Option<RateLimit>,
 }
 
 impl Setup {
@@ -65,6 +68,8 @@ impl Setup {
             application_tls: tls.application,
             reset: ResetKey(hash(Domain::ConnectionReset, &[&keypair.secret()])),
             uplink,
+            max_upload: limits.max_upload.map(RateLimit::new),
+            max_download: limits.max_download.map(RateLimit::new),
         })
     }
 
@@ -88,6 +93,8 @@ fn transport(limits: &QuicLimits) -> TransportConfig {
         .stream_receive_window(VarInt::from_u32(CONNECTION_WINDOW))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW))
         .send_window(SEND_WINDOW)
+        // A part of a frame is of no use, so frames are sent one after another.
+        .send_fairness(false)
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(limits.keep_alive)
         .crypto_buffer_size(CRYPTO_BUFFER)
@@ -188,12 +195,12 @@ impl ConnectionIdGenerator for RandomIds {
     }
 }
 
-/// Bytes that a peer may send before they are read: four of the largest frames, so that no request waits for flow
-/// control. A hundred connections with incomplete requests take 32 MiB.
-pub(crate) const CONNECTION_WINDOW: u32 = 4 * (MAX_FRAME as u32 + 1024);
+/// Bytes that a peer may send before they are read, at first: the largest frame, and small ones beside it. A hundred
+/// connections with incomplete requests take 32 MiB. Transfers enlarge it (`window_growth.rs`).
+pub(crate) const CONNECTION_WINDOW: u32 = MAX_FRAME as u32 + 48 * 1024;
 
-/// Unacknowledged bytes kept for one peer: eight of the largest frames.
-pub(crate) const SEND_WINDOW: u64 = 8 * (MAX_FRAME as u64 + 1024);
+/// Unacknowledged bytes kept for one peer at first.
+pub(crate) const SEND_WINDOW: u64 = 2 * CONNECTION_WINDOW as u64;
 
 /// Queued datagram bytes in each direction: about 40 of the largest. Full: the oldest is dropped.
 pub(crate) const DATAGRAM_BUFFER: usize = 64 * 1024;

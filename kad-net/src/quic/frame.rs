@@ -12,10 +12,10 @@ use super::error::code;
 use super::uplink::{SendError, SendPermit};
 
 /// Chunks read from a stream at once: one batch of packets.
-const CHUNKS_PER_READ: usize = 16;
+const CHUNKS_PER_READ: usize = 32;
 
 /// Interval of progress reports, below the shortest request deadline of about 100 ms.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Sends one frame. Resets the stream unless the whole frame was written.
 pub(super) struct FrameSender {
@@ -38,6 +38,17 @@ impl FrameSender {
         self.stream.write_all_chunks(parts).await?;
         self.is_done = self.stream.finish().is_ok();
         Ok(())
+    }
+
+    /// Writes a part of a frame, which [`send`](Self::send) completes.
+    pub(super) async fn send_part(&mut self, part: Bytes) -> Result<(), SendError> {
+        Ok(self.stream.write_chunk(part).await?)
+    }
+
+    /// Lets the other frames of the connection go first, so that a PING is answered in time during a transfer.
+    pub(super) fn yield_to_small_frames(&self) {
+        // An error means that the stream is closed.
+        let _ = self.stream.set_priority(-1);
     }
 
     /// Sends a large frame at the pace of the uplink, and waits until the peer has acknowledged it.
@@ -82,25 +93,43 @@ pub(super) async fn read_frame(
     limit: usize,
     progress: &(dyn Fn(bool) + Sync),
 ) -> Result<(), ReadFrameError> {
-    let mut chunks = [const { Bytes::new() }; CHUNKS_PER_READ];
     let mut reported = Instant::now();
-    loop {
-        let read = recv.read_chunks(&mut chunks).await;
-        let Some(count) = read.map_err(ReadFrameError::Stream)? else {
-            return Ok(());
-        };
-        let more = chunks[..count].iter().map(Bytes::len).sum::<usize>();
-        if frame.len() + more > limit {
-            return Err(ReadFrameError::TooLarge);
-        }
-        // Most frames arrive in one piece and get a buffer of their size. It grows only by received bytes.
-        frame.reserve(more);
-        for chunk in &mut chunks[..count] {
-            frame.extend_from_slice(&std::mem::take(chunk));
-        }
+    while read_part(recv, frame, limit).await? {
         if reported.elapsed() >= PROGRESS_INTERVAL {
             progress(true);
             reported = Instant::now();
         }
     }
+    Ok(())
+}
+
+/// Appends the next bytes of a stream to `frame`. Returns false at the end of the stream.
+pub(super) async fn read_part(
+    recv: &mut RecvStream,
+    frame: &mut Vec<u8>,
+    limit: usize,
+) -> Result<bool, ReadFrameError> {
+    let mut chunks = [const { Bytes::new() }; CHUNKS_PER_READ];
+    let read = recv.read_chunks(&mut chunks).await;
+    let Some(count) = read.map_err(ReadFrameError::Stream)? else {
+        return Ok(false);
+    };
+    let length = frame.len() + chunks[..count].iter().map(Bytes::len).sum::<usize>();
+    if length > limit {
+        return Err(ReadFrameError::TooLarge);
+    }
+    // Most frames arrive in one piece and get a buffer of their size. Larger buffers grow with the received bytes, in few
+    // steps, as each step may copy the buffer.
+    if length > frame.capacity() {
+        let capacity = if frame.is_empty() {
+            length
+        } else {
+            limit.min(4 * length)
+        };
+        frame.reserve_exact(capacity - frame.len());
+    }
+    for chunk in &chunks[..count] {
+        frame.extend_from_slice(chunk);
+    }
+    Ok(true)
 }

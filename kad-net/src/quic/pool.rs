@@ -23,6 +23,8 @@ use tokio::sync::{SetOnce, watch};
 use super::address::{QuicAddress, canonical};
 use super::error::{QuicError, code};
 use super::gauge::Gauge;
+use super::rate_limit::Turn;
+use super::window_growth::Windows;
 use crate::mutex::Mutex;
 
 /// One connection in this many is reserved for outbound ones.
@@ -70,6 +72,11 @@ pub(crate) struct PooledConnection {
     is_draining: SetOnce<()>,
     /// When a request was last cancelled, and the number of datagrams received until then.
     last_cancel: Mutex<Option<(Instant, u64)>>,
+    pub(super) windows: Windows,
+    /// The units of memory that incomplete inbound requests take beyond the first of each.
+    pub(super) incomplete_units: Gauge,
+    pub(super) upload_turn: Turn,
+    pub(super) download_turn: Turn,
 }
 
 impl PooledConnection {
@@ -97,6 +104,10 @@ impl PooledConnection {
             last_used: AtomicU64::new(0),
             is_draining: SetOnce::new(),
             last_cancel: Mutex::new(None),
+            windows: Windows::default(),
+            incomplete_units: Gauge::default(),
+            upload_turn: Turn::default(),
+            download_turn: Turn::default(),
         })
     }
 

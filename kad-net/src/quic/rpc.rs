@@ -5,16 +5,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use kad_core::Contact;
-use quinn::{ConnectionError, ReadError, RecvStream, SendStream, WriteError};
-use tokio::time::timeout;
+use quinn::{ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
+use tokio::time::{timeout, timeout_at};
 
 use super::address::QuicAddress;
 use super::error::{QuicError, code};
-use super::frame::{FrameSender, ReadFrameError, read_frame};
+use super::frame::{FrameSender, PROGRESS_INTERVAL, ReadFrameError, read_frame, read_part};
 use super::pool::ConnectionGuard;
+use super::rate_limit::RateLimit;
 use super::state::{QuicReply, TransportState};
-use super::uplink::{Queue, SendError};
+use super::uplink::{LARGE_FRAME, MIN_SLOW_TIMEOUT, SendError};
 use crate::transport::{Inbound, MAX_FRAME, Reply};
 
 /// The first byte of a stream with a DHT request.
@@ -23,8 +25,11 @@ pub(crate) const STREAM_RPC: u8 = 0x01;
 /// The first byte of a stream with a request about NAT traversal.
 pub(crate) const STREAM_NAT: u8 = 0x02;
 
-/// How long a large request may wait for the peer's stream limit, as it blocks the uplink meanwhile.
-const OPEN_STREAM_TIMEOUT: Duration = Duration::from_millis(250);
+/// The bytes that a peer must send or read within each [`stream_deadline`](super::QuicLimits::stream_deadline).
+const UNIT: usize = 64 * 1024;
+
+/// Memory of the incomplete requests of one connection beyond the first [`UNIT`] of each, 2 MiB. Full: refused as busy.
+const MAX_INCOMPLETE_UNITS: usize = 32;
 
 /// Why a request failed, and whether it may be repeated over another connection.
 pub(crate) struct RequestError {
@@ -73,13 +78,26 @@ pub(super) async fn request_with_progress(
     progress: &(dyn Fn(bool) + Sync),
 ) -> Result<(Bytes, Duration), RequestError> {
     let (uplink, connection, size) = (&state.setup.uplink, &pooled.connection, frame.len());
+    if let Some(limit) = limit_for(&state.setup.max_upload, size) {
+        progress(false);
+        report_while(limit.pay(&pooled.upload_turn, size), || progress(false)).await;
+        progress(true);
+    }
     // The stream is opened only when the frame may be sent, as the peer waits a limited time for a request once a later
     // stream is open (RFC 9000, section 3.2).
     let (permit, opened) = if uplink.is_paced(connection, size) {
         progress(false);
-        let permit = uplink.acquire_with_progress(|| progress(false)).await;
-        let opened = timeout(OPEN_STREAM_TIMEOUT, connection.open_bi()).await;
-        (Some(permit), opened.map_err(|_| QuicError::Busy)?)
+        let permit = uplink.with_progress(uplink.acquire(), || progress(false)).await;
+        match connection.open_bi().now_or_never() {
+            Some(opened) => (Some(permit), opened),
+            // The peer's stream limit paces this frame, and must not block the frames of other peers.
+            None => {
+                drop(permit);
+                let opened = timeout(MIN_SLOW_TIMEOUT, connection.open_bi()).await;
+                progress(true);
+                (None, opened.map_err(|_| QuicError::Busy)?)
+            }
+        }
     } else {
         (None, connection.open_bi().await)
     };
@@ -91,11 +109,14 @@ pub(super) async fn request_with_progress(
         sender: FrameSender::new(send),
         is_finished: false,
     };
+    if size > LARGE_FRAME {
+        request.sender.yield_to_small_frames();
+    }
     let header = Bytes::copy_from_slice(&[kind]);
     let sent = match permit {
         Some(permit) => {
             let sent = request.sender.send_paced(permit, connection, header, frame);
-            sent.await.map(|()| {
+            uplink.with_progress(sent, || progress(false)).await.map(|()| {
                 progress(true);
                 started = Instant::now();
             })
@@ -130,9 +151,29 @@ pub(super) async fn request_with_progress(
         }
         ReadFrameError::Stream(e) => QuicError::lost(&e).into(),
     })?;
-    let size = answer.len() as u64;
-    state.counters.bytes_received.fetch_add(size, Relaxed);
-    Ok((answer.into(), started.elapsed()))
+    state
+        .counters
+        .bytes_received
+        .fetch_add(answer.len() as u64, Relaxed);
+    state.on_frame(pooled, size.max(answer.len()));
+    let elapsed = started.elapsed();
+    if let Some(limit) = limit_for(&state.setup.max_download, answer.len()) {
+        report_while(limit.pay(&pooled.download_turn, answer.len()), || progress(true)).await;
+    }
+    Ok((answer.into(), elapsed))
+}
+
+/// The rate limit that applies to a frame of this size.
+fn limit_for(limit: &Option<RateLimit>, size: usize) -> Option<&RateLimit> {
+    limit.as_ref().filter(|_| size > LARGE_FRAME)
+}
+
+/// Reports progress during a wait for a rate limit, which is no fault of the peer.
+async fn report_while(waiting: impl Future<Output = ()>, report: impl Fn()) {
+    let mut waiting = std::pin::pin!(waiting);
+    while timeout(PROGRESS_INTERVAL, &mut waiting).await.is_err() {
+        report();
+    }
 }
 
 /// Resets the stream of a cancelled request, and discards its connection if that is unresponsive.
@@ -163,13 +204,16 @@ pub(super) async fn receive(
 ) {
     let mut sender = FrameSender::new(send);
     let (counters, incomplete) = (&state.counters, pooled.incomplete_requests.increment());
-    let mut bytes = Vec::new();
-    // One byte more than a frame, for the type of the stream.
-    let read = read_frame(&mut recv, &mut bytes, 1 + MAX_FRAME, &|_| ());
-    let code = match timeout(state.limits.stream_deadline, read).await {
-        Ok(Ok(())) if matches!(bytes.first(), Some(&(STREAM_RPC | STREAM_NAT))) => {
+    let code = match read_request(&state, &pooled, &mut recv).await {
+        Ok(bytes) if matches!(bytes.first(), Some(&(STREAM_RPC | STREAM_NAT))) => {
             let is_nat = bytes[0] == STREAM_NAT;
             if let Some(permit) = state.request_permit(&pooled, is_nat) {
+                if let Some(limit) = limit_for(&state.setup.max_download, bytes.len()) {
+                    tokio::select! {
+                        () = limit.pay(&pooled.download_turn, bytes.len()) => {}
+                        _ = pooled.connection.closed() => return,
+                    }
+                }
                 drop(incomplete);
                 sender.reset_code = code::BUSY;
                 let reply = QuicReply {
@@ -182,22 +226,46 @@ pub(super) async fn receive(
             }
             code::BUSY
         }
-        Ok(Ok(())) => {
+        Ok(_) => {
             counters.unknown_streams.fetch_add(1, Relaxed);
             code::UNKNOWN_STREAM
         }
-        Ok(Err(ReadFrameError::TooLarge)) => code::TOO_LARGE,
-        // The peer has cancelled the request or is gone.
-        Ok(Err(ReadFrameError::Stream(_))) => return,
-        Err(_) => {
-            counters.slow_streams.fetch_add(1, Relaxed);
-            code::TOO_SLOW
-        }
+        Err(Some(code)) => code,
+        Err(None) => return,
     };
     counters.requests_refused.fetch_add(1, Relaxed);
     // An error means that the stream has ended already.
     let _ = recv.stop(code);
     sender.reset_code = code;
+}
+
+/// Reads a stream to its end. The error is the code with which the request is refused; `None` if the peer has cancelled
+/// the request or is gone.
+async fn read_request(
+    state: &TransportState,
+    pooled: &ConnectionGuard,
+    recv: &mut RecvStream,
+) -> Result<Vec<u8>, Option<VarInt>> {
+    let (mut bytes, mut units) = (Vec::new(), Vec::new());
+    let mut deadline = tokio::time::Instant::now() + state.limits.stream_deadline;
+    loop {
+        // One byte more than a frame, for the type of the stream.
+        match timeout_at(deadline, read_part(recv, &mut bytes, 1 + MAX_FRAME)).await {
+            Ok(Ok(true)) => {}
+            Ok(Ok(false)) => return Ok(bytes),
+            Ok(Err(ReadFrameError::TooLarge)) => return Err(Some(code::TOO_LARGE)),
+            Ok(Err(ReadFrameError::Stream(_))) => return Err(None),
+            Err(_) => {
+                state.counters.slow_streams.fetch_add(1, Relaxed);
+                return Err(Some(code::TOO_SLOW));
+            }
+        }
+        while units.len() < bytes.len() / UNIT {
+            let unit = pooled.incomplete_units.try_increment(MAX_INCOMPLETE_UNITS);
+            units.push(unit.ok_or(Some(code::BUSY))?);
+            deadline = tokio::time::Instant::now() + state.limits.stream_deadline;
+        }
+    }
 }
 
 /// Queues a complete request. If the queue is full or closed, the request is dropped and so refused as busy. That of
@@ -207,6 +275,7 @@ fn deliver(is_nat: bool, frame: Bytes, reply: QuicReply) {
     let (counters, mut address) = (&state.counters, QuicAddress::from(pooled.address));
     state.pool.mark_used(pooled);
     counters.bytes_received.fetch_add(frame.len() as u64, Relaxed);
+    state.on_frame(pooled, frame.len());
     if is_nat {
         counters.nat_requests.fetch_add(1, Relaxed);
     } else {
@@ -224,8 +293,8 @@ fn deliver(is_nat: bool, frame: Bytes, reply: QuicReply) {
 }
 
 impl Reply for QuicReply {
-    /// Sends the answer. A frame that is too large is refused as busy instead. Sending stops if the peer does not read
-    /// the answer within the deadline for streams.
+    /// Sends the answer. A frame that is too large is refused as busy instead. Sending stops if the peer reads
+    /// less than 64 KiB of its connection within the deadline for streams.
     ///
     /// # Cancel safety
     /// Dropping the future resets the stream, so that the peer never takes a part for the whole answer.
@@ -235,13 +304,21 @@ impl Reply for QuicReply {
             tracing::error!(size, "an answer larger than a frame was not sent");
             return;
         }
-        let (state, connection, sender) = (&self.state, &self.pooled.connection, &mut self.sender);
-        let sent = if state.setup.uplink.is_paced(connection, size) {
-            let permit = state.setup.uplink.acquire(Queue::Answers).await;
-            sender.send_paced(permit, connection, Bytes::new(), frame).await
-        } else {
-            let sent = timeout(state.limits.stream_deadline, sender.send(&mut [frame])).await;
+        let (state, pooled, sender) = (&self.state, &self.pooled, &mut self.sender);
+        let (connection, deadline) = (&pooled.connection, state.limits.stream_deadline);
+        let sent = if size <= LARGE_FRAME {
+            let sent = timeout(deadline, sender.send(&mut [frame])).await;
             sent.unwrap_or(Err(SendError::Slow))
+        } else {
+            let mut sending = std::pin::pin!(send_large(state, pooled, sender, frame));
+            loop {
+                let before = connection.stats().udp_tx.bytes;
+                match timeout(deadline, &mut sending).await {
+                    Ok(sent) => break sent,
+                    Err(_) if connection.stats().udp_tx.bytes - before >= UNIT as u64 => {}
+                    Err(_) => break Err(SendError::Slow),
+                }
+            }
         };
         match sent {
             Ok(()) => state.counters.bytes_sent.fetch_add(size as u64, Relaxed),
@@ -250,4 +327,23 @@ impl Reply for QuicReply {
             Err(SendError::Write(_)) => return,
         };
     }
+}
+
+/// Sends a large answer within the rate limit, after the small frames of its connection.
+async fn send_large(
+    state: &TransportState,
+    pooled: &ConnectionGuard,
+    sender: &mut FrameSender,
+    mut frame: Bytes,
+) -> Result<(), SendError> {
+    let size = frame.len();
+    sender.yield_to_small_frames();
+    while let Some(limit) = state.setup.max_upload.as_ref().filter(|_| !frame.is_empty()) {
+        let piece = frame.split_to(limit.piece().min(frame.len()));
+        limit.pay(&pooled.upload_turn, piece.len()).await;
+        sender.send_part(piece).await?;
+    }
+    sender.send(&mut [frame]).await?;
+    state.on_frame(pooled, size);
+    Ok(())
 }

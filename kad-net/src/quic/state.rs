@@ -69,6 +69,8 @@ pub(crate) struct TransportState {
     pub(super) connections: Gauge,
     /// Inbound requests that wait for their answer.
     pub(super) pending_requests: Gauge,
+    /// The steps by which the windows of all connections have grown.
+    pub(super) window_budget: Gauge,
     /// Inbound handshakes in progress.
     pub(super) handshakes: Gauge,
     /// Permits for handshakes from addresses that a Retry has validated.
@@ -122,6 +124,12 @@ impl TransportState {
                 .try_increment(share + free.div_ceil(DYNAMIC_THRESHOLD_DIVISOR))?,
             _total: self.pending_requests.try_increment(limit)?,
         })
+    }
+
+    /// A connection has carried a frame of this size.
+    pub(super) fn on_frame(&self, pooled: &PooledConnection, size: usize) {
+        let (windows, connection) = (&pooled.windows, &pooled.connection);
+        windows.on_frame(&self.window_budget, &self.tasks, connection, size);
     }
 
     /// The limit on open connections, including draining ones.

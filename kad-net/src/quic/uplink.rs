@@ -1,4 +1,4 @@
-//! Paces large frames with one congestion window for all connections, so that they do not fill the uplink's queue.
+//! Paces large requests with one congestion window for all connections, so that they do not fill the uplink's queue.
 //!
 //! QUIC gives each connection a window of its own. A value that is stored at 20 nodes would fill the queue in front of
 //! the uplink with 20 windows, and each lookup would wait behind them. Here the bytes of large frames are written to
@@ -6,9 +6,11 @@
 //! window is delay-based like that of LEDBAT (RFC 6817), but belongs to the node and not to a connection. Small frames
 //! are not paced.
 //!
-//! One frame at a time holds the [`SendPermit`], until its last byte is written. Requests and answers alternate, so
-//! that a node that stores a file still answers. A peer that acknowledges nothing while others do blocks them for at
-//! most [`PEER_SILENCE_TIMEOUT`].
+//! One frame at a time holds the [`SendPermit`], until its last byte is written or its peer grants no more credit. A peer
+//! that acknowledges nothing while others do blocks them for at most [`PEER_SILENCE_TIMEOUT`].
+//!
+//! Answers are left to the congestion control of their connection. Any peer can ask for one, and could otherwise fill the
+//! shared window, or shrink it with losses.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn::{Connection, SendStream, StoppedError, VarInt, WriteError};
 use quinn_proto::RttEstimator;
@@ -25,7 +28,7 @@ use tokio::time::timeout;
 use crate::mutex::Mutex;
 
 /// Frames with more bytes are paced. Two packets: messages of lookups have one or two.
-const LARGE_FRAME: usize = 2400;
+pub(super) const LARGE_FRAME: usize = 2400;
 
 /// Target queuing delay. RFC 6817 allows at most 100 ms; with a tenth of it, lookups over a line with a round trip of
 /// 15 ms take less than twice their usual time.
@@ -58,17 +61,10 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_secs(2);
 const SLOW_FACTOR: u32 = 10;
 
 /// No frame is abandoned as slow before this time.
-const MIN_SLOW_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const MIN_SLOW_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Interval of reports that the queue advances: a third of the time for which the state machine waits for one.
+/// Interval of reports that the uplink makes progress: a third of the time for which the state machine waits for one.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Which queue a large frame waits in.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Queue {
-    Requests,
-    Answers,
-}
 
 /// Why a frame was not delivered.
 #[derive(Debug)]
@@ -198,16 +194,15 @@ impl Window {
     }
 }
 
-/// The window and the queues that all DHT connections of a node share.
+/// The window and the queue that all DHT connections of a node share.
 #[derive(Debug)]
 pub(crate) struct Uplink {
     window: Mutex<Window>,
     /// Wakes the holder of the permit when bytes have left the window.
     released: Notify,
     permit: tokio::sync::Mutex<()>,
-    permits_issued: AtomicU64,
-    /// At most one frame of each queue waits for the permit.
-    queues: [tokio::sync::Mutex<()>; 2],
+    /// Bytes of large frames that peers have acknowledged.
+    acknowledged: AtomicU64,
     /// Whether frames to this machine are paced as well.
     limits_loopback: bool,
     /// The time of the last acknowledgement of any peer.
@@ -221,8 +216,7 @@ impl Uplink {
             window: Mutex::new(Window::new(now)),
             released: Notify::new(),
             permit: tokio::sync::Mutex::default(),
-            permits_issued: AtomicU64::new(0),
-            queues: Default::default(),
+            acknowledged: AtomicU64::new(0),
             limits_loopback,
             last_ack: Mutex::new(now),
         })
@@ -235,26 +229,22 @@ impl Uplink {
     }
 
     /// Waits for the permit to send a large frame.
-    pub(super) async fn acquire(&self, queue: Queue) -> SendPermit<'_> {
-        let _head_of_queue = self.queues[queue as usize].lock().await;
-        let guard = self.permit.lock().await;
-        self.permits_issued.fetch_add(1, Relaxed);
+    pub(super) async fn acquire(&self) -> SendPermit<'_> {
         SendPermit {
             uplink: self,
-            queue,
-            _guard: guard,
+            _guard: self.permit.lock().await,
         }
     }
 
-    /// Waits for the permit for a request, and reports while other frames get theirs. Those may belong to another state
-    /// machine, so that of the request would otherwise consider the uplink stalled.
-    pub(super) async fn acquire_with_progress(&self, advanced: impl Fn()) -> SendPermit<'_> {
-        let mut acquire = std::pin::pin!(self.acquire(Queue::Requests));
+    /// Waits for the permit or for a transfer, and reports while peers acknowledge bytes. Those bytes may belong to
+    /// another state machine, so that of the request would otherwise consider the uplink stalled.
+    pub(super) async fn with_progress<T>(&self, waiting: impl Future<Output = T>, advanced: impl Fn()) -> T {
+        let mut waiting = std::pin::pin!(waiting);
         loop {
-            let before = self.permits_issued.load(Relaxed);
-            match timeout(PROGRESS_INTERVAL, &mut acquire).await {
-                Ok(permit) => return permit,
-                Err(_) if self.permits_issued.load(Relaxed) != before => advanced(),
+            let before = self.acknowledged.load(Relaxed);
+            match timeout(PROGRESS_INTERVAL, &mut waiting).await {
+                Ok(result) => return result,
+                Err(_) if self.acknowledged.load(Relaxed) != before => advanced(),
                 Err(_) => {}
             }
         }
@@ -291,7 +281,6 @@ impl Uplink {
 /// The exclusive right to write a large frame.
 pub(super) struct SendPermit<'a> {
     uplink: &'a Uplink,
-    queue: Queue,
     _guard: tokio::sync::MutexGuard<'a, ()>,
 }
 
@@ -304,7 +293,7 @@ impl SendPermit<'_> {
         mut header: Bytes,
         mut frame: Bytes,
     ) -> Result<(), SendError> {
-        let (uplink, queue, started) = (self.uplink, self.queue, Instant::now());
+        let (uplink, started) = (self.uplink, Instant::now());
         let mut permit = Some(self);
         let active = ActiveFrame::new(connection);
         let mut stopped = std::pin::pin!(stream.stopped());
@@ -320,20 +309,17 @@ impl SendPermit<'_> {
             };
             let mut parts = [std::mem::take(&mut header), frame.split_to(granted)];
             let mut write = std::pin::pin!(stream.write_all_chunks(&mut parts));
-            match timeout(PEER_SILENCE_TIMEOUT, &mut write).await {
-                Ok(written) => written?,
-                Err(_) => {
-                    // The peer does not read, so these bytes are not on the uplink.
-                    permit = None;
+            match write.as_mut().now_or_never() {
+                Some(written) => written?,
+                None => {
+                    // The peer grants no credit, so these bytes are not on the uplink.
+                    if let (Some(_), Some(ActiveFrame(flow))) = (permit.take(), &active) {
+                        flow.release(granted as u64);
+                    }
                     timeout(MIN_SLOW_TIMEOUT, write)
                         .await
                         .map_err(|_| SendError::Slow)??;
                 }
-            }
-            if queue == Queue::Answers && permit.is_some() && !frame.is_empty() {
-                // Answers are sent round-robin, so that no requester times out.
-                drop(permit.take());
-                permit = Some(uplink.acquire(queue).await);
             }
         }
         drop(permit);
@@ -375,14 +361,33 @@ impl Flow {
                 && self.uplink.last_ack.lock().elapsed() < PEER_SILENCE_TIMEOUT / 2)
     }
 
+    /// Takes up to this many of its bytes out of the window.
+    fn release(&self, bytes: u64) {
+        let mut window = self.uplink.window.lock();
+        let released = self.in_flight.load(Relaxed).min(bytes);
+        self.in_flight.fetch_sub(released, Relaxed);
+        window.in_flight = window.in_flight.saturating_sub(released);
+        drop(window);
+        self.uplink.released.notify_one();
+    }
+
+    /// Whether this node sends the peer a large request. Other peers have no influence on the window.
+    fn is_active(&self) -> bool {
+        self.frames.load(Relaxed) > 0
+    }
+
     fn on_ack(&self, now: Instant, bytes: u64, delay: Duration, min_rtt: Duration) {
         // `now` is when the packet was received, which can be much earlier on a busy machine.
         let processed_at = Instant::now();
         *self.last_ack.lock() = processed_at;
         *self.uplink.last_ack.lock() = processed_at;
+        if !self.is_active() {
+            return;
+        }
         let mut window = self.uplink.window.lock();
         let released = self.in_flight.load(Relaxed).min(bytes);
         self.in_flight.fetch_sub(released, Relaxed);
+        self.uplink.acknowledged.fetch_add(released, Relaxed);
         window.on_ack(now, released, delay, min_rtt);
         drop(window);
         self.uplink.released.notify_one();
@@ -407,12 +412,8 @@ impl Drop for ActiveFrame {
     /// The last frame releases the rest of the flow's bytes. The count is inexact: acknowledgements include headers and
     /// retransmissions, and abandoned bytes are never acknowledged.
     fn drop(&mut self) {
-        let flow = &self.0;
-        if flow.frames.fetch_sub(1, Relaxed) == 1 {
-            let mut window = flow.uplink.window.lock();
-            window.in_flight = window.in_flight.saturating_sub(flow.in_flight.swap(0, Relaxed));
-            drop(window);
-            flow.uplink.released.notify_one();
+        if self.0.frames.fetch_sub(1, Relaxed) == 1 {
+            self.0.release(u64::MAX);
         }
     }
 }
@@ -455,7 +456,9 @@ impl Controller for ReportingController {
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
         self.inner
             .on_congestion_event(now, sent, is_persistent, lost_bytes);
-        self.flow.uplink.window.lock().on_loss(now, sent);
+        if self.flow.is_active() {
+            self.flow.uplink.window.lock().on_loss(now, sent);
+        }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
@@ -558,19 +561,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_waiting_request_reports_only_while_other_frames_get_permits() {
+    async fn a_waiting_request_reports_only_while_peers_acknowledge_bytes() {
         let (uplink, reports) = (Uplink::new(false), AtomicU64::new(0));
-        let first = uplink.acquire(Queue::Requests).await;
+        let first = uplink.acquire().await;
         let others = async {
             tokio::time::sleep(PROGRESS_INTERVAL * 5 / 2).await;
             assert_eq!(reports.load(Relaxed), 0);
             drop(first);
         };
         let second = async {
-            let _turn = uplink.acquire(Queue::Requests).await;
+            let _turn = uplink.acquire().await;
+            uplink.acknowledged.fetch_add(1200, Relaxed);
             tokio::time::sleep(3 * PROGRESS_INTERVAL).await;
         };
-        let third = uplink.acquire_with_progress(|| {
+        let third = uplink.with_progress(uplink.acquire(), || {
             reports.fetch_add(1, Relaxed);
         });
         drop(tokio::join!(others, second, third));

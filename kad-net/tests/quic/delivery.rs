@@ -21,7 +21,7 @@ use crate::quic::applications::connect_at;
 use crate::quic::nodes::*;
 
 /// Bytes of a stream that the peer buffers before its application has read any.
-const WINDOW: usize = 512 * 1024;
+const WINDOW: usize = 2 * 1024 * 1024;
 
 /// How long connections wait for progress where the test reads in pieces.
 const SHORT: Duration = Duration::from_secs(4);

@@ -121,7 +121,7 @@ fn kind() -> impl Strategy<Value = Kind> {
 }
 
 fn want() -> impl Strategy<Value = Want> {
-    prop_oneof![Just(Want::Record), Just(Want::Digest)]
+    prop_oneof![Just(Want::Record), Just(Want::Digest), Just(Want::Replica)]
 }
 
 fn entries() -> impl Strategy<Value = Vec<StoreEntry>> {
@@ -147,7 +147,7 @@ fn find_value() -> impl Strategy<Value = FindValue> {
 }
 
 fn segment() -> impl Strategy<Value = Segment> {
-    (any::<u64>(), 0..=64u8, 0..3usize).prop_map(|(bits, length, class)| Segment {
+    (any::<u64>(), 0..=64u8, 0..2usize).prop_map(|(bits, length, class)| Segment {
         replicas: ReplicaClass::EACH[class],
         prefix: Prefix::new(bits, length),
     })

@@ -75,7 +75,11 @@ fn record(record: &Record) -> WireRecord {
 }
 
 fn find_value(find: &FindValue) -> FindValueBody {
-    let want = u8::from(find.want == Want::Digest);
+    let want = match find.want {
+        Want::Record => 0,
+        Want::Digest => 1,
+        Want::Replica => 2,
+    };
     (
         find.key.to_bytes(),
         find.kind as u8,

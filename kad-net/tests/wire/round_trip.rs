@@ -1,14 +1,14 @@
 //! What is encoded is decoded again, and stays within a frame.
 
 use kad_core::{
-    Contact, Found, Kind, MAX_CLOSER, MAX_RECORD, MAX_RECORDS, MAX_SALT, MAX_VALUE, MutableVersion, NodeId,
-    Record, Request, Response, StoreEntry, Verdict,
+    Contact, Found, Kind, MAX_CLOSER, MAX_RECORD, MAX_RECORDS, MAX_VALUE, NodeId, Record, Request, Response,
+    StoreEntry, Verdict,
 };
 use kad_net::MAX_FRAME;
 use kad_net::wire::{Codec, EncodeError, IncomingRequest, Scope};
 use proptest::prelude::*;
 
-use super::messages::{Family, LONGEST, NOW, Sockets, codec, exchange, keypair, request, rules};
+use super::messages::{Family, LONGEST, NOW, Sockets, codec, exchange, request, rules};
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
@@ -30,14 +30,7 @@ proptest! {
 }
 
 fn largest_record() -> Record {
-    let version = MutableVersion {
-        salt: &[1; MAX_SALT],
-        seq: u64::MAX,
-        issued: NOW,
-        expiry: NOW + LONGEST,
-        value: Some(&vec![2; MAX_VALUE]),
-    };
-    Record::mutable(&keypair(1), &version, &rules(), NOW).unwrap()
+    Record::immutable(&vec![2; MAX_VALUE], NOW + LONGEST, &rules(), NOW).unwrap()
 }
 
 fn widest_contacts(count: usize) -> Vec<Contact<Sockets>> {
@@ -52,8 +45,8 @@ fn the_largest_messages_fit_into_a_frame() {
     assert_eq!(record.as_bytes().len(), MAX_RECORD);
     let asked = Request::FindValue(kad_core::FindValue {
         key: record.key(),
-        kind: Kind::Mutable,
-        min_seq: u64::MAX,
+        kind: Kind::Immutable,
+        min_seq: 0,
         after: None,
         want: kad_core::Want::Record,
     });

@@ -91,14 +91,14 @@ fn immutable() -> Record {
     Record::immutable(b"hello", NOW + day, &rules(), NOW).unwrap()
 }
 
-/// The root of a file of 61441 zero bytes with all replicas: version, level, total, no code, no seal, and the keys of
+/// The root of a file of 262145 zero bytes: version, level, total, no code, no seal, the class, and the keys of
 /// its two chunks.
 fn file_index() -> Record {
-    let mut node = vec![2, 1];
-    node.extend(61_441_u64.to_be_bytes());
-    node.extend([0; 4]);
-    for length in [61_440, 1] {
-        node.extend(immutable_key(Content::PLAIN, &vec![0; length]).to_bytes());
+    let mut node = vec![3, 1];
+    node.extend(262_145_u64.to_be_bytes());
+    node.extend([0, 0, 0, 1]);
+    for length in [262_144, 1] {
+        node.extend(immutable_key(Content::CHUNK, &vec![0; length]).to_bytes());
     }
     let day = std::time::Duration::from_secs(86_400);
     Record::with_content(Content::FileIndex, &node, NOW + day, &rules(), NOW).unwrap()
@@ -507,10 +507,11 @@ fn the_limits_of_the_document_are_those_of_the_code() {
             kad_core::MAX_RECORD_BYTES.to_string(),
         ),
         (
-            "value; provider's payload; salt",
+            "immutable value; mutable value; provider's payload; salt",
             format!(
-                "{}; {}; {} bytes",
+                "{}; {}; {}; {} bytes",
                 kad_core::MAX_VALUE,
+                kad_core::MAX_MUTABLE_VALUE,
                 kad_core::record::MAX_PROVIDER_PAYLOAD,
                 kad_core::MAX_SALT
             ),

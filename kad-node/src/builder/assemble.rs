@@ -202,14 +202,12 @@ impl Builder {
             keypair,
             network,
             rules,
-            read_quorum: config.read_quorum(),
-            write_quorum: config.write_quorum(),
-            k: config.k,
+            config: Config::clone(&config),
+            parity: self.parity,
             mode,
             reachability,
             published,
             withdraw_record,
-            stores: config.stores,
             policy,
             turns: Turns::default(),
             version_cache: Mutex::default(),
@@ -236,6 +234,7 @@ impl Builder {
         let mut config = self.config.clone().unwrap_or_else(default);
         config.client_mode = mode == Mode::Client;
         config.stores &= self.stores;
+        config.chunk_replicas = self.copies.unwrap_or(config.chunk_replicas);
         config.network_kind = self.network_kind.unwrap_or_default();
         if config.network_kind == NetworkKind::Own {
             // One's own machines often share a subnet.
@@ -245,6 +244,9 @@ impl Builder {
             return Err(SpawnError::Parameters(
                 "k of the core's config is not k of the network, or is not 1 to 32",
             ));
+        }
+        if !(1..=config.k).contains(&config.chunk_replicas) {
+            return Err(SpawnError::Parameters("the copies of a chunk must be 1 to k"));
         }
         Ok(config)
     }

@@ -16,7 +16,7 @@ use super::config::{KindSetting, Settings, given_or};
 use super::control::{self, ControlClient, Request};
 use super::key::read_key;
 use super::output::{Failure, notice};
-use super::parse::parse_duration;
+use super::parse::{parse_count, parse_duration, parse_parity};
 
 /// Contacts of a running node through which a command joins, besides that node.
 const MAX_CONTACTS: usize = 8;
@@ -35,6 +35,14 @@ pub(crate) struct NetworkArgs {
     /// that has a name, a bootstrap node or a listening address; else open]
     #[arg(long, value_enum, value_name = "KIND")]
     network_kind: Option<KindSetting>,
+    /// Copies of each chunk of a file, or one on each node of a smaller network; give all nodes the same number
+    /// [default: 5]
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    copies: Option<usize>,
+    /// Parity of new files: 20+5 adds 5 parity chunks to every 20, and any 20 of the 25 restore the data; or none
+    /// [default: 20+5, or that of the running node]
+    #[arg(long, value_name = "DATA+PARITY", value_parser = |text: &str| parse_parity(text).map(|_| text.to_owned()))]
+    pub(crate) parity: Option<String>,
     /// Use private addresses that peers at public addresses return; such peers can then direct packets at your local
     /// network
     #[arg(long)]
@@ -145,8 +153,13 @@ impl ClientArgs {
             return Ok(None);
         }
         let named = control::given_directory(self.data.as_ref());
+        let network = NetworkArgs {
+            copies: None,
+            parity: None,
+            ..self.join.network.clone()
+        };
         Ok(match (named, &control::running_nodes()[..]) {
-            (None, [data]) if self.join.network == NetworkArgs::default() => Some(data.clone()),
+            (None, [data]) if network == NetworkArgs::default() => Some(data.clone()),
             (named, _) => named,
         })
     }
@@ -157,7 +170,7 @@ impl ClientArgs {
         node: &mut ControlClient<'_>,
         request: Request,
     ) -> Result<Membership, Failure> {
-        let membership: Membership = node.query(request).await?;
+        let mut membership: Membership = node.query(request).await?;
         let (named, joined) = (&self.join.network.network, &membership.network.network);
         if named.is_some() && named != joined {
             return Err(Failure::usage(format!(
@@ -166,6 +179,15 @@ impl ClientArgs {
                 joined.as_deref().unwrap_or_default()
             )));
         }
+        let (given, running) = (&self.join.network, &mut membership.network);
+        if given.copies.is_some() && given.copies != running.copies {
+            return Err(Failure::usage(format!(
+                "the node running in {} keeps {} copies; leave out --copies, or give it to 'kad-node run' on all nodes",
+                node.data.display(),
+                running.copies.unwrap_or_default()
+            )));
+        }
+        running.parity = given.parity.clone().or_else(|| running.parity.take());
         Ok(membership)
     }
 
@@ -202,6 +224,16 @@ impl NetworkArgs {
         settings.network_kind = self.network_kind.or(settings.network_kind);
         settings.allow_private_addresses |= self.allow_private_addresses;
         settings.standalone_secret = self.standalone_secret;
+        settings.copies = self.copies.or(settings.copies);
+        let k = usize::from(settings.parameters.k);
+        if let Some(copies) = settings.copies.filter(|copies| !(1..=k).contains(copies)) {
+            return Err(Failure::usage(format!(
+                "a chunk cannot have {copies} copies; give 1 to {k} with --copies"
+            )));
+        }
+        if let Some(parity) = &self.parity {
+            settings.parity = parse_parity(parity).map_err(Failure::usage)?;
+        }
         Ok(settings)
     }
 
@@ -212,6 +244,8 @@ impl NetworkArgs {
             network: Some(settings.network.clone()),
             network_secret_file: settings.network_secret_file.as_ref().map(absolute),
             network_kind: Some(node.network_kind().into()),
+            copies: Some(settings.core().chunk_replicas),
+            parity: Some(settings.parity.to_string()),
             allow_private_addresses: settings.allow_private_addresses,
             standalone_secret: node.is_standalone().then_some(standalone_secret),
             config: self.config.as_ref().map(absolute),

@@ -123,6 +123,8 @@ async fn spawn_proxied(
     let (proxy, connection) = Proxy::start(id, control.stream);
     let settings = membership.network.settings()?;
     let mut core = settings.core();
+    let node = membership.contacts().next().filter(|_| membership.is_server);
+    core.tuning.proxy = node.map(|node| node.id);
     if settings.network_kind == Some(KindSetting::Own) {
         // A new command has seen too few responses to know how long many other commands can delay them, and no other
         // machine replaces one that is given up. So each request gets the longest timeout.

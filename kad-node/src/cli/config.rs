@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use kad_core::{Config, MAX_CLOSER, MAX_VALUE, Parameters};
 use kad_net::quic::{NetworkSecret, QuicLimits};
+use kad_node::files::Parity;
 use kad_node::{Builder, DEFAULT_NETWORK, Mdns, ModePolicy, NetworkKind, Node, Peer, Scope};
 use kad_store::Limits;
 use serde::{Deserialize, Deserializer, Serialize, de};
@@ -19,7 +21,7 @@ use super::bootstrap::Bootstrap;
 use super::forward::spec::{AllowedPeer, Target};
 use super::key::read_secret;
 use super::output::Failure;
-use super::parse::{parse_duration, parse_external_address, parse_max_storage};
+use super::parse::{parse_duration, parse_external_address, parse_max_storage, parse_parity, parse_rate};
 
 /// Limit on the size of the file. The example with all its comments has 6 KB.
 const MAX_BYTES: u64 = 1 << 20;
@@ -52,11 +54,18 @@ pub(crate) struct Settings {
     pub(crate) network: String,
     pub(crate) network_secret_file: Option<PathBuf>,
     pub(crate) network_kind: Option<KindSetting>,
+    pub(crate) copies: Option<usize>,
+    #[serde(deserialize_with = "parity")]
+    pub(crate) parity: Parity,
     /// The secret of the standalone node that a command joins.
     #[serde(skip)]
     pub(crate) standalone_secret: Option<[u8; 32]>,
     #[serde(deserialize_with = "max_storage")]
     pub(crate) max_storage: Option<u64>,
+    #[serde(deserialize_with = "rate")]
+    pub(crate) max_upload: Option<NonZeroU64>,
+    #[serde(deserialize_with = "rate")]
+    pub(crate) max_download: Option<NonZeroU64>,
     pub(crate) mode: ModeSetting,
     pub(crate) peer_record: bool,
     pub(crate) stores: bool,
@@ -90,8 +99,12 @@ impl Default for Settings {
             network: DEFAULT_NETWORK.to_owned(),
             network_secret_file: None,
             network_kind: None,
+            copies: None,
+            parity: Parity::default(),
             standalone_secret: None,
             max_storage: None,
+            max_upload: None,
+            max_download: None,
             mode: ModeSetting::Auto,
             peer_record: true,
             stores: true,
@@ -234,6 +247,15 @@ fn max_storage<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>
         .map_err(|error| de::Error::custom(format!("max_storage: {error}")))
 }
 
+fn parity<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Parity, D::Error> {
+    parse_parity(&String::deserialize(deserializer)?).map_err(de::Error::custom)
+}
+
+fn rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<NonZeroU64>, D::Error> {
+    let rate = parse_rate(&String::deserialize(deserializer)?);
+    rate.map(Some).map_err(de::Error::custom)
+}
+
 fn parsed_list<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -273,7 +295,7 @@ impl Settings {
             return Err("parameters.k must be 1 to 32");
         }
         if !(1..=MAX_VALUE).contains(&(parameters.max_value as usize)) {
-            return Err("parameters.max_value must be 1 to 65536");
+            return Err("parameters.max_value must be 1 to 262144");
         }
         let positive = [
             limits.providers_per_key.into(),
@@ -292,6 +314,7 @@ impl Settings {
             .network(&self.network)
             .parameters(self.parameters)
             .config(self.core())
+            .parity(self.parity)
             .quic_limits(self.quic())
             .max_providers_per_key(self.limits.providers_per_key);
         if let Some(kind) = self.network_kind {
@@ -331,6 +354,8 @@ impl Settings {
     fn quic(&self) -> QuicLimits {
         QuicLimits {
             connections: self.limits.connections,
+            max_upload: self.max_upload,
+            max_download: self.max_download,
             ..QuicLimits::default()
         }
     }
@@ -343,6 +368,7 @@ impl Settings {
         core.republish_interval = intervals.republish;
         core.max_queries = limits.queries;
         core.stores = self.stores;
+        core.chunk_replicas = self.copies.unwrap_or(core.chunk_replicas);
         core
     }
 }
@@ -426,8 +452,19 @@ mod tests {
                 ),
             ),
             (
-                format!("{:?}", (file.port_mapping, file.mdns, file.quic())),
-                format!("{:?}", (default.port_mapping, default.mdns, default.quic())),
+                format!(
+                    "{:?}",
+                    (file.port_mapping, file.mdns, file.parity, file.quic().connections)
+                ),
+                format!(
+                    "{:?}",
+                    (
+                        default.port_mapping,
+                        default.mdns,
+                        default.parity,
+                        default.quic().connections
+                    )
+                ),
             ),
         ] {
             assert_eq!(shown, default);
@@ -477,7 +514,7 @@ mod tests {
         for text in [
             "[parameters]\nk = 33",
             "[parameters]\nk = 0",
-            "[parameters]\nmax_value = 65537",
+            "[parameters]\nmax_value = 262145",
             "[limits]\nqueries = 0",
         ] {
             assert!(

@@ -74,7 +74,9 @@ pub(crate) async fn put(args: PutArgs) -> CommandResult {
     options.seq = args.seq;
     options.expected = own.expected;
     with_writer(&own.client, async |node| {
-        let value = source.read_all(node.rules().max_value).await;
+        let value = source
+            .read_all(node.rules().max_value.min(kad_core::MAX_MUTABLE_VALUE))
+            .await;
         let value = value.map_err(|failure| {
             failure.with_hint("store larger data with 'kad-node put', and its key in this record")
         })?;

@@ -1,10 +1,12 @@
 //! Value parsers for arguments.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytesize::ByteSize;
 use kad_core::{Key, NodeId, PublicKey};
+use kad_node::files::Parity;
 use kad_node::{Protocol, Scope};
 
 pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
@@ -37,6 +39,28 @@ pub(crate) fn parse_max_storage(text: &str) -> Result<u64, String> {
         }
         bytes => Ok(bytes),
     }
+}
+
+/// The lowest rate limit, in bytes per second. Below it, a chunk takes longer than peers wait for it.
+const MIN_RATE: u64 = 100_000;
+
+/// A rate in bytes per second, from a text such as `2MB/s`, `500kB` or `10Mbit/s`.
+pub(crate) fn parse_rate(text: &str) -> Result<NonZeroU64, String> {
+    let amount = text.strip_suffix("/s").unwrap_or(text);
+    let bytes = match amount.strip_suffix("bit") {
+        Some(bits) => parse_bytes(&format!("{bits}B")).map(|bits| bits / 8),
+        None => parse_bytes(amount),
+    };
+    let rate = bytes
+        .ok()
+        .filter(|bytes| *bytes >= MIN_RATE)
+        .and_then(NonZeroU64::new);
+    rate.ok_or_else(|| "give a rate of at least 100kB/s, such as 2MB/s or 10Mbit/s".to_owned())
+}
+
+/// An erasure code, or `none`.
+pub(crate) fn parse_parity(text: &str) -> Result<Parity, String> {
+    text.parse().map_err(|error| format!("{error}; or none"))
 }
 
 /// An address that peers can dial.

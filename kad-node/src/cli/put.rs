@@ -1,17 +1,13 @@
 //! `put`: stores files. Of several files, the small ones share requests, and the others are stored one after another.
 
-use std::fmt;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 
 use clap::Args;
 use indicatif::DecimalBytes;
 use kad_core::{ReplicaClass, UnixTime};
 use kad_net::quic::QuicAddress;
-use kad_node::files::{
-    DEFAULT_CODE, ErasureCode, ErasureCodeError, PutFileError, PutFileOptions, StoredFile, tree::MAX_CHUNK,
-};
+use kad_node::files::{PutFileError, PutFileOptions, StoredFile, tree::MAX_CHUNK};
 use kad_node::{Node, NodeError, RecordError};
 use serde_json::{Value, json};
 
@@ -26,7 +22,7 @@ use super::progress::Progress;
 /// Small files that are held in memory and stored together.
 const MAX_SMALL: usize = 4096;
 
-/// Limit on their total size in bytes: 250 files of the largest size.
+/// Limit on their total size in bytes: 64 files of the largest size.
 const MAX_SMALL_BYTES: usize = 16 << 20;
 
 const UNENCRYPTED_NOTICE: &str = "not encrypted, any node can read it; 'put --encrypt' keeps it secret";
@@ -35,7 +31,7 @@ const UNENCRYPTED_NOTICE: &str = "not encrypted, any node can read it; 'put --en
 #[command(
     after_help = "Examples:\n  kad-node put --bootstrap 192.0.2.7:4000 notes.txt\n  \
                   date | kad-node put --bootstrap 192.0.2.7:4000 --ttl 1h --json -\n  \
-                  kad-node put --bootstrap 192.0.2.7:4000 --encrypt --copies 10 film.mkv\n  \
+                  kad-node put --bootstrap 192.0.2.7:4000 --encrypt film.mkv\n  \
                   kad-node put --bootstrap 192.0.2.7:4000 *.jpg > keys\n  \
                   find photos -type f | kad-node put --bootstrap 192.0.2.7:4000 --list - > keys\n\n\
                   For several files, the output has one line with key and name for each, which 'get --list' and \
@@ -55,52 +51,15 @@ pub(crate) struct PutArgs {
     /// Encrypt the file; the printed key then contains the secret
     #[arg(long)]
     encrypt: bool,
-    /// Copies of each chunk, or one on each node of a smaller network; files of up to 240 KiB get up to 20
-    #[arg(long, value_name = "N", value_parser = ["20", "10", "5"], default_value = "5")]
-    copies: String,
-    /// Add parity for lost chunks: 20+5 adds 5 parity chunks to every 20, and any 20 of the 25 restore the data; or
-    /// none
-    #[arg(long, value_name = "DATA+PARITY", default_value_t = Parity(Some(DEFAULT_CODE)))]
-    code: Parity,
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// An erasure code, or `none`.
-#[derive(Debug, Clone, Copy)]
-struct Parity(Option<ErasureCode>);
-
-impl FromStr for Parity {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let code = (text != "none").then(|| text.parse()).transpose();
-        code.map(Self)
-            .map_err(|error: ErasureCodeError| format!("{error}; or none"))
-    }
-}
-
-impl fmt::Display for Parity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            None => f.write_str("none"),
-            Some(code) => code.fmt(f),
-        }
-    }
-}
-
 pub(crate) async fn put(args: PutArgs) -> CommandResult {
-    let replicas = match args.copies.as_str() {
-        "20" => ReplicaClass::All,
-        "10" => ReplicaClass::Half,
-        _ => ReplicaClass::Quarter,
-    };
     let options = PutFileOptions::default()
-        .replicas(replicas)
-        .code(args.code.0)
-        .put(args.store.options().wanted(replicas))
+        .put(args.store.options().wanted(ReplicaClass::Chunk))
         .encrypt(args.encrypt);
     if let ([file], None) = (&args.files[..], &args.list) {
         let source = Source::open(file).await?;

@@ -24,10 +24,10 @@ pub(crate) struct RepairArgs {
     /// Key of the file
     #[arg(value_name = "KEY", value_parser = parse_key)]
     file: Key,
-    /// Repair chunks that have fewer than N of 20 copies; N is scaled down for files stored with fewer copies
+    /// Repair records that have fewer than N of 20 copies, and chunks that have fewer than the same share of theirs
     #[arg(long, value_name = "N", default_value_t = DEFAULT_MIN_REPLICAS as u16,
           value_parser = clap::value_parser!(u16).range(1..=32))]
-    copies: u16,
+    min_copies: u16,
     /// Lifetime of restored copies
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "24h")]
     ttl: Duration,
@@ -42,7 +42,7 @@ pub(crate) async fn repair(args: RepairArgs) -> CommandResult {
     let (key, client) = (args.file, &args.client);
     let put = PutOptions::default().wait_for_all(true).ttl(args.ttl);
     let repair = RepairOptions::default()
-        .min_replicas(usize::from(args.copies))
+        .min_replicas(usize::from(args.min_copies))
         .put(put);
     let options = GetFileOptions::default().repair(repair).max_bytes(args.max_bytes);
     with_node(client, async |node| {

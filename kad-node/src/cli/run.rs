@@ -5,6 +5,7 @@ mod control;
 mod metrics;
 
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,7 +29,7 @@ use super::forward::serve::ForwardPolicy;
 use super::key::{client_key, read_key};
 use super::log::{Log, LogFormat};
 use super::output::{self, CommandResult, Failure, Output};
-use super::parse::{parse_duration, parse_external_address, parse_listen, parse_max_storage};
+use super::parse::{parse_duration, parse_external_address, parse_listen, parse_max_storage, parse_rate};
 use super::pinner::Pinner;
 use super::signals::{Signals, catch_signal};
 use super::status::{AddressSettings, HealthCache, RunningNode, STANDALONE_HINT};
@@ -57,6 +58,13 @@ pub(crate) struct Args {
     /// was created, at most 5GB in an open network; 1GB without a directory]
     #[arg(long, value_name = "SIZE", value_parser = parse_max_storage)]
     max_storage: Option<u64>,
+    /// Limit on the rate at which this node sends chunks and other large records, such as 2MB/s or 10Mbit/s [default:
+    /// none]
+    #[arg(long, value_name = "RATE", value_parser = parse_rate)]
+    max_upload: Option<NonZeroU64>,
+    /// Limit on the average rate at which this node receives chunks and other large records [default: none]
+    #[arg(long, value_name = "RATE", value_parser = parse_rate)]
+    max_download: Option<NonZeroU64>,
     /// Directory for identity, records and contacts; created if it does not exist [default: KAD_DATA; without a
     /// directory, nothing is saved]
     #[arg(long, value_name = "DIR")]
@@ -109,7 +117,8 @@ impl Args {
         let has_address =
             !self.listen.is_empty() || self.external_address.is_some() || self.metrics.is_some();
         let has_value = self.mode.is_some() || self.report.is_some() || self.max_storage.is_some();
-        has_switch || has_file || has_address || has_value || self.forward.is_given()
+        let has_rate = self.max_upload.is_some() || self.max_download.is_some();
+        has_switch || has_file || has_address || has_value || has_rate || self.forward.is_given()
     }
 
     /// The config file, or the defaults, overridden by these flags.
@@ -118,6 +127,8 @@ impl Args {
         settings.listen = given_or(&self.listen, &settings.listen);
         settings.external_address = self.external_address.or(settings.external_address);
         settings.max_storage = self.max_storage.or(settings.max_storage);
+        settings.max_upload = self.max_upload.or(settings.max_upload);
+        settings.max_download = self.max_download.or(settings.max_download);
         settings.data = given_directory(self.data.as_ref()).or(settings.data);
         settings.key = self.key.clone().or(settings.key);
         settings.deny = self.deny.clone().or(settings.deny);
@@ -227,7 +238,7 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
                 running.pinner.clone(),
                 args.join.network.resolved(&settings, &node, secret),
             );
-            let control = Control::new(running, network, settings.parameters.k.into(), left);
+            let control = Control::new(running, network, settings.core(), left);
             tasks.spawn(control.serve(data.to_owned()));
             if let Some(pinner) = pinner {
                 tasks.spawn(pinner.run(node.stats().await?.storage.max_bytes));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::record::Content;
-use kad_core::{Key, Kind, QueryError, Record, ReplicaClass, UnixTime};
+use kad_core::{Key, Kind, QueryError, Read, Record, ReplicaClass, UnixTime};
 use kad_net::WireAddress;
 use tracing::Instrument as _;
 
@@ -42,10 +42,10 @@ pub(super) trait ChunkStore: Sync {
         options: PutOptions,
     ) -> impl Future<Output = Option<u64>> + Send;
 
-    /// Finds a value, as [`Node::get`] does.
+    /// Finds a value, as [`Node::get`] does, but asks one node at a time.
     fn get(&self, key: Key) -> impl Future<Output = Result<Option<Value>, NodeError>> + Send;
 
-    /// Whether a value has fewer than `min_replicas` replicas, and fewer than the network could hold.
+    /// Whether a value has fewer than `min_replicas` of k replicas, scaled to its class, and fewer than the network could hold.
     fn is_under_replicated(
         &self,
         content: Content,
@@ -96,7 +96,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
     }
 
     async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
-        Self::get(self, key).await
+        self.read_value(key, Read::Large).await
     }
 
     async fn is_under_replicated(
@@ -111,7 +111,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         let holders = self.holders(key, Kind::Immutable).await?;
         // A holder of another record under this key is not a holder of the value.
         let held = holders.iter().filter(|holder| holder.digest == digest).count();
-        if held >= min_replicas {
+        if held >= self.inner.config.scale_to(content.replicas(), min_replicas) {
             return Ok(false);
         }
         // A small network has no other nodes that could hold it.

@@ -15,8 +15,7 @@ use bytes::Bytes;
 use reed_solomon_simd::engine::DefaultEngine;
 use reed_solomon_simd::rate::{HighRateDecoder, HighRateEncoder, RateDecoder as _, RateEncoder as _};
 
-/// The most data chunks of a stripe. A stripe with missing chunks is held in memory, 15 MiB for 256 chunks, and an
-/// index node holds whole stripes, seven of the largest.
+/// The most data chunks of a stripe. A stripe with missing chunks is held in memory, 64 MiB for 256 chunks.
 pub const MAX_DATA: u8 = 128;
 
 /// The most parity chunks of a stripe, for the same reasons as [`MAX_DATA`].
@@ -37,6 +36,82 @@ pub const MAX_PARITY: u8 = 128;
 pub struct ErasureCode {
     data: u8,
     parity: u8,
+}
+
+/// The default erasure code. With 5 copies of each chunk, a large file takes 6.3 times its size across the network
+/// instead of 20 times, and is lost less often (`kad-sim run files`).
+pub const DEFAULT_CODE: ErasureCode = match ErasureCode::new(20, 5) {
+    Ok(code) => code,
+    Err(_) => panic!("the default code is within the limits"),
+};
+
+/// The parity of files: an erasure code, or `none`. The default is [`DEFAULT_CODE`].
+///
+/// Without parity, a chunk is lost with its last copy. Parity adds nothing while each storing node holds every chunk.
+///
+/// ```
+/// use kad_node::files::{ErasureCode, Parity};
+///
+/// assert_eq!("none".parse(), Ok(Parity::None));
+/// assert_eq!("20+5".parse(), Ok(Parity::default()));
+/// assert_eq!(Parity::from(ErasureCode::new(4, 2)?).to_string(), "4+2");
+/// # Ok::<(), kad_node::files::ErasureCodeError>(())
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Parity {
+    /// No parity chunks.
+    None,
+    /// Parity chunks of this code.
+    Code(ErasureCode),
+}
+
+impl Parity {
+    /// The erasure code, if there is parity.
+    #[must_use]
+    pub const fn code(self) -> Option<ErasureCode> {
+        match self {
+            Self::None => None,
+            Self::Code(code) => Some(code),
+        }
+    }
+}
+
+impl Default for Parity {
+    fn default() -> Self {
+        Self::Code(DEFAULT_CODE)
+    }
+}
+
+impl From<ErasureCode> for Parity {
+    fn from(code: ErasureCode) -> Self {
+        Self::Code(code)
+    }
+}
+
+impl FromStr for Parity {
+    type Err = ErasureCodeError;
+
+    fn from_str(text: &str) -> Result<Self, ErasureCodeError> {
+        match text {
+            "none" => Ok(Self::None),
+            code => code.parse().map(Self::Code),
+        }
+    }
+}
+
+impl fmt::Debug for Parity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Display for Parity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::None => f.write_str("none"),
+            Self::Code(code) => code.fmt(f),
+        }
+    }
 }
 
 /// Why a code is invalid.
@@ -81,10 +156,12 @@ impl ErasureCode {
         self.parity
     }
 
-    /// The most chunks of a short file, which has no parity: it fits into one stripe, and parity would at least double
-    /// its size.
-    pub(super) fn max_short_chunks(code: Option<Self>) -> u64 {
-        code.map_or(1, |code| code.data.min(code.parity - 1).max(1).into())
+    /// The code for a file of this many chunks, from 1. A file that fits into one stripe gets no more parity chunks than
+    /// data chunks.
+    pub(super) fn for_file(self, chunks: u64) -> Self {
+        let chunks = u8::try_from(chunks).ok().filter(|chunks| *chunks <= self.data);
+        let parity = chunks.map_or(self.parity, |chunks| chunks.clamp(1, self.parity));
+        Self { parity, ..self }
     }
 
     /// The parity chunks to configure, at least 2. A single parity chunk would be the sum of the data chunks, so in a

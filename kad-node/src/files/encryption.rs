@@ -1,7 +1,7 @@
 //! Encryption of chunks: without the secret of a file, its chunks can be neither read nor forged.
 //!
-//! The content is padded with one byte 0x80 and zeros until it fills whole chunks, so holders learn the number of
-//! chunks but not the exact length. Each chunk is encrypted for its position with the STREAM construction (Hoang,
+//! The content is padded with one byte 0x80 and zeros until its last chunk has a multiple of 32 KiB, so holders do
+//! not learn the exact length. Each chunk is encrypted for its position with the STREAM construction (Hoang,
 //! Reyhanitabar, Rogaway and Vizár, "Online Authenticated-Encryption and its Nonce-Reuse Misuse-Resistance", 2015):
 //!
 //! ```text
@@ -27,6 +27,9 @@ const SECRET_BYTES: usize = 32;
 
 /// Length of the authentication tag of a chunk, in bytes.
 pub(super) const TAG_BYTES: usize = 16;
+
+/// Bytes of the last chunk besides its content and the zeros: the end mark and the tag.
+pub(super) const OVERHEAD_OF_LAST_CHUNK: u64 = 1 + TAG_BYTES as u64;
 
 /// Length of a commitment in bytes.
 pub(super) const COMMITMENT_BYTES: usize = 32;
@@ -104,12 +107,12 @@ impl Cipher {
         Self(XChaCha20Poly1305::new(&(*key).into()))
     }
 
-    /// Encrypts the content of a chunk in place. The last chunk is padded to `payload` bytes, and must be at least one
-    /// byte shorter.
-    pub(super) fn encrypt(&self, chunk: u64, last: bool, payload: usize, content: &mut BytesMut) {
+    /// Encrypts the content of a chunk in place. The last chunk is padded to `padded` bytes with its tag, which must leave
+    /// space for the end mark.
+    pub(super) fn encrypt(&self, chunk: u64, last: bool, padded: usize, content: &mut BytesMut) {
         if last {
             content.extend([PADDING_MARKER]);
-            content.resize(payload, 0);
+            content.resize(padded - TAG_BYTES, 0);
         }
         let tag = self
             .0
@@ -163,7 +166,7 @@ pub(super) mod tests {
 
     fn encrypted(secret_byte: u8, chunk: u64, last: bool, content: &[u8]) -> Vec<u8> {
         let mut bytes = BytesMut::from(content);
-        Cipher::new(&secret(secret_byte)).encrypt(chunk, last, 64, &mut bytes);
+        Cipher::new(&secret(secret_byte)).encrypt(chunk, last, 64 + TAG_BYTES, &mut bytes);
         bytes.to_vec()
     }
 

@@ -7,12 +7,12 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kad_core::Key;
 use kad_core::record::{Content, immutable_key};
-use tokio::sync::Semaphore;
 
 use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
 use super::code::shard_length;
 use super::partial_file::PartialContent;
 use super::tree::{Position, Shape, Stripe};
+use super::window::Window;
 use super::{ErasureCode, FetchedFile, GetFileError, Plan, RepairOptions};
 use crate::{NodeError, Value};
 
@@ -21,8 +21,8 @@ pub(super) struct Fetcher<'a, C> {
     pub(super) chunks: &'a C,
     pub(super) plan: Plan,
     pub(super) maintenance: Option<Maintenance>,
-    /// Limits the operations in flight. It is never closed, and it is fair, so records come in the order of the file.
-    pub(super) permits: Semaphore,
+    /// Limits the operations in flight. It is fair, so records come in the order of the file.
+    pub(super) window: Window,
     earlier: Option<PartialContent>,
 }
 
@@ -65,7 +65,7 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
             chunks,
             plan,
             maintenance,
-            permits: Semaphore::new(plan.parallel),
+            window: Window::new(plan.parallel),
             earlier,
         }
     }
@@ -193,10 +193,13 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
     }
 
     async fn get(&self, key: Key, retry: bool) -> Result<Option<Value>, NodeError> {
-        let _permit = self.permits.acquire().await;
         match retry {
-            true => get_with_retries(self.chunks, key, true, self.plan.retry_delay).await,
-            false => self.chunks.get(key).await,
+            true => {
+                self.window
+                    .run(get_with_retries(self.chunks, key, true, self.plan.retry_delay))
+                    .await
+            }
+            false => self.window.run(self.chunks.get(key)).await,
         }
     }
 }

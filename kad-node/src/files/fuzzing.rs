@@ -130,7 +130,10 @@ pub async fn seeds() -> Vec<Vec<u8>> {
         for code in [None, ErasureCode::new(2, 1).ok()] {
             for secret in [None, Some(secret())] {
                 let mut seed = vec![MAX_VALUE, secret.is_some().into()];
-                let (map, options) = (Map::default(), PutFileOptions::default().code(code));
+                let (map, options) = (
+                    Map::default(),
+                    PutFileOptions::default().parity(code.map_or(super::Parity::None, super::Parity::Code)),
+                );
                 let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();
                 let stored = put::store(&map, plan(MAX_VALUE), options, secret, &bytes[..], |_| ());
                 stored.await.expect("the map has no faults");

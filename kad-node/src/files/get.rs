@@ -101,9 +101,8 @@ pub(super) async fn fetch(
     let (mut min_size, mut max_size, mut last) = (root.total(), root.total(), 0);
     if let (Some(_), Some(shape)) = (&cipher, root.shape()) {
         // The last chunk is padded, so the exact size is unknown until it is decrypted.
-        last = (root.total() / shape.chunk).saturating_sub(1);
-        min_size = last * shape.payload();
-        max_size = min_size + shape.payload() - 1;
+        last = root.total().saturating_sub(1) / shape.chunk;
+        (min_size, max_size) = shape.decrypted_size(root.total());
     }
     options.check_size(min_size)?;
     let mut done = Progress {

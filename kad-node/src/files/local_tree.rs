@@ -119,7 +119,7 @@ mod tests {
         let chunk = Key::from_limbs([7; 4]);
         let (mut below, mut total) = (chunk, MAX_CHUNK);
         let mut nodes = HashMap::new();
-        for level in 1..=MAX_LEVEL {
+        for level in 1..MAX_LEVEL {
             total *= MAX_CHILDREN;
             let keys = below.to_bytes().repeat(MAX_CHILDREN as usize);
             let bytes = node(Format::default(), level, total, &keys);
@@ -127,15 +127,20 @@ mod tests {
             nodes.insert(below, bytes);
         }
         let mut read = 0;
-        let tree = LocalTree::read(below, &nodes[&below], SizeLimits::of_network(64 * 1024), |key| {
-            read += 1;
-            assert!(read < 100, "an index node is read repeatedly");
-            nodes.get(&key).cloned()
-        });
+        let tree = LocalTree::read(
+            below,
+            &nodes[&below],
+            SizeLimits::of_network(kad_core::MAX_VALUE),
+            |key| {
+                read += 1;
+                assert!(read < 100, "an index node is read repeatedly");
+                nodes.get(&key).cloned()
+            },
+        );
         let tree = tree.unwrap();
-        let positions = (0..=4).map(|level| MAX_CHILDREN.pow(level));
+        let positions = (0..=3).map(|level| MAX_CHILDREN.pow(level));
         assert_eq!(tree.positions, positions.sum::<u64>());
-        assert!(tree.is_complete && tree.keys.len() == 5 && read == 3);
+        assert!(tree.is_complete && tree.keys.len() == 4 && read == 2);
     }
 
     #[test]

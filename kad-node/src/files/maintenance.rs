@@ -58,18 +58,16 @@ impl<C: ChunkStore> Fetcher<'_, C> {
             Some(Maintenance::Repair(repair)) => (repair, false),
             Some(Maintenance::Pin(repair)) => (repair.put(repair.put.pin(true)), true),
         };
-        let _permit = self.permits.acquire().await;
         repaired.checked = 1;
-        if pin && self.chunks.is_pinned(immutable_key(content, value)).await {
-            return repaired;
-        }
         let maintained = async {
-            let min_replicas = content.replicas().of(repair.min_replicas);
-            if self
+            if pin && self.chunks.is_pinned(immutable_key(content, value)).await {
+                return Ok(false);
+            }
+            let lacks_copies = self
                 .chunks
-                .is_under_replicated(content, value, min_replicas)
-                .await?
-            {
+                .is_under_replicated(content, value, repair.min_replicas)
+                .await;
+            if matches!(lacks_copies, Ok(true)) {
                 // Any copy improves on what there is, and a pin matters most when other nodes are down.
                 let put = repair.put.min_copies(repair.put.min_copies.unwrap_or(1));
                 put_with_retries(self.chunks, content, value, put, self.plan.retry_delay).await?;
@@ -77,10 +75,15 @@ impl<C: ChunkStore> Fetcher<'_, C> {
             } else if pin {
                 self.chunks.pin(content, value, repair.put.ttl, expires).await?;
             }
-            Ok::<_, NodeError>(())
+            // A node that reaches no peer still pins the record, and counts its copies when it republishes it.
+            if pin {
+                Ok(true)
+            } else {
+                lacks_copies.map(|_| false)
+            }
         };
-        match maintained.await {
-            Ok(()) => repaired.pinned = pin.into(),
+        match self.window.run(maintained).await {
+            Ok(is_newly_pinned) => repaired.pinned = is_newly_pinned.into(),
             Err(error) => {
                 tracing::debug!(%error, "the replicas of a record could not be maintained");
                 repaired.failed = 1;

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use kad_core::ReplicaClass;
-
-use super::{DEFAULT_PARALLEL, ErasureCode, GetFileError};
+use super::{DEFAULT_PARALLEL, GetFileError, Parity};
 use crate::PutOptions;
 
 /// Options for storing a file.
@@ -14,31 +12,21 @@ pub struct PutFileOptions {
     /// How each record is stored: time to live, needed copies, and with `pin` whether this node pins the file, that is, holds
     /// all of it and republishes it.
     pub put: PutOptions,
-    /// Chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default [`DEFAULT_PARALLEL`]. Each
-    /// takes up to 60 KiB of memory.
+    /// Most chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default [`DEFAULT_PARALLEL`]. Each
+    /// takes up to 256 KiB of memory.
     pub parallel: usize,
     /// Whether the file is encrypted with a new secret, which [`StoredFile::secret`](super::StoredFile::secret) returns
-    /// and the network never sees. Default false. Holders of an encrypted file learn only its number of chunks.
+    /// and the network never sees. Default false. Holders of an encrypted file learn its size, rounded up to 32 KiB.
     pub encrypt: bool,
-    /// How many nodes hold each chunk. Default [`ReplicaClass::Quarter`], 5 of 20. Index nodes and the chunks of short
-    /// files have all replicas.
-    pub replicas: ReplicaClass,
-    /// Parity chunks, which restore lost ones. Default [`DEFAULT_CODE`]; without a code, a chunk is lost with its last
-    /// replica. Short files, of one chunk or of fewer chunks than the code adds, have all replicas and no parity, which
-    /// would at least double their upload.
-    pub code: Option<ErasureCode>,
+    /// Parity chunks, which restore lost ones. Default `None`: [the network's parity](crate::Builder::parity). Other parity
+    /// gives the file another key. A file of one chunk has k copies and no parity, and a file of one stripe has no more
+    /// parity chunks than data chunks.
+    pub parity: Option<Parity>,
     /// The expected size in bytes. Default `None`. With it, a file that cannot fit into a network of at most k nodes
     /// fails with [`PutFileError::NoSpace`](super::PutFileError::NoSpace) before it takes any space.
     /// Chunks at its beginning that are stored already need no space.
     pub size: Option<u64>,
 }
-
-/// The default erasure code. With a quarter of the replicas, a large file takes 6.3 times its size across the network
-/// instead of 20 times, and is lost less often (`kad-sim run files`).
-pub const DEFAULT_CODE: ErasureCode = match ErasureCode::new(20, 5) {
-    Ok(code) => code,
-    Err(_) => panic!("the default code is within the limits"),
-};
 
 impl Default for PutFileOptions {
     fn default() -> Self {
@@ -46,8 +34,7 @@ impl Default for PutFileOptions {
             put: PutOptions::default(),
             parallel: DEFAULT_PARALLEL,
             encrypt: false,
-            replicas: ReplicaClass::Quarter,
-            code: Some(DEFAULT_CODE),
+            parity: None,
             size: None,
         }
     }
@@ -88,7 +75,7 @@ impl PutFileOptions {
         self
     }
 
-    /// Sets the number of chunks in flight.
+    /// Sets the most chunks in flight.
     #[must_use]
     pub fn parallel(self, parallel: usize) -> Self {
         Self { parallel, ..self }
@@ -100,16 +87,10 @@ impl PutFileOptions {
         Self { encrypt, ..self }
     }
 
-    /// Sets how many nodes hold each chunk.
+    /// Sets the parity of this file, instead of the network's.
     #[must_use]
-    pub fn replicas(self, replicas: ReplicaClass) -> Self {
-        Self { replicas, ..self }
-    }
-
-    /// Sets or removes the erasure code.
-    #[must_use]
-    pub fn code(mut self, code: impl Into<Option<ErasureCode>>) -> Self {
-        self.code = code.into();
+    pub fn parity(mut self, parity: impl Into<Parity>) -> Self {
+        self.parity = Some(parity.into());
         self
     }
 }
@@ -118,8 +99,8 @@ impl PutFileOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GetFileOptions {
-    /// Chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default [`DEFAULT_PARALLEL`]. Each
-    /// takes up to 64 KiB of memory until it is written.
+    /// Most chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default [`DEFAULT_PARALLEL`]. Each
+    /// takes up to 256 KiB of memory until it is written.
     pub parallel: usize,
     /// The largest file to fetch, in bytes. Default `u64::MAX`. Set it for keys from untrusted sources: a tree may name
     /// the same chunk many times, so a few records can describe an enormous file.
@@ -139,7 +120,7 @@ impl Default for GetFileOptions {
 }
 
 impl GetFileOptions {
-    /// Sets the number of chunks in flight.
+    /// Sets the most chunks in flight.
     #[must_use]
     pub fn parallel(self, parallel: usize) -> Self {
         Self { parallel, ..self }

@@ -7,16 +7,17 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kad_core::record::{Content, immutable_key};
-use kad_core::{ID_BYTES, Key, UnixTime};
+use kad_core::{ID_BYTES, Key, ReplicaClass, UnixTime};
 use kad_net::WireAddress;
 use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::chunk_store::{ChunkStore, put_with_retries};
-use super::encryption::Cipher;
+use super::encryption::{Cipher, OVERHEAD_OF_LAST_CHUNK};
 use super::tree::{Format, IndexNode, Shape, SizeLimits, TreeBuilder};
 use super::upload::{Tally, Upload};
-use super::{ErasureCode, Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredFile};
+use super::window::Window;
+use super::{Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredFile};
 use crate::{CopyCount, PutOptions, Stored};
 
 /// The bytes that a record adds to its immutable value: version, kind and content type.
@@ -30,8 +31,8 @@ impl<A: WireAddress> Files<'_, A> {
     /// its time to live last, so its key always names a complete file.
     ///
     /// Records get their time to live only when all of them are stored. Until then they live for an hour plus the
-    /// duration of the upload so far, so that a put that fails gives its space back. Pinned files and files of at most
-    /// four chunks get their time to live at once.
+    /// duration of the upload so far, so that a put that fails gives its space back. Pinned files and files of one
+    /// chunk get their time to live at once.
     ///
     /// `progress` is called after each record and must not block.
     ///
@@ -46,12 +47,13 @@ impl<A: WireAddress> Files<'_, A> {
     pub async fn put(
         self,
         reader: impl AsyncRead + Unpin + Send,
-        options: PutFileOptions,
+        mut options: PutFileOptions,
         progress: impl FnMut(Progress) + Send,
     ) -> Result<StoredFile<A>, PutFileError> {
         if options.put.ttl > self.node.rules().max_lifetime {
             return Err(PutFileError::LifetimeTooLong);
         }
+        options.parity.get_or_insert(self.node.inner.parity);
         let plan = self.plan(options.parallel);
         let secret = match options.encrypt {
             true => Some(Secret::generate().map_err(PutFileError::Entropy)?),
@@ -69,23 +71,24 @@ pub(super) async fn store<C: ChunkStore>(
     mut reader: impl AsyncRead + Unpin + Send,
     mut progress: impl FnMut(Progress) + Send,
 ) -> Result<StoredFile<C::Address>, PutFileError> {
-    options.put.wanted = options.replicas;
+    options.put.wanted = ReplicaClass::Chunk;
     let mut chunker = Chunker::new(plan.limits, options, secret.as_ref())?;
     let (mut file, mut tally) = (StoredFile::empty(secret), Tally::default());
     let mut upload = Upload::new(chunks, plan, options);
+    let window = &Window::new(plan.parallel);
     let mut in_flight = FuturesUnordered::new();
     let (mut at_end, mut unchecked_size) = (false, options.size);
     let mut shortage = None;
     loop {
         if let Some(first) = chunker.queue.front()
             && let Some(size) = unchecked_size.take()
-            && chunker.chunks > 1
+            && chunker.is_long()
         {
             let capacity = chunks.capacity(first.content.replicas(), options.put).await;
             shortage = capacity.and_then(|available| Shortage::new(chunker.counted_bytes(size), available));
         }
         let is_provisional = chunker.is_long() && upload.is_provisional();
-        while in_flight.len() < plan.parallel {
+        while in_flight.len() < window.size() {
             // The rest of the file fits, but takes no space until all records before it were found.
             if shortage.is_some_and(|shortage| shortage.excess == 0) {
                 if !in_flight.is_empty() {
@@ -110,7 +113,7 @@ pub(super) async fn store<C: ChunkStore>(
                 if let Some(shortage) = shortage {
                     shortage.check(chunks, job.key).await?;
                 }
-                job.store(chunks, plan, put, options.put.ttl).await
+                window.run(job.store(chunks, plan, put, options.put.ttl)).await
             });
         }
         if at_end && in_flight.is_empty() {
@@ -124,7 +127,7 @@ pub(super) async fn store<C: ChunkStore>(
                 .await?;
             continue;
         }
-        let may_read = !at_end && !is_due && in_flight.len() < plan.parallel && chunker.queue.is_empty();
+        let may_read = !at_end && !is_due && in_flight.len() < window.size() && chunker.queue.is_empty();
         let free_bytes = chunker.free_bytes();
         let mut buffer = (&mut chunker.buffer).limit(free_bytes);
         tokio::select! {
@@ -334,8 +337,9 @@ impl Job {
 
 /// Splits the input into chunks and queues the records of the file.
 struct Chunker {
+    limits: SizeLimits,
     shape: Shape,
-    /// The shape of a short file: all replicas and no parity.
+    /// The shape of a file of one chunk: all replicas and no parity.
     short_shape: Shape,
     /// The error for a second chunk, if the values of the network are too small for the requested code.
     second_chunk_error: Option<PutFileError>,
@@ -347,10 +351,9 @@ struct Chunker {
     chunks: u64,
     /// The chunks of the current stripe. It ends when the next chunk is complete or the input ends.
     stripe: Vec<(Key, Bytes)>,
-    /// The first chunks, held back until the file is longer than a short one.
-    held_back: Vec<Job>,
-    /// Records to store: at most the chunks of a short file and one more, the parity of a stripe, and one index node
-    /// per level.
+    /// The first chunk, held back until there is a second.
+    held_back: Option<Job>,
+    /// Records to store: at most two chunks, the parity of a stripe, and one index node per level.
     queue: VecDeque<Job>,
 }
 
@@ -360,7 +363,7 @@ impl Chunker {
         options: PutFileOptions,
         secret: Option<&Secret>,
     ) -> Result<Self, PutFileError> {
-        let PutFileOptions { code, replicas, .. } = options;
+        let (code, replicas) = (options.parity.unwrap_or_default().code(), ReplicaClass::Chunk);
         let commitment = secret.map(Secret::commitment);
         let short_shape = limits.shape(Format {
             commitment,
@@ -376,6 +379,7 @@ impl Chunker {
         });
         let shape = long_shape.unwrap_or(short_shape);
         Ok(Self {
+            limits,
             shape,
             short_shape,
             second_chunk_error: long_shape
@@ -386,29 +390,34 @@ impl Chunker {
             buffer: BytesMut::with_capacity(shape.chunk as usize),
             chunks: 0,
             stripe: Vec::new(),
-            held_back: Vec::new(),
+            held_back: None,
             queue: VecDeque::new(),
         })
     }
 
-    /// Whether the file has more chunks than a short one.
-    fn is_long(&self) -> bool {
-        self.chunks > ErasureCode::max_short_chunks(self.shape.format.code)
+    /// Whether the file has more than one chunk.
+    const fn is_long(&self) -> bool {
+        self.chunks > 1
     }
 
-    /// An upper bound of the bytes that stores count for all records of this file, if it has `size` bytes.
+    /// The shape of the file, if it ends after this many chunks, from 2.
+    fn final_shape(&self, chunks: u64) -> Shape {
+        let mut format = self.shape.format;
+        format.code = format.code.map(|code| code.for_file(chunks));
+        self.limits.shape(format).unwrap_or(self.shape)
+    }
+
+    /// An upper bound of the bytes that stores count for all records of this long file, if it has `size` bytes.
     fn counted_bytes(&self, size: u64) -> u64 {
-        let shape = if self.is_long() {
-            self.shape
-        } else {
-            self.short_shape
+        let (full, rest) = (size / self.shape.payload(), size % self.shape.payload());
+        let last = match self.cipher {
+            Some(_) => self.shape.padded(rest + OVERHEAD_OF_LAST_CHUNK),
+            None => rest,
         };
-        let (full, rest) = (size / shape.payload(), size % shape.payload());
-        // The last chunk of an encrypted file is padded.
-        let last = if self.cipher.is_some() { shape.chunk } else { rest };
+        let short = u64::from(last > 0);
+        let shape = self.final_shape(full + short);
         let total = full.saturating_mul(shape.chunk).saturating_add(last);
         let (chunks, indexes) = (shape.children(1, total), shape.index_nodes(total));
-        let short = u64::from(last > 0);
         [
             (chunks.saturating_sub(short), counted_bytes(shape.chunk)),
             (short, counted_bytes(last)),
@@ -445,7 +454,8 @@ impl Chunker {
         let mut bytes = std::mem::replace(&mut self.buffer, BytesMut::with_capacity(shape.chunk as usize));
         let (offset, length) = (index * shape.payload(), bytes.len() as u64);
         if let Some(cipher) = &self.cipher {
-            cipher.encrypt(index, last, shape.payload() as usize, &mut bytes);
+            let padded = shape.padded(length + OVERHEAD_OF_LAST_CHUNK);
+            cipher.encrypt(index, last, padded as usize, &mut bytes);
         }
         let kind = JobKind::Chunk {
             index,
@@ -454,10 +464,11 @@ impl Chunker {
         };
         let job = Job::new(kind, shape.format.chunks(), bytes.freeze());
         self.stripe.push((job.key, job.bytes.clone()));
-        self.held_back.push(job);
         self.chunks += 1;
         if self.is_long() {
-            self.queue.extend(self.held_back.drain(..));
+            self.queue.extend(self.held_back.take().into_iter().chain([job]));
+        } else {
+            self.held_back = Some(job);
         }
         Ok(())
     }
@@ -495,15 +506,18 @@ impl Chunker {
         if encrypted || self.chunks == 0 || !self.buffer.is_empty() {
             self.end_chunk(encrypted).await?;
         }
-        if self.held_back.is_empty() {
+        let Some(only) = self.held_back.take() else {
+            let shape = self.final_shape(self.chunks);
+            // The shape differs only for a file of one stripe, so the tree is still empty.
+            if shape != self.shape {
+                (self.shape, self.builder) = (shape, TreeBuilder::new(shape));
+            }
             return self.end_stripe().await;
-        }
+        };
         self.builder = TreeBuilder::new(self.short_shape);
-        for job in std::mem::take(&mut self.held_back) {
-            let job = Job::new(job.kind, self.short_shape.format.chunks(), job.bytes);
-            self.add_to_tree(&[(job.key, job.bytes.len() as u64)], &[])?;
-            self.queue.push_back(job);
-        }
+        let job = Job::new(only.kind, self.short_shape.format.chunks(), only.bytes);
+        self.add_to_tree(&[(job.key, job.bytes.len() as u64)], &[])?;
+        self.queue.push_back(job);
         Ok(())
     }
 }

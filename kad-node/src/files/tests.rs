@@ -15,7 +15,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use kad_core::Key;
-use kad_core::ReplicaClass;
 use kad_core::record::{Content, immutable_key};
 use proptest::prelude::*;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -23,8 +22,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use self::faulty::Map;
 use super::tree::shape::tests::limits;
 use super::{
-    CHUNK_ATTEMPTS, FetchedFile, GetFileError, GetFileOptions, Plan, Progress, PutFileError, PutFileOptions,
-    Reference, StoredFile, get, put,
+    CHUNK_ATTEMPTS, FetchedFile, GetFileError, GetFileOptions, Parity, Plan, Progress, PutFileError,
+    PutFileOptions, Reference, StoredFile, get, put,
 };
 
 /// Bytes of a chunk. It is smaller than an index node with two keys, which should not matter.
@@ -63,9 +62,9 @@ fn contents(length: u64) -> Vec<u8> {
     bytes
 }
 
-/// Options without parity, and with all replicas.
+/// Options without parity.
 fn plain() -> PutFileOptions {
-    PutFileOptions::default().replicas(ReplicaClass::All).code(None)
+    PutFileOptions::default().parity(Parity::None)
 }
 
 async fn store(map: &Map, bytes: &[u8]) -> Result<StoredFile<u32>, PutFileError> {
@@ -98,7 +97,7 @@ async fn fetch(map: &Map, key: Key) -> (Result<FetchedFile, GetFileError>, Vec<u
 }
 
 fn chunk_key(bytes: &[u8], index: usize) -> Key {
-    immutable_key(Content::PLAIN, bytes.chunks(CHUNK as usize).nth(index).unwrap())
+    immutable_key(Content::CHUNK, bytes.chunks(CHUNK as usize).nth(index).unwrap())
 }
 
 #[tokio::test]
@@ -120,8 +119,13 @@ async fn files_of_every_tree_depth_are_stored_and_fetched() {
             (stored.bytes, stored.chunks, stored.indexes),
             (length, chunks, indexes)
         );
+        let content = if chunks == 1 {
+            Content::PLAIN
+        } else {
+            Content::CHUNK
+        };
         assert_eq!(
-            (map.holds(Content::PLAIN), map.holds(Content::FileIndex)),
+            (map.holds(content), map.holds(Content::FileIndex)),
             (chunks as usize, indexes as usize)
         );
         assert_eq!((stored.min_replicas, stored.mean_replicas), (1, 1.0));
@@ -371,7 +375,7 @@ async fn a_fetch_resumes_after_a_failed_or_interrupted_attempt() {
     let secret = super::encryption::tests::secret(1);
     let mut encrypted = bytes::BytesMut::from(&bytes[24 * 16..]);
     super::encryption::Cipher::new(&secret).encrypt(24, false, 16, &mut encrypted);
-    let encrypted = immutable_key(Content::PLAIN, &encrypted);
+    let encrypted = immutable_key(Content::CHUNK, &encrypted);
     for (secret, chunk, late) in [
         (None, CHUNK, chunk_key(&bytes, 49)),
         (Some(secret), 32, encrypted),
@@ -416,17 +420,17 @@ async fn a_fetch_resumes_after_a_failed_or_interrupted_attempt() {
     }
 }
 
-/// Two keys are enough for 870 TB: an index may name one child again and again.
+/// Two keys are enough for 288 PB: an index may name one child again and again.
 #[tokio::test]
 async fn a_file_larger_than_the_disk_is_refused_before_anything_is_written() {
     let (map, directory) = (Map::default(), tempfile::tempdir().unwrap());
-    let total: u64 = 2 * 61_440 * 1919 * 1919 * 1919;
-    let header = [&[2, 4][..], &total.to_be_bytes(), &[0; 4]].concat();
+    let total: u64 = 2 * 262_144 * 8191 * 8191 * 8191;
+    let header = [&[3, 4][..], &total.to_be_bytes(), &[0; 4]].concat();
     let root = [&header[..], &[7; 64]].concat();
     let key = immutable_key(Content::FileIndex, &root);
     map.replace(key, Content::FileIndex, root);
     let plan = Plan {
-        limits: super::tree::SizeLimits::of_network(1 << 16),
+        limits: super::tree::SizeLimits::of_network(1 << 18),
         ..plan(4)
     };
     let target = directory.path().join("film");

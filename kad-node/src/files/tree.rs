@@ -16,13 +16,13 @@
 //!
 //! ```text
 //!   offset  bytes  field
-//!        0      1  version, 2
+//!        0      1  version, 3
 //!        1      1  level, 1 to 4; the children are index nodes of the level below, or chunks at level 1
 //!        2      8  total: bytes of the data chunks below this node, big-endian, never 0
 //!       10      1  data chunks per stripe, 0 if the file is not erasure-coded
 //!       11      1  parity chunks per stripe, 0 if the file is not erasure-coded
 //!       12      1  1 if the chunks are encrypted, else 0
-//!       13      1  replicas of each chunk: 0 all, 1 half, 2 a quarter
+//!       13      1  replica class of the chunks: 0 all, 1 chunk
 //!       14     32  commitment to the secret, only if the chunks are encrypted
 //!            32*n  the keys of the n children, in the order of the file
 //! ```
@@ -50,13 +50,13 @@ use self::index::Index;
 pub(super) use self::reader::{Position, Step, Stripe, TreeReader};
 pub(super) use self::shape::{Format, Shape, SizeLimits};
 
-/// The largest chunk in bytes, 60 KiB, so that a message with a chunk fits into 64 KiB.
-pub const MAX_CHUNK: u64 = 60 * 1024;
+/// The largest chunk in bytes, 256 KiB.
+pub const MAX_CHUNK: u64 = kad_core::MAX_VALUE as u64;
 
-/// The most levels of index nodes above the chunks. Four levels address more than half an exabyte.
+/// The most levels of index nodes above the chunks. Networks with small values need four; by default, three address 100 PB.
 pub const MAX_LEVEL: u8 = 4;
 
-/// The most children of an index node, 1919: the keys that fit into [`MAX_CHUNK`] bytes after the header.
+/// The most children of an index node, 8191: the keys that fit into [`MAX_CHUNK`] bytes after the header.
 pub const MAX_CHILDREN: u64 = (MAX_CHUNK - HEADER_BYTES as u64) / ID_BYTES as u64;
 
 /// Bytes of an index node before its keys, or before the commitment if there is one.

@@ -17,10 +17,10 @@ use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
 use super::{CHUNK_ATTEMPTS, Plan, PutFileError, PutFileOptions, tree};
 use crate::{CopyCount, PutOptions};
 
-/// Index nodes whose chunks are renewed together: about 15,000 keys, which take 0.5 MiB.
-const INDEXES_PER_BATCH: usize = 8;
+/// Index nodes whose chunks are renewed together: about 16,000 keys, which take 0.5 MiB.
+const INDEXES_PER_BATCH: usize = 2;
 
-/// The stored records of an incomplete file. Takes 32 bytes of memory for each index node, which covers 90 MB.
+/// The stored records of an incomplete file. Takes 32 bytes of memory for each index node, which covers 1.7 GB.
 pub(super) struct Upload<'a, C> {
     chunks: &'a C,
     plan: Plan,
@@ -94,7 +94,7 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
 
     /// Renews the stored index nodes, their chunks, and the chunks that no stored index node lists yet.
     pub(super) async fn renew(&mut self, unindexed: Vec<Key>, ttl: Duration) -> Result<Tally, PutFileError> {
-        let (expiry, replicas) = (UnixTime::system() + ttl, self.options.replicas);
+        let (expiry, replicas) = (UnixTime::system() + ttl, ReplicaClass::Chunk);
         self.due = Instant::now() + ttl / 2;
         let mut tally = Tally::default();
         let indexes = self.indexes.iter().map(|&(_, key)| key).collect();

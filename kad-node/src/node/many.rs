@@ -101,7 +101,7 @@ impl<F> Reporter<F> {
 }
 
 impl<A: WireAddress> Node<A> {
-    /// Stores many values of at most 64 KiB each, as [`put`](Self::put) does for one. `done` is called for each
+    /// Stores many values of at most 256 KiB each, as [`put`](Self::put) does for one. `done` is called for each
     /// of them, in no particular order, once all of its holders have answered; it must not block. A failure does not
     /// stop the others.
     ///

@@ -78,7 +78,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     ) -> Result<Stored<A>, NodeError> {
         let key = mutable_key(&owner.public(), salt);
         let seq_of = |record: &Option<Record>| record.as_ref().map_or(0, |record| record.seq());
-        let mut before = self.newest_or_cached(key, self.inner.read_quorum).await?;
+        let mut before = self
+            .newest_or_cached(key, self.inner.config.read_quorum())
+            .await?;
         if options.expected > Some(seq_of(&before)) {
             // The expected version may have reached only a few holders.
             before = self.newest(key, usize::MAX).await?.record;
@@ -165,7 +167,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             return Err(Refusal::new("the publisher is on the deny list of this node").into());
         }
         Ok(self
-            .newest(mutable_key(owner, salt), self.inner.read_quorum)
+            .newest(mutable_key(owner, salt), self.inner.config.read_quorum())
             .await?
             .version())
     }

@@ -18,7 +18,7 @@ pub fn topic_key(name: impl AsRef<[u8]>) -> Key {
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// Stores a value of at most 64 KiB at the nodes closest to its hash.
+    /// Stores a value of at most 256 KiB at the nodes closest to its hash.
     ///
     /// # Errors
     /// [`NodeError::Record`] if the value is too large or the lifetime too long, [`NodeError::Denied`] if the deny list
@@ -35,7 +35,11 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key is on this node's
     /// deny list.
     pub async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
-        let (found, stats) = self.find(key, Kind::Immutable, Read::First).await?;
+        self.read_value(key, Read::First).await
+    }
+
+    pub(crate) async fn read_value(&self, key: Key, read: Read) -> Result<Option<Value>, NodeError> {
+        let (found, stats) = self.find(key, Kind::Immutable, read).await?;
         Ok(Value::of(&found.records, stats))
     }
 

@@ -24,16 +24,16 @@ impl<A: kad_net::WireAddress> Node<A> {
     async fn survey(&self) -> Result<Vec<Result<Space, NodeError>>, NodeError> {
         let mut contacts = self.contacts().await?;
         contacts.sort_by_key(|(_, contact)| contact.id.distance(self.id().to_key()));
-        contacts.truncate(self.inner.k);
+        contacts.truncate(self.inner.config.k);
         Ok(join_all(contacts.into_iter().map(|(_, contact)| self.space(contact))).await)
     }
 
     /// The bytes of new records of a class that writes with these options can still store. `None` if that is unknown:
     /// the network has more than k nodes, or too few of them answer.
     pub(crate) async fn capacity(&self, replicas: ReplicaClass, options: PutOptions) -> Option<u64> {
-        let k = self.inner.k;
+        let config = &self.inner.config;
         let _ = self.joined().await;
-        if self.contacts().await.ok()?.len() >= k {
+        if self.contacts().await.ok()?.len() >= config.k {
             return None;
         }
         let (mut free, mut storing) = (Vec::new(), 0);
@@ -53,14 +53,14 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
         let wanted = storing
             .max(free.len())
-            .min(replicas.of(k))
-            .min(options.wanted.of(k));
+            .min(config.replicas(replicas))
+            .min(config.replicas(options.wanted));
         let needed = options.min_copies.unwrap_or_else(|| match self.network_kind() {
             NetworkKind::Own => wanted / 2 + 1,
             // Full nodes do not count as storing nodes.
             NetworkKind::Open => 1,
         });
-        (free.len() >= needed).then(|| capacity(free, replicas.of(k), needed))
+        (free.len() >= needed).then(|| capacity(free, config.replicas(replicas), needed))
     }
 }
 

@@ -12,10 +12,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 /// OFFERs in flight to one peer: as many as a peer fetches values for.
-const MAX_OFFERS: usize = 8;
+const MAX_OFFERS: usize = 32;
 
-/// Other requests in flight to one peer: half of the streams that a peer allows.
-const MAX_REQUESTS: usize = 32;
+/// Other requests in flight to one peer: with the OFFERs, an eighth fewer than the streams that a peer allows.
+const MAX_REQUESTS: usize = 24;
 
 /// The interval at which a waiting request reports that it is queued.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

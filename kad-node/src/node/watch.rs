@@ -147,7 +147,10 @@ impl<A: kad_net::WireAddress> WatchState<A> {
     async fn next(&mut self) -> Option<Result<Change, NodeError>> {
         loop {
             tokio::time::sleep(self.wait).await;
-            let found = self.node.newest(self.key, self.node.inner.read_quorum).await;
+            let found = self
+                .node
+                .newest(self.key, self.node.inner.config.read_quorum())
+                .await;
             let max = self.options.max_interval.max(MIN_POLL_INTERVAL);
             let min = self.options.min_interval.clamp(MIN_POLL_INTERVAL, max);
             self.wait = (2 * self.wait).clamp(min, max);

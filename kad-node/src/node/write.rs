@@ -105,6 +105,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ) -> Result<WriteOutcome<A>, NodeError> {
         options.check()?;
         self.inner.policy.admit(record)?;
+        let config = &self.inner.config;
         let command = Command::Store {
             record: record.clone(),
             expected,
@@ -112,9 +113,8 @@ impl<A: kad_net::WireAddress> Node<A> {
             // Any of the holders may have a concurrent version, so a conditional write needs all answers.
             quorum: match options.wait_for_all || expected.is_some() {
                 true => usize::MAX,
-                false => record
-                    .replicas()
-                    .of(self.inner.write_quorum)
+                false => config
+                    .scale_to(record.replicas(), config.write_quorum())
                     .max(options.min_copies.unwrap_or(1)),
             },
         };
@@ -155,7 +155,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         replicas: ReplicaClass,
         options: PutOptions,
     ) -> CopyCount {
-        let configured = replicas.of(self.inner.k).min(options.wanted.of(self.inner.k));
+        let config = &self.inner.config;
+        let configured = config.replicas(replicas).min(config.replicas(options.wanted));
         let mut count = CopyCount::new(outcome, self.network_kind(), configured);
         // If copies are missing, all nodes were asked. The outcome has the refusals of the other nodes only.
         if self.is_storing() && !outcome.local && count.subnets.is_none() && count.copies < count.wanted {

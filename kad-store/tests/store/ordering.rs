@@ -1,6 +1,6 @@
 //! Which record stays in a slot, and what else the slot remembers.
 
-use kad_core::{MAX_RECORD, MAX_SALT, MAX_VALUE, Origin, Record, RecordError, Verdict};
+use kad_core::{MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE, Origin, Record, RecordError, Verdict};
 
 use super::samples::{DAY, END, NOW, Samples, at, key};
 use super::{Open, Put, Tested, rule, same, unlimited};
@@ -338,10 +338,15 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
     for size in [0, 1, 3000, 4095, 4096, 4097, 61_440, MAX_VALUE - 1, MAX_VALUE] {
         let value = vec![0xa5; size];
         records.push(samples.immutable(&value, END));
-        records.push(samples.mutable(&size.to_be_bytes(), 1, Some(&value)));
+        records.push(samples.mutable(
+            &size.to_be_bytes(),
+            1,
+            Some(&value[..size.min(MAX_MUTABLE_VALUE)]),
+        ));
         records.push(samples.provider(1, key(size as u64), 0, Some(&value[..size.min(1024)])));
     }
-    let largest = samples.mutable(&[1; MAX_SALT], 1, Some(&[2; MAX_VALUE]));
+    records.push(samples.mutable(&[1; MAX_SALT], 1, Some(&vec![2; MAX_MUTABLE_VALUE])));
+    let largest = samples.immutable(&vec![2; MAX_VALUE], END);
     same(
         &largest.as_bytes().len(),
         &MAX_RECORD,

@@ -204,10 +204,10 @@ async fn client(entry_points: Vec<String>) -> Node {
     node
 }
 
-/// The bytes of a file: a few hundred to a few thousand, of every tenth several chunks of 64 KiB.
+/// The bytes of a file: a few hundred to a few thousand, of every tenth several chunks.
 fn content(number: u64) -> Vec<u8> {
     let length = match number % 10 {
-        0 => 70_000 + 900 * number as usize,
+        0 => 270_000 + 900 * number as usize,
         n => 100 + 700 * n as usize + number as usize,
     };
     let mut bytes = vec![0; length];

@@ -125,10 +125,10 @@ fn a_daemon_reads_its_config_file() {
     ];
     let put = run_with_input(&[&["put"], client.as_slice()].concat(), b"0123456789").json();
     assert_eq!(put["copies"], 1);
-    let wide = [&["put", "--code", "32+8"], client.as_slice()].concat();
+    let wide = [&["put", "--parity", "32+8"], client.as_slice()].concat();
     let large = run_with_input(&wide, &[7; 1001]).failure(2);
     assert!(large.contains("32+8; choose a code with fewer chunks"), "{large}");
-    let plain = [&["put", "--code", "none"], client.as_slice()].concat();
+    let plain = [&["put", "--parity", "none"], client.as_slice()].concat();
     assert_eq!(run_with_input(&plain, &[7; 1001]).json()["chunks"], 2);
     let key = dir.path().join("key");
     run(&["key", "new", "--out", path(&key)]).text();

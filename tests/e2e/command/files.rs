@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, Kind, NodeId, ReplicaClass, Slot};
+use kad_core::{Key, Kind, NodeId, Slot};
 use kad_store::{Limits, RedbBackend, RedbConfig, Store};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
         dir.path().join("out"),
     );
     let sentence = b"nobody else shall read this sentence; ";
-    let bytes = sentence.repeat(4000);
+    let bytes = sentence.repeat(16_000);
     fs::write(&input, &bytes).unwrap();
     let daemon = Daemon::with_data(&data, None);
     let at = format!("--bootstrap={}", daemon.address);
@@ -41,7 +41,7 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
     let report: Value = serde_json::from_slice(&put.stdout).unwrap();
     assert_eq!(
         (report["bytes"].as_u64(), report["chunks"].as_u64()),
-        (Some(152_000), Some(3))
+        (Some(608_000), Some(3))
     );
     assert_eq!(report["encrypted"], true);
     let reference = text(&report["reference"]);
@@ -100,13 +100,7 @@ fn standard_input_can_be_encrypted_and_its_holder_stores_no_plaintext() {
     daemon.stop(Signal::SIGTERM);
     let (_, secret) = key.split_once('#').unwrap();
     let secret: Vec<u8> = secret.parse::<Key>().unwrap().to_bytes().into();
-    let packs = fs::read_dir(dir.path().join("records.redb.bodies"))
-        .into_iter()
-        .flatten();
-    let files = packs
-        .map(|pack| pack.unwrap().path())
-        .chain([dir.path().join("records.redb")]);
-    let store: Vec<u8> = files.flat_map(|file| fs::read(file).unwrap()).collect();
+    let store = fs::read(dir.path().join("records.redb")).unwrap();
     for hidden in [&plaintext[..], &secret] {
         assert!(!store.windows(hidden.len()).any(|held| held == hidden));
     }
@@ -130,7 +124,7 @@ fn lose(data: &Path, keys: &[Key]) {
 #[test]
 fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
     /// Bytes of a chunk.
-    const CHUNK: usize = 60 * 1024;
+    const CHUNK: usize = 256 * 1024;
     let dir = tempfile::tempdir().unwrap();
     let (data, input, output) = (
         dir.path().join("data"),
@@ -140,7 +134,7 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
     let bytes = noise(1, 4 * CHUNK);
     let chunks: Vec<Key> = bytes
         .chunks(CHUNK)
-        .map(|chunk| immutable_key(Content::Plain(ReplicaClass::Quarter), chunk))
+        .map(|chunk| immutable_key(Content::CHUNK, chunk))
         .collect();
     fs::write(&input, &bytes).unwrap();
     let without = |daemon: Daemon, lost: &[Key]| {
@@ -153,7 +147,7 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
 
     let daemon = Daemon::with_data(&data, None);
     let at = format!("--bootstrap={}", daemon.address);
-    let put = run(&["put", "--json", "--code", "4+2", &at, path(&input)]).json();
+    let put = run(&["put", "--json", "--parity", "4+2", &at, path(&input)]).json();
     assert_eq!(
         (put["chunks"].as_u64(), put["parity"].as_u64()),
         (Some(4), Some(2))
@@ -193,7 +187,7 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
 
 #[test]
 fn a_repair_stores_only_records_with_too_few_replicas() {
-    let (machines, put) = Machines::with_one_copy(300_000, &[]);
+    let (machines, put) = Machines::with_one_copy(1_200_000, &[]);
     let at = format!("--bootstrap={}", machines.all[0].address);
     assert_eq!(
         (put["copies"].as_u64(), put["chunks"].as_u64()),
@@ -202,7 +196,7 @@ fn a_repair_stores_only_records_with_too_few_replicas() {
 
     let key = text(&put["key"]);
     let repair = ["repair", &key, &at];
-    let whole = run(&[repair.as_slice(), &["--copies", "1", "--json"]].concat()).json();
+    let whole = run(&[repair.as_slice(), &["--min-copies", "1", "--json"]].concat()).json();
     // Five chunks, as many parity chunks, and the index node.
     assert_eq!(
         whole["repair"],

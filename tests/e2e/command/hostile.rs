@@ -18,7 +18,7 @@ mod stores;
 use std::time::Duration;
 
 use self::honest::Honest;
-use crate::command::process::Daemon;
+use crate::command::process::{Daemon, noise, run, run_with_input, text};
 
 /// Limit on the growth of a daemon's memory after the warm-up.
 const GROWTH_LIMIT_KIB: u64 = 64 * 1024;
@@ -62,7 +62,8 @@ impl Measurement {
         self.honest.asked() >= 2 * MIN_SAMPLES
     }
 
-    /// Checks that all honest requests were answered in time, and that peak memory has stayed within its limit.
+    /// Checks that all honest requests were answered in time, that peak memory has stayed within its limit, and that
+    /// a file of 1 MB can be stored and fetched.
     async fn verify(self, attack: &str) {
         self.verify_allowing_busy(attack, 0).await;
     }
@@ -83,5 +84,14 @@ impl Measurement {
         assert_eq!(under.failed, 0, "honest requests failed: {under}");
         assert!(100 * under.busy <= busy * under.count, "{under}");
         assert!(under.count >= MIN_SAMPLES, "{under}: too few requests");
+        let at = format!("--bootstrap={}", self.daemon.address);
+        let transfer = tokio::task::spawn_blocking(move || {
+            let content = noise(1, 1_000_000);
+            let put = run_with_input(&["put", "--json", "--min-copies=1", &at, "-"], &content);
+            assert!(put.status.success(), "{put:?}");
+            let got = run(&["get", &at, &text(&put.last_json()["key"])]);
+            assert!(got.stdout == content, "{}", got.stderr);
+        });
+        transfer.await.unwrap();
     }
 }

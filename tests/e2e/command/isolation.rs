@@ -160,8 +160,8 @@ fn malicious_names_in_a_list_control_no_terminal_and_leave_no_directory() {
 async fn an_endless_file_is_refused_before_anything_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
-    let bytes: u64 = 2 * 61_440 * 1919 * 1919 * 1919;
-    let root = [&[2, 4][..], &bytes.to_be_bytes(), &[0; 4], &[7; 64]].concat();
+    let bytes: u64 = 2 * 262_144 * 8191 * 8191 * 8191;
+    let root = [&[3, 4][..], &bytes.to_be_bytes(), &[0; 4], &[7; 64]].concat();
     let end = now() + Duration::from_secs(3600);
     let record = Record::with_content(Content::FileIndex, &root, end, &rules(), now()).unwrap();
     let key = record.key().to_string();

@@ -44,7 +44,7 @@ fn get_and_provide_read_the_output_of_put() {
     let dir = tempfile::tempdir().unwrap();
     let daemons = Daemon::network(3);
     let at = format!("--bootstrap={}", daemons[0].address);
-    let names = files(dir.path(), &[0, 1, 5000, 61_440, 61_441, 200_000]);
+    let names = files(dir.path(), &[0, 1, 5000, 262_144, 262_145, 800_000]);
     let arguments: Vec<&str> = ["put", &at, "--min-copies", "3"]
         .into_iter()
         .chain(names.iter().map(String::as_str))
@@ -90,14 +90,14 @@ fn encrypted_files_of_a_list_are_fetched_and_json_has_an_object_for_each() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
-    let names = files(dir.path(), &[10, 100_000]);
+    let names = files(dir.path(), &[10, 400_000]);
     let list = dir.path().join("list");
     fs::write(&list, names.join("\n")).unwrap();
     let put = [
         "put",
         &at,
         "--encrypt",
-        "--code",
+        "--parity",
         "2+1",
         "--json",
         "--list",

@@ -18,7 +18,7 @@ use crate::command::process::{DEADLINE, Daemon, kad_node, noise, outcome, path, 
 pub(crate) const LARGE: Option<u64> = Some(1_000_000_000);
 
 /// A store with less free space takes no chunk of a file.
-const CHUNK_BYTES: u64 = 64 << 10;
+const CHUNK_BYTES: u64 = kad_core::MAX_RECORD as u64;
 
 pub(crate) struct Machine {
     /// `None` while it is stopped.
@@ -234,8 +234,8 @@ impl Machines {
     /// Starts two machines, of which only the first holds a new file. The second was full during the put, and has no reason
     /// to repair before its next periodic repair. Also returns the result of the put.
     pub(crate) fn with_one_copy(bytes: usize, options: &[&str]) -> (Self, Value) {
-        let mut machines = Self::start(&[LARGE, Some(1_000_000)]);
-        let fillers = [[60_000; 16].as_slice(), &[10; 16]]
+        let mut machines = Self::start(&[LARGE, Some(4_000_000)]);
+        let fillers = [[246_000; 16].as_slice(), &[10; 16]]
             .concat()
             .into_iter()
             .map(|bytes| machines.file(bytes));

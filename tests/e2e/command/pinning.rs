@@ -33,13 +33,13 @@ fn pinned_files_survive_the_loss_of_all_other_holders_and_a_restart() {
     let files: Vec<_> = [
         &[][..],
         &["--encrypt"],
-        &["--code", "3+2"],
-        &["--encrypt", "--code", "3+2"],
+        &["--parity", "3+2"],
+        &["--encrypt", "--parity", "3+2"],
     ]
     .iter()
     .zip(1..)
     .map(|(more, seed)| {
-        let bytes = noise(seed, 250_000);
+        let bytes = noise(seed, 600_000);
         let (key, reference) = put(&at, &bytes, more);
         (bytes, key, reference)
     })
@@ -50,7 +50,7 @@ fn pinned_files_survive_the_loss_of_all_other_holders_and_a_restart() {
     for key in &keys {
         let report = report.iter().find(|report| report["pinned"] == *key).unwrap();
         assert!(
-            report["records"].as_u64() > Some(4) && report["bytes"].as_u64() >= Some(250_000),
+            report["records"].as_u64() > Some(4) && report["bytes"].as_u64() >= Some(600_000),
             "{report}"
         );
     }
@@ -95,10 +95,26 @@ fn a_pinned_file_is_republished_before_other_replicas_expire() {
 }
 
 #[test]
+fn a_node_without_peers_pins_a_file_that_it_holds() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = Daemon::with_data(dir.path(), None);
+    let (key, _) = put(
+        &format!("--bootstrap={}", daemon.address),
+        &noise(8, 600_000),
+        &[],
+    );
+    run(&["pin", "add", "--json", &key, "--data", path(dir.path())]).json();
+    until("all records are pinned", || {
+        let listed = run(&["pin", "ls", "--json", "--data", path(dir.path())]).json();
+        listed["pinned"][0]["records"] == 7 && listed["pinned"][0]["missing"] == 0
+    });
+}
+
+#[test]
 fn an_unfinished_download_of_a_pinned_file_continues_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (data, other) = (dir.path().join("data"), dir.path().join("other"));
-    let bytes = noise(7, 200_000);
+    let bytes = noise(7, 600_000);
     // The key is known from another network.
     let elsewhere = Daemon::start::<&str>(&[]);
     let (key, _) = put(&format!("--bootstrap={}", elsewhere.address), &bytes, &[]);
@@ -122,11 +138,11 @@ fn pinned_files_are_listed_with_their_replicas_and_can_be_unpinned() {
     let data = dir.path().join("data");
     let mut holders = Daemon::network(2);
     let at = format!("--bootstrap={}", holders[0].address);
-    let shared = noise(1, 61_440);
+    let shared = noise(1, 262_144);
     let (small, _) = put(&at, b"small", &[]);
-    let plain = ["--code", "none"];
-    let (large, _) = put(&at, &[&shared[..], &noise(2, 100_000)].concat(), &plain);
-    let (encrypted, reference) = put(&at, &noise(3, 100_000), &["--encrypt", "--code", "2+1"]);
+    let plain = ["--parity", "none"];
+    let (large, _) = put(&at, &[&shared[..], &noise(2, 400_000)].concat(), &plain);
+    let (encrypted, reference) = put(&at, &noise(3, 400_000), &["--encrypt", "--parity", "2+1"]);
     let (beside, _) = put(&at, &[&shared[..], &noise(4, 10)].concat(), &plain);
     let keys = [large.as_str(), &small, &encrypted, &beside];
     // The secret is accepted, but not saved.
@@ -310,7 +326,7 @@ fn a_running_node_pins_further_files_and_refuses_malformed_requests() {
 
 #[test]
 fn an_encrypted_file_is_repaired_without_its_secret() {
-    let (machines, stored) = Machines::with_one_copy(100_000, &["--encrypt", "--code", "2+1"]);
+    let (machines, stored) = Machines::with_one_copy(400_000, &["--encrypt", "--parity", "2+1"]);
     let at = format!("--bootstrap={}", machines.all[0].address);
     let (key, reference) = (text(&stored["key"]), text(&stored["reference"]));
     let report = run(&["repair", &key, &at, "--json"]).json();

@@ -59,8 +59,8 @@ fn invalid_arguments() {
         &["get", &format!("{KEY}#{}", &KEY[1..]), "-o", "out"],
         &["after the #", "64 hexadecimal digits"],
     );
-    refused(&["put", "-", "--code", "10"], &["DATA+PARITY", "10+6"]);
-    refused(&["put", "-", "--code", "10+129"], &["1 to 128 parity chunks"]);
+    refused(&["put", "-", "--parity", "10"], &["DATA+PARITY", "10+6"]);
+    refused(&["put", "-", "--parity", "10+129"], &["1 to 128 parity chunks"]);
     refused(&["closest", "no"], &["64 hexadecimal digits"]);
     refused(&["find-node", "no"], &["64 hexadecimal digits"]);
     refused(&["get-mutable", "no", "--salt", "a"], &["64 hexadecimal digits"]);

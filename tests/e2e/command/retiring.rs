@@ -28,7 +28,7 @@ fn no_file_is_lost_when_three_nodes_are_replaced_one_by_one() {
 #[ignore = "slow: .ci/long slow"]
 fn a_wiped_first_node_without_bootstrap_nodes_is_healthy_only_when_it_has_its_data_again() {
     let mut machines = Machines::start(&[LARGE; 2]);
-    machines.put(0, 300_000).json();
+    machines.put(0, 600_000).json();
     let first = &mut machines.all[0];
     first.stop(Signal::SIGKILL);
     fs::remove_dir_all(&first.data).unwrap();
@@ -44,7 +44,7 @@ fn a_wiped_first_node_without_bootstrap_nodes_is_healthy_only_when_it_has_its_da
 #[test]
 fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
     let mut machines = Machines::start(&[LARGE; 2]);
-    let file = machines.file(300_000);
+    let file = machines.file(600_000);
     let put = |ttl| ["put", "--json", "--min-copies", "1", "--ttl", ttl, path(&file)];
     machines.all[0].run(&put("3h")).json();
     machines.all[1].stop(Signal::SIGTERM);

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::process::Stdio;
 
 use kad_core::summary::UPLOAD_LIFETIME;
-use kad_core::{Content, ReplicaClass, UnixTime, record::immutable_key};
+use kad_core::{Content, UnixTime, record::immutable_key};
 use kad_node::files::tree::MAX_CHUNK;
 use nix::sys::signal::Signal;
 
@@ -14,13 +14,13 @@ use crate::command::process::{kad_node, noise, path, text, until};
 
 #[test]
 fn nightly_backups_that_do_not_fit_fail_before_they_upload_and_destroy_no_earlier_one() {
-    // A backup takes 1.3 MB with its parity.
-    let mut machines = Machines::start(&[Some(6_000_000); 3]);
+    // A backup takes 5.3 MB with its parity.
+    let mut machines = Machines::start(&[Some(24_000_000); 3]);
     for night in 0..4 {
-        assert_eq!(machines.put(night % 3, 1_000_000).json()["copies"], 3);
+        assert_eq!(machines.put(night % 3, 4_000_000).json()["copies"], 3);
     }
     let used = machines.all[0].figure("storage_used_bytes");
-    let error = machines.put(1, 1_000_000).failure(1);
+    let error = machines.put(1, 4_000_000).failure(1);
     assert!(
         error.contains("not enough space") && error.contains("--max-storage"),
         "{error}"
@@ -28,7 +28,7 @@ fn nightly_backups_that_do_not_fit_fail_before_they_upload_and_destroy_no_earlie
     assert!(machines.all[0].figure("storage_used_bytes") < used + MAX_CHUNK);
 
     for night in 0..2 {
-        let put = machines.start_piped_put(night, 1_000_000);
+        let put = machines.start_piped_put(night, 4_000_000);
         let error = machines.finish_put(put).failure(1);
         assert!(
             error.contains("full") && error.contains("--max-storage"),
@@ -37,7 +37,7 @@ fn nightly_backups_that_do_not_fit_fail_before_they_upload_and_destroy_no_earlie
     }
     let status = machines.all[2].status();
     assert!(text(&status["warnings"][0]).contains("--max-storage"), "{status}");
-    assert_eq!(status["storage_limit_bytes"], 6_000_000);
+    assert_eq!(status["storage_limit_bytes"], 24_000_000);
 
     let (key, first) = &machines.acknowledged[0];
     let again = machines.all[0]
@@ -62,9 +62,9 @@ fn a_pinned_file_stays_complete_when_the_limit_is_lowered_below_its_size() {
 
 #[test]
 fn one_sender_may_use_the_whole_store() {
-    let mut machines = Machines::start(&[Some(5_000_000); 2]);
-    // With its parity, it takes 92 % of each store.
-    assert_eq!(machines.put(0, 3_680_000).json()["copies"], 2);
+    let mut machines = Machines::start(&[Some(21_000_000); 2]);
+    // With its parity, it takes 93 % of each store.
+    assert_eq!(machines.put(0, 15_700_000).json()["copies"], 2);
     machines.assert_readable(1);
 }
 
@@ -116,11 +116,7 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
 fn a_killed_put_leaves_chunks_for_an_hour_and_a_complete_one_for_their_lifetime() {
     let machines = Machines::start(&[LARGE; 2]);
     let (machine, bytes) = (&machines.all[0], noise(0, 1_000_000));
-    let first = immutable_key(
-        Content::Plain(ReplicaClass::Quarter),
-        &bytes[..MAX_CHUNK as usize],
-    )
-    .to_string();
+    let first = immutable_key(Content::CHUNK, &bytes[..MAX_CHUNK as usize]).to_string();
     let seconds_left = || {
         let found = machine
             .run(&["get", &first, "--json", "-o", "/dev/null"])
@@ -158,7 +154,7 @@ fn with_half_of_twelve_nodes_full_all_copies_are_made_and_return_after_a_wipe() 
     let bytes = fs::read(&machines.acknowledged.last().unwrap().1).unwrap();
     let keys = bytes
         .chunks(MAX_CHUNK as usize)
-        .map(|chunk| immutable_key(Content::Plain(ReplicaClass::Quarter), chunk));
+        .map(|chunk| immutable_key(Content::CHUNK, chunk));
     let fewest = machines.fewest_holders(keys);
     assert!(fewest >= 5, "a chunk has {fewest} copies");
 

@@ -122,7 +122,7 @@ fn a_running_node_sends_the_requests_of_commands_and_stays_a_server() {
     let mut peer = Daemon::with_data(other.path(), Some(&node));
     peer.wait_for_contact(&node.id);
     node.wait_for_contact(&peer.id);
-    let file = noise(1, 200_000);
+    let file = noise(1, 600_000);
     store_and_fetch(&file, 2);
     let ask_peer = |command| run(&[command, "--json", "--data", path(other.path())]).json();
     let sent = through_node(&["status", "--json"], b"").json()["bytes_sent"].as_u64();

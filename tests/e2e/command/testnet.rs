@@ -17,14 +17,14 @@ fn a_small_test_network_reads_its_file_back() {
         tempfile::NamedTempFile::new().unwrap(),
         tempfile::tempdir().unwrap(),
     );
-    fs::write(file.path(), vec![7; 300_000]).unwrap();
+    fs::write(file.path(), vec![7; 1_200_000]).unwrap();
     let mut command = kad_node();
     command.args(["testnet", "--nodes", "8", "--json", "--file"]);
     let report = finish(command.arg(file.path()).env("TMPDIR", temporary.path())).json();
     assert_eq!((&report["nodes"], &report["killed"]), (&json!(8), &json!(2)));
     assert_eq!(
         (&report["bytes"], &report["chunks"]),
-        (&json!(300_000), &json!(5))
+        (&json!(1_200_000), &json!(5))
     );
     // Five nodes hold each chunk, and perhaps the node that uploaded it.
     assert!((5..=6).contains(&report["copies"].as_u64().unwrap()), "{report}");

@@ -19,7 +19,7 @@ const STEPS: usize = 50;
 const MAX_MACHINES: usize = 5;
 
 /// Sizes of files: one chunk, a short file, and a file with parity.
-const SIZES: [usize; 3] = [1000, 100_000, 300_000];
+const SIZES: [usize; 3] = [1000, 100_000, 600_000];
 
 #[derive(Debug, Clone, Copy)]
 enum Step {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kad_core::record::immutable_key;
-use kad_core::{Content, Kind, Parameters, ReplicaClass};
+use kad_core::{Content, Kind, Parameters};
 use kad_net::WireAddress;
 use kad_node::files::{
     ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions, RepairOptions,
@@ -25,8 +25,8 @@ impl Validator for Refuser {
     }
 }
 
-/// Nodes of which `k` hold each record.
-async fn network(size: usize, k: u16) -> Vec<Node> {
+/// Nodes of which `k` hold each record, and `copies` each chunk.
+async fn network(size: usize, k: u16, copies: usize) -> Vec<Node> {
     let spawn = |builder: kad_node::Builder| async move {
         let parameters = Parameters {
             k,
@@ -34,6 +34,7 @@ async fn network(size: usize, k: u16) -> Vec<Node> {
         };
         let builder = builder
             .parameters(parameters)
+            .copies(copies)
             .listen("127.0.0.1:0".parse().unwrap());
         builder.spawn().await.unwrap()
     };
@@ -60,12 +61,11 @@ fn noise(length: usize) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_one_node_stored_comes_back_through_another() {
-    let nodes = network(8, 4).await;
+    let nodes = network(8, 4, 4).await;
     let bytes = noise(4_000_000);
     let options = PutFileOptions::default()
         .min_copies(3)
-        .replicas(ReplicaClass::All)
-        .code(None);
+        .parity(kad_node::files::Parity::None);
     let mut reported = 0;
     let began = std::time::Instant::now();
     let stored = nodes[1]
@@ -75,7 +75,7 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
         .unwrap();
     let storing = began.elapsed();
     assert_eq!(reported, 4_000_000);
-    assert_eq!((stored.bytes, stored.chunks, stored.indexes), (4_000_000, 66, 1));
+    assert_eq!((stored.bytes, stored.chunks, stored.indexes), (4_000_000, 16, 1));
     assert!(
         stored.min_replicas >= 3 && stored.mean_replicas >= 3.0,
         "{stored:?}"
@@ -98,7 +98,7 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
     );
     assert_eq!(
         (fetched.bytes, fetched.chunks, fetched.indexes),
-        (4_000_000, 66, 1)
+        (4_000_000, 16, 1)
     );
     assert!(std::fs::read(&target).unwrap() == bytes);
 
@@ -118,8 +118,8 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
-    let nodes = network(12, 8).await;
-    let bytes = noise(300_000);
+    let nodes = network(12, 8, 2).await;
+    let bytes = noise(1_200_000);
     let options = PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
     // A node in server mode may hold a replica of what it stores, besides those of the others.
     let client = Node::builder()
@@ -137,7 +137,7 @@ async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
     assert_eq!(stored.min_replicas, 2);
     assert!(stored.root_holders.len() >= 8, "{stored:?}");
     let index = 14 + 10 * 32;
-    let chunks = 300_000 + 5 * 61_440;
+    let chunks = 1_200_000 + 5 * 262_144;
     assert_eq!(stored.record_bytes, chunks + index);
     let least = 2 * chunks + 8 * index;
     assert!(
@@ -145,8 +145,8 @@ async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
         "{stored:?}"
     );
 
-    for chunk in bytes.chunks(61_440) {
-        let key = immutable_key(Content::Plain(ReplicaClass::Quarter), chunk);
+    for chunk in bytes.chunks(262_144) {
+        let key = immutable_key(Content::CHUNK, chunk);
         let holders = nodes[5].holders(key, Kind::Immutable).await.unwrap();
         assert!((2..8).contains(&holders.len()), "{holders:?}");
     }
@@ -163,9 +163,9 @@ async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn small_values_are_files_and_what_is_not_there_is_not_found() {
-    let nodes = network(3, 20).await;
+    let nodes = network(3, 20, 5).await;
     let value = nodes[0]
-        .put(noise(64 * 1024), PutOptions::default())
+        .put(noise(256 * 1024), PutOptions::default())
         .await
         .unwrap();
     let mut sink = Vec::new();
@@ -175,7 +175,7 @@ async fn small_values_are_files_and_what_is_not_there_is_not_found() {
         .get(value.key, &mut sink, options, |_| ())
         .await
         .unwrap();
-    assert_eq!((fetched.chunks, sink), (1, noise(64 * 1024)));
+    assert_eq!((fetched.chunks, sink), (1, noise(256 * 1024)));
 
     let empty = nodes[1]
         .files()
@@ -204,7 +204,7 @@ async fn small_values_are_files_and_what_is_not_there_is_not_found() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_its_reference() {
-    let mut nodes = network(4, 20).await;
+    let mut nodes = network(4, 20, 5).await;
     // The fifth node refuses the file at first, and then holds nothing until a repair runs.
     let is_refusing = Arc::new(AtomicBool::new(true));
     let fifth = Node::builder()
@@ -220,18 +220,19 @@ async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_i
     for node in nodes.iter().rev() {
         node.health().await.unwrap();
     }
-    let bytes = noise(2_000_000);
+    let bytes = noise(2_200_000);
     let options = PutFileOptions::default()
         .encrypt(true)
-        .replicas(ReplicaClass::All)
-        .code(ErasureCode::new(8, 3).unwrap());
+        .parity(ErasureCode::new(8, 3).unwrap());
     let options = options.put(PutOptions::default().wait_for_all(true));
     let stored = nodes[0].files().put(&bytes[..], options, |_| ()).await.unwrap();
-    assert_eq!((stored.bytes, stored.chunks, stored.parity), (2_000_000, 33, 15));
+    assert_eq!((stored.bytes, stored.chunks, stored.parity), (2_200_000, 9, 6));
     assert_eq!((stored.indexes, stored.min_replicas), (1, 4));
 
     is_refusing.store(false, Ordering::Relaxed);
-    let repair = RepairOptions::default().put(PutOptions::default().wait_for_all(true));
+    let repair = RepairOptions::default()
+        .min_replicas(20)
+        .put(PutOptions::default().wait_for_all(true));
     let options = GetFileOptions::default().repair(repair);
     let mut copy = Vec::new();
     let fetched = nodes[1]
@@ -241,7 +242,7 @@ async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_i
         .unwrap();
     assert!(copy == bytes);
     let repaired = fetched.repair;
-    assert_eq!((repaired.checked, repaired.stored, repaired.failed), (49, 49, 0));
+    assert_eq!((repaired.checked, repaired.stored, repaired.failed), (16, 16, 0));
     let again = nodes[4]
         .files()
         .get(&stored.reference(), tokio::io::sink(), options, |_| ())
@@ -249,7 +250,7 @@ async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_i
         .unwrap();
     assert_eq!(
         (again.repair.checked, again.repair.stored, again.restored),
-        (49, 0, 0)
+        (16, 0, 0)
     );
 
     let error = nodes[1]

@@ -32,7 +32,7 @@ async fn network(size: usize) -> Vec<Node> {
 async fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() {
     let nodes = network(5).await;
     let mut values: Vec<Vec<u8>> = (0..700_u32).map(|n| n.to_be_bytes().repeat(5)).collect();
-    values[300] = vec![0; 70_000];
+    values[300] = vec![0; 270_000];
     values[301] = values[299].clone();
     let mut keys = BTreeMap::new();
     let mut refused = Vec::new();

@@ -22,12 +22,11 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
         .data(dir.path());
     let node = node.spawn().await.unwrap();
     let (pin, owner) = (PutOptions::default().pin(true), Keypair::from_secret(&[3; 32]));
-    let bytes: Vec<u8> = (0..400_000_u32)
-        .map(|n| (n ^ (n >> 8) ^ (n >> 16)) as u8)
-        .collect();
+    let mut bytes = vec![0; 1_700_000];
+    blake3::Hasher::new().finalize_xof().fill(&mut bytes);
     let options = PutFileOptions::default()
         .put(pin)
-        .code(ErasureCode::new(4, 2).unwrap());
+        .parity(ErasureCode::new(4, 2).unwrap());
     let file = node.files().put(&bytes[..], options, |_| ()).await.unwrap();
     let value = node.put("a value", pin).await.unwrap().key;
     let other = node.put("of others", PutOptions::default()).await.unwrap().key;
@@ -72,7 +71,7 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
     let erasure_coded = on_disk.pins[0].clone();
     assert_eq!(
         (erasure_coded.key, erasure_coded.bytes, erasure_coded.missing),
-        (file.key, 400_000, 0)
+        (file.key, 1_700_000, 0)
     );
     assert_eq!(erasure_coded.records, file.chunks + file.parity + file.indexes);
     assert!(
@@ -84,7 +83,7 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
         PinKind::File {
             is_encrypted: false,
             code,
-            replicas: ReplicaClass::Quarter
+            replicas: ReplicaClass::Chunk
         }
     );
     assert_eq!((kind(pending), kind(other)), (Some(PinKind::Pending), None));
@@ -139,13 +138,13 @@ async fn a_running_node_unpins_a_file_without_damage_to_another_with_the_same_ch
     let node = Node::builder().listen("127.0.0.1:0".parse().unwrap());
     let node = node.spawn().await.unwrap();
     let pin = PutFileOptions::default().put(PutOptions::default().pin(true));
-    let bytes: Vec<u8> = (0..400_000_u32)
+    let bytes: Vec<u8> = (0..1_700_000_u32)
         .map(|n| (n ^ (n >> 8) ^ (n >> 16)) as u8)
         .collect();
     let whole = node.files().put(&bytes[..], pin, |_| ()).await.unwrap().key;
     let beginning = node
         .files()
-        .put(&bytes[..300_000], pin, |_| ())
+        .put(&bytes[..1_300_000], pin, |_| ())
         .await
         .unwrap()
         .key;

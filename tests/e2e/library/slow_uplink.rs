@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use kad_core::{Keypair, ReplicaClass};
+use kad_core::Keypair;
 use kad_net::line::Line;
 use kad_net::memory::{Conditions, Network};
 use kad_node::files::PutFileOptions;
@@ -16,7 +16,7 @@ async fn node(network: &Network, n: u8, line: Line) -> Node<SocketAddr> {
     let keypair = Keypair::from_secret(&[n; 32]);
     let address = |n| SocketAddr::from((Ipv4Addr::new(10, 0, 0, n), 4000));
     let transport = network.join_over(keypair.node_id(), address(n), line);
-    let mut builder = Node::builder().mode(if n > HOLDERS {
+    let mut builder = Node::builder().copies(HOLDERS.into()).mode(if n > HOLDERS {
         ModePolicy::Client
     } else {
         ModePolicy::Auto
@@ -45,8 +45,7 @@ async fn a_file_reaches_all_holders_over_a_slow_uplink_and_none_of_them_is_blame
     let file: Vec<u8> = (0..600_000u32).map(|n| (n ^ n >> 8) as u8).collect();
     let options = PutFileOptions::default()
         .put(PutOptions::default().wait_for_all(true))
-        .replicas(ReplicaClass::All)
-        .code(None);
+        .parity(kad_node::files::Parity::None);
     let began = Instant::now();
     let stored = client.files().put(&file[..], options, |_| ()).await.unwrap();
     assert_eq!(stored.min_replicas, usize::from(HOLDERS));

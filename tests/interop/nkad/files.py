@@ -1,7 +1,7 @@
 """Files as trees of records (docs/protocol.md, section 11).
 
 The reader checks the level, total and child count of each index node against its position in the tree. It reads
-erasure-coded files if no data chunk is lost, but no encrypted files. The writer uses all replicas and no parity.
+erasure-coded files if no data chunk is lost, but no encrypted files. The writer adds no parity.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from dataclasses import dataclass
 
 from .records import CHUNKS, Content, Immutable, Network
 
-MAX_CHUNK = 61440
+MAX_CHUNK = 262144
 MAX_LEVEL = 4
 MAX_STRIPE = 128
-INDEX_VERSION = 2
+INDEX_VERSION = 3
 INDEX_HEADER = 14
 FORMAT_AT = 10
 KEY_BYTES = 32
-PLAIN_FORMAT = bytes(INDEX_HEADER - FORMAT_AT)
+PLAIN_FORMAT = bytes([0, 0, 0, CHUNKS.index(Content.CHUNK)])
 
 Fetch = Callable[[bytes], Awaitable[Immutable | None]]
 
@@ -60,7 +60,8 @@ def split(data: bytes, network: Network) -> list[Immutable]:
     """The records of a file. The last is its root: its key is the key of the file."""
     shape = Shape(network)
     cuts = range(0, max(len(data), 1), shape.chunk)
-    level = [(Immutable(data[at : at + shape.chunk]), len(data[at : at + shape.chunk])) for at in cuts]
+    content = shape.content if len(cuts) > 1 else Content.PLAIN
+    level = [(Immutable(data[at : at + shape.chunk], content), len(data[at : at + shape.chunk])) for at in cuts]
     records = [record for record, _ in level]
     height = 0
     while len(level) > 1:

@@ -45,5 +45,6 @@ def in_order(contacts: Iterable[Contact], key: bytes, is_open: bool) -> list[Con
 
 def replicas(record: Record, network: Network) -> int:
     """The number of replicas of a record's class (section 8)."""
-    divisor = {Content.HALF: 2, Content.QUARTER: 4}.get(record.content, 1) if isinstance(record, Immutable) else 1
-    return -(-network.k // divisor)
+    if not (isinstance(record, Immutable) and record.content == Content.CHUNK):
+        return network.k
+    return network.copies or -(-network.k // 4)

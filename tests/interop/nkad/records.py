@@ -17,7 +17,8 @@ from .wire import HASH, MARK, Fingerprint, RecordKind, WireRecord
 
 RECORD_VERSION = 1
 TOMBSTONE = 0x01
-MAX_VALUE = 65536
+MAX_VALUE = 262144
+MAX_MUTABLE_VALUE = 65536
 MAX_PAYLOAD = 1024
 MAX_SALT = 64
 MAX_CLOCK_AHEAD = 600
@@ -46,12 +47,13 @@ def distance(left: bytes, right: bytes) -> int:
 
 @dataclass(frozen=True)
 class Network:
-    """The name and the three parameters that all nodes of a network share."""
+    """The name and the three parameters that all nodes of a network share, and the copies of a chunk."""
 
     name: str = "nautilus"
     k: int = 20
     max_lifetime: int = 604800
     max_value: int = MAX_VALUE
+    copies: int | None = None
 
     @property
     def digest(self) -> bytes:
@@ -65,7 +67,7 @@ class Network:
 
     @property
     def alpn(self) -> str:
-        return "nkad/5/" + self.digest[:8].hex()
+        return "nkad/6/" + self.digest[:8].hex()
 
 
 class Identity:
@@ -130,12 +132,11 @@ class Content(IntEnum):
 
     PLAIN = 0
     FILE_INDEX = 1
-    HALF = 2
-    QUARTER = 3
+    CHUNK = 2
 
 
 # The content types of file chunks, indexed by the class of replicas on the wire: 0 all, 1 half, 2 a quarter.
-CHUNKS = (Content.PLAIN, Content.HALF, Content.QUARTER)
+CHUNKS = (Content.PLAIN, Content.CHUNK)
 
 
 @dataclass(frozen=True)
@@ -385,7 +386,8 @@ def _verify_immutable(record: Immutable, remaining: int, network: Network) -> No
 
 
 def _verify_signed(record: Mutable | Provider, network: Network, now: int) -> None:
-    if len(record.content) > (network.max_value if isinstance(record, Mutable) else MAX_PAYLOAD):
+    limit = min(network.max_value, MAX_MUTABLE_VALUE) if isinstance(record, Mutable) else MAX_PAYLOAD
+    if len(record.content) > limit:
         raise Refused(Refusal.TOO_LARGE)
     if record.expiry <= now:
         raise Refused(Refusal.EXPIRED)

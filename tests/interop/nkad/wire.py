@@ -18,17 +18,17 @@ VERSION = 1
 CLIENT_MODE = 0x01
 MUST_UNDERSTAND = 0xF0
 
-MAX_FRAME = 81920
+MAX_FRAME = 278528
 MAX_CONTACTS = 32
 MAX_SOCKETS = 4
 MAX_RECORDS = 64
 MAX_OFFER_HOLDERS = 4
-MAX_RECORD_BYTES = 65724
+MAX_RECORD_BYTES = 262147
 MAX_COMPARED = 64
 MAX_LISTED = 512
 MAX_MARKS = 2048
 MAX_PREFIX_BITS = 64
-REPLICA_CLASSES = 3
+REPLICA_CLASSES = 2
 PARTS = 16
 MAX_EXTENSIONS = 16
 MAX_EXTENSION_BYTES = 4096
@@ -267,7 +267,7 @@ def check_record_bytes(records: list[WireRecord]) -> None:
 
 @dataclass(frozen=True)
 class Segment:
-    """The records with this class of replicas (0 all, 1 half, 2 a quarter) whose keys begin with the first `length`
+    """The records with this class of replicas (0 all, 1 chunk) whose keys begin with the first `length`
     bits of `bits`; the other bits of `bits` are 0."""
 
     bits: int
@@ -339,6 +339,7 @@ class Digest:
 class Want(IntEnum):
     RECORD = 0
     DIGEST = 1
+    REPLICA = 2
 
 
 class RecordKind(IntEnum):

@@ -91,8 +91,8 @@ class Flood:
         return peer
 
 
-def hold(to: Socket, source: str, request: wire.Request = PING) -> Attack:
-    """Holds a connection open with one request that is never completed, and one whose response is never read."""
+def hold(to: Socket, source: str, request: wire.Request = PING, unread: int = 1) -> Attack:
+    """Holds a connection open with one request that is never completed, and some whose responses are never read."""
 
     async def attack(flood: Flood) -> None:
         while True:
@@ -101,7 +101,8 @@ def hold(to: Socket, source: str, request: wire.Request = PING) -> Attack:
             try:
                 while peer.is_open:
                     peer.send(REQUEST_STREAM, whole=False)
-                    peer.send(REQUEST_STREAM + wire.encode(request, client_mode=True))
+                    for _ in range(unread):
+                        peer.send(REQUEST_STREAM + wire.encode(request, client_mode=True))
                     await flood.pause(peer, RENEW_SECONDS)
             finally:
                 flood.held -= 1

@@ -84,12 +84,12 @@ async def held(peer: Peer, keys: list[bytes]) -> int:
     return found
 
 
-def endless_file(levels: int = 4) -> tuple[list[Immutable], int]:
+def endless_file(levels: int = 3) -> tuple[list[Immutable], int]:
     """Builds a file whose index nodes repeat one child. Returns its records, root last, and its claimed size."""
-    chunk, fan_out = 61440, 1919
+    chunk, fan_out = 262144, 8191
     records, total = [Immutable(bytes(chunk))], chunk
     for level in range(1, levels + 1):
         total *= fan_out
-        header = bytes([2, level]) + total.to_bytes(8, "big") + bytes(4)
+        header = bytes([3, level]) + total.to_bytes(8, "big") + bytes(4)
         records.append(Immutable(header + records[-1].key * fan_out, Content.FILE_INDEX))
     return records, total

@@ -187,7 +187,7 @@ fn is_readable(world: &mut World, reader: usize, record: &Record) -> bool {
 impl Attack {
     /// Starts the attack on a file, and returns its chunks.
     fn begin(self, world: &mut World) -> Vec<Record> {
-        let file = records(world, STRIPE, ReplicaClass::Quarter);
+        let file = records(world, STRIPE, ReplicaClass::Chunk);
         let member = |nth: usize| match self.is_aimed {
             true => (next_to(world, file[nth % ATTACKED].key()), self.site),
             false => (world.rng().key().to_node_id(), self.site),
@@ -243,7 +243,7 @@ impl Attack {
 
         let renew = Command::Renew {
             keys: file.iter().map(Record::key).collect(),
-            replicas: ReplicaClass::Quarter,
+            replicas: ReplicaClass::Chunk,
             expiry: world.now().unix + 24 * HOUR,
         };
         let outcome::StoredMany { placements } = world.ask(writers[0], renew).0.unwrap();
@@ -251,7 +251,7 @@ impl Attack {
             assert!(!placement.needs_lookup, "{self:?}: a chunk was not renewed");
             self.assert_stored(&world, chunk, &placement.stored);
         }
-        let pinned = records(&mut world, STRIPE, ReplicaClass::Quarter);
+        let pinned = records(&mut world, STRIPE, ReplicaClass::Chunk);
         store_in_bulk(&mut world, writers[0], &pinned, true);
 
         world.kill(1);
@@ -360,7 +360,7 @@ fn no_attack_from_one_address_group_hides_a_file() {
 fn liars_at_one_address_that_find_no_difference_do_not_keep_records_from_a_new_node() {
     check(1..=3, |seed| {
         let mut world = honest_network(seed, 10);
-        let mut stored = records(&mut world, 100, ReplicaClass::Quarter);
+        let mut stored = records(&mut world, 100, ReplicaClass::Chunk);
         stored.extend(records(&mut world, 100, ReplicaClass::All));
         store_in_bulk(&mut world, 0, &stored, false);
         let id = world.rng().key().to_node_id();
@@ -375,7 +375,7 @@ fn liars_at_one_address_that_find_no_difference_do_not_keep_records_from_a_new_n
             sort_holders(&mut nodes, record.key(), NetworkKind::Open);
             nodes
                 .iter()
-                .take(record.replicas().of(20))
+                .take(kad_core::Config::default().replicas(record.replicas()))
                 .any(|node| node.id == id)
         };
         let expected: Vec<&Record> = stored.iter().filter(belongs_here).collect();

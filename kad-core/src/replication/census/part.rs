@@ -93,6 +93,7 @@ impl Tally {
         holds: impl Fn(usize) -> bool,
         accepts: impl Fn(usize) -> bool,
     ) -> Self {
+        let replicas = replicas.count(policy.k, policy.chunk_replicas);
         let holds = |peer: usize| !peers[peer].has_failed && holds(peer);
         let accepts = |peer: usize| !peers[peer].has_failed && accepts(peer);
         let willing = order
@@ -100,7 +101,7 @@ impl Tally {
             .filter(|node| node.is_none_or(|peer| holds(peer) || accepts(peer)));
         let (mut wanted, mut lacking) = (PeerSet::default(), PeerSet::default());
         let (mut nodes, mut missing) = (0, 0);
-        for node in willing.take(replicas.of(policy.k)) {
+        for node in willing.take(replicas) {
             nodes += 1;
             let Some(peer) = *node else { continue };
             wanted.insert(peer);
@@ -119,9 +120,7 @@ impl Tally {
             NetworkKind::Own if policy.is_leaving => missing > 0,
             // An unreachable node counts, unless enough others replace it.
             NetworkKind::Own => {
-                missing > 0
-                    || nodes < replicas.of(policy.k)
-                        && !policy.storing_nodes.iter().copied().all(is_answering)
+                missing > 0 || nodes < replicas && !policy.storing_nodes.iter().copied().all(is_answering)
             }
             // Strangers come and go, so some replicas are always on their way.
             NetworkKind::Open => !is_majority(nodes - missing, nodes),
@@ -131,7 +130,7 @@ impl Tally {
             lacking,
             is_only_here: others == 0,
             is_under_replicated: is_short || others == 0,
-            is_short_of_space: nodes < replicas.of(policy.k).min(answering),
+            is_short_of_space: nodes < replicas.min(answering),
         }
     }
 

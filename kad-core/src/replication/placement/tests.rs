@@ -24,6 +24,8 @@ fn placement(seed: u64, nodes: usize, holder_id: bool) -> RegionPlacement<u32> {
     let mut rng = Rng::new(seed);
     let mut id = || NodeId::from_limbs([(); 4].map(|()| rng.next_u64()));
     let policy = PlacementPolicy {
+        chunk_replicas: 5,
+        proxy: None,
         k: K,
         kind: NetworkKind::Open,
         holder_id: holder_id.then(&mut id),
@@ -197,6 +199,8 @@ proptest! {
 #[test]
 fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is_known() {
     let policy = PlacementPolicy {
+        chunk_replicas: 5,
+        proxy: None,
         k: K,
         kind: NetworkKind::Open,
         holder_id: None,

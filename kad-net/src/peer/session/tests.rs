@@ -332,9 +332,9 @@ async fn a_writer_waits_while_its_reader_does_not_read() {
         one.shutdown().await.unwrap();
         one
     });
-    // The whole pieces that fit into 512 KiB.
+    // The whole pieces that fit into 2 MiB.
     eventually("the window is full", || {
-        written.load(Ordering::Relaxed) == 520_000
+        written.load(Ordering::Relaxed) == 2_090_000
     })
     .await;
     let mut all = Vec::new();

@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use quinn::VarInt;
 
 /// Unread bytes of all peers. Full: new connections get the window of one stream, and further streams share it.
-const MAX_UNREAD: usize = 64 * 1024 * 1024;
+const MAX_UNREAD: usize = 256 * 1024 * 1024;
 
 /// Unread bytes of one peer, so that it takes eight peers to slow down others.
 const MAX_UNREAD_PER_PEER: usize = MAX_UNREAD / 8;
 
-/// Unread bytes of one stream, after the first one: 5 MB/s at a round trip of 100 ms.
-pub(crate) const STREAM_WINDOW: u32 = 512 * 1024 + 1;
+/// Unread bytes of one stream, after the first one: 21 MB/s at a round trip of 100 ms, as with OpenSSH.
+pub(crate) const STREAM_WINDOW: u32 = 2 * 1024 * 1024 + 1;
 
 /// The unread bytes of one peer, which also count in total.
 #[derive(Debug, Clone, Default)]

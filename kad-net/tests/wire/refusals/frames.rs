@@ -144,7 +144,7 @@ fn integers_options_and_variants_that_are_none_are_refused() {
         find_value(3, 0, 0, 0),
         Err(DecodeError::UnknownValue("kind of record"))
     );
-    assert_eq!(find_value(0, 2, 0, 0), Err(DecodeError::UnknownValue("want")));
+    assert_eq!(find_value(0, 3, 0, 0), Err(DecodeError::UnknownValue("want")));
     assert_eq!(find_value(0, 0, 255, 0), Err(DecodeError::Body));
     assert_eq!(find_value(0, 0, 0, 2), Err(DecodeError::Body));
     // A socket of neither family.

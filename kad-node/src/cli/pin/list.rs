@@ -4,7 +4,7 @@ use std::fmt;
 
 use clap::Args;
 use futures::stream::{self, StreamExt as _};
-use kad_core::{Holder, Key, Kind, ReplicaClass, UnixTime};
+use kad_core::{Config, Holder, Key, Kind, ReplicaClass, UnixTime};
 use kad_node::files::pins::{OfflinePins, OfflinePinsError, PinInfo, PinKind, PinListing, Unpinned};
 use kad_node::{Node, NodeError};
 use serde::{Deserialize, Serialize};
@@ -47,13 +47,12 @@ pub(crate) async fn list(args: ListArgs) -> CommandResult {
     let ListArgs { node, join } = args;
     let settings = join.network.settings()?;
     let data = node.directory(settings.data.as_ref())?;
-    let k = usize::from(settings.parameters.k);
     // A running node has locked its store.
     let mut pinned = match ControlClient::connect(&data).await {
         Ok(mut node) => node.query(Request::Pinned).await?,
         Err(_) => {
             let pins = OfflinePins::open(&data, &settings.network, &settings.parameters)?;
-            PinReport::new(&pins.list(UnixTime::system())?, k)
+            PinReport::new(&pins.list(UnixTime::system())?, &settings.core())
         }
     };
     if join.has_bootstrap()? {
@@ -149,9 +148,8 @@ struct ReplicaCounts {
 }
 
 impl PinReport {
-    /// `k` is the number of replicas of a record in this network.
-    pub(crate) fn new(listing: &PinListing, k: usize) -> Self {
-        let rows = listing.pins.iter().map(|pin| PinEntry::new(pin, k));
+    pub(crate) fn new(listing: &PinListing, config: &Config) -> Self {
+        let rows = listing.pins.iter().map(|pin| PinEntry::new(pin, config));
         Self {
             pinned: rows.collect(),
             omitted: listing.omitted,
@@ -215,7 +213,7 @@ impl ReplicaCounts {
 }
 
 impl PinEntry {
-    fn new(pin: &PinInfo, k: usize) -> Self {
+    fn new(pin: &PinInfo, config: &Config) -> Self {
         let class = match pin.kind {
             PinKind::File { replicas, .. } => replicas,
             _ => ReplicaClass::All,
@@ -249,7 +247,7 @@ impl PinEntry {
             missing: pin.missing,
             expires: pin.expires.map(date),
             expires_unix: pin.expires.map(UnixTime::as_secs),
-            replicas: class.of(k),
+            replicas: config.replicas(class),
             copies: None,
             sample: pin.sample.iter().map(ToString::to_string).collect(),
         }

@@ -38,7 +38,7 @@ pub(super) struct Control {
     running: RunningNode,
     network: NetworkArgs,
     /// Number of replicas of a record.
-    k: usize,
+    config: kad_core::Config,
     /// Gets the connection of the `leave` command once the node has left.
     left: mpsc::Sender<UnixStream>,
     proxies: Semaphore,
@@ -52,13 +52,13 @@ impl Control {
     pub(super) fn new(
         running: RunningNode,
         network: NetworkArgs,
-        k: usize,
+        config: kad_core::Config,
         left: mpsc::Sender<UnixStream>,
     ) -> Self {
         Self {
             running,
             network,
-            k,
+            config,
             left,
             proxies: Semaphore::new(MAX_PROXIES),
             pinning: Mutex::new(()),
@@ -152,7 +152,7 @@ impl Control {
             Request::Pinned => {
                 let roots = pinner()?.files().keys();
                 let listing = node.files().pinned(roots).await?;
-                Ok(Output::json_only(json!(PinReport::new(&listing, self.k))))
+                Ok(Output::json_only(json!(PinReport::new(&listing, &self.config))))
             }
             Request::Pin(keys) => {
                 let keys: Vec<Key> = keys.iter().map(key).collect::<Result<_, _>>()?;

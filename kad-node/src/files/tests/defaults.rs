@@ -1,9 +1,7 @@
-//! Files stored with the default options: a quarter of the replicas, and five parity chunks per 20 data chunks.
+//! Files stored with the default options: five parity chunks per 20 data chunks.
 
 use super::super::DEFAULT_CODE;
 use super::*;
-
-const QUARTER: Content = Content::Plain(ReplicaClass::Quarter);
 
 /// Three stripes of 25 chunks per index node.
 fn plan() -> Plan {
@@ -26,10 +24,10 @@ async fn fetch(map: &Map, file: &Reference) -> (Result<FetchedFile, GetFileError
     (fetched, sink)
 }
 
-/// Numbers of chunks with a quarter of the replicas, of chunks with all replicas, and of index nodes.
+/// Numbers of chunks of longer files, of chunks with all replicas, and of index nodes.
 fn held(map: &Map) -> (usize, usize, usize) {
     (
-        map.holds(QUARTER),
+        map.holds(Content::CHUNK),
         map.holds(Content::PLAIN),
         map.holds(Content::FileIndex),
     )
@@ -63,19 +61,26 @@ async fn a_file_of_one_chunk_has_all_replicas_and_no_parity() {
 }
 
 #[tokio::test]
-async fn a_file_of_fewer_chunks_than_the_code_adds_has_all_replicas_and_no_parity() {
+async fn a_short_file_has_no_more_parity_chunks_than_data_chunks() {
     for chunks in 2..DEFAULT_CODE.parity().into() {
         let (map, bytes) = (Map::default(), contents(chunks * CHUNK - 1));
         let stored = store(&map, &bytes).await;
-        assert_eq!((stored.chunks, stored.parity, stored.indexes), (chunks, 0, 1));
-        assert_eq!(held(&map), (0, chunks as usize, 1));
+        assert_eq!(
+            (stored.chunks, stored.parity, stored.indexes),
+            (chunks, chunks, 1)
+        );
+        assert_eq!(held(&map), (2 * chunks as usize, 0, 1));
+        for chunk in bytes.chunks(CHUNK as usize) {
+            let key = immutable_key(Content::CHUNK, chunk);
+            assert!(map.values.lock().unwrap().remove(&key).is_some());
+        }
         let (fetched, sink) = fetch(&map, &stored.key.into()).await;
         assert!(fetched.is_ok() && sink == bytes);
     }
 }
 
 #[tokio::test]
-async fn larger_files_have_a_quarter_of_the_replicas_and_survive_the_loss_of_a_fifth_of_their_chunks() {
+async fn larger_files_survive_the_loss_of_a_fifth_of_their_chunks() {
     let (map, bytes) = (Map::default(), contents(4 * CHUNK + 1));
     let stored = store(&map, &bytes).await;
     assert_eq!((stored.chunks, stored.parity, stored.indexes), (5, 5, 1));
@@ -99,7 +104,7 @@ async fn larger_files_have_a_quarter_of_the_replicas_and_survive_the_loss_of_a_f
     let stripes = bytes.chunks(data * CHUNK as usize);
     let lost: Vec<Key> = stripes
         .flat_map(|stripe| stripe.chunks(CHUNK as usize).step_by(4).take(parity))
-        .map(|chunk| immutable_key(QUARTER, chunk))
+        .map(|chunk| immutable_key(Content::CHUNK, chunk))
         .collect();
     assert_eq!(lost.len(), 25);
     for key in &lost {
@@ -109,7 +114,7 @@ async fn larger_files_have_a_quarter_of_the_replicas_and_survive_the_loss_of_a_f
     assert_eq!(fetched.unwrap().restored, lost.len() as u64);
     assert!(sink == bytes);
 
-    let sixth = immutable_key(QUARTER, bytes.chunks(CHUNK as usize).nth(1).unwrap());
+    let sixth = immutable_key(Content::CHUNK, bytes.chunks(CHUNK as usize).nth(1).unwrap());
     map.values.lock().unwrap().remove(&sixth);
     let (fetched, sink) = fetch(&map, &stored.key.into()).await;
     assert!(matches!(

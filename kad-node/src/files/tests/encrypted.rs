@@ -189,8 +189,8 @@ async fn every_flipped_bit_of_an_encrypted_chunk_is_detected_even_if_the_index_n
         for bit in 0..whole.len() * 8 {
             let mut flipped = whole.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let key = immutable_key(Content::PLAIN, &flipped);
-            map.replace(key, Content::PLAIN, flipped);
+            let key = immutable_key(Content::CHUNK, &flipped);
+            map.replace(key, Content::CHUNK, flipped);
             let mut chunks = chunks.clone();
             chunks[chunk] = key;
             let mut file = Reference::from(assemble(&map, stored.key, &chunks));

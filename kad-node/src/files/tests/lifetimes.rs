@@ -22,7 +22,7 @@ fn with_parity() -> (Plan, PutFileOptions) {
     };
     (
         plan,
-        PutFileOptions::default().code(ErasureCode::new(2, 1).unwrap()),
+        PutFileOptions::default().parity(ErasureCode::new(2, 1).unwrap()),
     )
 }
 

@@ -23,7 +23,7 @@ fn code() -> ErasureCode {
 }
 
 async fn store(map: &Map, bytes: &[u8]) -> StoredFile<u32> {
-    let options = plain().code(code());
+    let options = plain().parity(code());
     let stored = put::store(map, plan(4), options, None, Pipe(bytes), |_| ()).await;
     stored.unwrap()
 }
@@ -53,8 +53,8 @@ async fn erasure_coded_files_of_every_length_are_stored_and_fetched() {
         (0, 1, 0, 0),
         (1, 1, 0, 0),
         (CHUNK, 1, 0, 0),
-        (CHUNK + 1, 2, 0, 1),
-        (5 * CHUNK, 5, 0, 1),
+        (CHUNK + 1, 2, 2, 1),
+        (5 * CHUNK, 5, 5, 1),
         (5 * CHUNK + 1, 6, 6, 1),
         (10 * CHUNK, 10, 6, 1),
         (10 * CHUNK + 1, 11, 12, 1),
@@ -70,7 +70,7 @@ async fn erasure_coded_files_of_every_length_are_stored_and_fetched() {
             "{length}"
         );
         assert_eq!(
-            map.holds(Content::PLAIN) as u64,
+            (map.holds(Content::CHUNK) + map.holds(Content::PLAIN)) as u64,
             chunks + parity,
             "all keys differ"
         );
@@ -95,7 +95,7 @@ async fn a_stripe_of_any_code_and_length_survives_the_loss_of_as_many_chunks_as_
         // A last chunk of a few bytes may equal one of its parity chunks by chance.
         for length in (1..3 * CHUNK * u64::from(data)).filter(|length| length % CHUNK > 3) {
             let (map, bytes) = (Map::default(), contents(length));
-            let options = plain().code(ErasureCode::new(data, parity).unwrap());
+            let options = plain().parity(ErasureCode::new(data, parity).unwrap());
             let stored = put::store(&map, plan(3), options, None, &bytes[..], |_| ())
                 .await
                 .unwrap();
@@ -104,7 +104,7 @@ async fn a_stripe_of_any_code_and_length_survives_the_loss_of_as_many_chunks_as_
                 map.values
                     .lock()
                     .unwrap()
-                    .remove(&immutable_key(Content::PLAIN, lost));
+                    .remove(&immutable_key(Content::CHUNK, lost));
             }
             let mut sink = Vec::new();
             let file = stored.reference();
@@ -131,7 +131,7 @@ proptest! {
             let plan = Plan { limits: limits(chunk, 33), ..plan(parallel) };
             let bytes = contents(if encrypted { 16 * 13 } else { chunk * 14 });
             let given = encrypted.then(|| secret(3));
-            let options = plain().encrypt(encrypted).code(code());
+            let options = plain().encrypt(encrypted).parity(code());
             let stored = put::store(&map, plan, options, given, &bytes[..], |_| ()).await.unwrap();
             prop_assert!(map.most_in_flight() <= parallel);
             prop_assert_eq!((stored.chunks, stored.parity, stored.indexes), (14, 12, 1));
@@ -251,15 +251,15 @@ async fn wrong_parity_is_reported_only_if_it_is_needed() {
     for wrong in [&[7; CHUNK as usize][..], &[7; 3]] {
         // An index node that names another value as its first parity chunk.
         let mut index = map.values.lock().unwrap()[&stored.key].1.to_vec();
-        let other = immutable_key(Content::PLAIN, wrong);
-        map.replace(other, Content::PLAIN, wrong.to_vec());
+        let other = immutable_key(Content::CHUNK, wrong);
+        map.replace(other, Content::CHUNK, wrong.to_vec());
         let at = 14 + 10 * 32;
         index[at..at + 32].copy_from_slice(&other.to_bytes());
         let root = immutable_key(Content::FileIndex, &index);
         map.replace(root, Content::FileIndex, index);
         let (fetched, sink) = fetch(&map, &root.into(), GetFileOptions::default()).await;
         assert!(fetched.is_ok() && sink == bytes, "all data chunks are there");
-        let held = map.holds(Content::PLAIN);
+        let held = map.holds(Content::CHUNK);
         let options = GetFileOptions::default().repair(RepairOptions::default());
         let repaired = fetch(&map, &root.into(), options).await.0.unwrap().repair;
         assert_eq!(
@@ -267,7 +267,7 @@ async fn wrong_parity_is_reported_only_if_it_is_needed() {
             (16, 0, 1),
             "wrong parity cannot be restored"
         );
-        assert_eq!(map.holds(Content::PLAIN), held);
+        assert_eq!(map.holds(Content::CHUNK), held);
         map.hidden.lock().unwrap().insert(keys[0], CHUNK_ATTEMPTS);
         let (fetched, sink) = fetch(&map, &root.into(), GetFileOptions::default()).await;
         assert!(
@@ -316,7 +316,7 @@ async fn files_without_parity_are_repaired_and_failed_repairs_are_counted() {
 
 #[tokio::test]
 async fn a_code_too_wide_for_the_index_nodes_of_the_network_is_refused() {
-    let options = plain().code(ErasureCode::new(20, 20).unwrap());
+    let options = plain().parity(ErasureCode::new(20, 20).unwrap());
     let map = Map::default();
     let stored = async |length| put::store(&map, plan(4), options, None, &contents(length)[..], |_| ()).await;
     let error = stored(CHUNK + 1).await.unwrap_err().to_string();

@@ -17,7 +17,9 @@ fn plan() -> Plan {
 }
 
 async fn store(map: &Map, encrypted: bool, code: Option<ErasureCode>, length: u64) -> StoredFile<u32> {
-    let options = plain().encrypt(encrypted).code(code);
+    let options = plain()
+        .encrypt(encrypted)
+        .parity(code.map_or(Parity::None, Parity::Code));
     let secret = encrypted.then(|| secret(1));
     let stored = put::store(map, plan(), options, secret, Pipe(&contents(length)), |_| ()).await;
     stored.unwrap()
@@ -82,7 +84,7 @@ async fn pinning_a_file_restores_its_missing_chunks_and_replicas() {
         let values = map.values.lock().unwrap();
         let plain = values
             .iter()
-            .filter(|(_, (content, _))| *content == Content::PLAIN);
+            .filter(|(_, (content, _))| *content == Content::CHUNK);
         plain.map(|(key, _)| *key).collect()
     };
     map.values.lock().unwrap().remove(&chunks[0]);
@@ -104,7 +106,7 @@ async fn repeated_pinning_fetches_only_the_records_that_failed_before() {
         let values = map.values.lock().unwrap();
         let plain = values
             .iter()
-            .filter(|(_, (content, _))| *content == Content::PLAIN);
+            .filter(|(_, (content, _))| *content == Content::CHUNK);
         plain.map(|(key, _)| *key).take(3).collect()
     };
     map.pin_failures
@@ -159,7 +161,7 @@ async fn an_encrypted_file_is_repaired_without_its_secret_and_not_pinned() {
 }
 
 fn is_chunk(map: &Map, key: &Key) -> bool {
-    map.values.lock().unwrap()[key].0 == Content::PLAIN
+    map.values.lock().unwrap()[key].0 == Content::CHUNK
 }
 
 #[tokio::test]

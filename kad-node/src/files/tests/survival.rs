@@ -9,7 +9,7 @@ async fn a_file_is_fetched_if_and_only_if_all_index_nodes_and_enough_chunks_of_e
         limits: super::super::tree::shape::tests::limits(CHUNK, 32),
         ..plan(8)
     };
-    let options = plain().code(ErasureCode::new(10, 6).unwrap());
+    let options = plain().parity(ErasureCode::new(10, 6).unwrap());
     let (mut whole, mut runs) = (0, 0);
     for seed in 0_u64..60 {
         let map = Map::default();
@@ -42,7 +42,7 @@ async fn a_file_is_fetched_if_and_only_if_all_index_nodes_and_enough_chunks_of_e
             let keys = chunks
                 .iter()
                 .chain(&parity)
-                .map(|chunk| immutable_key(Content::PLAIN, chunk));
+                .map(|chunk| immutable_key(Content::CHUNK, chunk));
             keys.filter(|key| lost.contains(key)).count()
         };
         let enough = bytes

@@ -36,7 +36,7 @@ fn printed() -> BTreeMap<String, String> {
 
 fn usual() -> Plan {
     Plan {
-        limits: SizeLimits::of_network(64 * 1024),
+        limits: SizeLimits::of_network(kad_core::MAX_VALUE),
         ..plan(1)
     }
 }
@@ -68,8 +68,8 @@ async fn the_documented_test_vectors_match_the_stored_records() {
         vector(&format!("parity {i} of hello world again"), hex(&parity));
     }
 
-    let pattern: Vec<u8> = (0_u32..61_441).map(|i| (i % 251) as u8).collect();
-    let erasure_coded = plain().code(ErasureCode::new(2, 2).unwrap());
+    let pattern: Vec<u8> = (0_u32..262_145).map(|i| (i % 251) as u8).collect();
+    let erasure_coded = plain().parity(ErasureCode::new(2, 2).unwrap());
     let (file, records) = stored(erasure_coded, &pattern).await;
     vector("key of the coded file", file.key.to_string());
     vector("root of the coded file", hex(&records[4].1));

@@ -181,7 +181,7 @@ mod tests {
                 .chunks(fan_out as usize)
                 .map(|children| {
                     let total = children.iter().map(|(_, total)| total).sum::<u64>();
-                    let mut bytes = vec![2, number];
+                    let mut bytes = vec![3, number];
                     bytes.extend(total.to_be_bytes());
                     bytes.extend(format.code.map_or([0; 2], |code| [code.data(), code.parity()]));
                     bytes.extend([0, 0]);

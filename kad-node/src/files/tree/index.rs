@@ -7,7 +7,7 @@ use super::super::code::ErasureCode;
 use super::super::encryption::{COMMITMENT_BYTES, Commitment};
 use super::{Format, HEADER_BYTES, IndexError, MAX_LEVEL, Shape, SizeLimits};
 
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 /// The only encryption scheme, STREAM.
 const STREAM: u8 = 1;
 
@@ -54,7 +54,7 @@ impl Index {
         let shape = limits.shape(format).ok_or(IndexError::MaxValueTooSmall)?;
         if total == 0
             || total > shape.capacity(level)
-            || (format.commitment.is_some() && !total.is_multiple_of(shape.chunk))
+            || (format.commitment.is_some() && shape.padded(total % shape.chunk) != total % shape.chunk)
         {
             return Err(IndexError::Total { total, level });
         }
@@ -169,10 +169,10 @@ mod tests {
     #[test]
     fn an_index_node_has_the_documented_layout() {
         let bytes = node(2, 0x0102_0304, 2);
-        let header = [2, 2, 0, 0, 0, 0, 1, 2, 3, 4, 0, 0, 0, 0];
+        let header = [3, 2, 0, 0, 0, 0, 1, 2, 3, 4, 0, 0, 0, 0];
         assert_eq!(bytes[..HEADER_BYTES], header);
         assert_eq!(bytes[HEADER_BYTES..], [[0; ID_BYTES], [1; ID_BYTES]].concat());
-        assert_eq!(MAX_CHILDREN, 1919);
+        assert_eq!(MAX_CHILDREN, 8191);
         let largest = HEADER_BYTES as u64 + MAX_CHILDREN * ID_BYTES as u64;
         assert!(largest <= MAX_CHUNK && largest + ID_BYTES as u64 > MAX_CHUNK);
     }
@@ -182,10 +182,10 @@ mod tests {
         let format = Format {
             code: ErasureCode::new(10, 6).ok(),
             commitment: Some(Commitment([9; COMMITMENT_BYTES])),
-            replicas: ReplicaClass::Quarter,
+            replicas: ReplicaClass::Chunk,
         };
         let bytes = Index::write(format, 1, 0x0102_0304, &keys(2));
-        let header = [2, 1, 0, 0, 0, 0, 1, 2, 3, 4, 10, 6, 1, 2];
+        let header = [3, 1, 0, 0, 0, 0, 1, 2, 3, 4, 10, 6, 1, 1];
         assert_eq!(bytes[..14], header);
         assert_eq!(bytes[14..46], [9; 32]);
         assert_eq!(bytes[46..], keys(2));
@@ -200,7 +200,7 @@ mod tests {
         );
         assert_eq!(
             (erasure_coded[10..14].to_vec(), erasure_coded[14..].to_vec()),
-            (vec![10, 6, 0, 2], keys(2))
+            (vec![10, 6, 0, 1], keys(2))
         );
     }
 
@@ -214,9 +214,9 @@ mod tests {
             (Bytes::new(), IndexError::Length(0)),
             (good.slice(..HEADER_BYTES - 1), IndexError::Length(13)),
             (good.slice(..good.len() - 1), IndexError::Length(109)),
-            (changed(0, 1), IndexError::Version(1)),
-            (changed(0, 3), IndexError::Version(3)),
-            (changed(13, 3), IndexError::Replicas(3)),
+            (changed(0, 2), IndexError::Version(2)),
+            (changed(0, 4), IndexError::Version(4)),
+            (changed(13, 2), IndexError::Replicas(2)),
             (changed(1, 0), IndexError::Level(0)),
             (changed(1, 5), IndexError::Level(5)),
             (changed(9, 0), IndexError::Total { total: 0, level: 2 }),
@@ -326,7 +326,7 @@ mod tests {
             assert_eq!(
                 Index::parse_root(&bytes, limits),
                 Err(refusal),
-                "encrypted chunks are always full"
+                "the last encrypted chunk is padded"
             );
         }
         let total = 20;

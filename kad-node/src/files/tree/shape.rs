@@ -6,6 +6,9 @@ use super::super::code::ErasureCode;
 use super::super::encryption::{self, Commitment};
 use super::{HEADER_BYTES, MAX_CHUNK, MAX_LEVEL};
 
+/// The last chunk of an encrypted file is padded to a multiple of this many bytes, which hides the exact size.
+const PADDING: u64 = 32 * 1024;
+
 /// The format of a stored file. By default its chunks are plain, without parity, and have all replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Format {
@@ -13,7 +16,7 @@ pub(crate) struct Format {
     pub(crate) code: Option<ErasureCode>,
     /// Commitment to the secret that encrypts the chunks, if they are encrypted.
     pub(crate) commitment: Option<Commitment>,
-    /// How many nodes hold each chunk.
+    /// The replica class of the chunks.
     pub(crate) replicas: ReplicaClass,
 }
 
@@ -93,6 +96,19 @@ impl Shape {
         }
     }
 
+    /// The length of the last chunk of an encrypted file, if its content, end mark and tag have this many bytes.
+    pub(crate) fn padded(self, length: u64) -> u64 {
+        length.next_multiple_of(PADDING).min(self.chunk)
+    }
+
+    /// The least and the greatest size of an encrypted file whose chunks have this total.
+    pub(crate) fn decrypted_size(self, total: u64) -> (u64, u64) {
+        let full = total.saturating_sub(1) / self.chunk;
+        let (before, last) = (full * self.payload(), total - full * self.chunk);
+        let size = |chunk: u64| before + chunk.saturating_sub(encryption::OVERHEAD_OF_LAST_CHUNK);
+        (size(last.saturating_sub(PADDING) + 1), size(last))
+    }
+
     /// Most children of an index node of a level.
     pub(crate) const fn max_children(self, level: u8) -> u64 {
         match level {
@@ -153,7 +169,7 @@ pub(crate) mod tests {
 
     #[test]
     fn the_largest_value_of_the_network_determines_the_shape() {
-        let usual = of_network(64 * 1024).unwrap();
+        let usual = of_network(256 * 1024).unwrap();
         assert_eq!(usual, shape(MAX_CHUNK, MAX_CHILDREN));
         assert!(
             usual.capacity(MAX_LEVEL) > 1 << 59,
@@ -169,7 +185,7 @@ pub(crate) mod tests {
     fn codes_and_encryption_reduce_the_keys_that_fit_into_an_index_node() {
         let commitment = Some(Commitment([7; encryption::COMMITMENT_BYTES]));
         let code = Some(ErasureCode::new(10, 6).unwrap());
-        let erasure_coded = SizeLimits::of_network(64 * 1024)
+        let erasure_coded = SizeLimits::of_network(256 * 1024)
             .shape(Format {
                 code,
                 ..Format::default()
@@ -181,27 +197,27 @@ pub(crate) mod tests {
                 erasure_coded.max_children(1),
                 erasure_coded.max_children(2)
             ),
-            (119, 1904, 1919)
+            (511, 8176, 8191)
         );
-        assert_eq!((erasure_coded.chunk, erasure_coded.payload()), (61_440, 61_440));
-        assert_eq!(erasure_coded.capacity(1), 1190 * 61_440);
-        let both = SizeLimits::of_network(64 * 1024)
+        assert_eq!((erasure_coded.chunk, erasure_coded.payload()), (262_144, 262_144));
+        assert_eq!(erasure_coded.capacity(1), 5110 * 262_144);
+        let both = SizeLimits::of_network(256 * 1024)
             .shape(Format {
                 code,
                 commitment,
                 ..Format::default()
             })
             .unwrap();
-        assert_eq!((both.payload(), both.max_children(2)), (61_424, 1918));
+        assert_eq!((both.payload(), both.max_children(2)), (262_128, 8190));
         let widest = Some(ErasureCode::new(128, 128).unwrap());
-        let widest = SizeLimits::of_network(64 * 1024)
+        let widest = SizeLimits::of_network(256 * 1024)
             .shape(Format {
                 code: widest,
                 commitment,
                 ..Format::default()
             })
             .unwrap();
-        assert_eq!(widest.stripes, 7);
+        assert_eq!(widest.stripes, 31);
         assert!(widest.capacity(MAX_LEVEL) > 1 << 57);
         // Chunk lengths are even, and an index node must hold a whole stripe.
         let odd = SizeLimits::of_network(1023)
@@ -218,6 +234,27 @@ pub(crate) mod tests {
             }),
             None
         );
+    }
+
+    #[test]
+    fn the_size_of_an_encrypted_file_is_known_to_32_kib() {
+        let commitment = Some(Commitment([7; encryption::COMMITMENT_BYTES]));
+        let format = Format {
+            commitment,
+            ..Format::default()
+        };
+        let shape = SizeLimits::of_network(256 * 1024).shape(format).unwrap();
+        for (size, total, bounds) in [
+            (0, 32_768, (0, 32_751)),
+            (32_751, 32_768, (0, 32_751)),
+            (32_752, 65_536, (32_752, 65_519)),
+            (262_127, 262_144, (229_360, 262_127)),
+            (262_128, 294_912, (262_128, 294_879)),
+        ] {
+            let last = shape.padded(size % shape.payload() + encryption::OVERHEAD_OF_LAST_CHUNK);
+            assert_eq!(size / shape.payload() * shape.chunk + last, total);
+            assert_eq!(shape.decrypted_size(total), bounds);
+        }
     }
 
     #[test]

@@ -94,7 +94,7 @@ fn run(setup: &Setup<'_>) -> Report {
     }
     report.charts.push(chart);
     let chunks = Plan {
-        replicas: ReplicaClass::Quarter,
+        replicas: ReplicaClass::Chunk,
         ..plan
     };
     let round = attack(
@@ -124,7 +124,7 @@ fn run(setup: &Setup<'_>) -> Report {
 fn by_subnets(setup: &Setup<'_>, world: &mut World, plan: Plan, report: &mut Report) {
     setup.progress.stage("subnets", SUBNETS.len() as u64);
     for (step, subnets) in (1..).zip(SUBNETS) {
-        for (replicas, records) in [(ReplicaClass::All, "values"), (ReplicaClass::Quarter, "chunks")] {
+        for (replicas, records) in [(ReplicaClass::All, "values"), (ReplicaClass::Chunk, "chunks")] {
             for defence in Defence::ALL {
                 let plan = Plan {
                     replicas,
@@ -137,10 +137,12 @@ fn by_subnets(setup: &Setup<'_>, world: &mut World, plan: Plan, report: &mut Rep
                     defence.name()
                 );
                 let row = Row::new(name, "%", round.found.mean());
-                report.push(match usize::from(subnets) < replicas.of(Config::default().k) {
-                    true => row.target(Target::AtLeast(99.0)),
-                    false => row,
-                });
+                report.push(
+                    match usize::from(subnets) < Config::default().replicas(replicas) {
+                        true => row.target(Target::AtLeast(99.0)),
+                        false => row,
+                    },
+                );
             }
         }
         setup.progress.done(step);

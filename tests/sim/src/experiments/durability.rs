@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::{Config, Content, Duration, Key, NodeId, Record, ReplicaClass};
+use kad_core::{Config, Content, Duration, Key, NodeId, Record};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::store_in_bulk;
@@ -187,7 +187,7 @@ fn simulate(setup: &Setup<'_>, report: &mut Report, churn: Churn, repair: bool) 
 /// Stores files, and returns the key of each chunk with its number. The chunks of a file have consecutive numbers.
 fn put_files(world: &mut World, files: usize) -> BTreeMap<Key, usize> {
     let now = world.now().unix;
-    let (content, expiry) = (Content::Plain(ReplicaClass::Quarter), now + 6 * 24 * HOUR);
+    let (content, expiry) = (Content::CHUNK, now + 6 * 24 * HOUR);
     let chunk = |_| {
         let mut bytes = vec![0; 1024];
         bytes[..32].copy_from_slice(&world.rng().key().to_bytes());

@@ -18,7 +18,7 @@ use crate::{Growth, Links, Sessions, Site, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "files",
     number: 14,
-    question: "Which replicas and parity keep a file of 100 MB readable when a fifth of all nodes disappears?",
+    question: "Which replicas and parity keep a file of 430 MB readable when a fifth of all nodes disappears?",
     source: "20 replicas of each chunk, as the other DHTs store",
     nodes: 1_000,
     small: 200,
@@ -33,19 +33,18 @@ const FEW_HOURS: u64 = 2;
 /// One running node in five is at the hosting provider.
 const SITE: usize = 5;
 
-/// Chunks of a file of 100 MB.
+/// Chunks of a file of 430 MB.
 const CHUNKS: u32 = 1_628;
 
 /// Data and parity chunks of a stripe, and the replicas of each. The first is what the others are compared with, the
 /// second the default of `kad_node::file`.
-const COMPARED: [(ReplicaClass, u32, u32); 7] = [
+const COMPARED: [(ReplicaClass, u32, u32); 6] = [
     (ReplicaClass::All, 1, 0),
-    (ReplicaClass::Quarter, 20, 5),
-    (ReplicaClass::Half, 1, 0),
-    (ReplicaClass::Quarter, 1, 0),
-    (ReplicaClass::Quarter, 10, 2),
-    (ReplicaClass::Quarter, 32, 8),
-    (ReplicaClass::Quarter, 64, 12),
+    (ReplicaClass::Chunk, 20, 5),
+    (ReplicaClass::Chunk, 1, 0),
+    (ReplicaClass::Chunk, 10, 2),
+    (ReplicaClass::Chunk, 32, 8),
+    (ReplicaClass::Chunk, 64, 12),
 ];
 
 fn run(setup: &Setup<'_>) -> Report {
@@ -77,9 +76,9 @@ fn run(setup: &Setup<'_>) -> Report {
 
     let down = 1.0 - world.serving().len() as f64 / world.len() as f64;
     report.push(Row::new("nodes that are down or gone", "%", 100.0 * down));
-    let unreachable = [0, 1, 2].map(|class| {
+    let unreachable = [0, 1].map(|class| {
         let survival = Survival::of(&world, &slots[class], down);
-        let name = ["all", "half of the", "a quarter of the"][class];
+        let name = ["all", "a quarter of the"][class];
         report.push(Row::new(
             format!("{name} replicas: holders, up or not"),
             "",
@@ -94,7 +93,7 @@ fn run(setup: &Setup<'_>) -> Report {
     });
     let mut reference = 0.0;
     for (index, (class, data, parity)) in COMPARED.into_iter().enumerate() {
-        let replicas = class.of(20);
+        let replicas = Config::default().replicas(class);
         let stripes = CHUNKS.div_ceil(data);
         let copies = f64::from(CHUNKS + stripes * parity) * replicas as f64 / f64::from(CHUNKS);
         let lost = f64::from(stripes) * more_than(parity, data + parity, unreachable[class as usize]);

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Content, Duration, Record, ReplicaClass, Slot, outcome};
+use kad_core::{Command, Config, Content, Duration, Record, Slot, outcome};
 use kad_net::line::Line;
 
 use super::{Experiment, Setup, node_bytes};
@@ -104,7 +104,7 @@ fn publish(world: &mut World, publisher: usize) -> Slot {
     let mut value = vec![0; CHUNK];
     value[..32].copy_from_slice(&world.rng().key().to_bytes());
     let now = world.now().unix;
-    let content = Content::Plain(ReplicaClass::Quarter);
+    let content = Content::CHUNK;
     let record = Record::with_content(content, &value, now + DAY, world.rules(), now).expect("a chunk");
     let slot = record.slot();
     let command = Command::Store {

@@ -193,13 +193,13 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_leaves_its_publisher_once_and_is_copied_from_holder_to_holder() {
+    fn a_large_value_leaves_its_publisher_once_and_is_passed_on_by_its_first_holder() {
         let (ideal, holders) = store_over(Lines::Ideal);
         assert!(ideal < 1.0 && holders >= 20, "{ideal} s, {holders} holders");
-        // 60 kB take half a second at 1 Mbit/s, and two copies at a time a whole one: 1, 3, 9, 20 replicas.
+        // 60 kB take half a second at 1 Mbit/s, and the first holder sends the 19 other replicas.
         let (adsl, holders) = store_over(Lines::Same(Line::ADSL));
         assert!(
-            adsl > 1.5 && adsl < 6.0 && holders >= 20,
+            adsl > 1.5 && adsl < 12.0 && holders >= 20,
             "{adsl} s, {holders} holders"
         );
     }

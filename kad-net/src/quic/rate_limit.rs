@@ -1,0 +1,82 @@
+//! Limits the rate of the large frames of all connections in one direction.
+//!
+//! Each transfer reserves the time that its bytes take at that rate, and waits for the end of it (virtual scheduling,
+//! ITU-T I.371). A connection has one reservation at a time, so connections get equal shares. No reservation lasts while
+//! this node waits for a peer.
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use super::uplink::LARGE_FRAME;
+use crate::mutex::Mutex;
+
+/// Unused time that may be made up for, so that late timers do not lower the rate.
+const BURST: Duration = Duration::from_millis(100);
+
+/// An answer is sent in pieces of this duration, so that the peer sees progress.
+const PIECES_PER_SECOND: u64 = 100;
+
+/// A limit in bytes per second.
+#[derive(Debug)]
+pub(crate) struct RateLimit {
+    rate: NonZeroU64,
+    /// The end of the latest reservation.
+    reserved_until: Mutex<Instant>,
+}
+
+/// Lets the frames of one connection reserve time one after another.
+pub(super) type Turn = tokio::sync::Mutex<()>;
+
+impl RateLimit {
+    pub(crate) fn new(rate: NonZeroU64) -> Self {
+        Self {
+            rate,
+            reserved_until: Mutex::new(Instant::now()),
+        }
+    }
+
+    /// Bytes of one piece of an answer.
+    pub(super) fn piece(&self) -> usize {
+        let bytes = usize::try_from(self.rate.get() / PIECES_PER_SECOND);
+        bytes.unwrap_or(usize::MAX).max(LARGE_FRAME)
+    }
+
+    /// Waits for the time of these bytes.
+    pub(super) async fn pay(&self, turn: &Turn, bytes: usize) {
+        let _turn = turn.lock().await;
+        let duration = Duration::from_secs_f64(bytes as f64 / self.rate.get() as f64);
+        let now = Instant::now();
+        let until = {
+            let mut reserved = self.reserved_until.lock();
+            *reserved = now.checked_sub(BURST).unwrap_or(now).max(*reserved) + duration;
+            *reserved
+        };
+        if until > now {
+            sleep_until(until).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_with_many_frames_gets_no_more_than_a_connection_with_one() {
+        let (limit, started) = (RateLimit::new(NonZeroU64::new(100_000).unwrap()), Instant::now());
+        let (greedy, modest) = (Turn::default(), Turn::default());
+        let send = async |turn, pieces| {
+            for _ in 0..pieces {
+                limit.pay(turn, 1000).await;
+            }
+            started.elapsed().as_millis()
+        };
+        let (greedy, modest) = tokio::join!(join_all((0..64).map(|_| send(&greedy, 10))), send(&modest, 100));
+        assert!((1950..2050).contains(&modest), "{modest} ms");
+        assert_eq!(greedy.into_iter().max(), Some(7400));
+    }
+}
