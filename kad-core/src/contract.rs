@@ -267,7 +267,9 @@ impl<A: Address> Checked<A> {
 fn is_reply_to(op: &StoreOp, reply: &StoreReply) -> bool {
     match (op, reply) {
         (StoreOp::Put { entries, .. }, StoreReply::Put(verdicts)) => entries.len() == verdicts.len(),
-        (StoreOp::Renew { values, .. }, StoreReply::Put(verdicts)) => values.len() == verdicts.len(),
+        (StoreOp::Renew { values, .. } | StoreOp::Reschedule { values, .. }, StoreReply::Put(verdicts)) => {
+            values.len() == verdicts.len()
+        }
         (StoreOp::Summarize { segments }, StoreReply::Summaries(summaries)) => {
             segments.len() == summaries.len()
         }

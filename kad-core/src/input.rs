@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::record::{Record, Verdict};
+use crate::replication::{REPUBLISH_OFFER_THRESHOLD, URGENT_LIFETIME};
 use crate::{
     Contact, Difference, Duration, Failure, Fingerprint, Found, Key, Kind, NodeId, ReplicaClass, Request,
     Response, UnixTime,
@@ -248,8 +249,8 @@ pub enum StoreReply {
         /// The provider after which the next page starts; `None` if this is the last one.
         next: Option<NodeId>,
     },
-    /// To [`StoreOp::Put`](crate::StoreOp::Put) and [`StoreOp::Renew`](crate::StoreOp::Renew): one for each entry, in
-    /// order. The records are durable now.
+    /// To [`StoreOp::Put`](crate::StoreOp::Put), [`StoreOp::Renew`](crate::StoreOp::Renew) and
+    /// [`StoreOp::Reschedule`](crate::StoreOp::Reschedule): one for each entry, in order. The records are durable now.
     Put(Vec<Verdict>),
     /// To [`StoreOp::Space`](crate::StoreOp::Space): bytes of new data that the store would admit; 0 while it fails.
     Space(u64),
@@ -291,9 +292,61 @@ impl StoreReply {
 #[derive(Debug, Clone)]
 pub struct DueRecord {
     /// The record.
-    pub record: Record,
+    pub record: Pinned,
     /// The time at which it became due.
     pub due: UnixTime,
+}
+
+/// A pinned record, with the expiry with which it is republished.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Pinned {
+    /// A record that the store has read.
+    Record(Record),
+    /// An immutable value that the store has not read.
+    Unread(UnreadValue),
+}
+
+impl Pinned {
+    /// The key.
+    #[must_use]
+    pub const fn key(&self) -> Key {
+        match self {
+            Self::Record(record) => record.key(),
+            Self::Unread(value) => value.key,
+        }
+    }
+
+    /// The time at which the republished replicas expire.
+    #[must_use]
+    pub fn expiry(&self) -> UnixTime {
+        match self {
+            Self::Record(record) => record.expiry(),
+            Self::Unread(value) => value.expiry,
+        }
+    }
+}
+
+/// The metadata of a pinned immutable value. The core offers the value to its holders by its key, and asks for its bytes
+/// with [`StoreOp::Get`](crate::StoreOp::Get) only if it has to send them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UnreadValue {
+    /// The key.
+    pub key: Key,
+    /// How many nodes hold it.
+    pub replicas: ReplicaClass,
+    /// The time at which the republished replicas expire.
+    pub expiry: UnixTime,
+    /// The length of the record in bytes.
+    pub length: usize,
+}
+
+impl UnreadValue {
+    /// Whether a store may leave the value unread. A value that is hardly longer than an offer is sent at once, and a
+    /// value that lives for at most 20 minutes may be republished alone, ahead of others.
+    #[must_use]
+    pub fn is_allowed(&self, now: UnixTime) -> bool {
+        self.length >= REPUBLISH_OFFER_THRESHOLD && self.expiry > now + URGENT_LIFETIME
+    }
 }
 
 macro_rules! id_type {

@@ -185,7 +185,8 @@ pub use self::density::NetworkSize;
 pub use self::holders::sort_holders;
 pub use self::id::{Distance, ID_BITS, ID_BYTES, Key, NodeId, ParseIdError};
 pub use self::input::{
-    Command, DueRecord, Input, MAX_BULK, MAX_SEEDS, QueryId, Read, ReplyId, RequestId, StoreId, StoreReply,
+    Command, DueRecord, Input, MAX_BULK, MAX_SEEDS, Pinned, QueryId, Read, ReplyId, RequestId, StoreId,
+    StoreReply, UnreadValue,
 };
 pub use self::kademlia::Kademlia;
 pub use self::message::{

@@ -74,13 +74,22 @@ pub enum StoreOp {
         /// The address group that renews the values. They count towards its share from now on.
         source: Source,
     },
+    /// Record that pinned immutable values were republished, like a put with [`Origin::Republished`]. The reply is
+    /// [`StoreReply::Put`](crate::StoreReply::Put).
+    Reschedule {
+        /// The keys of the values, each with the expiry of its replicas.
+        values: Vec<(Key, UnixTime)>,
+        /// When they are due next.
+        due: UnixTime,
+    },
     /// Find out how many bytes of new data the store would admit now, after all earlier writes.
     Space {
         /// The address group that would send the data; [`Source::UNKNOWN`] for this node.
         source: Source,
     },
     /// Read the pinned records that are due, in the order of their slots, and [renew](crate::record::renew) them. A
-    /// signed record of another key is returned as it is, even if it has expired.
+    /// signed record of another key is returned as it is, even if it has expired. An immutable value may stay
+    /// [unread](crate::UnreadValue::is_allowed). The reply may end early once it has 4 MiB of records.
     Due(Due),
     /// List the first [`MAX_LISTED`](crate::summary::MAX_LISTED) records of a segment.
     List {

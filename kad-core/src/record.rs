@@ -22,7 +22,7 @@ use core::ops::Deref;
 use bytes::Bytes;
 
 pub use self::error::RecordError;
-pub use self::layout::{MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_SALT, RawRecord};
+pub use self::layout::{IMMUTABLE_HEADER_BYTES, MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_SALT, RawRecord};
 pub use self::precedence::{Verdict, precedence, put_status};
 pub use self::versions::{next_clock_version, next_issued, next_version, renew};
 use crate::crypto::{self, Domain, Keypair, PublicKey};

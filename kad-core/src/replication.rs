@@ -33,9 +33,7 @@ pub(crate) use self::publish::{Publish, Republish};
 pub(crate) use self::repair::Planner;
 use crate::rng::Rng;
 use crate::task::NextRepublish;
-use crate::{
-    Config, Duration, Instant, MAX_RECORD_BYTES, NetworkKind, Now, RENEWED_LIFETIME, StoreEntry, UnixTime,
-};
+use crate::{Config, Duration, Instant, MAX_RECORD_BYTES, NetworkKind, Now, RENEWED_LIFETIME, UnixTime};
 
 /// Bytes of own records in flight to the nodes of a region when they are republished: one of the largest is sent while
 /// another is acknowledged.
@@ -54,6 +52,9 @@ pub(crate) const REPUBLISH_OFFER_THRESHOLD: usize = 128;
 
 /// A record that too few peers have accepted is republished after this time.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(600);
+
+/// A due record with at most this lifetime does not wait for the republishing of other records.
+pub(crate) const URGENT_LIFETIME: Duration = RETRY_DELAY.saturating_mul(2);
 
 /// The shortest time until a record is republished, however soon it expires: a lookup and its STOREs take some seconds.
 const MIN_REPUBLISH_DELAY: Duration = Duration::from_secs(5);
@@ -171,11 +172,10 @@ impl Replication {
         rng: &mut Rng,
         now: Now,
         when: NextRepublish,
-        entries: &[StoreEntry],
+        expiries: impl Iterator<Item = UnixTime>,
     ) -> UnixTime {
-        let records = entries.iter().filter_map(|entry| entry.record.as_ref().ok());
         // An expired record waits for its owner, and an early attempt cannot save it.
-        let lifetimes = records.map(|record| record.expiry().secs_since(now.unix));
+        let lifetimes = expiries.map(|expiry| expiry.secs_since(now.unix));
         let lifetime = lifetimes.filter(|&secs| secs > 0).min();
         let half = lifetime.map_or(Duration::MAX, |secs| Duration::from_secs(secs / 2));
         let wait = match when {

@@ -9,8 +9,8 @@ use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::{
     Address, Contact, DueRecord, Duration, Event, FindValue, Finished, Found, Key, Kind, NodeId, Prefix,
-    QueryError, QueryId, QueryStats, Record, Request, Response, StoreEntry, StoreOp, StoreReply, Verdict,
-    Want,
+    QueryError, QueryId, QueryStats, Record, Request, Response, StoreEntry, StoreOp, StoreReply, UnixTime,
+    Verdict, Want,
 };
 
 /// What one kind of query does. The defaults are those of a plain lookup.
@@ -73,6 +73,11 @@ pub(crate) enum QueryAction<A> {
         when: NextRepublish,
         /// Whether this write pins the records. A later write changes only records that are still pinned.
         is_first: bool,
+    },
+    /// Write the expiries of republished values to the local store, with the time of the next republishing.
+    Reschedule {
+        values: Vec<(Key, UnixTime)>,
+        when: NextRepublish,
     },
     /// Write records of other nodes to the local store. They count towards the share of the peer `from`.
     PutOthers {

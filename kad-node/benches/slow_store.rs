@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::future;
 use kad_core::Key;
 use kad_node::{ModePolicy, Node, PutOptions, WireAddress as _};
-use kad_store::{Backend, Change, MemoryBackend, Pair, StoreError, Table};
+use kad_store::{Backend, Commit, MemoryBackend, Pair, StoreError, Table};
 
 const GETS: usize = 40;
 const PINGS: usize = 200;
@@ -35,8 +35,12 @@ impl Backend for Slow {
         self.0.range(table, range, limit)
     }
 
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
-        self.0.commit(changes)
+    fn version(&self) -> Result<u64, StoreError> {
+        self.0.version()
+    }
+
+    fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+        self.0.commit(commit)
     }
 }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kad_net::WireAddress as _;
 use kad_node::{Node, PutOptions};
 use kad_store::conformance::{self, Durability};
-use kad_store::{Backend, Change, Pair, StoreError, Table};
+use kad_store::{Backend, Change, Commit, Pair, StoreError, Table};
 use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior, params};
 
 /// Records in an SQLite file.
@@ -36,7 +36,10 @@ impl SqliteBackend {
                     [],
                 )?;
             }
-            Ok(())
+            connection.execute_batch(
+                "CREATE TABLE IF NOT EXISTS version (number INTEGER NOT NULL);
+                 INSERT INTO version SELECT 0 WHERE NOT EXISTS (SELECT * FROM version)",
+            )
         })?;
         Ok(backend)
     }
@@ -92,10 +95,21 @@ impl Backend for SqliteBackend {
         })
     }
 
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
-        self.run(|connection| {
+    fn version(&self) -> Result<u64, StoreError> {
+        let read = |connection: &mut Connection| {
+            connection.query_row("SELECT number FROM version", [], |row| row.get(0))
+        };
+        self.run(read).map(i64::cast_unsigned)
+    }
+
+    fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+        let is_applied = self.run(|connection| {
             let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-            for Change { table, key, value } in changes {
+            let versions = [commit.next, commit.expected].map(u64::cast_signed);
+            if transaction.execute("UPDATE version SET number = ? WHERE number = ?", versions)? == 0 {
+                return Ok(false);
+            }
+            for Change { table, key, value } in commit.changes {
                 let table = table.name();
                 match value {
                     Some(value) => transaction
@@ -106,8 +120,9 @@ impl Backend for SqliteBackend {
                         .execute([&key[..]])?,
                 };
             }
-            transaction.commit()
-        })
+            transaction.commit().map(|()| true)
+        })?;
+        is_applied.then_some(()).ok_or(StoreError::Conflict)
     }
 }
 

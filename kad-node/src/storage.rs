@@ -19,9 +19,8 @@ use std::thread::JoinHandle;
 
 use kad_core::{Key, Kind, NodeId, Origin, Slot, Source, StoreEntry, StoreReply, UnixTime};
 use kad_store::{Store, StoreError};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
-use self::disk::DatabaseFile;
 use self::health::Health;
 pub use self::health::StorageStats;
 use self::policy::Policy;
@@ -30,13 +29,18 @@ use self::writer::{Write, Writer};
 use crate::error::NodeError;
 
 /// Writes that can wait for the store's thread. Further ones are answered with [`StoreReply::Failed`], which peers see
-/// as a refusal. The queue takes 64 MiB with records of the largest size, 1 MiB with ordinary ones.
+/// as a refusal.
 const MAX_WAITING: usize = 1024;
+
+/// Bytes of the records that can wait for their flush: 64 MiB. Further records are refused too.
+const MAX_WAITING_BYTES: usize = kad_store::MAX_BATCH_BYTES;
 
 /// Handle of the thread that writes to the store.
 pub(crate) struct Storage {
     writes: Mutex<Option<SyncSender<Write>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
+    /// A permit for each of [`MAX_WAITING_BYTES`].
+    waiting_bytes: Arc<Semaphore>,
     health: Arc<Health>,
     /// Closed when the thread ends, also by a panic.
     running: watch::Receiver<()>,
@@ -48,7 +52,7 @@ impl Storage {
         let (writes, waiting) = sync_channel(MAX_WAITING);
         let (is_running, running) = watch::channel(());
         let health = Arc::new(Health::default());
-        let writer = Writer::new(store, file.map(DatabaseFile::new), policy, health.clone());
+        let writer = Writer::new(store, file, policy, health.clone());
         let thread = std::thread::Builder::new()
             .name("kad-store".into())
             .stack_size(256 * 1024)
@@ -59,6 +63,7 @@ impl Storage {
         Ok(Self {
             writes: Mutex::new(Some(writes)),
             thread: Mutex::new(Some(thread)),
+            waiting_bytes: Arc::new(Semaphore::new(MAX_WAITING_BYTES)),
             health,
             running,
         })
@@ -94,7 +99,18 @@ impl Storage {
         origin: Origin,
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> bool {
+        let records = entries.iter().filter_map(|entry| entry.record.as_ref().ok());
+        let bytes: usize = records.map(|record| record.as_bytes().len()).sum();
+        let bytes = bytes.min(MAX_WAITING_BYTES) as u32;
+        let Ok(permit) = self.waiting_bytes.clone().try_acquire_many_owned(bytes) else {
+            self.health.count(|stats| stats.failures += 1);
+            return false;
+        };
         let put = move |writer: &mut Writer| Ok(writer.put(entries, origin));
+        let done = move |reply| {
+            drop(permit);
+            done(reply);
+        };
         self.send(Write::new(put, done))
     }
 
@@ -107,6 +123,20 @@ impl Storage {
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> bool {
         self.send(Write::new(move |writer| Ok(writer.renew(&values, source)), done))
+    }
+
+    /// Records that pinned values were republished; `done` is called as for [`put`](Self::put).
+    #[must_use]
+    pub(crate) fn reschedule(
+        &self,
+        values: Vec<(Key, UnixTime)>,
+        due: UnixTime,
+        done: impl FnOnce(StoreReply) + Send + 'static,
+    ) -> bool {
+        self.send(Write::new(
+            move |writer| Ok(writer.reschedule(&values, due)),
+            done,
+        ))
     }
 
     /// Calls `done` with the space for new data of an address group, once all earlier writes are applied.
@@ -123,7 +153,7 @@ impl Storage {
         limit: usize,
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> bool {
-        self.send(Write::new(move |writer| writer.expire(now, limit), done))
+        self.send(Write::removal(move |writer| writer.expire(now, limit), done))
     }
 
     /// Removes a damaged record, without waiting for the result.
@@ -138,7 +168,7 @@ impl Storage {
         let writes = self.writes.lock().ok().and_then(|writes| writes.clone());
         let (done, replies) = sync_channel(1);
         let done = move |reply| drop(done.send(reply));
-        let write = Write::new(move |writer| writer.remove(&slots), done);
+        let write = Write::removal(move |writer| writer.remove(&slots), done);
         if writes.is_some_and(|writes| writes.send(write).is_ok())
             && let Ok(StoreReply::Expired { .. }) = replies.recv()
         {

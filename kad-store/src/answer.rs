@@ -11,12 +11,12 @@ use kad_core::summary::{
     LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS, find_record, listed_mark,
 };
 use kad_core::{
-    Difference, Due, DueRecord, FindValue, Fingerprint, Found, Keypair, Kind, MAX_RECORD_BYTES, MAX_RECORDS,
-    NodeId, Prefix, Record, RecordError, Rules, Segment, Slot, StoreEntry, StoreOp, StoreReply, UnixTime,
-    Verdict, Want,
+    Difference, Due, DueRecord, FindValue, Fingerprint, Found, Keypair, Kind, MAX_RECORD, MAX_RECORD_BYTES,
+    MAX_RECORDS, NodeId, Pinned, Prefix, Record, RecordError, Rules, Segment, Slot, StoreEntry, StoreOp,
+    StoreReply, UnixTime, UnreadValue, Verdict, Want,
 };
 
-use crate::{Page, Put, Reader, Scan, Store, StoreError, StoredRecord};
+use crate::{Entry, MAX_PAGE_BYTES, Page, Put, Reader, Scan, Store, StoreError, StoredRecord};
 
 /// The most pages that are read for one answer with due records, in case that most records of the store are damaged.
 const MAX_DUE_PAGES: usize = 1024;
@@ -51,6 +51,10 @@ pub fn execute(
             let renew = |(key, expiry)| store.renew(key, expiry, source).unwrap_or(Verdict::Failed);
             StoreReply::Put(values.into_iter().map(renew).collect())
         }
+        StoreOp::Reschedule { values, due } => {
+            let reschedule = |(key, expiry)| store.reschedule(key, expiry, due).unwrap_or(Verdict::Failed);
+            StoreReply::Put(values.into_iter().map(reschedule).collect())
+        }
         StoreOp::Space { source } => return Ok(StoreReply::Space(store.space(source))),
         StoreOp::Expire { now, limit } => StoreReply::Expired {
             more: store.expire(now, limit)? == limit,
@@ -73,9 +77,9 @@ pub fn execute(
     Ok(reply)
 }
 
-/// Answers an operation that only reads, for drivers that write on another thread. The reply to [`StoreOp::Put`],
-/// [`StoreOp::Renew`], [`StoreOp::Space`] and [`StoreOp::Expire`] is [`StoreReply::Failed`]. Pinned immutable values that
-/// are due get the lifetime that they were published with.
+/// Answers an operation that only reads, for drivers that write on another thread. The reply to a write and to
+/// [`StoreOp::Space`] is [`StoreReply::Failed`]. Pinned immutable values that are due get the lifetime that they were
+/// published with.
 ///
 /// Pinned records that `owner` has signed are [signed again](renew) if they are due or have expired.
 ///
@@ -111,9 +115,11 @@ pub fn read(
         StoreOp::List { segment, pinned_only } => reader
             .list(*segment, *pinned_only, MAX_LISTED)
             .map(StoreReply::Listed),
-        StoreOp::Put { .. } | StoreOp::Renew { .. } | StoreOp::Space { .. } | StoreOp::Expire { .. } => {
-            Ok(StoreReply::Failed)
-        }
+        StoreOp::Put { .. }
+        | StoreOp::Renew { .. }
+        | StoreOp::Reschedule { .. }
+        | StoreOp::Space { .. }
+        | StoreOp::Expire { .. } => Ok(StoreReply::Failed),
     }
 }
 
@@ -146,14 +152,35 @@ impl Verifier<'_> {
     fn record(&mut self, query: &FindValue) -> Result<Option<Record>, StoreError> {
         let (key, kind, provider) = (query.key, query.kind, NodeId::default());
         let slot = Slot { key, kind, provider };
-        let record = match self.reader.get(&slot) {
+        let record = match self.reader.entry(&slot)? {
+            Some(entry) => self.load(slot, entry)?,
+            None => None,
+        };
+        let record = record.and_then(|record| self.renew_if_expired(record));
+        Ok(record.filter(|record| record.seq() >= query.min_seq))
+    }
+
+    /// Reads and verifies the record of an entry. Returns a pinned signed record also after its expiry.
+    fn load(&mut self, slot: Slot, entry: Entry) -> Result<Option<Record>, StoreError> {
+        if entry.has_expired(self.now) {
+            return Ok(None);
+        }
+        // The key of an immutable value is its hash, so a second hash for the mark is needed only to explain a failure.
+        if slot.kind == Kind::Immutable
+            && let Some(stored) = self.reader.get_unchecked(slot, entry)?
+            && let raw = stored.with_valid_expiry(self.rules.max_lifetime, self.now)
+            && let Ok(record) = Record::verify(raw, self.rules, self.now)
+            && record.slot() == slot
+        {
+            return Ok(Some(record));
+        }
+        match self.reader.get_with_entry(slot, entry) {
             Err(StoreError::Corrupt { .. }) => {
                 self.report(&[slot]);
-                None
+                Ok(None)
             }
-            stored => stored?.and_then(|stored| self.verify(stored)),
-        };
-        Ok(record.filter(|record| record.seq() >= query.min_seq))
+            stored => Ok(stored?.and_then(|stored| self.verify_even_expired(stored))),
+        }
     }
 
     /// A page of providers within [`MAX_RECORD_BYTES`], and the one after which the next page starts.
@@ -185,27 +212,57 @@ impl Verifier<'_> {
             unexpired_at: Some(self.now),
             ..Scan::keys(query.within.first(), query.within.last(), query.limit)
         };
-        let mut due = Vec::new();
+        let (mut due, mut bytes) = (Vec::new(), 0);
         // Records that no longer verify stay due until they are removed. Read further pages, so that they do not hide
         // others.
         for _ in 0..MAX_DUE_PAGES {
-            let page = self.reader.scan(&scan)?;
-            self.report(&page.damaged);
-            due.extend(page.records.into_iter().filter_map(|stored| {
-                let (due, own) = (stored.due, stored.own);
-                let record = self.verify_even_expired(stored)?;
-                let record = self.renew(&record).unwrap_or(record);
-                let renewed = self.now + own.unwrap_or_default().min(self.rules.max_lifetime);
-                let record = record.with_expiry(record.expiry().max(renewed));
-                Some(DueRecord { record, due })
-            }));
-            scan.after = page.next;
-            if page.next.is_none() || due.len() >= query.limit {
+            let (entries, next) = self.reader.entries(&scan)?;
+            for (slot, entry) in entries {
+                if due.len() >= query.limit || bytes >= MAX_PAGE_BYTES {
+                    return Ok(StoreReply::Due(due));
+                }
+                let Some(record) = self.pinned(slot, entry)? else {
+                    continue;
+                };
+                if let Pinned::Record(record) = &record {
+                    bytes += record.as_bytes().len();
+                }
+                due.push(DueRecord {
+                    record,
+                    due: entry.due,
+                });
+            }
+            scan.after = next;
+            if next.is_none() || due.len() >= query.limit {
                 break;
             }
         }
-        due.truncate(query.limit);
         Ok(StoreReply::Due(due))
+    }
+
+    /// A due record with its renewed expiry. Reads an immutable value only if the core requires that.
+    fn pinned(&mut self, slot: Slot, entry: Entry) -> Result<Option<Pinned>, StoreError> {
+        let max_lifetime = self.rules.max_lifetime;
+        let renewed = self.now + entry.own.unwrap_or_default().min(max_lifetime);
+        // An expiry beyond the longest lifetime was recorded while the clock was wrong.
+        let is_valid = entry.expiry <= self.now + max_lifetime;
+        let value = UnreadValue {
+            key: slot.key,
+            replicas: entry.replicas,
+            expiry: if is_valid {
+                entry.expiry.max(renewed)
+            } else {
+                renewed
+            },
+            length: entry.length as usize,
+        };
+        if slot.kind == Kind::Immutable && value.length <= MAX_RECORD && value.is_allowed(self.now) {
+            return Ok(Some(Pinned::Unread(value)));
+        }
+        Ok(self.load(slot, entry)?.map(|record| {
+            let record = self.renew(&record).unwrap_or(record);
+            Pinned::Record(record.with_expiry(record.expiry().max(renewed)))
+        }))
     }
 
     /// Considers only the first [`MAX_LISTED`] records of the segment, as [`compare`] lists no others, so that peers
@@ -224,22 +281,25 @@ impl Verifier<'_> {
             let mut scan = Scan::keys(keys.first(), keys.last(), MAX_RECORDS).unexpired_at(self.now);
             // An attacker can create any number of keys with the same first 64 bits.
             for _ in 0..MAX_LISTED / MAX_RECORDS {
-                let page = self.reader.scan(&scan)?;
-                self.report(&page.damaged);
-                for stored in page.records {
-                    if stored.raw.replicas() != segment.replicas || !is_wanted(stored.raw.mark()) {
+                let (entries, next) = self.reader.entries(&scan)?;
+                for (slot, entry) in entries {
+                    if entry.replicas != segment.replicas || !is_wanted(entry.mark) {
                         continue;
                     }
-                    let length = stored.raw.as_bytes().len();
+                    let length = (entry.length as usize).min(MAX_RECORD);
                     if records.len() == MAX_RECORDS || bytes + length > MAX_RECORD_BYTES {
                         return Ok(StoreReply::Fetched { records, more: true });
                     }
-                    if let Some(record) = self.verify(stored) {
+                    // A signed record may have been replaced since its entry was read.
+                    let is_listed =
+                        |record: &Record| slot.kind == Kind::Immutable || record.mark() == entry.mark;
+                    let record = self.load(slot, entry)?.filter(is_listed);
+                    if let Some(record) = record.and_then(|record| self.renew_if_expired(record)) {
                         bytes += length;
                         records.push(record);
                     }
                 }
-                let Some(next) = page.next else { break };
+                let Some(next) = next else { break };
                 scan = scan.after(next);
             }
         }
@@ -247,10 +307,15 @@ impl Verifier<'_> {
     }
 
     fn verify(&mut self, stored: StoredRecord) -> Option<Record> {
-        match self.verify_even_expired(stored)? {
-            // This node was off, or has had no peer to which it could republish the pin.
-            record if record.expiry() <= self.now => self.renew(&record),
-            record => Some(record),
+        let record = self.verify_even_expired(stored)?;
+        self.renew_if_expired(record)
+    }
+
+    /// A pin has expired if this node was off, or has had no peer to which it could republish the pin.
+    fn renew_if_expired(&self, record: Record) -> Option<Record> {
+        match record.expiry() <= self.now {
+            true => self.renew(&record),
+            false => Some(record),
         }
     }
 

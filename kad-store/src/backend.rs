@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::StoreError;
 
-/// An ordered map from bytes to bytes in each of four [tables](Table).
+/// An ordered map from bytes to bytes in each of five [tables](Table), and a [version](Self::version).
 ///
 /// One thread at a time writes, while any number of threads read. A backend belongs to one node: nodes that share a
 /// database need separate tables.
@@ -33,16 +33,49 @@ pub trait Backend: Send + Sync + 'static {
     /// As for [`get`](Self::get).
     fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError>;
 
-    /// Applies the changes, and returns once they are durable. No key occurs twice in a table.
-    ///
-    /// Apply all changes in one transaction if the database has transactions of any size. At least the changes to one
-    /// record must be atomic, also if the power fails: they follow each other in `changes`, and their keys end in the
-    /// same [`SLOT_BYTES`] bytes.
+    /// Returns [`Commit::next`] of the latest commit; 0 for a new database.
     ///
     /// # Errors
-    /// Any error if the changes were not applied, or if that is unknown, as after a lost connection. The store then
-    /// reads the records again. A change that these reads did not see must not take effect later.
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError>;
+    /// As for [`get`](Self::get).
+    fn version(&self) -> Result<u64, StoreError>;
+
+    /// If the version is [`Commit::expected`], applies the changes and sets the version to [`Commit::next`], all in one
+    /// transaction. Returns once that is durable.
+    ///
+    /// # Errors
+    /// [`StoreError::Conflict`] if the database has another version; nothing has changed then. Any other error if the
+    /// changes were not applied, or if that is unknown, as after a lost connection. The store then reads the version and
+    /// the records again. If the commit takes effect even later, the next commit has a conflict.
+    fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError>;
+
+    /// Does a bounded amount of background work, such as returning the space of removed values. No value changes, nor
+    /// does the version. The writing thread calls it about once a second. The default does nothing.
+    ///
+    /// # Errors
+    /// As for [`get`](Self::get). The node logs the error, and calls again later.
+    fn maintain(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// The bytes that the database takes on a disk of this machine. The writing thread calls it after each commit. The
+    /// default is 0.
+    fn disk_bytes(&self) -> u64 {
+        0
+    }
+}
+
+/// Changes that a [`Backend`] applies atomically.
+///
+/// The versions keep a second writer, a late commit and lost commits from going unnoticed. A backend only compares
+/// versions for equality. They are below 2^63, so they fit into a signed column.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Commit<'a> {
+    /// The version that the database must have.
+    pub expected: u64,
+    /// The version after the commit. It may equal `expected`.
+    pub next: u64,
+    /// The changes; maybe none. No key occurs twice in a table.
+    pub changes: &'a [Change],
 }
 
 /// A table of a [`Backend`].
@@ -50,17 +83,27 @@ pub trait Backend: Send + Sync + 'static {
 pub enum Table {
     /// The metadata of each record, 49 bytes. [`Store::open`](crate::Store::open) reads the whole table.
     Entries,
-    /// The records, up to 65,724 bytes each.
+    /// The records, up to [`MAX_RECORD`](kad_core::MAX_RECORD) bytes or a megabyte each, whichever is more. The store
+    /// reads them only by key, so a backend may keep large values outside of its database.
     Bodies,
     /// An index of the records by expiry. All values are empty.
     ByExpiry,
     /// An index of the pinned records by the time at which they are due for republishing. All values are empty.
     ByDue,
+    /// The state of the node that is not a record, such as the position of the [scrub](crate::Store::scrub). Each key
+    /// begins with a name for its purpose.
+    Meta,
 }
 
 impl Table {
     /// All tables; `ALL[table as usize]` is `table`.
-    pub const ALL: [Self; 4] = [Self::Entries, Self::Bodies, Self::ByExpiry, Self::ByDue];
+    pub const ALL: [Self; 5] = [
+        Self::Entries,
+        Self::Bodies,
+        Self::ByExpiry,
+        Self::ByDue,
+        Self::Meta,
+    ];
 
     /// The name of the table, of lowercase letters and underscores.
     #[must_use]
@@ -70,6 +113,7 @@ impl Table {
             Self::Bodies => "bodies",
             Self::ByExpiry => "by_expiry",
             Self::ByDue => "by_due",
+            Self::Meta => "meta",
         }
     }
 }
@@ -88,7 +132,7 @@ pub struct Change {
     pub value: Option<Bytes>,
 }
 
-/// Length of the bytes that identify a record. All keys end in them.
+/// Length of the bytes that identify a record. The keys of all tables but [`Table::Meta`] end in them.
 pub const SLOT_BYTES: usize = 65;
 
 impl<B: Backend + ?Sized> Backend for Arc<B> {
@@ -100,8 +144,20 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
         (**self).range(table, range, limit)
     }
 
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
-        (**self).commit(changes)
+    fn version(&self) -> Result<u64, StoreError> {
+        (**self).version()
+    }
+
+    fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+        (**self).commit(commit)
+    }
+
+    fn maintain(&self) -> Result<(), StoreError> {
+        (**self).maintain()
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        (**self).disk_bytes()
     }
 }
 
@@ -128,11 +184,25 @@ pub trait AsyncBackend: Send + Sync + 'static {
         limit: usize,
     ) -> impl Future<Output = Result<Vec<Pair>, StoreError>> + Send;
 
+    /// As [`Backend::version`].
+    ///
+    /// # Errors
+    /// In the same cases as [`Backend::version`].
+    fn version(&self) -> impl Future<Output = Result<u64, StoreError>> + Send;
+
     /// As [`Backend::commit`].
     ///
     /// # Errors
     /// In the same cases as [`Backend::commit`].
-    fn commit(&self, changes: &[Change]) -> impl Future<Output = Result<(), StoreError>> + Send;
+    fn commit(&self, commit: Commit<'_>) -> impl Future<Output = Result<(), StoreError>> + Send;
+
+    /// As [`Backend::maintain`].
+    ///
+    /// # Errors
+    /// In the same cases as [`Backend::maintain`].
+    fn maintain(&self) -> impl Future<Output = Result<(), StoreError>> + Send {
+        async { Ok(()) }
+    }
 }
 
 /// A [`Backend`] that runs an [`AsyncBackend`] in a tokio runtime while the calling thread waits.
@@ -168,7 +238,15 @@ impl<B: AsyncBackend> Backend for Blocking<B> {
         self.runtime.block_on(self.backend.range(table, range, limit))
     }
 
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
-        self.runtime.block_on(self.backend.commit(changes))
+    fn version(&self) -> Result<u64, StoreError> {
+        self.runtime.block_on(self.backend.version())
+    }
+
+    fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+        self.runtime.block_on(self.backend.commit(commit))
+    }
+
+    fn maintain(&self) -> Result<(), StoreError> {
+        self.runtime.block_on(self.backend.maintain())
     }
 }

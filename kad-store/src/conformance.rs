@@ -5,7 +5,7 @@
 //! use kad_store::MemoryBackend;
 //!
 //! let rules = conformance::run(Durability::InMemory, |_name| MemoryBackend::default());
-//! assert_eq!(rules.len(), 8);
+//! assert_eq!(rules.len(), 10);
 //! ```
 //!
 //! Each rule is tested on a database of its own, within a few seconds in total. To simulate a crash, the suite drops a
@@ -20,7 +20,7 @@ use std::thread;
 use bytes::Bytes;
 
 use crate::backend::SLOT_BYTES;
-use crate::{Backend, Change, Table};
+use crate::{Backend, Change, Commit, StoreError, Table};
 
 /// Whether a database survives its backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,13 +57,15 @@ pub fn run<B: Backend>(durability: Durability, mut open: impl FnMut(&str) -> B) 
 /// The name of a database, the test that runs on it, and the rule that this tests.
 type Rule = (&'static str, fn(&Tested), &'static str);
 
-const RULES: [Rule; 8] = [
+const RULES: [Rule; 10] = [
     ("values", values, "get returns the latest values, in order"),
     ("tables", tables, "the tables do not share their keys"),
     ("order", order, "a range is in the order of its bytes"),
     ("bounds", bounds, "a range includes its start, not its end"),
     ("limits", limits, "a range is no longer than its limit"),
-    ("sizes", sizes, "values of up to a megabyte stay unchanged"),
+    ("sizes", sizes, "values of all sizes stay unchanged"),
+    ("replaced", replaced, "small and large bodies replace each other"),
+    ("versions", versions, "a commit compares and sets the version"),
     ("many", many, "commits of 10,000 and gets of 2,000 keys work"),
     ("threads", threads, "concurrent readers see whole values"),
 ];
@@ -93,7 +95,19 @@ impl Tested {
 
     #[track_caller]
     fn commit(&self, changes: &[Change]) {
-        self.0.commit(changes).expect("commit returned an error");
+        let expected = self.version();
+        let next = expected + 1;
+        let committed = self.0.commit(Commit {
+            expected,
+            next,
+            changes,
+        });
+        committed.expect("commit returned an error");
+    }
+
+    #[track_caller]
+    fn version(&self) -> u64 {
+        self.0.version().expect("version returned an error")
     }
 
     /// Commits keys with empty values.
@@ -196,11 +210,86 @@ fn limits(backend: &Tested) {
 }
 
 fn sizes(backend: &Tested) {
-    for size in [0, 1, 45, 4095, 4096, 65_724, 1_000_000] {
+    for size in [
+        0,
+        1,
+        45,
+        4095,
+        4096,
+        65_724,
+        kad_core::MAX_RECORD as u64,
+        1_000_000,
+    ] {
         let value: Vec<u8> = (0..size).map(|index| (index % 251) as u8).collect();
         backend.commit(&[set(Table::Bodies, &key(size), &value)]);
         let is_intact = backend.get(Table::Bodies, &[&key(size)]) == [some(&value)];
         check(is_intact, true, "a value is returned as it was written");
+    }
+}
+
+fn replaced(backend: &Tested) {
+    let table = Table::Bodies;
+    let [small, large, other] = [vec![1; 10], vec![2; 100_000], vec![3; 100_000]];
+    backend.commit(&[set(table, &key(0), &other), set(table, &key(2), &small)]);
+    for value in [
+        Some(&small),
+        Some(&large),
+        Some(&other),
+        Some(&small),
+        Some(&large),
+        None,
+    ] {
+        backend.commit(&[value.map_or_else(|| remove(table, &key(1)), |value| set(table, &key(1), value))]);
+        backend.0.maintain().expect("maintain returned an error");
+        let expected = [Some(&other), value, Some(&small)].map(|value| some(value?));
+        let found = backend.get(table, &[&key(0), &key(1), &key(2)]);
+        check(
+            found == expected,
+            true,
+            "a body is replaced without harm to other bodies",
+        );
+        let pairs = backend
+            .0
+            .range(table, &key(0)..&key(3), 2)
+            .expect("range returned an error");
+        let is_listed = pairs
+            .into_iter()
+            .map(|(_, body)| body)
+            .eq(expected.into_iter().flatten().take(2));
+        check(is_listed, true, "a range has small and large bodies in order");
+    }
+}
+
+fn versions(backend: &Tested) {
+    check(backend.version(), 0, "a new database has version 0");
+    let commit = |expected, next, changes: &[Change]| {
+        backend.0.commit(Commit {
+            expected,
+            next,
+            changes,
+        })
+    };
+    let largest = i64::MAX as u64;
+    commit(0, largest, &[]).expect("commit returned an error");
+    check(
+        backend.version(),
+        largest,
+        "a commit without changes sets the version",
+    );
+    let changes = Table::ALL.map(|table| set(table, &key(0), &[7; 5000]));
+    let is_refused = matches!(commit(0, 1, &changes), Err(StoreError::Conflict));
+    check(is_refused, true, "a commit for another version is a conflict");
+    check(
+        backend.version(),
+        largest,
+        "a conflict does not change the version",
+    );
+    for table in Table::ALL {
+        check(
+            backend.get(table, &[&key(0)]),
+            [None],
+            "a conflict changes no value",
+        );
     }
 }
 
@@ -216,6 +305,7 @@ fn many(backend: &Tested) {
 }
 
 fn threads(backend: &Tested) {
+    // Large enough for a backend to keep it apart, and to free it while it is read.
     let value = |number: u8| vec![number; 5000];
     let commit = |number| {
         backend.commit(&[
@@ -256,8 +346,10 @@ fn reopened(mut open: impl FnMut() -> Tested) {
     backend.commit(&[set(table, b"kept", b"1"), set(table, b"removed", b"1")]);
     backend.commit(&[set(table, b"kept", b"2"), remove(table, b"removed")]);
     drop(backend);
-    let found = open().get(table, &[b"kept", b"removed"]);
+    let backend = open();
+    let found = backend.get(table, &[b"kept", b"removed"]);
     check(found, [some(b"2"), None], "the last commit survives a crash");
+    check(backend.version(), 2, "the version survives a crash");
 }
 
 fn reopened_often(mut open: impl FnMut() -> Tested) {

@@ -40,6 +40,12 @@ pub enum StoreError {
     /// operation changed nothing: flush, then repeat it.
     #[error("the store must be flushed before further writes")]
     BatchFull,
+    /// The database has another [version](crate::Backend::version) than the store has written: a second node uses the
+    /// database, or commits were lost or applied late. The store must be opened again.
+    #[error(
+        "the database was changed by another writer; make sure that only one node uses it, and restart the node"
+    )]
+    Conflict,
     /// The [`Store`](crate::Store) of this reader was dropped.
     #[error("the store is closed")]
     Closed,

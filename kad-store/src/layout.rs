@@ -18,8 +18,11 @@ const OWN: u8 = 1;
 /// The flag of a deletion or withdrawal.
 const IS_TOMBSTONE: u8 = 2;
 
+/// The flag of an index node of a file.
+const IS_FILE_INDEX: u8 = 4;
+
 /// The replica class is in the flags from this bit on.
-const REPLICAS_SHIFT: u8 = 2;
+const REPLICAS_SHIFT: u8 = 3;
 
 /// key:32 kind:1 provider:32
 pub(crate) fn slot_to_bytes(slot: &Slot) -> [u8; SLOT_BYTES] {
@@ -54,7 +57,9 @@ pub(crate) fn timed_from_bytes(mut bytes: &[u8]) -> Result<(UnixTime, Slot), Sto
 
 impl Entry {
     pub(crate) fn to_bytes(self) -> Bytes {
-        let flags = (u8::from(self.own.is_some()) * OWN) | (u8::from(self.is_tombstone) * IS_TOMBSTONE);
+        let flags = (u8::from(self.own.is_some()) * OWN)
+            | (u8::from(self.is_tombstone) * IS_TOMBSTONE)
+            | (u8::from(self.is_file_index) * IS_FILE_INDEX);
         let mut bytes = Vec::with_capacity(ENTRY_BYTES);
         bytes.put_u64(self.expiry.as_secs());
         bytes.put_u64(self.due.as_secs());
@@ -76,6 +81,7 @@ impl Entry {
             due,
             own: (flags & OWN != 0).then_some(lifetime),
             is_tombstone: flags & IS_TOMBSTONE != 0,
+            is_file_index: flags & IS_FILE_INDEX != 0,
             replicas: *replicas.ok_or_else(|| StoreError::Corrupt {
                 what: format!("an entry has the flags {flags}"),
             })?,
@@ -117,7 +123,7 @@ mod tests {
         #[test]
         fn bytes_come_back_and_sort_alike(
             a in slot(), b in slot(), s in any::<u64>(), t in any::<u64>(), own: Option<u32>, is_tombstone: bool,
-            class in 0..ReplicaClass::EACH.len(), length: u32, mark: u128, source: u64,
+            class in 0..ReplicaClass::EACH.len(), length: u32, mark: u128, source: u64, is_file_index: bool,
         ) {
             let (s, t) = (UnixTime::from_secs(s), UnixTime::from_secs(t));
             let (x, y) = (slot_to_bytes(&a), slot_to_bytes(&b));
@@ -130,7 +136,7 @@ mod tests {
             let length = length.into();
             let own = own.map(|secs| Duration::from_secs(secs.into()));
             let replicas = ReplicaClass::EACH[class];
-            let entry = Entry { expiry: s, due: t, own, is_tombstone, replicas, length, mark, source };
+            let entry = Entry { expiry: s, due: t, own, is_tombstone, is_file_index, replicas, length, mark, source };
             prop_assert_eq!(Entry::from_bytes(&entry.to_bytes()).unwrap(), entry);
         }
     }

@@ -12,11 +12,12 @@
 //! ```
 //!
 //! - [`Store`] is the only writer. A [`Reader`] is cheap to clone and reads the last flush from any thread.
-//! - A [`Backend`] is a database: three methods on ordered bytes, without any knowledge of records.
+//! - A [`Backend`] is a database: four methods on ordered bytes, without any knowledge of records.
 //! - [`conformance`] tests a backend, also after unclean stops.
 //!
 //! The store has no clock and no background tasks: the caller passes the time with [`Store::set_time`], and calls
-//! [`Store::expire`] to delete expired records. A store never deletes a record before it expires.
+//! [`Store::expire`] to delete expired records, [`Store::scrub`] to find damaged records, and [`Store::maintain`] for the
+//! background work of the backend. A store never deletes a record before it expires.
 //!
 //! The store does not verify signatures: a put takes a verified [`Record`](kad_core::Record), and a read
 //! returns a [`RawRecord`](kad_core::RawRecord) that the caller verifies again, because disks fail.
@@ -77,7 +78,7 @@ mod tables;
 
 #[cfg(feature = "tokio")]
 pub use self::backend::Blocking;
-pub use self::backend::{AsyncBackend, Backend, Change, Pair, Table};
+pub use self::backend::{AsyncBackend, Backend, Change, Commit, Pair, Table};
 pub use self::error::StoreError;
 pub use self::memory::MemoryBackend;
 pub use self::reader::{EntryPage, Reader};
@@ -85,4 +86,4 @@ pub use self::record::{DiskBudget, Entry, Limits, MIN_COUNTED_BYTES, Put, Refusa
 #[cfg(feature = "redb")]
 pub use self::redb::{RedbBackend, RedbConfig};
 pub use self::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, Page, Scan};
-pub use self::store::{MAX_BATCH_BYTES, MAX_BATCH_SLOTS, Store};
+pub use self::store::{MAX_BATCH_BYTES, MAX_BATCH_SLOTS, SCRUB_PERIOD, Scrubbed, Store};

@@ -7,13 +7,19 @@ use std::sync::{PoisonError, RwLock};
 use bytes::Bytes;
 
 use crate::layout::TIMED_KEY_BYTES;
-use crate::{Backend, Change, Pair, StoreError, Table};
+use crate::{Backend, Change, Commit, Pair, StoreError, Table};
 
 /// A database in memory. Keep it in an [`Arc`](std::sync::Arc) to open a store on it again.
 ///
 /// Each record takes its bytes and about 700 more. Reads share the bytes instead of copying them.
 #[derive(Debug, Default)]
-pub struct MemoryBackend(RwLock<[BTreeMap<Key, Bytes>; Table::ALL.len()]>);
+pub struct MemoryBackend(RwLock<Database>);
+
+#[derive(Debug, Default)]
+struct Database {
+    tables: [BTreeMap<Key, Bytes>; Table::ALL.len()],
+    version: u64,
+}
 
 /// A key that is stored inline in the nodes of the tree, so that a comparison follows no pointer. Its bytes are padded
 /// with zeros and followed by their number, so keys sort like the original bytes.
@@ -36,7 +42,7 @@ impl Key {
 
 impl Backend for MemoryBackend {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        let tables = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let tables = &self.0.read().unwrap_or_else(PoisonError::into_inner).tables;
         let table = &tables[table as usize];
         Ok(keys
             .iter()
@@ -45,19 +51,28 @@ impl Backend for MemoryBackend {
     }
 
     fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
-        let tables = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let tables = &self.0.read().unwrap_or_else(PoisonError::into_inner).tables;
         let pairs = tables[table as usize].range(Key::new(range.start)..Key::new(range.end));
         let pairs = pairs.map(|(key, value)| (key.to_bytes(), value.clone()));
         Ok(pairs.take(limit).collect())
     }
 
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
-        let mut tables = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        for Change { table, key, value } in changes {
+    fn version(&self) -> Result<u64, StoreError> {
+        Ok(self.0.read().unwrap_or_else(PoisonError::into_inner).version)
+    }
+
+    fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+        let mut database = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if database.version != commit.expected {
+            return Err(StoreError::Conflict);
+        }
+        database.version = commit.next;
+        for Change { table, key, value } in commit.changes {
             assert!(key.len() <= TIMED_KEY_BYTES, "no key of a store is longer");
-            let table = &mut tables[*table as usize];
+            let table = &mut database.tables[*table as usize];
             match value {
-                Some(value) => table.insert(Key::new(key), value.clone()),
+                // A copy, as a record would keep the whole received frame in memory.
+                Some(value) => table.insert(Key::new(key), Bytes::copy_from_slice(value)),
                 None => table.remove(&Key::new(key)),
             };
         }

@@ -4,10 +4,10 @@ use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use kad_core::summary::{MAX_PREFIX_BITS, Position};
-use kad_core::{Duration, Fingerprint, Key, Prefix, Segment, Slot, UnixTime};
+use kad_core::{Duration, Fingerprint, Key, Prefix, RawRecord, Segment, Slot, UnixTime};
 
 use crate::index::{Clock, Index};
-use crate::tables::Tables;
+use crate::tables::{SlotContent, Tables};
 use crate::{Entry, MAX_PAGE_BYTES, Page, Scan, StoreError, StoredRecord, Table};
 
 /// Reads a [`Store`](crate::Store) as of its last flush. Cheap to clone. After the store was dropped, all methods fail
@@ -32,18 +32,35 @@ impl Reader {
     /// # Errors
     /// [`StoreError::Corrupt`] if the record is damaged, and errors of the backend.
     pub fn get(&self, slot: &Slot) -> Result<Option<StoredRecord>, StoreError> {
-        let tables = self.0.tables()?;
-        if !self.may_hold(slot.key) {
-            return Ok(None);
+        match self.entry(slot)? {
+            Some(entry) => self.get_with_entry(*slot, entry),
+            None => Ok(None),
         }
-        let key = slot.key;
+    }
+
+    /// As [`get`](Self::get), for a slot whose entry was read.
+    pub(crate) fn get_with_entry(
+        &self,
+        slot: Slot,
+        entry: Entry,
+    ) -> Result<Option<StoredRecord>, StoreError> {
         let damaged = || StoreError::Corrupt {
-            what: format!("the record under the key {key} differs from what was written"),
+            what: format!(
+                "the record under the key {} differs from what was written",
+                slot.key
+            ),
         };
-        let content = tables.content_of(slot)?;
+        let content = self.0.tables()?.bodies(&[(slot, entry)])?.pop().flatten();
         content
-            .map(|content| content.into_stored(*slot).ok_or_else(damaged))
+            .map(|content| content.into_stored(slot).ok_or_else(damaged))
             .transpose()
+    }
+
+    /// Reads the record of an entry without comparing it with its mark; `None` if it is absent or cannot be parsed.
+    pub(crate) fn get_unchecked(&self, slot: Slot, entry: Entry) -> Result<Option<StoredRecord>, StoreError> {
+        let body = self.0.tables()?.body(&slot)?;
+        let raw = body.and_then(|body| RawRecord::parse(body, entry.expiry).ok());
+        Ok(SlotContent { raw, entry }.into_stored(slot))
     }
 
     /// Returns the metadata of the record in a slot, even if it has expired. Does not read the record.

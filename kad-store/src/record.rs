@@ -95,6 +95,8 @@ pub struct Entry {
     pub own: Option<Duration>,
     /// Whether it is a deletion or a withdrawal.
     pub is_tombstone: bool,
+    /// Whether it is an [index node](kad_core::Content::FileIndex) of a file.
+    pub is_file_index: bool,
     /// How many nodes should hold it.
     pub replicas: ReplicaClass,
     /// Its length in bytes.
@@ -137,7 +139,7 @@ const MAX_RESERVE: u64 = 64_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// Bytes of all unexpired records, pinned records included, each counted as at least [`MIN_COUNTED_BYTES`]. Default
-    /// 1 GB. The file of redb can be twice as large, because it rounds record sizes up to powers of two.
+    /// 1 GB. On disk, records of a few kB can take twice their size, and chunks of files a few percent more.
     pub max_bytes: u64,
     /// Unpinned provider records under one key. Default 256: readers need fewer, and a popular key must not fill the
     /// store.

@@ -1,14 +1,21 @@
-//! The default backend: a file of the embedded database [redb](https://docs.rs/redb).
+//! The default backend: a file of the embedded database [redb](https://docs.rs/redb), and a directory beside it for large
+//! bodies, whose name is that of the file with `.bodies` appended.
 //!
-//! - **Commits** are transactions with `quick_repair`, so that a file of any size opens within milliseconds after a
-//!   kill. Each commit therefore syncs the file twice, first the pages and then the header.
+//! - **Bodies** of more than 4,000 bytes are appended to pack files in that directory. The database has only their
+//!   locations, so each body is written once, and takes its size rounded up to 4 KiB.
+//! - **Commits** first sync their large bodies, and then write a transaction with `quick_repair`, so that a file of any
+//!   size opens within milliseconds after a kill. That takes three syncs. Opening frees bodies without a transaction.
+//! - **Space** of a removed body returns as a hole in its pack: at once, or in [`maintain`](Backend::maintain) if there are
+//!   many. On file systems without holes, and on other systems than Linux, `maintain` compacts
+//!   packs that are more than half garbage.
+//! - **A full disk** has no space for the transaction of a removal. The removed bodies are erased first then.
 //! - **Readers** share the tables of the last commit, and never wait for a writer.
 //! - **The file** is locked while it is open. Files of other programs or formats are not changed. A new file is created
 //!   under another name and then linked, so that a crash leaves no incomplete file behind.
-//! - **Sizes**: a record that does not fit into a page of 4 KiB takes pages of its own, rounded up to a power of two.
-//!   One of 60 KiB takes 64 KiB, and one slightly larger than 64 KiB takes 128 KiB.
 //! - **I/O errors**: redb refuses all operations after one until the file is opened again. The next call does that, so
 //!   records can be read while the disk is full.
+
+mod packs;
 
 use std::fmt;
 use std::io;
@@ -16,20 +23,41 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use ::redb::{
     AccessGuard, Builder, Database, DatabaseError, Error as RedbError, ReadOnlyTable, ReadableDatabase,
-    StorageError, TableDefinition, TableError, WriteTransaction,
+    ReadableTable as _, ReadableTableMetadata as _, StorageError, TableDefinition, TableError,
+    WriteTransaction,
 };
 use bytes::Bytes;
 
-use crate::{Backend, Change, Pair, StoreError, Table};
+use self::packs::{Extent, Packs};
+use crate::{Backend, Change, Commit, Pair, StoreError, Table};
 
 /// The version of the file format. Files of other versions are not opened.
-pub const FORMAT: u64 = 6;
+pub const FORMAT: u64 = 7;
 
 const METADATA: TableDefinition<'_, &str, u64> = TableDefinition::new("nautilus-kad about");
+
+/// The locations of the values of [`Table::Bodies`] that are in packs. No key is in both tables.
+const EXTENTS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("extents");
+
+/// The largest body in the database. It fits into a page of 4 KiB with its key.
+const MAX_INLINE_BYTES: usize = 4000;
+
+/// Holes that one step of the maintenance punches.
+const HOLES_PER_STEP: usize = 256;
+
+/// Bytes of bodies that one step of a compaction moves, which takes a tenth of a second.
+const COMPACTION_BYTES: u64 = 16 << 20;
+
+/// The database file is shrunk if it takes more than 8 MiB, and 8 KiB for each record: four times a typical size.
+const MIN_SHRUNK_BYTES: u64 = 8 << 20;
+const MAX_BYTES_PER_RECORD: u64 = 8 << 10;
+
+/// A database file with more records is not shrunk, as readers would wait for many seconds. It reuses its free pages.
+const MAX_SHRUNK_RECORDS: u64 = 65_536;
 
 /// How to open a [`RedbBackend`].
 #[derive(Debug, Clone)]
@@ -51,8 +79,12 @@ impl Default for RedbConfig {
     }
 }
 
-/// Records in a file.
+/// Records in a file, and in a directory beside it.
 pub struct RedbBackend {
+    path: PathBuf,
+    /// The directory of the packs.
+    directory: PathBuf,
+    writer: Mutex<Writer>,
     open: Open,
     /// `None` while the file cannot be opened.
     database: Mutex<Option<Database>>,
@@ -65,8 +97,26 @@ pub struct RedbBackend {
 /// Opens the file; called again after each I/O error.
 type Open = Box<dyn Fn() -> Result<Database, StoreError> + Send + Sync>;
 
-/// In the order of [`Table::ALL`].
-type Tables = [ReadOnlyTable<&'static [u8], &'static [u8]>; Table::ALL.len()];
+/// The state that only commits and maintenance use.
+struct Writer {
+    packs: Packs,
+    /// The old and the new extents of recent commits, with their keys. The database decides which of them are garbage,
+    /// as a failed commit may have been applied.
+    unsettled: Vec<(Bytes, Extent)>,
+    /// The database file is shrunk only above this size, after an attempt that did not help.
+    shrink_above: u64,
+}
+
+/// The database as of one commit.
+struct Tables {
+    /// In the order of [`Table::ALL`].
+    rows: Vec<Rows>,
+    extents: Rows,
+    version: u64,
+}
+
+type Rows = ReadOnlyTable<&'static [u8], &'static [u8]>;
+type Guard<'a> = AccessGuard<'a, &'static [u8]>;
 
 impl RedbBackend {
     /// Opens a file of records, or creates it in an existing directory.
@@ -96,20 +146,37 @@ impl RedbBackend {
             Ok(database) => check_format(&database, &path),
             Err(_) => Ok(()),
         })?;
-        Self::with_opener(Box::new(move || {
-            let database = builder().open(&path).map_err(|error| open_error(&path, error))?;
-            check_format(&database, &path)?;
-            Ok(database)
-        }))
+        Self::with_opener(
+            path.clone(),
+            Box::new(move || {
+                let database = builder().open(&path).map_err(|error| open_error(&path, error))?;
+                check_format(&database, &path)?;
+                Ok(database)
+            }),
+        )
     }
 
-    fn with_opener(open: Open) -> Result<Self, StoreError> {
-        let (database, committed) = catch_panic(|| {
+    fn with_opener(path: PathBuf, open: Open) -> Result<Self, StoreError> {
+        let (database, committed, extents) = catch_panic(|| {
             let database = open()?;
             let committed = tables_of(&database)?;
-            Ok((database, committed))
+            let extents = committed
+                .all_extents()
+                .and_then(|all| all.map(|pair| Ok(pair?.1)).collect());
+            Ok((database, committed, extents.map_err(store_error)?))
         })?;
+        let mut directory = path.clone().into_os_string();
+        directory.push(".bodies");
+        let directory = PathBuf::from(directory);
+        let writer = Writer {
+            packs: Packs::open(directory.clone(), extents)?,
+            unsettled: Vec::new(),
+            shrink_above: 0,
+        };
         Ok(Self {
+            path,
+            directory,
+            writer: Mutex::new(writer),
             open,
             database: Mutex::new(Some(database)),
             committed: RwLock::new(Some(committed)),
@@ -144,18 +211,14 @@ impl RedbBackend {
         done
     }
 
-    fn read<T>(
-        &self,
-        table: Table,
-        work: impl Fn(&ReadOnlyTable<&[u8], &[u8]>) -> Result<T, RedbError>,
-    ) -> Result<T, StoreError> {
+    fn read<T>(&self, work: impl Fn(&Tables) -> Result<T, RedbError>) -> Result<T, StoreError> {
         let read = || {
             let committed = self
                 .committed
                 .read()
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone();
-            work(&committed.ok_or(StoreError::Closed)?[table as usize]).map_err(store_error)
+            work(&*committed.ok_or(StoreError::Closed)?).map_err(store_error)
         };
         match self.attempt(read) {
             // Another call failed, or opened the file again meanwhile.
@@ -163,33 +226,255 @@ impl RedbBackend {
             done => done,
         }
     }
+
+    fn body(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        loop {
+            let found = self.read(|tables| match tables.extent(key)? {
+                Some(extent) => Ok((Some(extent), None)),
+                None => Ok((None, tables.rows(Table::Bodies).get(key)?.map(to_bytes))),
+            })?;
+            let (Some(extent), _) = found else {
+                return Ok(found.1);
+            };
+            let body = extent.read(&self.directory);
+            // A commit may have replaced the body meanwhile, and freed its blocks.
+            if self.read(|tables| tables.extent(key))? == Some(extent) {
+                return body.map(Some);
+            }
+        }
+    }
+
+    fn writer(&self) -> MutexGuard<'_, Writer> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The keys and extents of the bodies in packs that these changes replace or remove.
+    fn replaced<'a>(
+        &self,
+        changes: impl Iterator<Item = &'a Change> + Clone,
+    ) -> Result<Vec<(Bytes, Extent)>, StoreError> {
+        self.read(|tables| {
+            let bodies = changes.clone().filter(|change| change.table == Table::Bodies);
+            let extents =
+                bodies.map(|Change { key, .. }| Ok(tables.extent(key)?.map(|old| (key.clone(), old))));
+            extents.filter_map(Result::transpose).collect()
+        })
+    }
+
+    /// Writes the large bodies of a commit and then its transaction, and frees the bodies that are garbage afterwards.
+    fn apply(&self, writer: &mut Writer, commit: Commit<'_>) -> Result<(), StoreError> {
+        if self.version()? != commit.expected {
+            return Err(StoreError::Conflict);
+        }
+        let replaced = self.replaced(commit.changes.iter())?;
+        let large = commit
+            .changes
+            .iter()
+            .filter_map(|change| Some((&change.key, large_body(change)?)));
+        let (keys, bodies): (Vec<&Bytes>, Vec<&Bytes>) = large.unzip();
+        let extents = writer.packs.append(&bodies)?;
+        writer.unsettled.extend(replaced);
+        writer
+            .unsettled
+            .extend(keys.into_iter().cloned().zip(extents.iter().copied()));
+        let written = self.attempt(|| {
+            let database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+            let database = database.as_ref().ok_or(StoreError::Closed)?;
+            write(database, commit, &extents).map_err(store_error)?;
+            let committed = Some(tables_of(database)?);
+            *self.committed.write().unwrap_or_else(PoisonError::into_inner) = committed;
+            Ok(())
+        });
+        // After an error, the tables of the readers may be older than the file.
+        if written.is_err() {
+            self.has_failed.store(true, Ordering::Relaxed);
+        }
+        self.settle(writer);
+        written
+    }
+
+    /// Frees the unsettled extents to which the database does not refer. They stay unsettled while it cannot be read.
+    fn settle(&self, writer: &mut Writer) {
+        if writer.unsettled.is_empty() {
+            return;
+        }
+        let garbage = self.read(|tables| {
+            let mut garbage = Vec::new();
+            for (key, extent) in &writer.unsettled {
+                if tables.extent(key)? != Some(*extent) {
+                    garbage.push(*extent);
+                }
+            }
+            // A repeated commit lists its old extents again.
+            garbage.sort_unstable();
+            garbage.dedup();
+            Ok(garbage)
+        });
+        match garbage {
+            Ok(garbage) => writer.packs.release(&garbage),
+            Err(StoreError::Corrupt { .. }) => {}
+            Err(_) => return,
+        }
+        writer.unsettled = Vec::new();
+    }
+
+    /// Moves some bodies of a pack that is mostly garbage to the current pack. The file is deleted with its last body.
+    fn compact_pack(&self, writer: &mut Writer) -> Result<(), StoreError> {
+        let Some(pack) = writer.packs.choose_for_compaction() else {
+            return Ok(());
+        };
+        let moved = self.read(|tables| {
+            let (mut moved, mut bytes) = (Vec::new(), 0);
+            for pair in tables.all_extents()? {
+                let (key, extent) = pair?;
+                if extent.pack == pack {
+                    moved.push((to_bytes(key), extent));
+                    bytes += extent.size();
+                }
+                if bytes >= COMPACTION_BYTES {
+                    break;
+                }
+            }
+            Ok(moved)
+        })?;
+        if moved.is_empty() {
+            // The extents of its last bodies are damaged.
+            writer.packs.delete(pack);
+            return Ok(());
+        }
+        let mut changes = Vec::with_capacity(moved.len());
+        for (key, extent) in moved {
+            let value = match extent.read(&self.directory) {
+                // The record stays damaged without its body.
+                Err(StoreError::Corrupt { .. }) => None,
+                body => Some(body?),
+            };
+            let table = Table::Bodies;
+            changes.push(Change { table, key, value });
+        }
+        let version = self.version()?;
+        self.apply(
+            writer,
+            Commit {
+                expected: version,
+                next: version,
+                changes: &changes,
+            },
+        )
+    }
+
+    /// Shrinks the database file after most of its records were removed. Readers wait meanwhile.
+    fn shrink_database(&self, writer: &mut Writer) -> Result<(), StoreError> {
+        let records = self.read(|tables| Ok(tables.rows(Table::Entries).len()?))?;
+        let limit = MIN_SHRUNK_BYTES + records.min(MAX_SHRUNK_RECORDS) * MAX_BYTES_PER_RECORD;
+        if records > MAX_SHRUNK_RECORDS || allocated_bytes(&self.path) <= limit.max(writer.shrink_above) {
+            return Ok(());
+        }
+        let mut database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut committed = self.committed.write().unwrap_or_else(PoisonError::into_inner);
+        let is_unused = |tables: &mut Arc<Tables>| Arc::strong_count(tables) == 1;
+        // Pages cannot move while a read is in progress. The next call tries again.
+        let (Some(database), true) = (database.as_mut(), committed.take_if(is_unused).is_some()) else {
+            return Ok(());
+        };
+        let shrunk = catch_panic(|| {
+            database.compact().map_err(store_error)?;
+            // The transactions of the compaction have no `quick_repair`.
+            begin(database)
+                .map_err(store_error)?
+                .commit()
+                .map_err(store_error)?;
+            *committed = Some(tables_of(database)?);
+            Ok(())
+        });
+        self.has_failed.fetch_or(shrunk.is_err(), Ordering::Relaxed);
+        let bytes = allocated_bytes(&self.path);
+        writer.shrink_above = if bytes > limit { 2 * bytes } else { 0 };
+        shrunk
+    }
 }
 
 impl Backend for RedbBackend {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        self.read(table, |table| {
-            let values = keys.iter().map(|key| Ok(table.get(key)?.map(to_bytes)));
+        if table == Table::Bodies {
+            return keys.iter().map(|key| self.body(key)).collect();
+        }
+        self.read(|tables| {
+            let values = keys
+                .iter()
+                .map(|key| Ok(tables.rows(table).get(key)?.map(to_bytes)));
             values.collect()
         })
     }
 
     fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
-        self.read(table, |table| {
-            let pairs = table.range::<&[u8]>(range.clone())?.take(limit);
+        let pairs_of = |rows: &Rows| -> Result<Vec<Pair>, RedbError> {
+            let pairs = rows.range::<&[u8]>(range.clone())?.take(limit);
             let pairs = pairs.map(|pair| pair.map(|(key, value)| (to_bytes(key), to_bytes(value))));
             Ok(pairs.collect::<Result<_, _>>()?)
-        })
+        };
+        if table != Table::Bodies {
+            return self.read(|tables| pairs_of(tables.rows(table)));
+        }
+        let mut pairs =
+            self.read(|tables| Ok([pairs_of(tables.rows(table))?, pairs_of(&tables.extents)?].concat()))?;
+        pairs.sort_unstable();
+        let bodies = pairs
+            .into_iter()
+            .map(|(key, _)| Ok(self.body(&key)?.map(|body| (key, body))));
+        bodies.filter_map(Result::transpose).take(limit).collect()
     }
 
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
-        self.attempt(|| {
-            let database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
-            let database = database.as_ref().ok_or(StoreError::Closed)?;
-            write(database, changes).map_err(store_error)?;
-            let committed = Some(tables_of(database)?);
-            *self.committed.write().unwrap_or_else(PoisonError::into_inner) = committed;
-            Ok(())
-        })
+    fn version(&self) -> Result<u64, StoreError> {
+        self.read(|tables| Ok(tables.version))
+    }
+
+    fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+        let writer = &mut *self.writer();
+        let error = match self.apply(writer, commit) {
+            Err(StoreError::Io(error)) if is_full(&error) => error,
+            committed => return committed,
+        };
+        // After a crash at this point, the removed records are damaged, and are removed when they are read.
+        let removed = self.replaced(commit.changes.iter().filter(|change| change.value.is_none()))?;
+        if removed.is_empty() || self.version()? != commit.expected {
+            return Err(error.into());
+        }
+        writer.packs.erase(removed.into_iter().map(|(_, extent)| extent));
+        self.apply(writer, commit)
+    }
+
+    fn maintain(&self) -> Result<(), StoreError> {
+        let writer = &mut *self.writer();
+        self.settle(writer);
+        writer.packs.punch(HOLES_PER_STEP);
+        self.compact_pack(writer)?;
+        self.shrink_database(writer)
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        allocated_bytes(&self.path) + self.writer().packs.allocated_bytes()
+    }
+}
+
+impl Tables {
+    fn rows(&self, table: Table) -> &Rows {
+        &self.rows[table as usize]
+    }
+
+    /// The location of a body in a pack. A body with a damaged extent is absent.
+    fn extent(&self, key: &[u8]) -> Result<Option<Extent>, RedbError> {
+        Ok(self
+            .extents
+            .get(key)?
+            .and_then(|extent| Extent::from_bytes(extent.value())))
+    }
+
+    /// The keys and locations of all bodies in packs.
+    fn all_extents(&self) -> Result<impl Iterator<Item = Result<(Guard<'_>, Extent), RedbError>>, RedbError> {
+        let parse = |(key, extent): (_, Guard<'_>)| Some((key, Extent::from_bytes(extent.value())?));
+        let pairs = self.extents.iter()?;
+        Ok(pairs.filter_map(move |pair| pair.map(parse).map_err(RedbError::from).transpose()))
     }
 }
 
@@ -205,26 +490,51 @@ const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'s
 
 fn tables_of(database: &Database) -> Result<Arc<Tables>, StoreError> {
     let transaction = database.begin_read().map_err(store_error)?;
-    let open = |table| transaction.open_table(definition(table)).map_err(store_error);
-    let [entries, bodies, by_expiry, by_due] = Table::ALL.map(open);
-    Ok(Arc::new([entries?, bodies?, by_expiry?, by_due?]))
+    let open = |definition| transaction.open_table(definition).map_err(store_error);
+    let metadata = transaction.open_table(METADATA).map_err(store_error)?;
+    let version = metadata.get("version").map_err(store_error)?;
+    Ok(Arc::new(Tables {
+        rows: Table::ALL
+            .map(definition)
+            .into_iter()
+            .map(open)
+            .collect::<Result<_, _>>()?,
+        extents: open(EXTENTS)?,
+        version: version.map_or(0, |version| version.value()),
+    }))
 }
 
-fn to_bytes(guard: AccessGuard<'_, &'static [u8]>) -> Bytes {
+fn to_bytes(guard: Guard<'_>) -> Bytes {
     Bytes::copy_from_slice(guard.value())
 }
 
-fn write(database: &Database, changes: &[Change]) -> Result<(), RedbError> {
+/// The value of a change, if it belongs into a pack.
+fn large_body(change: &Change) -> Option<&Bytes> {
+    let is_large = |body: &&Bytes| change.table == Table::Bodies && body.len() > MAX_INLINE_BYTES;
+    change.value.as_ref().filter(is_large)
+}
+
+/// Writes the transaction of a commit. `extents` are the locations of its large bodies, in order.
+fn write(database: &Database, commit: Commit<'_>, extents: &[Extent]) -> Result<(), RedbError> {
     let transaction = begin(database)?;
+    transaction.open_table(METADATA)?.insert("version", commit.next)?;
+    let (mut extents, mut located) = (extents.iter(), transaction.open_table(EXTENTS)?);
     for table in Table::ALL {
         let mut rows = transaction.open_table(definition(table))?;
-        for change in changes.iter().filter(|change| change.table == table) {
-            match &change.value {
-                Some(value) => rows.insert(&change.key[..], &value[..])?,
-                None => rows.remove(&change.key[..])?,
+        for change in commit.changes.iter().filter(|change| change.table == table) {
+            let (key, extent) = (&change.key[..], large_body(change).and_then(|_| extents.next()));
+            match change.value.as_ref().filter(|_| extent.is_none()) {
+                Some(value) => rows.insert(key, &value[..])?,
+                None => rows.remove(key)?,
+            };
+            match extent {
+                Some(extent) => located.insert(key, &extent.to_bytes()[..])?,
+                None if table == Table::Bodies => located.remove(key)?,
+                None => None,
             };
         }
     }
+    drop(located);
     Ok(transaction.commit()?)
 }
 
@@ -240,6 +550,7 @@ fn initialise(database: &Database) -> Result<(), RedbError> {
     let mut metadata = transaction.open_table(METADATA)?;
     metadata.insert("format", FORMAT)?;
     drop(metadata);
+    transaction.open_table(EXTENTS)?;
     for table in Table::ALL {
         transaction.open_table(definition(table))?;
     }
@@ -302,6 +613,23 @@ fn is_absent(path: &Path) -> bool {
     }
 }
 
+fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
+}
+
+/// The bytes that a sparse file takes on its disk; 0 if it cannot be read.
+fn allocated_bytes(path: &Path) -> u64 {
+    std::fs::metadata(path).map_or(0, |metadata| {
+        #[cfg(unix)]
+        return std::os::unix::fs::MetadataExt::blocks(&metadata) * 512;
+        #[cfg(not(unix))]
+        return metadata.len();
+    })
+}
+
 /// Makes the name of a new file durable.
 fn sync_directory_of(path: &Path) -> Result<(), StoreError> {
     let directory = match path.parent() {
@@ -349,167 +677,4 @@ fn store_error(error: impl Into<RedbError>) -> StoreError {
 }
 
 #[cfg(test)]
-mod tests {
-    use ::redb::StorageBackend;
-    use ::redb::backends::InMemoryBackend;
-    use kad_core::{Duration, NetworkId, Parameters, Prefix, Record, Rules, UnixTime, Verdict};
-
-    use super::*;
-    use crate::{Limits, Put, Scan, Store};
-
-    const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
-
-    /// A disk that can fail, and survives the databases on it.
-    #[derive(Debug, Clone, Default)]
-    struct Disk {
-        blocks: Arc<InMemoryBackend>,
-        is_broken: Arc<AtomicBool>,
-        /// Refuses new pages, but allows to overwrite the header.
-        is_full: Arc<AtomicBool>,
-        is_unreadable: Arc<AtomicBool>,
-    }
-
-    impl Disk {
-        fn check(&self) -> io::Result<()> {
-            match self.is_broken.load(Ordering::SeqCst) {
-                true => Err(io::Error::other("the disk is broken")),
-                false => Ok(()),
-            }
-        }
-
-        fn store(&self) -> Store {
-            self.is_broken.store(false, Ordering::SeqCst);
-            let disk = self.clone();
-            let open = move || {
-                // Without a cache, every read reaches the disk.
-                let database = Builder::new().set_cache_size(0).create_with_backend(disk.clone());
-                let database = database.map_err(store_error)?;
-                if format_of(&database).map_err(store_error)?.is_none() {
-                    initialise(&database).map_err(store_error)?;
-                }
-                Ok(database)
-            };
-            let backend = RedbBackend::with_opener(Box::new(open)).unwrap();
-            Store::open(backend, Limits::default()).unwrap()
-        }
-    }
-
-    impl StorageBackend for Disk {
-        fn len(&self) -> io::Result<u64> {
-            self.blocks.len()
-        }
-
-        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-            if self.is_unreadable.load(Ordering::SeqCst) {
-                return Err(io::Error::other("the disk cannot be read"));
-            }
-            self.blocks.read(offset, out)
-        }
-
-        fn set_len(&self, len: u64) -> io::Result<()> {
-            self.check()?;
-            self.blocks.set_len(len)
-        }
-
-        fn sync_data(&self) -> io::Result<()> {
-            self.check()?;
-            self.blocks.sync_data()
-        }
-
-        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-            self.check()?;
-            if self.is_full.load(Ordering::SeqCst) && offset > 0 {
-                return Err(io::ErrorKind::StorageFull.into());
-            }
-            self.blocks.write(offset, data)
-        }
-    }
-
-    fn record(number: u64) -> Record {
-        let parameters = Parameters::default();
-        let rules = Rules::new(NetworkId::new("unit", &parameters), &parameters);
-        Record::immutable(&number.to_be_bytes(), NOW + Duration::from_secs(60), &rules, NOW).unwrap()
-    }
-
-    fn put(store: &mut Store, number: u64) -> Result<Verdict, StoreError> {
-        let record = record(number);
-        store.put(Put::new(&record))
-    }
-
-    fn holds(store: &Store, number: u64) -> bool {
-        store.reader().get(&record(number).slot()).unwrap().is_some()
-    }
-
-    #[test]
-    fn a_full_disk_can_be_read_and_is_written_again_once_it_has_space() {
-        let disk = Disk::default();
-        let mut store = disk.store();
-        let reader = store.reader();
-        put(&mut store, 1).unwrap();
-        store.flush().unwrap();
-        for number in 2..5 {
-            disk.is_full.store(true, Ordering::SeqCst);
-            put(&mut store, number).unwrap();
-            let error = store.flush().unwrap_err();
-            assert!(matches!(error, StoreError::Io(_)), "{error:?}");
-            assert!(store.check().is_err(), "the disk is still full");
-            assert!(reader.get(&record(1).slot()).unwrap().is_some(), "{number}");
-            assert!(
-                reader.get(&record(number).slot()).unwrap().is_none(),
-                "it was refused"
-            );
-            disk.is_full.store(false, Ordering::SeqCst);
-            store.check().unwrap();
-            put(&mut store, 100 + number).unwrap();
-            store.flush().unwrap();
-        }
-        assert_eq!(store.usage().records, 4);
-        assert_eq!(reader.scan(&Scan::all(100)).unwrap().records.len(), 4);
-        assert_eq!(reader.fingerprint(Prefix::ALL.into()).unwrap().count, 4);
-    }
-
-    #[test]
-    fn a_store_works_again_after_a_failed_read() {
-        let disk = Disk::default();
-        let mut store = disk.store();
-        for number in 0..100 {
-            put(&mut store, number).unwrap();
-        }
-        store.flush().unwrap();
-        let reader = store.reader();
-        put(&mut store, 200).unwrap();
-        disk.is_unreadable.store(true, Ordering::SeqCst);
-        let failed = (0..100).filter(|&number| reader.get(&record(number).slot()).is_err());
-        assert!(failed.count() > 0);
-        disk.is_unreadable.store(false, Ordering::SeqCst);
-        // Changes that wait for a flush survive the reopening of the file.
-        store.flush().unwrap();
-        assert!(holds(&store, 200) && holds(&store, 7));
-        assert_eq!(store.usage().records, 101);
-    }
-
-    #[test]
-    fn a_failed_flush_drops_its_changes_and_keeps_earlier_ones() {
-        let disk = Disk::default();
-        let mut store = disk.store();
-        put(&mut store, 1).unwrap();
-        store.flush().unwrap();
-        let usage = store.usage();
-        put(&mut store, 2).unwrap();
-        store.remove(&record(1).slot()).unwrap();
-        disk.is_broken.store(true, Ordering::SeqCst);
-        assert!(store.flush().is_err());
-        assert_eq!(store.usage(), usage, "dropped changes are not counted");
-        assert!(store.flush().is_err(), "the file cannot be opened again");
-        disk.is_broken.store(false, Ordering::SeqCst);
-        store.flush().unwrap();
-        assert!(holds(&store, 1) && !holds(&store, 2));
-        drop(store);
-        let mut store = disk.store();
-        assert!(holds(&store, 1) && !holds(&store, 2));
-        assert_eq!(store.usage(), usage);
-        put(&mut store, 3).unwrap();
-        store.flush().unwrap();
-        assert!(holds(&store, 3), "a repaired disk can be written");
-    }
-}
+mod tests;

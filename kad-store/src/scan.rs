@@ -15,7 +15,7 @@ use crate::{Entry, StoreError, StoredRecord};
 /// The most records of a page. Larger pages would hardly be faster, and delay other readers of the database.
 pub const MAX_PAGE_RECORDS: usize = 1024;
 
-/// A page ends with the record that reaches this many bytes, which is 64 of the largest values.
+/// A page ends with the record that reaches this many bytes: 4 MiB.
 pub const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// Selects records from slot `first` to slot `last`, both included.

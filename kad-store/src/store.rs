@@ -4,6 +4,7 @@
 //! Later writes see them at once.
 
 mod admission;
+mod scrub;
 mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,9 +13,13 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use kad_core::record::put_status;
-use kad_core::{Duration, Key, Kind, NodeId, Origin, RawRecord, Record, Slot, Source, UnixTime, Verdict};
+use kad_core::{
+    Content, Duration, Key, Kind, NodeId, Origin, RawRecord, Record, Slot, Source, UnixTime, Verdict,
+};
 
 use self::admission::Full;
+use self::scrub::Scrub;
+pub use self::scrub::{SCRUB_PERIOD, Scrubbed};
 use self::totals::Totals;
 use crate::backend::SLOT_BYTES;
 use crate::index::Index;
@@ -23,26 +28,24 @@ use crate::reader::Shared;
 use crate::scan::LAST_SLOT;
 use crate::tables::{SlotContent, Tables};
 use crate::{
-    Backend, Change, DiskBudget, Entry, Limits, MemoryBackend, Put, Reader, Refusals, Scan, StoreError,
-    Table, Usage,
+    Backend, Change, Commit, DiskBudget, Entry, Limits, MemoryBackend, Put, Reader, Refusals, Scan,
+    StoreError, Table, Usage,
 };
 
 /// The most slots that may change between two flushes: four times the 256 STOREs of 64 records that a node flushes
 /// together.
 pub const MAX_BATCH_SLOTS: usize = 65_536;
 
-/// The most bytes of records that may wait for a flush: 64 MiB, or a thousand of the largest records.
+/// The most bytes of records that may wait for a flush: 64 MiB.
 pub const MAX_BATCH_BYTES: usize = 64 << 20;
 
-/// Bytes that [`Store::check`] writes: 15 of the largest records, so that a store does not recover and fail again on a
-/// disk with space for one or two.
-const CHECK_BYTES: usize = 1_000_000;
+/// [`Store::check`] writes four values of a megabyte, so that a store does not recover and fail again on a disk with
+/// space for one or two records.
+const CHECK_VALUES: u8 = 4;
+const CHECK_VALUE_BYTES: usize = 1_000_000;
 
 /// Expired records that a put deletes if the stored bytes exceed twice the limit: at least the bytes of one record.
 const EXPIRED_PER_PUT: usize = 64;
-
-/// Entries of an earlier release that are rewritten in one commit.
-const UPGRADE_BATCH: usize = 8192;
 
 /// The records of a node in a [`Backend`].
 ///
@@ -74,6 +77,13 @@ pub struct Store {
     /// Slots of a failed commit with their previous metadata. The next operation reads from the backend whether they
     /// have changed.
     uncertain: BTreeMap<Slot, Option<Entry>>,
+    /// The version of the backend.
+    version: u64,
+    /// The version that the latest commit was to set. No version is used twice, so that a late commit is noticed.
+    attempted_version: u64,
+    /// Whether the latest commit has failed, and the version was not read since.
+    has_commit_failed: bool,
+    scrub: Scrub,
 }
 
 /// A replacement for [`put_status`], for tests with nodes that break the rules. It receives the stored record, the new
@@ -109,20 +119,13 @@ impl Store {
     /// Errors of the backend.
     pub fn open(backend: impl Backend, limits: Limits) -> Result<Self, StoreError> {
         let tables = Tables(Arc::new(backend));
-        let (mut index, mut totals, mut upgrade) = (Index::default(), Totals::default(), Vec::new());
+        let (version, scrub) = (tables.0.version()?, Scrub::load(&tables)?);
+        let (mut index, mut totals) = (Index::default(), Totals::default());
         for item in tables.entries_in(&Scan::all(0), usize::MAX) {
             let (slot, entry) = item?;
             index.replace(&slot, None, Some(entry));
             totals.replace(None, Some(entry));
-            // Earlier releases gave unpinned records a due time, which would hide due pins from a scan.
-            if entry.own.is_none() && entry.due != UnixTime::default() {
-                upgrade.push((slot, entry));
-            }
-            if upgrade.len() == UPGRADE_BATCH {
-                clear_due_times(&tables, &std::mem::take(&mut upgrade));
-            }
         }
-        clear_due_times(&tables, &upgrade);
         let shared = Shared {
             tables: RwLock::new(Some(tables.clone())),
             index: RwLock::new(index),
@@ -139,6 +142,10 @@ impl Store {
             by_expiry: BTreeSet::new(),
             bytes: 0,
             uncertain: BTreeMap::new(),
+            version,
+            attempted_version: version,
+            has_commit_failed: false,
+            scrub,
         })
     }
 
@@ -194,8 +201,8 @@ impl Store {
             self.expire(now, EXPIRED_PER_PUT)?;
         }
         let expiry = put.record.expiry();
-        if slot.kind == Kind::Immutable && matches!(put.origin, Origin::Republished { .. }) {
-            return self.reschedule(slot, put.origin, expiry);
+        if let (Kind::Immutable, Origin::Republished { due }) = (slot.kind, put.origin) {
+            return self.reschedule(slot.key, expiry, due);
         }
         // The stored bytes are read and checked, so that a put replaces a damaged record.
         let stored = self.content_of(&slot)?;
@@ -228,8 +235,14 @@ impl Store {
         Ok(if is_written { verdict } else { Verdict::Full })
     }
 
-    /// Records that a pinned immutable value was republished with this expiry. Its bytes are neither read nor written.
-    fn reschedule(&mut self, slot: Slot, origin: Origin, expiry: UnixTime) -> Result<Verdict, StoreError> {
+    /// Records that a pinned immutable value was republished with this expiry, like a [`put`](Self::put) with
+    /// [`Origin::Republished`]. The bytes of the value are neither read nor written.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn reschedule(&mut self, key: Key, expiry: UnixTime, due: UnixTime) -> Result<Verdict, StoreError> {
+        let (kind, provider) = (Kind::Immutable, NodeId::default());
+        let (slot, origin) = (Slot { key, kind, provider }, Origin::Republished { due });
         let Some(old) = self.entry_of(&slot)?.filter(|old| old.own.is_some()) else {
             return Ok(Verdict::Unchanged);
         };
@@ -302,12 +315,13 @@ impl Store {
                     due,
                     own,
                     is_tombstone: raw.is_tombstone(),
+                    is_file_index: raw.content() == Content::FileIndex,
                     replicas: raw.replicas(),
                     length: raw.as_bytes().len() as u64,
                     mark: raw.mark(),
                     source,
                 };
-                (entry, Some(&raw.as_bytes()[..]))
+                (entry, Some(raw.as_bytes().clone()))
             }
             Version::Stored(stored, expiry) => (
                 Entry {
@@ -330,7 +344,7 @@ impl Store {
                 return Ok(false);
             }
         };
-        let length = body.map_or(0, <[u8]>::len);
+        let length = body.as_ref().map_or(0, Bytes::len);
         self.check_batch(obsolete.iter().map(|(slot, _)| slot).chain([&slot]), length)?;
         for (slot, entry) in obsolete {
             self.delete(slot, entry);
@@ -340,8 +354,7 @@ impl Store {
             .saturating_sub(before.map_or(0, |old| old.counted_bytes()));
         self.disk.data = self.disk.data.saturating_sub(growth);
         self.disk.small_signed = self.disk.small_signed.saturating_sub(growth);
-        // A copy, as the record would keep the whole received frame in memory.
-        self.change(slot, before, Some(entry), body.map(Bytes::copy_from_slice));
+        self.change(slot, before, Some(entry), body);
         Ok(true)
     }
 
@@ -411,12 +424,12 @@ impl Store {
         for ((time, slot), entry) in committed.into_iter().zip(self.tables.entries(&slots)?) {
             match entry {
                 Some(entry) if entry.expiry == time && !entry.is_permanent() => expired.push((slot, entry)),
-                // The entry was damaged, or an earlier release let this pinned record expire.
+                // The entry was damaged.
                 _ => orphans.push(unindex(Table::ByExpiry, time, &slot)),
             }
         }
         if !orphans.is_empty() {
-            self.tables.0.commit(&orphans)?;
+            self.commit(&orphans)?;
         }
         expired.sort_unstable_by_key(|(slot, entry)| (entry.expiry, *slot));
         expired.truncate(limit);
@@ -436,7 +449,7 @@ impl Store {
         if self.changes.is_empty() {
             return Ok(());
         }
-        let committed = self.tables.0.commit(&self.to_commit());
+        let committed = self.commit(&self.to_commit());
         self.by_expiry.clear();
         self.bytes = 0;
         let changes = std::mem::take(&mut self.changes);
@@ -454,19 +467,35 @@ impl Store {
         committed
     }
 
-    /// Checks whether the backend works again after an error: writes a megabyte, and removes it.
+    /// Checks whether the backend works again after an error: writes 4 MB, and removes them.
     ///
     /// # Errors
     /// Errors of the backend.
     pub fn check(&mut self) -> Result<(), StoreError> {
-        // No record has this key, as its kind is invalid.
-        let write = |value| {
-            let (table, key) = (Table::Bodies, Bytes::from_static(&[u8::MAX; SLOT_BYTES]));
-            self.tables.0.commit(&[Change { table, key, value }])
-        };
-        write(Some(vec![0; CHECK_BYTES].into()))?;
-        write(None)?;
-        self.resolve_failed_commit()
+        for value in [Some(Bytes::from(vec![0; CHECK_VALUE_BYTES])), None] {
+            // No record has these keys, as their kind is invalid.
+            let change = |number| Change {
+                table: Table::Bodies,
+                key: vec![u8::MAX - number; SLOT_BYTES].into(),
+                value: value.clone(),
+            };
+            self.commit(&Vec::from_iter((0..CHECK_VALUES).map(change)))?;
+        }
+        Ok(())
+    }
+
+    /// Lets the backend do its [background work](Backend::maintain). Call it about once a second.
+    ///
+    /// # Errors
+    /// Errors of the backend.
+    pub fn maintain(&mut self) -> Result<(), StoreError> {
+        self.tables.0.maintain()
+    }
+
+    /// The bytes that the backend takes on a disk of this machine.
+    #[must_use]
+    pub fn disk_bytes(&self) -> u64 {
+        self.tables.0.disk_bytes()
     }
 
     /// Returns a reader, which always sees the latest flush.
@@ -535,8 +564,36 @@ impl Store {
         all
     }
 
-    /// Reads which changes of a failed commit were applied.
+    /// Commits changes with the next version.
+    fn commit(&mut self, changes: &[Change]) -> Result<(), StoreError> {
+        self.resolve_failed_commit()?;
+        self.attempted_version += 1;
+        let (expected, next) = (self.version, self.attempted_version);
+        let committed = self.tables.0.commit(Commit {
+            expected,
+            next,
+            changes,
+        });
+        match committed {
+            Ok(()) => self.version = next,
+            Err(StoreError::Conflict) => {
+                // The other writer may have set the same version, which must not count as a commit of this store.
+                (self.attempted_version, self.has_commit_failed) = (expected, true);
+            }
+            Err(_) => self.has_commit_failed = true,
+        }
+        committed
+    }
+
+    /// Reads whether a failed commit was applied.
     fn resolve_failed_commit(&mut self) -> Result<(), StoreError> {
+        if self.has_commit_failed {
+            let version = self.tables.0.version()?;
+            if version != self.version && version != self.attempted_version {
+                return Err(StoreError::Conflict);
+            }
+            (self.version, self.has_commit_failed) = (version, false);
+        }
         if self.uncertain.is_empty() {
             return Ok(());
         }
@@ -652,23 +709,6 @@ fn unindex(table: Table, time: UnixTime, slot: &Slot) -> Change {
         table,
         key,
         value: None,
-    }
-}
-
-/// Removes the due times of unpinned records.
-fn clear_due_times(tables: &Tables, entries: &[(Slot, Entry)]) {
-    let changes = entries.iter().flat_map(|(slot, entry)| {
-        let due = UnixTime::default();
-        let rewritten = Change {
-            table: Table::Entries,
-            key: Bytes::copy_from_slice(&slot_to_bytes(slot)),
-            value: Some(Entry { due, ..*entry }.to_bytes()),
-        };
-        [unindex(Table::ByDue, entry.due, slot), rewritten]
-    });
-    if !entries.is_empty() {
-        // A store on a full disk must still open. The next start tries again.
-        let _ = tables.0.commit(&changes.collect::<Vec<_>>());
     }
 }
 

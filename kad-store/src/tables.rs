@@ -35,14 +35,6 @@ impl Tables {
         Ok(self.entries(&[*slot])?.pop().flatten())
     }
 
-    /// The record in a slot.
-    pub(crate) fn content_of(&self, slot: &Slot) -> Result<Option<SlotContent>, StoreError> {
-        match self.entry(slot)? {
-            Some(entry) => Ok(self.bodies(&[(*slot, entry)])?.pop().flatten()),
-            None => Ok(None),
-        }
-    }
-
     /// The record in a slot, with the expiry of `entry`; `None` if its bytes do not match `entry`.
     pub(crate) fn record(&self, slot: &Slot, entry: &Entry) -> Result<Option<RawRecord>, StoreError> {
         Ok(self.body(slot)?.and_then(|body| entry.parse(body)))
@@ -81,7 +73,8 @@ impl Tables {
         }
     }
 
-    fn body(&self, slot: &Slot) -> Result<Option<Bytes>, StoreError> {
+    /// The bytes in a slot; `None` if they are absent or unreadable.
+    pub(crate) fn body(&self, slot: &Slot) -> Result<Option<Bytes>, StoreError> {
         match self.get(Table::Bodies, &[*slot]) {
             Err(StoreError::Corrupt { .. }) => Ok(None),
             body => Ok(body?.pop().flatten()),

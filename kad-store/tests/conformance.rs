@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kad_store::conformance::{self, Durability};
-use kad_store::{Backend, Change, MemoryBackend, Pair, StoreError, Table};
+use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
 
 #[test]
 fn memory_keeps_the_rules() {
@@ -69,9 +69,14 @@ mod remote {
             self.backend.range(table, range, limit)
         }
 
-        async fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
+        async fn version(&self) -> Result<u64, StoreError> {
             self.round_trip().await?;
-            self.backend.commit(changes)
+            self.backend.version()
+        }
+
+        async fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+            self.round_trip().await?;
+            self.backend.commit(commit)
         }
     }
 
@@ -104,9 +109,10 @@ enum Bug {
     RemovesBeforeItReplaces,
     ForgetsTheLastCommit,
     ForgetsATable,
+    IgnoresTheVersion,
 }
 
-const BUGS: [Bug; 13] = [
+const BUGS: [Bug; 14] = [
     Bug::LeavesOutMissingValues,
     Bug::SortsTheKeysOfAGet,
     Bug::NeverRemoves,
@@ -120,6 +126,7 @@ const BUGS: [Bug; 13] = [
     Bug::RemovesBeforeItReplaces,
     Bug::ForgetsTheLastCommit,
     Bug::ForgetsATable,
+    Bug::IgnoresTheVersion,
 ];
 
 /// A good backend with a bug.
@@ -174,9 +181,14 @@ impl Backend for Faulty {
         Ok(found)
     }
 
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
-        let mut changes = changes.to_vec();
+    fn version(&self) -> Result<u64, StoreError> {
+        self.backend.version()
+    }
+
+    fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+        let (mut changes, mut expected) = (commit.changes.to_vec(), commit.expected);
         match self.bug {
+            Some(Bug::IgnoresTheVersion) => expected = self.version()?,
             Some(Bug::NeverRemoves) => changes.retain(|change| change.value.is_some()),
             Some(Bug::HasOneTable) => changes
                 .iter_mut()
@@ -191,13 +203,21 @@ impl Backend for Faulty {
                     value: None,
                     ..change.clone()
                 });
-                self.backend.commit(&removed.collect::<Vec<_>>())?;
+                self.backend.commit(Commit {
+                    expected,
+                    next: expected,
+                    changes: &removed.collect::<Vec<_>>(),
+                })?;
                 std::thread::sleep(std::time::Duration::from_millis(1));
             }
             _ => {}
         }
         *self.last.lock().unwrap() = changes.clone();
-        self.backend.commit(&changes)
+        self.backend.commit(Commit {
+            expected,
+            next: commit.next,
+            changes: &changes,
+        })
     }
 }
 
@@ -216,7 +236,14 @@ impl Drop for Faulty {
                 ..change
             })
             .collect();
-        self.backend.commit(&lost).unwrap();
+        let version = self.version().unwrap();
+        self.backend
+            .commit(Commit {
+                expected: version,
+                next: version,
+                changes: &lost,
+            })
+            .unwrap();
     }
 }
 

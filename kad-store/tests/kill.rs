@@ -2,7 +2,8 @@
 //!
 //! The test starts itself as a child that writes, flushes and reports, kills it after a number of reports that differs
 //! from round to round, and looks at what it left. The child is never waited for at a certain place, so the kill meets
-//! it wherever it happens to be: in a put, in a commit, between two.
+//! it wherever it happens to be: in a put, in a commit, between two. Each batch has large bodies, and removes an earlier
+//! batch, so the kill also meets writes to pack files and the freeing of their blocks.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -16,6 +17,8 @@ const FOLDER: &str = "KAD_STORE_KILL_FOLDER";
 const NAME: &str = "kill::what_was_acknowledged_survives_kill_nine";
 const ROUNDS: u64 = 12;
 const BATCH: u64 = 5;
+/// The batches that the store keeps.
+const KEPT: u64 = 20;
 /// The child exits after this number of batches if it is not killed.
 const MAX_BATCHES: u64 = 100_000;
 
@@ -30,11 +33,11 @@ fn open(folder: &Path) -> Store {
     Store::open(backend, Limits::default()).unwrap()
 }
 
-/// The `i`th record of a batch; their sizes go from none to many pages.
+/// The `i`th record of a batch; their sizes go from a few bytes to 60 kB.
 fn record(batch: u64, i: u64) -> Record {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("kill", &parameters), &parameters);
-    let mut value = vec![0; (batch % 7 * i * 1000) as usize];
+    let mut value = vec![0; (batch % 7 * i * 2500) as usize];
     value.extend(batch.to_be_bytes());
     value.extend(i.to_be_bytes());
     Record::immutable(&value, NOW + Duration::from_secs(3600), &rules, NOW).unwrap()
@@ -50,6 +53,7 @@ fn whole_batches(store: &Store) -> Vec<u64> {
     let mut found: BTreeMap<u64, u64> = BTreeMap::new();
     loop {
         let page = reader.scan(&scan).unwrap();
+        assert_eq!(page.damaged, [], "a kill damages no record");
         for stored in &page.records {
             *found.entry(batch_of(stored.raw.value())).or_default() += 1;
         }
@@ -70,6 +74,28 @@ fn whole_batches(store: &Store) -> Vec<u64> {
     found.into_keys().collect()
 }
 
+/// Panics if the pack files take more blocks than the large bodies of these batches.
+#[cfg(target_os = "linux")]
+fn assert_no_garbage(folder: &Path, batches: &[u64]) {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let records = batches
+        .iter()
+        .flat_map(|&batch| (0..BATCH).map(move |i| record(batch, i)));
+    let lengths = records.map(|record| record.as_bytes().len() as u64);
+    let live: u64 = lengths
+        .filter(|&length| length > 4000)
+        .map(|length| length.div_ceil(4096))
+        .sum();
+    let packs = std::fs::read_dir(folder.join("records.redb.bodies"))
+        .into_iter()
+        .flatten();
+    // A file may need a block for the list of its holes.
+    let blocks = packs.map(|pack| (pack.unwrap().metadata().unwrap().blocks() / 8).saturating_sub(1));
+    let blocks: u64 = blocks.sum();
+    assert!(blocks <= live, "{blocks} blocks for {live} blocks of bodies");
+}
+
 fn write_until_killed(folder: &Path) {
     let mut store = open(folder);
     let first = whole_batches(&store).last().map_or(0, |last| last + 1);
@@ -77,6 +103,9 @@ fn write_until_killed(folder: &Path) {
         for i in 0..BATCH {
             let record = record(batch, i);
             store.put(Put::new(&record)).unwrap();
+            if let Some(earlier) = batch.checked_sub(KEPT) {
+                assert!(store.remove(&self::record(earlier, i).slot()).unwrap());
+            }
         }
         store.flush().unwrap();
         // Written to the pipe in one piece; when the parent is gone this fails and so ends the child.
@@ -113,6 +142,8 @@ fn what_was_acknowledged_survives_kill_nine() {
             let line = lines.next().expect("the child ended by itself").unwrap();
             reports += u64::from(parse_report(line).is_some());
         }
+        // Otherwise most kills would come just after a commit.
+        std::thread::sleep(Duration::from_micros(round * 700));
         child.kill().unwrap();
         child.wait().unwrap();
         // What it reported before it was killed counts as well.
@@ -123,15 +154,20 @@ fn what_was_acknowledged_survives_kill_nine() {
                 parse_report(line);
             });
         let there = whole_batches(&open(folder.path()));
-        let lost: Vec<_> = acknowledged
-            .iter()
-            .filter(|batch| there.binary_search(batch).is_err())
-            .collect();
-        assert!(lost.is_empty(), "round {round}: acknowledged and lost: {lost:?}");
-        let surplus = there.len() - acknowledged.len();
+        let end = there.last().map_or(0, |last| last + 1);
+        let acknowledged_end = acknowledged.last().map_or(0, |last| last + 1);
+        assert!(
+            end >= acknowledged_end,
+            "round {round}: acknowledged and lost: {end}..{acknowledged_end}"
+        );
+        let kept = Vec::from_iter(end.saturating_sub(KEPT)..end);
+        assert_eq!(there, kept, "round {round}: puts and removals are atomic");
+        #[cfg(target_os = "linux")]
+        assert_no_garbage(folder.path(), &there);
+        let surplus = end - acknowledged.len() as u64;
         // A kill between commit and report leaves one batch more, in each round.
         assert!(
-            surplus <= round as usize + 1,
+            surplus <= round + 1,
             "round {round}: {surplus} batches came from nowhere"
         );
     }

@@ -142,7 +142,14 @@ fn damage(backend: &MemoryBackend, up_to: NodeId) {
         key,
         value: Some("rot".into()),
     });
-    backend.commit(&changes.collect::<Vec<_>>()).unwrap();
+    let (version, changes) = (backend.version().unwrap(), &changes.collect::<Vec<_>>());
+    backend
+        .commit(kad_store::Commit {
+            expected: version,
+            next: version,
+            changes,
+        })
+        .unwrap();
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kad_core::{Duration, MAX_VALUE, NetworkId, Parameters, Prefix, Record, Rules, UnixTime};
+use kad_core::{Duration, NetworkId, Parameters, Prefix, Record, Rules, UnixTime};
 use kad_store::{Limits, Put, Reader, RedbBackend, RedbConfig, Scan, Store, StoreError};
 use redb::{ReadableDatabase as _, TableDefinition};
 
@@ -103,14 +103,14 @@ fn another_format_is_refused_by_its_number() {
         matches!(
             error,
             StoreError::Format {
-                found: 7,
-                supported: 6,
+                found: 8,
+                supported: 7,
                 ..
             }
         ),
         "{error:?}"
     );
-    assert!(error.to_string().contains("format 6"), "{error}");
+    assert!(error.to_string().contains("format 7"), "{error}");
     assert!(std::fs::read(&path).unwrap() == before, "not one byte changed");
 }
 
@@ -268,8 +268,12 @@ fn a_record_with_one_flipped_bit_is_removed_from_the_store_and_its_index() {
         store.put(Put::new(&well)).unwrap();
         store.flush().unwrap();
         drop(store);
+        let file = match size {
+            60_000 => folder.path().join("records.redb.bodies/00000000"),
+            _ => path.clone(),
+        };
         assert!(
-            flip(&path, &damaged_record.as_bytes()[..12]) > 0,
+            flip(&file, &damaged_record.as_bytes()[..12]) > 0,
             "its bytes lie in the file"
         );
 
@@ -359,12 +363,17 @@ fn a_new_due_time_does_not_write_the_value_again() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
     let mut store = open(&path).unwrap();
-    let records: Vec<_> = (0..64).map(|number| record(number, MAX_VALUE - 5000)).collect();
+    let records: Vec<_> = (0..64).map(|number| record(number, 60_000)).collect();
     for record in &records {
         store.put(put(record)).unwrap();
     }
     store.flush().unwrap();
-    let before = std::fs::metadata(&path).unwrap().len();
+    let size = || {
+        let packs = std::fs::read_dir(folder.path().join("records.redb.bodies")).unwrap();
+        let files = packs.map(|file| file.unwrap().path()).chain([path.clone()]);
+        files.map(|file| file.metadata().unwrap().len()).sum::<u64>()
+    };
+    let before = size();
     for turn in 1..20 {
         for record in &records {
             store
@@ -373,7 +382,7 @@ fn a_new_due_time_does_not_write_the_value_again() {
         }
         store.flush().unwrap();
     }
-    let after = std::fs::metadata(&path).unwrap().len();
+    let after = size();
     assert!(after < before + (1 << 20), "from {before} to {after} bytes");
 }
 

@@ -160,12 +160,17 @@ impl<A: Address> Kademlia<A> {
                     when,
                     is_first,
                 } => {
-                    let due = self.schedule_republish(when, &entries);
+                    let records = entries.iter().filter_map(|entry| entry.record.as_ref().ok());
+                    let due = self.schedule_republish(when, records.map(|record| record.expiry()));
                     let origin = match is_first {
                         true => Origin::Pin { due },
                         false => Origin::Republished { due },
                     };
                     self.ask_store(Purpose::Query(handle), StoreOp::Put { entries, origin });
+                }
+                QueryAction::Reschedule { values, when } => {
+                    let due = self.schedule_republish(when, values.iter().map(|(_, expiry)| *expiry));
+                    self.ask_store(Purpose::Query(handle), StoreOp::Reschedule { values, due });
                 }
                 QueryAction::PutOthers { entries, from } => {
                     self.put_others(Purpose::Query(handle), entries, from.as_ref());

@@ -9,13 +9,13 @@ use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::query::{FindValueTask, StoreReason, StoreTask, Task};
 use crate::replication::{
-    MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, RETRY_DELAY, Republish,
+    MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish, URGENT_LIFETIME,
     max_due_time,
 };
 use crate::task::{NextRepublish, record_query};
 use crate::{
-    Address, Due, DueRecord, Duration, Event, Key, Kind, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Prefix, Read,
-    Record, StoreEntry, StoreOp, UnixTime, holders,
+    Address, Due, DueRecord, Duration, Event, Key, Kind, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Pinned,
+    Prefix, Read, Record, StoreEntry, StoreOp, UnixTime, holders,
 };
 
 /// Expired records removed at once; if there are more, the next batch follows at once.
@@ -79,14 +79,16 @@ impl<A: Address> Kademlia<A> {
 
     /// Republishes the region of a due record, unless that is under way. The last of the [`MAX_REPUBLISHED_REGIONS`]
     /// queries is reserved for records that expire soon.
-    fn republish(&mut self, record: Record) {
+    fn republish(&mut self, record: Pinned) {
         let (key, now, capacity) = (record.key(), self.now.unix, self.republish_capacity());
         let tasks = || self.queries.values().map(|query| &query.task);
         if capacity == 0 || tasks().any(|task| matches!(task, Task::Store(task) if task.republishes(key))) {
             return;
         }
         if capacity == 1 || tasks().any(|task| matches!(task, Task::Publish(task) if task.republishes(key))) {
-            if record.expiry() <= now + 2 * RETRY_DELAY {
+            if let Pinned::Record(record) = record
+                && record.expiry() <= now + URGENT_LIFETIME
+            {
                 self.republish_single(record);
             }
             return;
@@ -157,11 +159,15 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Returns when own records are due next, and makes sure that a scan finds them in time.
-    pub(super) fn schedule_republish(&mut self, when: NextRepublish, entries: &[StoreEntry]) -> UnixTime {
+    pub(super) fn schedule_republish(
+        &mut self,
+        when: NextRepublish,
+        expiries: impl Iterator<Item = UnixTime>,
+    ) -> UnixTime {
         let (config, rng) = (&self.config, &mut self.rng);
         let due = self
             .replication
-            .schedule_republish(config, rng, self.now, when, entries);
+            .schedule_republish(config, rng, self.now, when, expiries);
         self.set_maintenance_timer();
         due
     }

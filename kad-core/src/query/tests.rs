@@ -147,6 +147,7 @@ impl World {
                 }
                 QueryAction::PutOthers { .. }
                 | QueryAction::PutOwn { .. }
+                | QueryAction::Reschedule { .. }
                 | QueryAction::Store(_)
                 | QueryAction::AnnounceJoined
                 | QueryAction::NextBucket

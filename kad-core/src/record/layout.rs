@@ -23,7 +23,7 @@ use crate::{Key, UnixTime};
 pub const MAX_SALT: usize = 64;
 
 /// The largest record in bytes: an immutable record with the largest value.
-pub const MAX_RECORD: usize = IMMUTABLE_VALUE + MAX_VALUE;
+pub const MAX_RECORD: usize = IMMUTABLE_HEADER_BYTES + MAX_VALUE;
 
 /// Bytes of a mark. As a number it is a `u128` whose lowest 32 bits are zero.
 pub const MARK_BYTES: usize = 12;
@@ -31,10 +31,12 @@ pub const MARK_BYTES: usize = 12;
 /// The bits of a `u128` that a mark has.
 pub const MARK_MASK: u128 = u128::MAX << (128 - 8 * MARK_BYTES);
 
+/// The bytes of an immutable record before its value.
+pub const IMMUTABLE_HEADER_BYTES: usize = 3;
+
 const VERSION: u8 = 1;
 const TOMBSTONE: u8 = 1;
 
-const IMMUTABLE_VALUE: usize = 3;
 const AUTHOR: usize = 3;
 const AFTER_AUTHOR: usize = AUTHOR + PUBLIC_KEY_BYTES;
 const MUTABLE_SALT: usize = AFTER_AUTHOR + 8 + 8 + 8 + 1;
@@ -237,7 +239,7 @@ impl RawRecord {
 
     pub(super) fn value_range(&self) -> Range<usize> {
         match self.kind() {
-            Kind::Immutable => IMMUTABLE_VALUE..self.bytes.len(),
+            Kind::Immutable => IMMUTABLE_HEADER_BYTES..self.bytes.len(),
             Kind::Mutable => {
                 let salt = usize::from(self.bytes[MUTABLE_SALT - 1]);
                 MUTABLE_SALT + salt..self.bytes.len() - SIGNATURE_BYTES

@@ -11,7 +11,8 @@ use crate::density::SybilDefence;
 use crate::lookup::{Lookup, MIN_LATE_PEERS};
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::{
-    Address, Contact, Key, NetworkKind, NetworkSize, NodeId, Prefix, ReplicaClass, Request, Verdict, holders,
+    Address, Contact, Key, NetworkKind, NetworkSize, NodeId, Prefix, ReplicaClass, Request, UnreadValue,
+    Verdict, holders,
 };
 
 /// Bytes of values that a node is offered at a time: two seconds over an uplink of 1 Mbit/s.
@@ -254,7 +255,7 @@ impl<A: Address> RegionPlacement<A> {
         let peers = order.iter().flatten().take(policy.k);
         let distances = peers.map(|&node| self.nodes[node].contact.id.distance(key));
         // A renewal goes where the value is, and its holders were checked when it was stored.
-        if payload.record().is_some()
+        if payload.has_bytes()
             && SybilDefence::new(key, policy.k, policy.network_size).is_clustered(distances)
         {
             self.records[index].progress = Progress::NeedsLookup;
@@ -303,6 +304,20 @@ impl<A: Address> RegionPlacement<A> {
         })
     }
 
+    /// An unread value whose bytes are needed: by a node, or for a lookup of its own.
+    pub(super) fn next_to_read(&self) -> Option<UnreadValue> {
+        self.records.iter().find_map(|placed| {
+            let Payload::Unread(value) = placed.payload else {
+                return None;
+            };
+            let needs_bytes = |node: &Recipient<A>| {
+                let id = node.contact.id;
+                placed.replicas.is_waiting(id) && placed.replicas.next_for(id) == Next::Store
+            };
+            (placed.progress == Progress::NeedsLookup || self.nodes.iter().any(needs_bytes)).then_some(value)
+        })
+    }
+
     /// Replaces a node that needs the bytes of a renewed value, because no holder could send them. False if there is
     /// no such node.
     fn give_up_renewal(&mut self) -> bool {
@@ -311,7 +326,7 @@ impl<A: Address> RegionPlacement<A> {
                 let PlacedRecord {
                     payload, replicas, ..
                 } = &self.records[index];
-                payload.record().is_none() && replicas.next_for(recipient.contact.id) == Next::Store
+                !payload.has_bytes() && replicas.next_for(recipient.contact.id) == Next::Store
             };
             let position = recipient.waiting.iter().position(needs_bytes)?;
             (!recipient.has_failed).then_some((node, position))

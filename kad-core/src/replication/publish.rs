@@ -14,7 +14,8 @@
 //!
 //! The application gives records of one or more regions. Due records are those of one region, read page by page from
 //! the local store, which is sorted by key: the memory is that of one page, whatever the number of keys. Progress is
-//! written to the store, so that no record is sent twice if the query ends early.
+//! written to the store, so that no record is sent twice if the query ends early. Immutable values are offered by their
+//! keys, and read only for a node that lacks them.
 
 use alloc::vec::Vec;
 
@@ -22,10 +23,12 @@ use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement}
 use super::replicas::Payload;
 use crate::lookup::{Lookup, Step};
 use crate::message::MAX_RECORDS;
-use crate::task::{InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask};
+use crate::task::{
+    InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
+};
 use crate::{
-    Address, Contact, Due, DueRecord, Duration, Event, Key, NodeId, Placement, Prefix, Record, Response,
-    Source, StoreOp, StoreReply, UnixTime, outcome,
+    Address, Contact, Due, DueRecord, Duration, Event, Key, Kind, NodeId, Pinned, Placement, Prefix, Record,
+    Response, Source, StoreOp, StoreReply, UnixTime, UnreadValue, outcome,
 };
 
 /// Signed records of one region that are reported to the application as expiring; further ones are reported next time.
@@ -52,6 +55,8 @@ pub(crate) struct Publish<A> {
     placement: RegionPlacement<A>,
     /// Indexes of the records that the local store is writing.
     storing: Vec<usize>,
+    /// The value that the local store is reading.
+    reading: Option<UnreadValue>,
 }
 
 /// Where the records come from.
@@ -88,7 +93,7 @@ pub(crate) struct Republish {
     next_page: Due,
     started: UnixTime,
     /// The due record that started it, until the region is looked up.
-    first: Option<Record>,
+    first: Option<Pinned>,
     /// Pages that were read.
     pages: usize,
     /// Records that need a lookup of their own.
@@ -132,7 +137,7 @@ impl<A: Address> Publish<A> {
     }
 
     /// Republishes the records of a region that `due` selects.
-    pub(crate) fn for_due_records(due: Due, first: Record, now: UnixTime, policy: PlacementPolicy) -> Self {
+    pub(crate) fn for_due_records(due: Due, first: Pinned, now: UnixTime, policy: PlacementPolicy) -> Self {
         let republish = Republish {
             next_page: due,
             started: now,
@@ -155,6 +160,7 @@ impl<A: Address> Publish<A> {
             state,
             placement: RegionPlacement::new(policy),
             storing: Vec::new(),
+            reading: None,
         }
     }
 
@@ -195,7 +201,8 @@ impl<A: Address> Publish<A> {
             .collect();
         self.storing = indexes;
         match self.origin {
-            // A query has either records or renewals.
+            // A batch has either records or keys.
+            Origin::Due(_) if entries.is_empty() => QueryAction::Reschedule { values, when },
             _ if entries.is_empty() => QueryAction::Store(StoreOp::Renew {
                 values,
                 source: Source::UNKNOWN,
@@ -227,11 +234,13 @@ impl<A: Address> Publish<A> {
         }
         let records = self.placement.records.iter().enumerate();
         let settled = records.filter(|(_, placed)| placed.is_settled() && self.must_write(placed));
+        let batch_of =
+            |placed: &PlacedRecord<A>| (self.next_republish(placed), placed.payload.record().is_some());
         let mut settled = settled
-            .map(|(index, placed)| (index, self.next_republish(placed)))
+            .map(|(index, placed)| (index, batch_of(placed)))
             .peekable();
-        let when = settled.peek()?.1;
-        let same = settled.filter(|(_, other)| *other == when).take(MAX_RECORDS);
+        let batch @ (when, _) = settled.peek()?.1;
+        let same = settled.filter(|(_, other)| *other == batch).take(MAX_RECORDS);
         let indexes = same.map(|(index, _)| index).collect();
         Some(self.store(indexes, when))
     }
@@ -297,15 +306,16 @@ impl<A: Address> Publish<A> {
         };
         let mut bytes = 0;
         for DueRecord { record, due, .. } in page {
-            bytes += record.as_bytes().len();
+            let payload = Payload::from(record);
+            bytes += payload.bytes();
             if bytes > MAX_PAGE_BYTES {
                 // The first one always fits. The others are read again for the next page.
                 break;
             }
-            republish.next_page.after = Some(record.slot());
+            republish.next_page.after = Some(payload.slot());
             let lag = Duration::from_secs(republish.started.secs_since(due));
             republish.lag = republish.lag.max(lag);
-            self.placement.add(Payload::Record(record));
+            self.placement.add(payload);
         }
         self.placement.assign_all();
         for placed in &self.placement.records {
@@ -322,12 +332,46 @@ impl<A: Address> Publish<A> {
             }
         }
     }
+
+    /// Asks the local store for the bytes of a value.
+    fn read(&mut self, value: UnreadValue) -> QueryAction<A> {
+        self.reading = Some(value);
+        let query = record_query(value.key, Kind::Immutable);
+        QueryAction::Store(StoreOp::Get { query })
+    }
+
+    /// The local store has read a value. A value that it has lost can still be renewed at its holders.
+    fn on_read(&mut self, value: UnreadValue, record: Option<Record>) {
+        let UnreadValue {
+            key,
+            replicas,
+            expiry,
+            ..
+        } = value;
+        let record = record.filter(|record| record.key() == key && record.kind() == Kind::Immutable);
+        let record = record.map(|record| record.with_expiry(expiry));
+        let mut needs_lookup = true;
+        let is_read = |placed: &&mut PlacedRecord<A>| matches!(placed.payload, Payload::Unread(unread) if unread == value);
+        if let Some(placed) = self.placement.records.iter_mut().find(is_read) {
+            let renewal = Payload::Renewal {
+                key,
+                replicas,
+                expiry,
+            };
+            placed.payload = record.clone().map_or(renewal, Payload::Record);
+            needs_lookup = placed.progress == Progress::NeedsLookup;
+        }
+        if let Origin::Due(due) = &mut self.origin {
+            due.unplaced.extend(record.filter(|_| needs_lookup));
+        }
+    }
 }
 
 impl<A: Address> QueryTask<A> for Publish<A> {
     fn next(&mut self, mut lookup: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
         loop {
             match self.state {
+                _ if self.reading.is_some() => return QueryAction::Wait,
                 State::Pinning if !self.storing.is_empty() => return QueryAction::Wait,
                 State::Pinning => {
                     let records = self.placement.records.iter().enumerate();
@@ -347,18 +391,21 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                         Step::Wait => return QueryAction::Wait,
                         Step::Done => self.placement.begin(lookup, self.region),
                     }
-                    // A Sybil cluster at a key leaves only other parts of the region known, where no page has the key.
-                    if let Origin::Due(due) = &mut self.origin {
-                        let known = self.placement.known;
-                        due.unplaced
-                            .extend(due.first.take().filter(|first| !known.contains(first.key())));
-                    }
                     self.state = match self.origin {
                         Origin::Application { .. } => State::Sending,
                         Origin::Due(_) if self.placement.has_no_nodes() => State::Done,
                         Origin::Due(_) => State::Loading,
                     };
                     self.placement.assign_all();
+                    // A Sybil cluster at a key leaves only other parts of the region known, where no page has the key.
+                    if let Origin::Due(due) = &mut self.origin {
+                        let known = self.placement.known;
+                        match due.first.take().filter(|first| !known.contains(first.key())) {
+                            Some(Pinned::Record(record)) => due.unplaced.push(record),
+                            Some(Pinned::Unread(value)) => return self.read(value),
+                            None => {}
+                        }
+                    }
                 }
                 State::Loading => {
                     let Origin::Due(due) = &mut self.origin else {
@@ -374,6 +421,13 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 State::Sending => {
                     if let Some(action) = self.write_settled() {
                         return action;
+                    }
+                    // All needed values are read before any is sent, so that they share STOREs.
+                    if let Some(value) = self.placement.next_to_read() {
+                        return match self.storing.is_empty() {
+                            true => self.read(value),
+                            false => QueryAction::Wait,
+                        };
                     }
                     if let Some((contact, request)) = self.placement.next() {
                         return QueryAction::Ask(contact, request);
@@ -411,6 +465,9 @@ impl<A: Address> QueryTask<A> for Publish<A> {
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {
+        if let Some(value) = self.reading.take() {
+            return self.on_read(value, reply.into_records().next());
+        }
         if self.state == State::Reading {
             return self.on_page(reply.into_due());
         }

@@ -17,8 +17,8 @@ use super::PlacementPolicy;
 use crate::message::{MAX_OFFER_HOLDERS, Offered};
 use crate::task::NextRepublish;
 use crate::{
-    Address, Contact, Key, Kind, MAX_RECORD, NetworkKind, NodeId, Record, RecordError, ReplicaClass,
-    UnixTime, Verdict, holders, outcome,
+    Address, Contact, Key, Kind, MAX_RECORD, NetworkKind, NodeId, Pinned, Record, RecordError, ReplicaClass,
+    Slot, UnixTime, UnreadValue, Verdict, holders, outcome,
 };
 
 /// Nodes that fetch a value from one source at a time: the other holders of a chunk, by default.
@@ -28,6 +28,8 @@ const FETCHES_PER_SOURCE: usize = 4;
 #[derive(Debug, Clone)]
 pub(crate) enum Payload {
     Record(Record),
+    /// A pinned value, whose bytes are read from the local store when a node needs them.
+    Unread(UnreadValue),
     /// A later expiry for an immutable value whose bytes are at its holders only.
     Renewal {
         key: Key,
@@ -36,38 +38,61 @@ pub(crate) enum Payload {
     },
 }
 
+impl From<Pinned> for Payload {
+    fn from(pinned: Pinned) -> Self {
+        match pinned {
+            Pinned::Record(record) => Self::Record(record),
+            Pinned::Unread(value) => Self::Unread(value),
+        }
+    }
+}
+
 impl Payload {
+    /// Whether this node can send the record.
+    pub(crate) const fn has_bytes(&self) -> bool {
+        !matches!(self, Self::Renewal { .. })
+    }
+
+    pub(crate) fn slot(&self) -> Slot {
+        let (key, kind, provider) = (self.key(), Kind::Immutable, NodeId::default());
+        self.record().map_or(Slot { key, kind, provider }, Record::slot)
+    }
+
     pub(crate) const fn record(&self) -> Option<&Record> {
         match self {
             Self::Record(record) => Some(record),
-            Self::Renewal { .. } => None,
+            Self::Unread(_) | Self::Renewal { .. } => None,
         }
     }
 
     pub(crate) const fn key(&self) -> Key {
         match self {
             Self::Record(record) => record.key(),
-            Self::Renewal { key, .. } => *key,
+            Self::Unread(UnreadValue { key, .. }) | Self::Renewal { key, .. } => *key,
         }
     }
 
     pub(crate) fn replicas(&self) -> ReplicaClass {
         match self {
             Self::Record(record) => record.replicas(),
-            Self::Renewal { replicas, .. } => *replicas,
+            Self::Unread(UnreadValue { replicas, .. }) | Self::Renewal { replicas, .. } => *replicas,
         }
     }
 
     pub(crate) fn expiry(&self) -> UnixTime {
         match self {
             Self::Record(record) => record.expiry(),
-            Self::Renewal { expiry, .. } => *expiry,
+            Self::Unread(UnreadValue { expiry, .. }) | Self::Renewal { expiry, .. } => *expiry,
         }
     }
 
     /// The most bytes that a new holder receives or fetches.
     pub(crate) fn bytes(&self) -> usize {
-        self.record().map_or(MAX_RECORD, |record| record.as_bytes().len())
+        match self {
+            Self::Record(record) => record.as_bytes().len(),
+            Self::Unread(value) => value.length,
+            Self::Renewal { .. } => MAX_RECORD,
+        }
     }
 
     /// Its entry in an OFFER that names these holders.
@@ -148,7 +173,7 @@ impl<A: Address> Replicas<A> {
     /// No replicas yet. Immutable records of at least `offer_threshold` bytes are offered before they are sent.
     pub(crate) fn new(payload: &Payload, policy: &PlacementPolicy, offer_threshold: usize) -> Self {
         let kind = payload.record().map_or(Kind::Immutable, |record| record.kind());
-        let has_bytes = payload.record().is_some();
+        let has_bytes = payload.has_bytes();
         Self {
             is_offered: !has_bytes || kind == Kind::Immutable && payload.bytes() >= offer_threshold,
             has_bytes,

@@ -363,8 +363,18 @@ impl Choices<'_> {
     }
 
     fn due_record(&mut self) -> DueRecord {
+        let record = self.record();
+        let value = kad_core::UnreadValue {
+            key: record.key(),
+            replicas: record.replicas(),
+            expiry: record.expiry(),
+            length: [1, 5000][self.below(2)],
+        };
         DueRecord {
-            record: self.record(),
+            record: match self.below(2) {
+                0 => kad_core::Pinned::Unread(value),
+                _ => kad_core::Pinned::Record(record),
+            },
             due: UnixTime::from_secs(self.below(9) as u64),
         }
     }

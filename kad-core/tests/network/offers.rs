@@ -178,3 +178,23 @@ fn a_first_holder_with_a_slow_uplink_does_not_send_all_replicas() {
     assert!(stats.elapsed < Duration::from_secs(15), "{:?}", stats.elapsed);
     assert_eq!(replicas(&world, &record), 20);
 }
+
+#[test]
+fn republishing_reads_a_pinned_value_only_for_holders_that_lack_it() {
+    let mut config = Config::default();
+    (config.republish_interval, config.repair_interval) = (Duration::from_secs(1000), DAY * 30);
+    let mut world = Simulation::joined(950, 40, &config);
+    let records = chunks(&world, 6);
+    for record in &records {
+        put(&mut world, 7, record, true);
+    }
+    world.run_for(Duration::from_secs(600));
+    world.nodes[7].store.reads = 0;
+    for node in (0..40).filter(|&node| node != 7) {
+        world.nodes[node].store.remove(&records[0].slot());
+    }
+    world.run_for(Duration::from_secs(2000));
+    assert!(world.nodes[7].machine.machine().stats().records_republished >= 12);
+    assert_eq!(replicas(&world, &records[0]), 20);
+    assert_eq!(world.nodes[7].store.reads, 1);
+}

@@ -6,7 +6,8 @@ use kad_core::record::{put_status, renew};
 use kad_core::summary::{EXPIRING_LIFETIME, MAX_LISTED, Position, covers, is_same_record, listed_mark};
 use kad_core::{
     Difference, DueRecord, Duration, FindValue, Fingerprint, Found, Key, Keypair, Kind, MAX_RECORD_BYTES,
-    MAX_RECORDS, NodeId, Origin, Record, Segment, Slot, Source, StoreOp, StoreReply, UnixTime, Verdict, Want,
+    MAX_RECORDS, NodeId, Origin, Pinned, Record, Segment, Slot, Source, StoreOp, StoreReply, UnixTime,
+    UnreadValue, Verdict, Want,
 };
 
 use crate::network::records::rules;
@@ -27,6 +28,8 @@ pub(crate) struct TestStore {
     pub(crate) owner: Option<Keypair>,
     /// How often it was asked for records that are due.
     pub(crate) scans: u64,
+    /// How often it was asked for the record under a key.
+    pub(crate) reads: u64,
     /// The time of the current operation.
     now: UnixTime,
 }
@@ -80,12 +83,17 @@ impl TestStore {
     pub(crate) fn carry_out(&mut self, op: StoreOp, now: UnixTime) -> StoreReply {
         self.now = now;
         match op {
-            StoreOp::Get { query } => self.find(&query, now),
-            StoreOp::Put { .. } | StoreOp::Renew { .. } if self.broken => StoreReply::Failed,
+            StoreOp::Get { query } => {
+                self.reads += 1;
+                self.find(&query, now)
+            }
+            StoreOp::Put { .. } | StoreOp::Renew { .. } | StoreOp::Reschedule { .. } if self.broken => {
+                StoreReply::Failed
+            }
             StoreOp::Put { entries, .. } if self.refuses => {
                 StoreReply::Put(vec![Verdict::Failed; entries.len()])
             }
-            StoreOp::Renew { values, .. } if self.refuses => {
+            StoreOp::Renew { values, .. } | StoreOp::Reschedule { values, .. } if self.refuses => {
                 StoreReply::Put(vec![Verdict::Failed; values.len()])
             }
             StoreOp::Put { entries, origin } => {
@@ -96,8 +104,12 @@ impl TestStore {
                 StoreReply::Put(entries.into_iter().map(put).collect())
             }
             StoreOp::Renew { values, source } => {
-                let renew = |(key, expiry)| self.extend(key, expiry, source);
+                let renew = |(key, expiry)| self.extend(key, expiry, Origin::Peer(source));
                 StoreReply::Put(values.into_iter().map(renew).collect())
+            }
+            StoreOp::Reschedule { values, due } => {
+                let reschedule = |(key, expiry)| self.extend(key, expiry, Origin::Republished { due });
+                StoreReply::Put(values.into_iter().map(reschedule).collect())
             }
             StoreOp::Space { .. } if self.broken || self.refuses || self.full => StoreReply::Space(0),
             StoreOp::Space { .. } => StoreReply::Space(1 << 40),
@@ -118,7 +130,7 @@ impl TestStore {
                         && !held.has_expired(now)
                 });
                 let due = due.take(asked.limit).map(|(_, held)| DueRecord {
-                    record: self.renewed(held, now),
+                    record: unread_if_allowed(self.renewed(held, now), now),
                     due: held.due,
                 });
                 StoreReply::Due(due.collect())
@@ -220,11 +232,12 @@ impl TestStore {
         }
     }
 
-    fn extend(&mut self, key: Key, expiry: UnixTime, source: Source) -> Verdict {
+    fn extend(&mut self, key: Key, expiry: UnixTime, origin: Origin) -> Verdict {
         let (kind, provider) = (Kind::Immutable, NodeId::default());
         let held = self.records.get(&Slot { key, kind, provider });
         match held.and_then(|held| held.served(self.now)) {
-            Some(record) => self.put(record.with_expiry(expiry), None, Origin::Peer(source)),
+            Some(record) => self.put(record.with_expiry(expiry), None, origin),
+            None if matches!(origin, Origin::Republished { .. }) => Verdict::Unchanged,
             None if self.full => Verdict::Full,
             None => Verdict::Wanted,
         }
@@ -289,5 +302,18 @@ impl TestStore {
             found: found.collect(),
             next,
         }
+    }
+}
+
+fn unread_if_allowed(record: Record, now: UnixTime) -> Pinned {
+    let value = UnreadValue {
+        key: record.key(),
+        replicas: record.replicas(),
+        expiry: record.expiry(),
+        length: record.as_bytes().len(),
+    };
+    match record.kind() == Kind::Immutable && value.is_allowed(now) {
+        true => Pinned::Unread(value),
+        false => Pinned::Record(record),
     }
 }

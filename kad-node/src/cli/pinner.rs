@@ -53,9 +53,12 @@ impl Pinner {
 
     /// Unpins a file or record. `None` if it is not pinned.
     pub(crate) async fn remove(&self, key: Key) -> Result<Option<Unpinned>, Failure> {
-        let was_listed = self.files().remove(key)?;
+        // The list comes first, so that no check fetches the records again.
+        let unlisted = self.files().remove(key);
         let roots = self.files().keys();
         let removed = self.node.files().unpin(key, roots).await?;
+        // A full disk has space for the new list only now.
+        let was_listed = unlisted.or_else(|_| self.files().remove(key))?;
         Ok(removed.or_else(|| was_listed.then(Unpinned::default)))
     }
 

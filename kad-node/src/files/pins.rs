@@ -12,7 +12,7 @@ mod directory;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kad_core::record::Content;
+use kad_core::record::{Content, IMMUTABLE_HEADER_BYTES};
 use kad_core::{Key, Kind, NodeId, Record, RecordError, ReplicaClass, Rules, Slot, UnixTime};
 use kad_net::WireAddress;
 use kad_store::{Reader, Scan, StoreError};
@@ -95,13 +95,13 @@ pub struct PinListing {
     pub pins: Vec<PinInfo>,
     /// Number of further pins.
     pub omitted: u64,
-    /// Number of pinned records that are damaged on this disk.
+    /// Number of index nodes and signed records that are damaged on this disk. Chunks and values are not read.
     pub damaged: u64,
 }
 
 impl<A: WireAddress> Files<'_, A> {
     /// The pinned files, and the pinned records that belong to no file. `roots` are keys of files to list even if
-    /// they are missing here. Reads and verifies all pinned records, on a blocking thread.
+    /// they are missing here. Reads only index nodes and signed records, on a blocking thread.
     ///
     /// # Errors
     /// [`NodeError::Store`] if the store cannot be read.
@@ -158,22 +158,41 @@ impl<'a> OwnRecords<'a> {
         };
         let mut scan = Scan::all(PAGE_SIZE).own();
         loop {
-            let page = reader.scan(&scan)?;
-            own.damaged += page.damaged.len() as u64;
-            for stored in page.records {
-                let (slot, time) = (stored.slot, stored.valid_at(now));
-                match Record::verify(stored.with_valid_expiry(rules.max_lifetime, now), rules, time) {
-                    Ok(record) if record.slot() == slot => own.add(&record),
-                    Err(RecordError::Expired) => {}
-                    _ => own.damaged += 1,
+            let (entries, next) = reader.entries(&scan)?;
+            for (slot, entry) in entries {
+                if slot.kind == Kind::Immutable && !entry.is_file_index {
+                    let bytes = entry.length.saturating_sub(IMMUTABLE_HEADER_BYTES as u64);
+                    own.immutable
+                        .insert(slot.key, (Content::Plain(entry.replicas), bytes));
+                } else {
+                    own.read_record(slot, rules, now)?;
                 }
             }
-            let Some(next) = page.next else { break };
+            let Some(next) = next else { break };
             scan = scan.after(next);
         }
         let order = |pin: &PinInfo| (matches!(pin.kind, PinKind::Provider { .. }), pin.key);
         own.signed.sort_by_key(order);
         Ok(own)
+    }
+
+    fn read_record(&mut self, slot: Slot, rules: &Rules, now: UnixTime) -> Result<(), StoreError> {
+        let stored = match self.reader.get(&slot) {
+            Err(StoreError::Corrupt { .. }) => {
+                self.damaged += 1;
+                None
+            }
+            stored => stored?,
+        };
+        if let Some(stored) = stored {
+            let time = stored.valid_at(now);
+            match Record::verify(stored.with_valid_expiry(rules.max_lifetime, now), rules, time) {
+                Ok(record) if record.slot() == slot => self.add(&record),
+                Err(RecordError::Expired) => {}
+                _ => self.damaged += 1,
+            }
+        }
+        Ok(())
     }
 
     fn add(&mut self, record: &Record) {

@@ -1,6 +1,6 @@
 //! Keeps the store from filling its disk, so that removals and renewals can still be written.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use kad_store::DiskBudget;
 
@@ -10,51 +10,17 @@ use crate::DiskSpace;
 /// much.
 const MAX_MARGIN: u64 = 1_000_000_000;
 
-/// The database file of a store.
-#[derive(Debug)]
-pub(super) struct DatabaseFile {
-    path: PathBuf,
-    /// The most bytes that the store has had since the start.
-    peak_bytes: u64,
+/// By how much a store with this database file may grow.
+pub(super) fn budget_of(file: &Path) -> DiskBudget {
+    DiskSpace::of(file).map_or(DiskBudget::UNLIMITED, budget)
 }
 
-impl DatabaseFile {
-    pub(super) const fn new(path: PathBuf) -> Self {
-        Self { path, peak_bytes: 0 }
-    }
-
-    /// The size on disk, and by how much a store of `stored_bytes` may grow. It takes two system calls.
-    pub(super) fn measure(&mut self, stored_bytes: u64) -> (u64, DiskBudget) {
-        let file_bytes = allocated_bytes(&self.path);
-        self.peak_bytes = self.peak_bytes.max(stored_bytes);
-        // The file reuses the pages of deleted records, but seldom shrinks. A record takes at most twice its size.
-        let reusable =
-            (self.peak_bytes - stored_bytes).max(file_bytes.saturating_sub(stored_bytes.saturating_mul(2)));
-        let disk = DiskSpace::of(&self.path);
-        (
-            file_bytes,
-            disk.map_or(DiskBudget::UNLIMITED, |disk| budget(disk, reusable)),
-        )
-    }
-}
-
-/// `reusable` is the free space inside the database file.
-fn budget(disk: DiskSpace, reusable: u64) -> DiskBudget {
-    let (margin, free) = (MAX_MARGIN.min(disk.size / 20), disk.free.saturating_add(reusable));
+fn budget(disk: DiskSpace) -> DiskBudget {
+    let margin = MAX_MARGIN.min(disk.size / 20);
     DiskBudget {
-        data: free.saturating_sub(margin),
-        small_signed: free.saturating_sub(margin / 2),
+        data: disk.free.saturating_sub(margin),
+        small_signed: disk.free.saturating_sub(margin / 2),
     }
-}
-
-/// The bytes that a file takes on its disk; 0 if it cannot be read. The file of redb is sparse.
-fn allocated_bytes(path: &Path) -> u64 {
-    std::fs::metadata(path).map_or(0, |metadata| {
-        #[cfg(unix)]
-        return std::os::unix::fs::MetadataExt::blocks(&metadata) * 512;
-        #[cfg(not(unix))]
-        return metadata.len();
-    })
 }
 
 #[cfg(test)]
@@ -65,15 +31,14 @@ mod tests {
 
     #[test]
     fn new_data_stops_before_small_signed_records_and_both_before_the_disk_is_full() {
-        let megabytes = |size, free, reusable| {
+        let megabytes = |size, free| {
             let (size, free) = (size * MB, free * MB);
-            let budget = budget(DiskSpace { size, free }, reusable * MB);
+            let budget = budget(DiskSpace { size, free });
             (budget.data / MB, budget.small_signed / MB)
         };
-        assert_eq!(megabytes(4_000_000, 3000, 0), (2000, 2500));
-        assert_eq!(megabytes(200, 8, 0), (0, 3));
-        assert_eq!(megabytes(200, 4, 0), (0, 0));
-        assert_eq!(megabytes(200, 4, 50), (44, 49), "deleted records make space");
+        assert_eq!(megabytes(4_000_000, 3000), (2000, 2500));
+        assert_eq!(megabytes(200, 8), (0, 3));
+        assert_eq!(megabytes(200, 4), (0, 0));
     }
 
     #[test]
@@ -81,7 +46,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("records");
         std::fs::write(&path, b"records").unwrap();
-        let (_, budget) = DatabaseFile::new(path).measure(0);
+        let budget = budget_of(&path);
         assert!(budget.data < DiskSpace::of(directory.path()).unwrap().size);
     }
 }

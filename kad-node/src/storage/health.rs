@@ -20,7 +20,7 @@ pub struct StorageStats {
     pub pinned_bytes: u64,
     /// Bytes of new data that still fit, given the limit, its reserve and the disk.
     pub free_bytes: u64,
-    /// Size of the database file; 0 for a store that is not in a data directory.
+    /// Bytes that the store takes on this machine's disk; 0 for a store in memory.
     pub disk_bytes: u64,
     /// Whether the disk is so full that the store refuses chunks of files.
     pub is_disk_full: bool,
@@ -36,6 +36,8 @@ pub struct StorageStats {
     pub is_failing: bool,
     /// Damaged records that were removed, so that the next comparison with other holders restores them.
     pub discarded: u64,
+    /// Bytes of the records that the scrub has checked for damage.
+    pub scrubbed_bytes: u64,
     /// Records refused because the store had reached its limit.
     pub full_store: u64,
     /// Records refused because the disk was nearly full.
@@ -106,6 +108,6 @@ impl Health {
 pub(super) const fn is_lasting(error: &StoreError) -> bool {
     matches!(
         error,
-        StoreError::Io(_) | StoreError::Backend(_) | StoreError::Closed
+        StoreError::Io(_) | StoreError::Backend(_) | StoreError::Closed | StoreError::Conflict
     )
 }

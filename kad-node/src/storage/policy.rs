@@ -18,7 +18,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use kad_core::record::precedence;
 use kad_core::summary::listed_mark;
-use kad_core::{Found, Key, RawRecord, Record, RecordError, Request, Response, Rules, StoreReply, UnixTime};
+use kad_core::{
+    Found, Key, Pinned, RawRecord, Record, RecordError, Request, Response, Rules, StoreReply, UnixTime,
+};
 
 use crate::DenyList;
 
@@ -221,7 +223,10 @@ impl Policy {
                 found.retain(|found| !matches!(found, Found::Record(record) if denied.has_record(record)));
             }
             StoreReply::Fetched { records, .. } => records.retain(|record| !denied.has_record(record)),
-            StoreReply::Due(due) => due.retain(|due| !denied.has(due.record.key(), &due.record)),
+            StoreReply::Due(due) => due.retain(|due| match &due.record {
+                Pinned::Record(record) => !denied.has_record(record),
+                Pinned::Unread(value) => !denied.contains_key(value.key),
+            }),
             // Do not fetch refused records again.
             StoreReply::Missing(marks) => {
                 let refused = self.refused();

@@ -115,7 +115,7 @@ fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
         put(&storage, std::slice::from_ref(&held), false),
         [Verdict::Stored]
     );
-    // The callback blocks the store's thread, so the following writes share a flush.
+    // The callback blocks the store's thread, so the following writes are in one batch.
     let (answering, is_answering) = sync_channel(0);
     let (open, opened) = sync_channel(0);
     let wait = move |_| {
@@ -126,7 +126,7 @@ fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
     assert!(storage.put(entries, UNPINNED, wait));
     is_answering.recv().unwrap();
     let slots = vec![held.slot()];
-    assert!(storage.send(Write::new(move |writer| writer.remove(&slots), |_| ())));
+    assert!(storage.send(Write::removal(move |writer| writer.remove(&slots), |_| ())));
     let (done, replies) = sync_channel(1);
     let sent = storage.put(vec![newer.into()], UNPINNED, move |reply| {
         done.send(reply).unwrap();
@@ -273,12 +273,15 @@ fn the_space_accounts_for_writes_that_are_still_queued() {
 }
 
 #[test]
-fn a_store_accepts_records_again_once_its_disk_has_space() {
+fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_there_is_space() {
     let is_full = Arc::new(AtomicBool::new(false));
     let before = {
         let is_full = is_full.clone();
         move |_: &MemoryBackend, call: Call<'_>| match call {
-            Call::Commit(_) if is_full.load(Ordering::SeqCst) => {
+            Call::Commit(commit)
+                if is_full.load(Ordering::SeqCst)
+                    && commit.changes.iter().any(|change| change.value.is_some()) =>
+            {
                 Err(io::Error::from(io::ErrorKind::StorageFull).into())
             }
             _ => Ok(()),
@@ -306,6 +309,8 @@ fn a_store_accepts_records_again_once_its_disk_has_space() {
             .error()
             .is_some_and(|error| error.contains("cannot access the disk"))
     );
+    storage.remove(vec![version(1, 1, b"value").slot()]).unwrap();
+    assert_eq!(storage.stats().records, 0);
     is_full.store(false, Ordering::SeqCst);
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     while !takes(4) {
@@ -315,5 +320,23 @@ fn a_store_accepts_records_again_once_its_disk_has_space() {
         );
     }
     assert!(storage.error().is_none());
+    storage.close();
+}
+
+#[test]
+fn the_queue_is_bounded_in_bytes() {
+    let (storage, ..) = storage(OptionalValidator::default());
+    let (open, opened) = sync_channel::<()>(0);
+    assert!(storage.space(Source::UNKNOWN, move |_| opened.recv().unwrap()));
+    let record = version(1, 1, &[0; 60_000]);
+    let write = || vec![StoreEntry::from(record.clone()); 10];
+    let queued = (0..MAX_WAITING).take_while(|_| storage.put(write(), UNPINNED, drop));
+    assert_eq!(queued.count(), MAX_WAITING_BYTES / (10 * record.as_bytes().len()));
+    open.send(()).unwrap();
+    storage.remove(Vec::new()).unwrap();
+    assert!(
+        storage.put(write(), UNPINNED, drop),
+        "flushed records leave the queue"
+    );
     storage.close();
 }

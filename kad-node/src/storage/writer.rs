@@ -1,6 +1,7 @@
-//! The loop of the store's thread, which applies, flushes and answers writes.
+//! The loop of the store's thread, which applies, flushes and answers writes, and scrubs the store.
 
 use std::collections::{BTreeSet, HashMap};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use kad_core::{
 };
 use kad_store::{Put, Reader, Store, StoreError};
 
-use super::disk::DatabaseFile;
+use super::disk;
 use super::health::{Health, is_lasting};
 use super::policy::Policy;
 
@@ -31,10 +32,17 @@ const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The interval at which an idle writer updates its statistics, as records expire and other programs fill the disk.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The interval of the scrub and of the maintenance of the backend, and the pause after either has failed.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+const MAINTENANCE_RETRY_DELAY: Duration = Duration::from_secs(60);
+
 /// A message to the store's thread.
 pub(super) enum Write {
     /// A change, with a callback that gets its result after the next flush.
     Change(Change, Callback),
+    /// A change that only removes records. It has a flush of its own, and is tried even while the store fails, because it
+    /// makes space on a full disk.
+    Removal(Change, Callback),
     /// Ask for the space that an address group has. The callback gets it without a flush.
     Space(Source, Callback),
     /// Remove a damaged record.
@@ -53,35 +61,38 @@ impl Write {
     ) -> Self {
         Self::Change(Box::new(change), Box::new(done))
     }
+
+    pub(super) fn removal(
+        change: impl FnOnce(&mut Writer) -> Result<StoreReply, StoreError> + Send + 'static,
+        done: impl FnOnce(StoreReply) + Send + 'static,
+    ) -> Self {
+        Self::Removal(Box::new(change), Box::new(done))
+    }
 }
 
 /// The store, and the writes that its next flush completes.
 pub(super) struct Writer {
     store: Store,
     reader: Reader,
-    file: Option<DatabaseFile>,
+    file: Option<PathBuf>,
     /// Whether the log has said that the store refuses records, and the store has had little space since.
     has_warned: bool,
     policy: Arc<Policy>,
     health: Arc<Health>,
-    /// Changes since the last flush, which `reader` does not see; `None` for removed records. Filled only if the
+    /// Records stored since the last flush, which `reader` does not see. Filled only if the
     /// application has a validator. The store flushes after [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS)
     /// slots, which limits its size.
-    unflushed: HashMap<Slot, Option<RawRecord>>,
+    unflushed: HashMap<Slot, RawRecord>,
     undeletable: BTreeSet<Slot>,
     /// Writes that are answered after the next flush.
     replies: Vec<(Callback, StoreReply)>,
     /// When a failed store is checked again, and the delay before that check. `None` while the store works.
     retry: Option<(Instant, Duration)>,
+    next_maintenance: Instant,
 }
 
 impl Writer {
-    pub(super) fn new(
-        store: Store,
-        file: Option<DatabaseFile>,
-        policy: Arc<Policy>,
-        health: Arc<Health>,
-    ) -> Self {
+    pub(super) fn new(store: Store, file: Option<PathBuf>, policy: Arc<Policy>, health: Arc<Health>) -> Self {
         let mut writer = Self {
             reader: store.reader(),
             store,
@@ -93,6 +104,7 @@ impl Writer {
             undeletable: BTreeSet::new(),
             replies: Vec::new(),
             retry: None,
+            next_maintenance: Instant::now() + MAINTENANCE_INTERVAL,
         };
         writer.begin_batch();
         writer.update_stats();
@@ -108,6 +120,7 @@ impl Writer {
                 Ok(first) => first,
                 Err(RecvTimeoutError::Timeout) => {
                     self.works();
+                    self.maintain();
                     self.update_stats();
                     continue;
                 }
@@ -118,6 +131,10 @@ impl Writer {
                     Write::Change(change, done) => {
                         let reply = self.apply(change);
                         self.replies.push((done, reply));
+                    }
+                    Write::Removal(change, done) => {
+                        self.flush();
+                        done(self.apply_removal(change));
                     }
                     Write::Space(source, done) => {
                         let space = if self.works() { self.store.space(source) } else { 0 };
@@ -136,19 +153,43 @@ impl Writer {
                 }
             }
             self.flush();
+            self.maintain();
         }
+    }
+
+    /// Does the background work of the store, if its time has come.
+    fn maintain(&mut self) {
+        if self.retry.is_some() || Instant::now() < self.next_maintenance {
+            return;
+        }
+        let mut delay = MAINTENANCE_INTERVAL;
+        if let Err(error) = self.scrub().and_then(|()| self.store.maintain()) {
+            tracing::warn!(%error, "the background work of the store failed; trying again in a minute");
+            delay = MAINTENANCE_RETRY_DELAY;
+        }
+        self.next_maintenance = Instant::now() + delay;
+    }
+
+    fn scrub(&mut self) -> Result<(), StoreError> {
+        let scrubbed = self.store.scrub()?;
+        self.health.count(|stats| stats.scrubbed_bytes += scrubbed.bytes);
+        for slot in scrubbed.damaged {
+            if !self.undeletable.contains(&slot) {
+                tracing::error!(key = %slot.key, "the scrub found a damaged record, which is fetched again; check the disk");
+                self.discard(slot);
+            }
+        }
+        Ok(())
     }
 
     /// Reads the clock and measures the disk.
     fn begin_batch(&mut self) {
         self.store.set_time(UnixTime::system());
-        if let Some(file) = &mut self.file {
-            let (disk_bytes, budget) = file.measure(self.store.stored_bytes());
+        if let Some(file) = &self.file {
+            let budget = disk::budget_of(file);
             self.store.set_disk_budget(budget);
-            self.health.count(|stats| {
-                stats.disk_bytes = disk_bytes;
-                stats.is_disk_full = budget.data < MAX_RECORD as u64;
-            });
+            self.health
+                .count(|stats| stats.is_disk_full = budget.data < MAX_RECORD as u64);
         }
     }
 
@@ -159,6 +200,18 @@ impl Writer {
         }
         change(self).unwrap_or_else(|error| {
             self.on_error(&error);
+            StoreReply::Failed
+        })
+    }
+
+    fn apply_removal(&mut self, change: Change) -> StoreReply {
+        let removed = change(self).and_then(|reply| self.store.flush().map(|()| reply));
+        // The following writes may use the freed space.
+        self.begin_batch();
+        self.update_stats();
+        removed.unwrap_or_else(|error| {
+            self.on_error(&error);
+            self.health.count(|stats| stats.failures += 1);
             StoreReply::Failed
         })
     }
@@ -210,19 +263,32 @@ impl Writer {
                 continue;
             }
             if self.write(&mut verdicts, |store| store.put(put)) == Verdict::Stored {
-                self.track_change(record.slot(), Some(record.as_raw()));
+                self.track_change(record.slot(), record.as_raw());
             }
         }
         StoreReply::Put(verdicts)
     }
 
     pub(super) fn renew(&mut self, values: &[(Key, UnixTime)], source: Source) -> StoreReply {
+        self.extend(values, |store, key, expiry| store.renew(key, expiry, source))
+    }
+
+    pub(super) fn reschedule(&mut self, values: &[(Key, UnixTime)], due: UnixTime) -> StoreReply {
+        self.extend(values, |store, key, expiry| store.reschedule(key, expiry, due))
+    }
+
+    /// Extends the lifetimes of immutable values that are not denied.
+    fn extend(
+        &mut self,
+        values: &[(Key, UnixTime)],
+        extend: impl Fn(&mut Store, Key, UnixTime) -> Result<Verdict, StoreError>,
+    ) -> StoreReply {
         let mut verdicts = Vec::with_capacity(values.len());
         for &(key, expiry) in values {
             if self.policy.denies_key(key) {
                 verdicts.push(Verdict::Refused(RecordError::Denied));
             } else {
-                self.write(&mut verdicts, |store| store.renew(key, expiry, source));
+                self.write(&mut verdicts, |store| extend(store, key, expiry));
             }
         }
         StoreReply::Put(verdicts)
@@ -259,7 +325,7 @@ impl Writer {
         }
         let slot = put.record.slot();
         let stored = || match self.unflushed.get(&slot) {
-            Some(unflushed) => unflushed.clone(),
+            Some(unflushed) => Some(unflushed.clone()),
             None => self.reader.get(&slot).ok().flatten().map(|stored| stored.raw),
         };
         // The validator does not apply to the application's own records.
@@ -274,10 +340,10 @@ impl Writer {
         true
     }
 
-    fn track_change(&mut self, slot: Slot, record: Option<&RawRecord>) {
+    fn track_change(&mut self, slot: Slot, record: &RawRecord) {
         // Immutable records have a single version.
         if self.policy.has_validator() && slot.kind != Kind::Immutable {
-            self.unflushed.insert(slot, record.cloned());
+            self.unflushed.insert(slot, record.clone());
         }
     }
 
@@ -288,14 +354,10 @@ impl Writer {
 
     pub(super) fn remove(&mut self, slots: &[Slot]) -> Result<StoreReply, StoreError> {
         for slot in slots {
-            let mut removed = self.store.remove(slot);
-            if matches!(removed, Err(StoreError::BatchFull)) {
-                self.flush();
-                removed = self.store.remove(slot);
-            }
-            if removed? {
-                self.track_change(*slot, None);
-            }
+            match self.store.remove(slot) {
+                Err(StoreError::BatchFull) => self.store.flush().and_then(|()| self.store.remove(slot))?,
+                removed => removed?,
+            };
         }
         Ok(StoreReply::Expired { more: false })
     }
@@ -326,7 +388,7 @@ impl Writer {
         let flushed =
             self.retry.is_none() && self.store.flush().map_err(|error| self.on_error(&error)).is_ok();
         self.health.count(|stats| {
-            stats.flushes += 1;
+            stats.flushes += u64::from(!self.replies.is_empty());
             stats.flush_micros += started.elapsed().as_micros() as u64;
             stats.failures += if flushed { 0 } else { self.replies.len() as u64 };
         });
@@ -357,7 +419,9 @@ impl Writer {
         } else if free_bytes > usage.counted_bytes / 10 + MAX_RECORD as u64 {
             self.has_warned = false;
         }
+        let disk_bytes = self.store.disk_bytes();
         self.health.count(|stats| {
+            stats.disk_bytes = disk_bytes;
             stats.records = usage.records;
             stats.bytes = usage.bytes;
             stats.counted_bytes = usage.counted_bytes;

@@ -7,9 +7,11 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kad_core::{Keypair, MutableVersion, NetworkId, Parameters, Prefix, Rules};
+use kad_core::{
+    Due, Fingerprint, Keypair, MutableVersion, NetworkId, Parameters, Prefix, Rules, StoreOp, StoreReply,
+};
 
-use self::observed::{Call, Observed};
+use self::observed::{Call, Observed, damage, tamper};
 use super::*;
 use crate::{MAX_PAGE_RECORDS, Scan};
 
@@ -117,8 +119,8 @@ fn the_store_reads_which_changes_of_a_failed_commit_were_applied() {
             if connection.load(Ordering::Relaxed) {
                 return Ok(());
             }
-            if let (Call::Commit(changes), true) = (call, is_committed) {
-                backend.commit(changes)?;
+            if let (Call::Commit(commit), true) = (call, is_committed) {
+                backend.commit(commit)?;
             }
             Err(StoreError::backend("no connection"))
         };
@@ -168,7 +170,8 @@ fn a_read_between_two_commits_is_repeated_and_not_taken_for_damage() {
     let before = move |backend: &MemoryBackend, call: Call<'_>| match call {
         Call::Get(Table::Bodies, _) => {
             let changes = waiting.lock().unwrap().pop_front();
-            backend.commit(&changes.unwrap_or_default())
+            tamper(backend, &changes.unwrap_or_default());
+            Ok(())
         }
         _ => Ok(()),
     };
@@ -220,7 +223,7 @@ fn renewal_rescheduling_expiry_and_removal_neither_read_nor_write_a_value() {
     let is_body = |change: &Change| change.table == Table::Bodies && change.value.is_some();
     let before = move |_: &MemoryBackend, call: Call<'_>| match call {
         Call::Get(Table::Bodies, _) | Call::Range(Table::Bodies) => panic!("a value was read"),
-        Call::Commit(changes) if changes.iter().any(is_body) => panic!("a value was written"),
+        Call::Commit(commit) if commit.changes.iter().any(is_body) => panic!("a value was written"),
         _ => Ok(()),
     };
     let mut observed = Store::open(Observed { backend, before }, Limits::default()).unwrap();
@@ -271,9 +274,7 @@ fn a_damaged_entry_costs_only_its_own_record() {
         key: Bytes::copy_from_slice(key),
         value: Some("rot".into()),
     };
-    backend
-        .commit(&[rot(&slot_to_bytes(&damaged.slot())), rot(b"no slot")])
-        .unwrap();
+    tamper(&backend, &[rot(&slot_to_bytes(&damaged.slot())), rot(b"no slot")]);
     let mut store = Store::open(backend, Limits::default()).unwrap();
     assert_eq!(store.reader().scan(&Scan::all(9)).unwrap().records.len(), 1);
     let repaired = damaged.with_expiry(NOW + Duration::from_secs(600));
@@ -289,38 +290,118 @@ fn a_damaged_entry_costs_only_its_own_record() {
 }
 
 #[test]
-fn a_store_of_an_earlier_release_loses_neither_pins_nor_due_times() {
+fn a_second_writer_is_refused_from_its_first_commit_on() {
+    let backend = Arc::new(MemoryBackend::default());
+    let [mut first, mut second] = [(); 2].map(|()| Store::open(backend.clone(), Limits::default()).unwrap());
+    first.put(put(&record(1, 8))).unwrap();
+    first.flush().unwrap();
+    second.put(put(&record(2, 8))).unwrap();
+    assert!(matches!(second.flush(), Err(StoreError::Conflict)));
+    assert!(matches!(second.check(), Err(StoreError::Conflict)));
+    first.check().unwrap();
+    assert_eq!(
+        Store::open(backend, Limits::default()).unwrap().usage().records,
+        1
+    );
+}
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// A backend with pinned records of two sizes, and their slots in order.
+fn scrubbed_backend(records: u64) -> (Arc<MemoryBackend>, Vec<Slot>) {
     let backend = Arc::new(MemoryBackend::default());
     let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
-    let [pinned, other] = [1, 2].map(|number| record(number, 8));
-    store.put(Put::pinned(&pinned, NOW)).unwrap();
-    store.put(put(&other)).unwrap();
+    let records = Vec::from_iter((0..records).map(|number| record(number, 3000 << (number % 2))));
+    store.set_time(NOW);
+    for record in &records {
+        store
+            .put(Put::pinned(&record.with_expiry(NOW + DAY), NOW))
+            .unwrap();
+    }
     store.flush().unwrap();
-    // Unpinned records had due times, and some pinned records were in the index by expiry.
-    let entry = store.tables.entries(&[other.slot()]).unwrap()[0].unwrap();
-    let index = |table, time, record: &Record| Change {
-        value: Some(Bytes::new()),
-        ..unindex(table, time, &record.slot())
+    let slots = BTreeSet::from_iter(records.iter().map(Record::slot));
+    (backend, Vec::from_iter(slots))
+}
+
+#[test]
+fn the_scrub_reads_each_record_once_in_30_days_and_at_most_a_25th_a_day_despite_restarts() {
+    let (backend, slots) = scrubbed_backend(600);
+    let read: Arc<Mutex<Vec<Vec<u8>>>> = Arc::default();
+    for day in 0..31 {
+        let read = read.clone();
+        let before = move |_: &MemoryBackend, call: Call<'_>| {
+            match call {
+                Call::Get(Table::Bodies, keys) => read.lock().unwrap().push(keys[0].to_vec()),
+                Call::Commit(commit) => {
+                    assert!(commit.changes.iter().all(|change| change.table == Table::Meta));
+                }
+                _ => {}
+            }
+            Ok(())
+        };
+        let backend = backend.clone();
+        let mut store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
+        // The node is off for three hours a day.
+        let step = |step: u32| {
+            store.set_time(NOW + DAY * day + Duration::from_secs(600) * step);
+            store.scrub().unwrap().bytes
+        };
+        let bytes: u64 = (0..21 * 6).map(step).sum();
+        assert!(bytes <= store.stored_bytes() / 25, "{bytes} bytes on day {day}");
+    }
+    let expected = slots.iter().cycle().map(|slot| slot_to_bytes(slot).to_vec());
+    let read = read.lock().unwrap();
+    assert!(read.len() > slots.len(), "{} records were read", read.len());
+    assert!(expected.zip(&*read).all(|(expected, read)| expected == *read));
+}
+
+#[test]
+fn the_scrub_reports_damaged_records_and_is_not_hurried_or_stopped_by_a_wrong_clock() {
+    let (backend, slots) = scrubbed_backend(600);
+    damage(&backend, slots[10].key);
+    let mut store = Store::open(backend, Limits::default()).unwrap();
+    let mut scrub_at = |time| {
+        store.set_time(time);
+        store.scrub().unwrap()
     };
-    let with_due_time = Change {
-        table: Table::Entries,
-        key: Bytes::copy_from_slice(&slot_to_bytes(&other.slot())),
-        value: Some(Entry { due: NOW, ..entry }.to_bytes()),
+    assert_eq!(scrub_at(NOW), Scrubbed::default());
+    let ahead = scrub_at(NOW + DAY * 1000);
+    assert!((1..40_000).contains(&ahead.bytes), "{ahead:?}");
+    let hours = (0..24).map(|hour| NOW + DAY / 24 * hour);
+    let damaged = Vec::from_iter(hours.flat_map(|time| scrub_at(time).damaged));
+    assert_eq!(damaged, [slots[10]]);
+}
+
+#[test]
+fn a_comparison_and_the_list_of_due_values_read_no_value() {
+    let (backend, slots) = scrubbed_backend(10);
+    let before = |_: &MemoryBackend, call: Call<'_>| match call {
+        Call::Get(Table::Bodies, _) | Call::Range(Table::Bodies) => panic!("a value was read"),
+        _ => Ok(()),
     };
-    let changes = [
-        with_due_time,
-        index(Table::ByDue, NOW, &other),
-        index(Table::ByExpiry, pinned.expiry(), &pinned),
-    ];
-    backend.commit(&changes).unwrap();
-    let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
-    let keys = |table| backend.range(table, b""..b"\xff", 9).unwrap().len();
-    assert_eq!(keys(Table::ByDue), 1);
-    assert_eq!(store.expire(pinned.expiry(), 9).unwrap(), 1);
-    store.flush().unwrap();
-    assert_eq!(keys(Table::ByExpiry), 0);
-    assert_eq!(
-        store.reader().scan(&Scan::all(9).due_by(NOW)).unwrap().records[0].slot,
-        pinned.slot()
+    let mut store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
+    let parameters = Parameters::default();
+    let rules = Rules::new(NetworkId::new("batch", &parameters), &parameters);
+    let mut execute = |op| crate::answer::execute(&mut store, op, &rules, NOW).unwrap();
+    let (segment, marks) = (Prefix::ALL.into(), vec![1 << 64]);
+    execute(StoreOp::Compare {
+        parts: vec![(segment, Fingerprint::default())],
+    });
+    assert!(
+        matches!(execute(StoreOp::Missing { segment, marks }), StoreReply::Missing(marks) if marks.len() == 1)
     );
+    let due = StoreOp::Due(Due {
+        within: Prefix::ALL,
+        after: None,
+        due_by: NOW,
+        or_due_from: NOW + DAY * 9,
+        limit: 64,
+    });
+    assert!(matches!(execute(due.clone()), StoreReply::Due(due) if due.len() == 10));
+    let values = slots.iter().map(|slot| (slot.key, NOW + DAY)).collect();
+    execute(StoreOp::Reschedule {
+        values,
+        due: NOW + DAY,
+    });
+    assert!(matches!(execute(due), StoreReply::Due(due) if due.is_empty()));
 }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kad_core::Key;
-use kad_store::{Backend, Change, MemoryBackend, Pair, StoreError, Table};
+use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
 
 /// A call of a backend.
 pub(crate) enum Call<'a> {
     Get(Table, &'a [&'a [u8]]),
     Range(Table),
-    Commit(&'a [Change]),
+    Commit(Commit<'a>),
 }
 
 /// A backend in memory with something that happens before each call, and may fail it.
@@ -35,9 +35,13 @@ where
         self.backend.range(table, range, limit)
     }
 
-    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
-        (self.before)(&self.backend, Call::Commit(changes))?;
-        self.backend.commit(changes)
+    fn version(&self) -> Result<u64, StoreError> {
+        self.backend.version()
+    }
+
+    fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+        (self.before)(&self.backend, Call::Commit(commit))?;
+        self.backend.commit(commit)
     }
 }
 
@@ -51,5 +55,23 @@ pub(crate) fn damage(backend: &MemoryBackend, key: Key) {
         key,
         value: Some("rot".into()),
     });
-    backend.commit(&changes.collect::<Vec<_>>()).unwrap();
+    tamper(backend, &changes.collect::<Vec<_>>());
+}
+
+/// Changes a database and keeps its version, so that its store does not notice.
+pub(crate) fn tamper(backend: &MemoryBackend, changes: &[Change]) {
+    loop {
+        let version = backend.version().unwrap();
+        // A conflict means that the store has committed meanwhile.
+        if backend
+            .commit(Commit {
+                expected: version,
+                next: version,
+                changes,
+            })
+            .is_ok()
+        {
+            return;
+        }
+    }
 }

@@ -171,7 +171,7 @@ pub(super) fn renewal(samples: &Samples, open: Open<'_>) {
             "an own value is renewed with the lifetime that it was published with",
         );
         store.0.set_time(now + Duration::from_secs(5));
-        store.put_with(Put::pinned(&due[0].record, now + DAY));
+        store.put_with(Put::pinned(&value.with_expiry(due[0].record.expiry()), now + DAY));
     }
 }
 

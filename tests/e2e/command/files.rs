@@ -100,7 +100,13 @@ fn standard_input_can_be_encrypted_and_its_holder_stores_no_plaintext() {
     daemon.stop(Signal::SIGTERM);
     let (_, secret) = key.split_once('#').unwrap();
     let secret: Vec<u8> = secret.parse::<Key>().unwrap().to_bytes().into();
-    let store = fs::read(dir.path().join("records.redb")).unwrap();
+    let packs = fs::read_dir(dir.path().join("records.redb.bodies"))
+        .into_iter()
+        .flatten();
+    let files = packs
+        .map(|pack| pack.unwrap().path())
+        .chain([dir.path().join("records.redb")]);
+    let store: Vec<u8> = files.flat_map(|file| fs::read(file).unwrap()).collect();
     for hidden in [&plaintext[..], &secret] {
         assert!(!store.windows(hidden.len()).any(|held| held == hidden));
     }

@@ -11,11 +11,13 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kad_core::{Config, Key, Keypair, Kind, Parameters};
+use kad_core::{Config, Key, Keypair, Kind, Parameters, UnixTime};
 use kad_net::memory::{Conditions, Network};
 use kad_node::files::{GetFileOptions, PutFileOptions};
 use kad_node::{DenyList, Node, PutOptions};
-use kad_store::{Backend, MemoryBackend, RedbBackend, RedbConfig, StoreError, Table};
+use kad_store::{
+    Backend, Limits, MemoryBackend, RedbBackend, RedbConfig, SCRUB_PERIOD, Store, StoreError, Table,
+};
 
 use self::observed::{Call, Observed};
 
@@ -42,12 +44,22 @@ const fn address(n: u8) -> SocketAddr {
 
 /// The nth node, with a database.
 async fn node(network: &Network, n: u8, backend: impl Backend, repair: Duration) -> Node<SocketAddr> {
+    republishing_node(network, n, backend, repair, LONG_INTERVAL).await
+}
+
+async fn republishing_node(
+    network: &Network,
+    n: u8,
+    backend: impl Backend,
+    repair: Duration,
+    republish: Duration,
+) -> Node<SocketAddr> {
     let parameters = Parameters {
         k: K,
         ..Parameters::default()
     };
     let mut config = Config::for_network(&parameters);
-    config.repair_interval = repair;
+    (config.repair_interval, config.republish_interval) = (repair, republish);
     config.tuning.max_pending_requests = MAX_PENDING;
     let transport = network.join(keypair(n).node_id(), address(n));
     let mut builder = Node::builder().parameters(parameters).config(config);
@@ -110,7 +122,7 @@ async fn holds(client: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) -> 
 /// Flips a bit in each copy of a value in a file.
 fn flip(file: &Path, value: &[u8]) {
     let mut bytes = std::fs::read(file).unwrap();
-    let offsets: Vec<_> = (0..bytes.len() - value.len())
+    let offsets: Vec<_> = (0..=bytes.len() - value.len())
         .filter(|&at| bytes[at..].starts_with(value))
         .collect();
     assert!(!offsets.is_empty(), "the value lies in the file as it is");
@@ -159,6 +171,83 @@ async fn a_record_damaged_while_the_node_runs_is_discarded_when_requested() {
     assert!(!holds(&nodes[0], &last, key).await, "the record is not served");
     until_discarded(&last, 1).await;
     until_held(&nodes[0], &last, key).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_scrub_finds_a_damaged_chunk_that_is_never_requested_and_repair_restores_it() {
+    let network = Network::new(9, Conditions::default());
+    let nodes = healthy(&network).await;
+    let folder = tempfile::tempdir().unwrap();
+    let open = || RedbBackend::open(folder.path().join("records.redb"), &RedbConfig::default()).unwrap();
+    let last = node(&network, 4, open(), LONG_INTERVAL).await;
+    let value = [&b"as it was written"[..], &[0; 20_000]].concat();
+    let key = put(&nodes, &last, &value).await;
+    last.shutdown().await.unwrap();
+    flip(&folder.path().join("records.redb.bodies/00000000"), &value);
+    let mut store = Store::open(open(), Limits::default()).unwrap();
+    store.set_time(UnixTime::system() - SCRUB_PERIOD);
+    assert_eq!(store.scrub().unwrap().bytes, 0, "the scrub began a month ago");
+    drop(store);
+
+    let last = node(&network, 4, open(), SHORT_INTERVAL).await;
+    until_discarded(&last, 1).await;
+    assert!(last.stats().await.unwrap().storage.scrubbed_bytes > 20_000);
+    until_held(&nodes[0], &last, key).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn republishing_repairing_checking_listing_and_removing_a_pin_touch_no_chunk() {
+    let network = Network::new(10, Conditions::default());
+    let _nodes = healthy(&network).await;
+    let touched = Arc::new(AtomicUsize::new(0));
+    let counter = touched.clone();
+    let before = move |backend: &MemoryBackend, call: Call<'_>| {
+        let bodies = match call {
+            Call::Get(Table::Bodies, keys) => backend.get(Table::Bodies, keys)?,
+            Call::Commit(commit) => commit.changes.iter().map(|change| change.value.clone()).collect(),
+            _ => Vec::new(),
+        };
+        let chunks = bodies.iter().flatten().filter(|body| body.len() > 10_000);
+        counter.fetch_add(chunks.count(), Ordering::Relaxed);
+        Ok(())
+    };
+    let backend = Arc::default();
+    let last = republishing_node(
+        &network,
+        4,
+        Observed { backend, before },
+        SHORT_INTERVAL,
+        SHORT_INTERVAL,
+    )
+    .await;
+    let content = Vec::from_iter((0..150_000_u32).flat_map(u32::to_be_bytes));
+    let file = last
+        .files()
+        .put(&content[..], PutFileOptions::default(), |_| ())
+        .await
+        .unwrap();
+    let pin = async || {
+        let pinned = last
+            .files()
+            .pin(file.key, GetFileOptions::default(), |_| ())
+            .await;
+        assert_eq!(pinned.unwrap().repair.failed, 0);
+    };
+    pin().await;
+    assert!(touched.swap(0, Ordering::Relaxed) > 0);
+    let records = last.files().pinned(Vec::new()).await.unwrap().pins[0].records;
+    let republished = async {
+        while last.stats().await.unwrap().core.records_republished < records {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, republished).await.unwrap();
+    pin().await;
+    let unpinned = last.files().unpin(file.key, Vec::new()).await.unwrap();
+    assert_eq!(
+        (unpinned.unwrap().records, touched.load(Ordering::Relaxed)),
+        (records, 0)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -122,7 +122,7 @@ fn a_due_record_whose_key_has_a_sybil_cluster_gets_a_lookup_of_its_own() {
         limit: MAX_RECORDS,
     };
     let policy = task(vec![record.clone()], false).placement.policy;
-    let mut task = Publish::for_due_records(due, record.clone(), now, policy);
+    let mut task = Publish::for_due_records(due, Pinned::Record(record.clone()), now, policy);
     // The lookup goes to a point near the key, and finds only ids next to the key.
     let target = key.at(crate::Distance::from_limbs([1 << 50, 0, 0, 0]));
     let sybil = |n: u32| {

@@ -123,6 +123,8 @@ async fn text(running: &RunningNode) -> Result<String, NodeError> {
         ("kad_store_bytes", "Bytes of the records in the store", number(storage.bytes)),
         ("kad_store_failing", "Whether the store refuses records because of its disk", flag(storage.is_failing)),
         ("kad_store_failures_total", "Writes that failed or found the queue full", number(storage.failures)),
+        ("kad_store_scrubbed_bytes_total", "Bytes of records that the scrub has checked", number(storage.scrubbed_bytes)),
+        ("kad_store_damaged_records_total", "Damaged records that were removed", number(storage.discarded)),
         ("kad_store_flushes_total", "Flushes to disk", number(storage.flushes)),
         ("kad_store_flush_seconds_total", "Time spent in flushes", flush_seconds),
         ("kad_records_stored_total", "Records that peers stored here", number(core.records_stored)),

@@ -106,6 +106,10 @@ impl<T: Transport> Driver<T> {
                 let is_queued = storage.renew(values, source, self.on_written(id));
                 (!is_queued).then_some(StoreReply::Failed)
             }
+            StoreOp::Reschedule { values, due } => {
+                let is_queued = storage.reschedule(values, due, self.on_written(id));
+                (!is_queued).then_some(StoreReply::Failed)
+            }
             StoreOp::Space { source } => {
                 let is_queued = storage.space(source, self.on_written(id));
                 (!is_queued).then_some(StoreReply::Failed)

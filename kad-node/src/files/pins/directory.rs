@@ -113,7 +113,6 @@ impl OfflinePins {
         let reader = self.store.reader();
         let own = OwnRecords::read(&reader, &self.rules, now)?;
         let (slots, shared) = own.slots_of(key, &self.pinned.keys())?;
-        let was_listed = self.pinned.remove(key)?;
         let mut removed = 0;
         for slot in slots {
             removed += u64::from(match self.store.remove(&slot) {
@@ -122,6 +121,8 @@ impl OfflinePins {
             });
         }
         self.store.flush()?;
+        // After the records, as a full disk has no space for the new list before.
+        let was_listed = self.pinned.remove(key)?;
         Ok(Unpinned::new(removed, shared, was_listed))
     }
 }

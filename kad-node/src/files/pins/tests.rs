@@ -62,12 +62,17 @@ fn records_of_another_network_are_counted_as_damaged() {
 }
 
 #[test]
-fn unreadable_records_are_counted_as_damaged() {
+fn unreadable_index_nodes_are_counted_as_damaged() {
     let backend = std::sync::Arc::new(MemoryBackend::default());
     let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
     let mut keys = Vec::new();
     for number in 0..2 * PAGE_SIZE as u64 {
-        let record = Record::immutable(&number.to_be_bytes(), END, &rules("test"), NOW).unwrap();
+        let content = if number % 500 == 0 {
+            Content::FileIndex
+        } else {
+            Content::PLAIN
+        };
+        let record = Record::with_content(content, &number.to_be_bytes(), END, &rules("test"), NOW).unwrap();
         put(&mut store, &record, true);
         keys.push(record.key());
     }
@@ -76,6 +81,7 @@ fn unreadable_records_are_counted_as_damaged() {
     damaged.for_each(|key| crate::observed::damage(&backend, *key));
     let listing = listing(&store, "test");
     assert_eq!((listing.damaged, listing.pins.len()), (5, 2 * PAGE_SIZE - 5));
+    assert!(listing.pins.iter().all(|pin| pin.bytes == 8));
 }
 
 #[test]

@@ -117,11 +117,11 @@ fn denied_records_still_in_the_store_are_neither_returned_nor_published() {
     let found = policy.filter_reply(found, NOW);
     assert!(matches!(found, StoreReply::Found { found, .. } if found == [Found::Record(fine.clone())]));
     let due = |record: &Record| DueRecord {
-        record: record.clone(),
+        record: Pinned::Record(record.clone()),
         due: NOW,
     };
     let due = policy.filter_reply(StoreReply::Due(records.iter().map(due).collect()), NOW);
-    assert!(matches!(due, StoreReply::Due(due) if due.len() == 1 && due[0].record == fine));
+    assert!(matches!(due, StoreReply::Due(due) if due.len() == 1 && due[0].record.key() == fine.key()));
     let fetched = policy.filter_reply(StoreReply::Fetched { records, more: false }, NOW);
     assert!(matches!(fetched, StoreReply::Fetched { records, .. } if records == [fine]));
     assert!(policy.denies_key(denied.key()));

@@ -7,11 +7,13 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use kad_core::{Due, FindValue, Found, Prefix, Record, Source, StoreOp, StoreReply, UnixTime, Verdict, Want};
+use kad_core::{
+    Due, FindValue, Found, Pinned, Prefix, Record, Source, StoreOp, StoreReply, UnixTime, Verdict, Want,
+};
 use kad_fuzz::frames::{self, NOW, rules};
 use kad_store::answer::execute;
 use kad_store::backend::SLOT_BYTES;
-use kad_store::{Backend as _, Change, Limits, MemoryBackend, Put, Store, Table};
+use kad_store::{Backend as _, Change, Commit, Limits, MemoryBackend, Put, Store, Table};
 
 /// A time and a slot.
 const MAX_KEY_BYTES: usize = 8 + SLOT_BYTES;
@@ -53,7 +55,12 @@ fn check(mut input: &[u8]) -> bool {
             key: Bytes::copy_from_slice(key),
             value: Some(Bytes::copy_from_slice(value)),
         };
-        backend.commit(&[change]).unwrap();
+        let commit = Commit {
+            expected: 0,
+            next: 0,
+            changes: &[change],
+        };
+        backend.commit(commit).unwrap();
         input = rest;
     }
     let Ok(mut store) = Store::open(backend, Limits::default()) else {
@@ -99,7 +106,13 @@ fn check(mut input: &[u8]) -> bool {
         StoreOp::Expire { now: NOW, limit: 8 },
     ] {
         match execute(&mut store, op, &rules(), NOW) {
-            Ok(StoreReply::Due(due)) => due.iter().for_each(|due| assert_valid(&due.record)),
+            Ok(StoreReply::Due(due)) => {
+                for due in &due {
+                    if let Pinned::Record(record) = &due.record {
+                        assert_valid(record);
+                    }
+                }
+            }
             Ok(StoreReply::Fetched { records, .. }) => records.iter().for_each(assert_valid),
             _ => {}
         }

@@ -1,0 +1,371 @@
+//! Disks that fail, are full, or cannot punch holes.
+
+use ::redb::StorageBackend;
+use ::redb::backends::InMemoryBackend;
+use kad_core::{Duration, NetworkId, Parameters, Prefix, Record, Rules, UnixTime, Verdict};
+
+use super::*;
+use crate::{Limits, Put, Scan, Store};
+
+const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
+
+/// A disk that can fail, and survives the databases on it.
+#[derive(Debug, Clone, Default)]
+struct Disk {
+    blocks: Arc<InMemoryBackend>,
+    is_broken: Arc<AtomicBool>,
+    /// Refuses new pages, but allows to overwrite the header.
+    is_full: Arc<AtomicBool>,
+    is_unreadable: Arc<AtomicBool>,
+    /// If set, the disk is full while this file takes at least this number of bytes.
+    filled_by: Arc<Mutex<Option<(PathBuf, u64)>>>,
+}
+
+impl Disk {
+    fn check(&self) -> io::Result<()> {
+        match self.is_broken.load(Ordering::SeqCst) {
+            true => Err(io::Error::other("the disk is broken")),
+            false => Ok(()),
+        }
+    }
+
+    /// A store for small records only.
+    fn store(&self) -> Store {
+        Store::open(self.backend("unused".into()), Limits::default()).unwrap()
+    }
+
+    /// A backend whose packs are real files beside `path`.
+    fn backend(&self, path: PathBuf) -> RedbBackend {
+        self.is_broken.store(false, Ordering::SeqCst);
+        let disk = self.clone();
+        let open = move || {
+            // Without a cache, every read reaches the disk.
+            let database = Builder::new().set_cache_size(0).create_with_backend(disk.clone());
+            let database = database.map_err(store_error)?;
+            if format_of(&database).map_err(store_error)?.is_none() {
+                initialise(&database).map_err(store_error)?;
+            }
+            Ok(database)
+        };
+        RedbBackend::with_opener(path, Box::new(open)).unwrap()
+    }
+}
+
+impl StorageBackend for Disk {
+    fn len(&self) -> io::Result<u64> {
+        self.blocks.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        if self.is_unreadable.load(Ordering::SeqCst) {
+            return Err(io::Error::other("the disk cannot be read"));
+        }
+        self.blocks.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.check()?;
+        self.blocks.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.check()?;
+        self.blocks.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.check()?;
+        let is_filled = |(file, bytes): &(PathBuf, u64)| allocated_bytes(file) >= *bytes;
+        let is_filled = self.filled_by.lock().unwrap().as_ref().is_some_and(is_filled);
+        if (is_filled || self.is_full.load(Ordering::SeqCst)) && offset > 0 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.blocks.write(offset, data)
+    }
+}
+
+fn record(number: u64) -> Record {
+    record_of(&number.to_be_bytes())
+}
+
+/// A record that takes 15 blocks.
+fn large(number: u64) -> Record {
+    record_of(&number.to_be_bytes().repeat(7500))
+}
+
+const LARGE_BYTES: u64 = 15 * 4096;
+
+fn record_of(value: &[u8]) -> Record {
+    let parameters = Parameters::default();
+    let rules = Rules::new(NetworkId::new("unit", &parameters), &parameters);
+    Record::immutable(value, NOW + Duration::from_secs(60), &rules, NOW).unwrap()
+}
+
+fn put(store: &mut Store, number: u64) -> Result<Verdict, StoreError> {
+    let record = record(number);
+    store.put(Put::new(&record))
+}
+
+fn holds(store: &Store, number: u64) -> bool {
+    store.reader().get(&record(number).slot()).unwrap().is_some()
+}
+
+#[test]
+fn a_full_disk_can_be_read_and_is_written_again_once_it_has_space() {
+    let disk = Disk::default();
+    let mut store = disk.store();
+    let reader = store.reader();
+    put(&mut store, 1).unwrap();
+    store.flush().unwrap();
+    for number in 2..5 {
+        disk.is_full.store(true, Ordering::SeqCst);
+        put(&mut store, number).unwrap();
+        let error = store.flush().unwrap_err();
+        assert!(matches!(error, StoreError::Io(_)), "{error:?}");
+        assert!(store.check().is_err(), "the disk is still full");
+        assert!(reader.get(&record(1).slot()).unwrap().is_some(), "{number}");
+        assert!(
+            reader.get(&record(number).slot()).unwrap().is_none(),
+            "it was refused"
+        );
+        disk.is_full.store(false, Ordering::SeqCst);
+        store.check().unwrap();
+        put(&mut store, 100 + number).unwrap();
+        store.flush().unwrap();
+    }
+    assert_eq!(store.usage().records, 4);
+    assert_eq!(reader.scan(&Scan::all(100)).unwrap().records.len(), 4);
+    assert_eq!(reader.fingerprint(Prefix::ALL.into()).unwrap().count, 4);
+}
+
+#[test]
+fn a_store_works_again_after_a_failed_read() {
+    let disk = Disk::default();
+    let mut store = disk.store();
+    for number in 0..100 {
+        put(&mut store, number).unwrap();
+    }
+    store.flush().unwrap();
+    let reader = store.reader();
+    put(&mut store, 200).unwrap();
+    disk.is_unreadable.store(true, Ordering::SeqCst);
+    let failed = (0..100).filter(|&number| reader.get(&record(number).slot()).is_err());
+    assert!(failed.count() > 0);
+    disk.is_unreadable.store(false, Ordering::SeqCst);
+    // Changes that wait for a flush survive the reopening of the file.
+    store.flush().unwrap();
+    assert!(holds(&store, 200) && holds(&store, 7));
+    assert_eq!(store.usage().records, 101);
+}
+
+#[test]
+fn a_failed_flush_drops_its_changes_and_keeps_earlier_ones() {
+    let disk = Disk::default();
+    let mut store = disk.store();
+    put(&mut store, 1).unwrap();
+    store.flush().unwrap();
+    let usage = store.usage();
+    put(&mut store, 2).unwrap();
+    store.remove(&record(1).slot()).unwrap();
+    disk.is_broken.store(true, Ordering::SeqCst);
+    assert!(store.flush().is_err());
+    assert_eq!(store.usage(), usage, "dropped changes are not counted");
+    assert!(store.flush().is_err(), "the file cannot be opened again");
+    disk.is_broken.store(false, Ordering::SeqCst);
+    store.flush().unwrap();
+    assert!(holds(&store, 1) && !holds(&store, 2));
+    drop(store);
+    let mut store = disk.store();
+    assert!(holds(&store, 1) && !holds(&store, 2));
+    assert_eq!(store.usage(), usage);
+    put(&mut store, 3).unwrap();
+    store.flush().unwrap();
+    assert!(holds(&store, 3), "a repaired disk can be written");
+}
+
+/// A store with the large records from 0 to `records`.
+fn filled(backend: impl Backend, records: u64) -> Store {
+    let mut store = Store::open(backend, Limits::default()).unwrap();
+    for number in 0..records {
+        store.put(Put::new(&large(number))).unwrap();
+    }
+    store.flush().unwrap();
+    store
+}
+
+fn remove_large(store: &mut Store, numbers: impl Iterator<Item = u64>) -> Result<(), StoreError> {
+    for number in numbers {
+        assert!(store.remove(&large(number).slot())?);
+    }
+    store.flush()
+}
+
+fn assert_holds_large(store: &Store, numbers: impl Iterator<Item = u64>) {
+    for record in numbers.map(large) {
+        assert_eq!(
+            store.reader().get(&record.slot()).unwrap().unwrap().raw,
+            *record.as_raw()
+        );
+    }
+}
+
+/// The number of large records that the packs beside `path` have blocks for.
+fn allocated_records(path: &Path) -> u64 {
+    let files = std::fs::read_dir(path.with_extension("bodies")).unwrap();
+    files
+        .map(|file| allocated_bytes(&file.unwrap().path()))
+        .sum::<u64>()
+        / LARGE_BYTES
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn removed_bodies_return_their_space_at_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records");
+    let mut store = filled(RedbBackend::open(&path, &RedbConfig::default()).unwrap(), 40);
+    let before = store.disk_bytes() - allocated_bytes(&path);
+    assert_eq!((allocated_records(&path), before / LARGE_BYTES), (40, 40));
+    remove_large(&mut store, (0..40).step_by(2)).unwrap();
+    let after = store.disk_bytes() - allocated_bytes(&path);
+    assert_eq!((allocated_records(&path), after / LARGE_BYTES), (20, 20));
+    assert_holds_large(&store, (1..40).step_by(2));
+    remove_large(&mut store, (1..40).step_by(2)).unwrap();
+    assert_eq!(
+        std::fs::read_dir(path.with_extension("bodies")).unwrap().count(),
+        0
+    );
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_removal_of_many_scattered_bodies_leaves_holes_to_the_maintenance_and_rewrites_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records");
+    let mut store = Store::open(
+        RedbBackend::open(&path, &RedbConfig::default()).unwrap(),
+        Limits::default(),
+    )
+    .unwrap();
+    // A commit writes its bodies in the order of their slots.
+    let mut numbers = Vec::from_iter(0..300);
+    numbers.sort_by_cached_key(|&number| large(number).slot());
+    for &number in &numbers {
+        store.put(Put::new(&large(number))).unwrap();
+    }
+    store.flush().unwrap();
+    let runs = numbers.chunks(3);
+    remove_large(&mut store, runs.clone().flat_map(|run| [run[0], run[1]])).unwrap();
+    assert_eq!(allocated_records(&path), 300 - 2 * 64);
+    store.maintain().unwrap();
+    assert_eq!(allocated_records(&path), 100);
+    assert!(path.with_extension("bodies").join("00000000").exists());
+    assert_holds_large(&store, runs.map(|run| run[2]));
+}
+
+#[test]
+fn without_holes_a_pack_is_compacted_once_it_is_mostly_garbage() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records");
+    let backend = RedbBackend::open(&path, &RedbConfig::default()).unwrap();
+    backend.writer().packs.has_holes = false;
+    let mut store = filled(backend, 60);
+    remove_large(&mut store, 0..25).unwrap();
+    store.maintain().unwrap();
+    assert_eq!(
+        allocated_records(&path),
+        60,
+        "no body is rewritten for little gain"
+    );
+    remove_large(&mut store, 25..50).unwrap();
+    store.maintain().unwrap();
+    assert_eq!(allocated_records(&path), 10);
+    assert_holds_large(&store, 50..60);
+    remove_large(&mut store, 50..60).unwrap();
+    assert_eq!(allocated_records(&path), 0);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn opening_frees_the_garbage_of_a_crash() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records");
+    let open = || RedbBackend::open(&path, &RedbConfig::default()).unwrap();
+    let backend = Arc::new(open());
+    // The process ends before it has punched holes, and after it has written bodies without their transaction.
+    backend.writer().packs.has_holes = false;
+    let mut store = filled(backend.clone(), 20);
+    remove_large(&mut store, 5..15).unwrap();
+    backend.writer().packs.append(&[large(99).as_bytes(); 3]).unwrap();
+    std::fs::write(
+        path.with_extension("bodies").join("00000007"),
+        large(99).as_bytes(),
+    )
+    .unwrap();
+    drop((store, backend));
+    assert_eq!(allocated_records(&path), 24);
+    let store = filled(open(), 0);
+    assert_eq!(allocated_records(&path), 10);
+    assert_holds_large(&store, (0..5).chain(15..20));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn on_a_full_disk_a_failed_put_leaves_no_garbage_and_a_removal_succeeds() {
+    let (folder, disk) = (tempfile::tempdir().unwrap(), Disk::default());
+    let path = folder.path().join("records");
+    let mut store = filled(disk.backend(path.clone()), 10);
+    let pack = path.with_extension("bodies").join("00000000");
+    *disk.filled_by.lock().unwrap() = Some((pack, 10 * LARGE_BYTES));
+    store.put(Put::new(&large(10))).unwrap();
+    assert!(matches!(store.flush(), Err(StoreError::Io(error)) if is_full(&error)));
+    assert_eq!(allocated_records(&path), 10);
+    remove_large(&mut store, 0..4).unwrap();
+    assert_eq!((allocated_records(&path), store.usage().records), (6, 6));
+    assert_holds_large(&store, 4..10);
+}
+
+#[test]
+fn a_missing_or_truncated_pack_damages_only_its_own_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records");
+    let open = || RedbBackend::open(&path, &RedbConfig::default()).unwrap();
+    // Each run appends to a pack of its own.
+    for records in 1..=3 {
+        filled(open(), records);
+    }
+    let pack = |name| path.with_extension("bodies").join(name);
+    std::fs::write(pack("00000000"), "cut").unwrap();
+    std::fs::remove_file(pack("00000002")).unwrap();
+    let mut store = filled(open(), 0);
+    assert_eq!(store.reader().scan(&Scan::all(9)).unwrap().damaged.len(), 2);
+    assert!(store.remove_damaged(&large(0).slot()).unwrap());
+    assert_eq!(store.put(Put::new(&large(2))).unwrap(), Verdict::Stored);
+    store.flush().unwrap();
+    assert_holds_large(&store, 1..3);
+}
+
+#[test]
+fn the_database_file_shrinks_after_its_small_records_were_removed() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records");
+    let mut store = filled(RedbBackend::open(&path, &RedbConfig::default()).unwrap(), 1);
+    let records = Vec::from_iter((0..3000_u64).map(|number| record_of(&number.to_be_bytes().repeat(450))));
+    for record in &records {
+        store.put(Put::new(record)).unwrap();
+    }
+    store.flush().unwrap();
+    let full = store.disk_bytes();
+    for record in &records[10..] {
+        store.remove(&record.slot()).unwrap();
+    }
+    store.flush().unwrap();
+    store.maintain().unwrap();
+    assert!(
+        store.disk_bytes() < full / 10,
+        "{} of {full} bytes",
+        store.disk_bytes()
+    );
+    assert_eq!(store.reader().scan(&Scan::all(99)).unwrap().records.len(), 11);
+    remove_large(&mut store, 0..1).unwrap();
+}

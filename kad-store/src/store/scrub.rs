@@ -1,0 +1,156 @@
+//! The scrub, which reads all records slowly to find those that the disk has damaged.
+//!
+//! Each record takes the part of [`SCRUB_PERIOD`] that it has of the stored bytes, and is read when that time has passed.
+//! The position is saved in the store, so a restart neither repeats nor skips more than a few minutes of the work.
+
+use bytes::{Buf as _, Bytes};
+use kad_core::{Duration, Slot};
+
+use super::Store;
+use crate::layout::{slot_from_bytes, slot_to_bytes};
+use crate::tables::Tables;
+use crate::{Change, Entry, MAX_PAGE_BYTES, Scan, StoreError, Table};
+
+/// The time in which [`Store::scrub`] reads all records once: 30 days.
+pub const SCRUB_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// The downtime that the scrub makes up for. With 4 hours it reads less than 1/25 of the store on any day.
+const MAX_BACKLOG: Duration = Duration::from_secs(4 * 3600);
+
+/// The progress after which the position is saved.
+const SAVE_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The longest pause. A store that has grown meanwhile has less time for each record.
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+
+/// The most records of one step.
+const MAX_STEP_RECORDS: usize = 256;
+
+/// The key of the position in [`Table::Meta`].
+const KEY: &[u8] = b"scrub";
+
+/// The result of [`Store::scrub`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Scrubbed {
+    /// Bytes of the records that were read.
+    pub bytes: u64,
+    /// The slots of damaged records: remove them with [`Store::remove_damaged`].
+    pub damaged: Vec<Slot>,
+}
+
+/// The state of the scrub. Times are durations since the Unix epoch.
+#[derive(Debug, Default)]
+pub(super) struct Scrub {
+    /// The last slot that was read.
+    after: Option<Slot>,
+    /// The time that the records read so far have used up; `None` until the store has a record.
+    done_until: Option<Duration>,
+    /// `done_until` as it is saved.
+    saved: Option<Duration>,
+    /// No record is due before this time.
+    pause_until: Duration,
+}
+
+impl Scrub {
+    /// Reads the saved position, `seconds:8 slot:65` or `seconds:8`. A damaged position starts the scrub anew.
+    pub(super) fn load(tables: &Tables) -> Result<Self, StoreError> {
+        let saved = match tables.0.get(Table::Meta, &[KEY]) {
+            Err(StoreError::Corrupt { .. }) => None,
+            saved => saved?.pop().flatten(),
+        };
+        let mut bytes = saved.unwrap_or_default();
+        let done_until = bytes.try_get_u64().ok().map(Duration::from_secs);
+        Ok(Self {
+            after: slot_from_bytes(&bytes).ok(),
+            done_until,
+            saved: done_until,
+            pause_until: Duration::ZERO,
+        })
+    }
+}
+
+impl Store {
+    /// Reads the records whose turn has come by the [time](Self::set_time) of the store, and checks them against their
+    /// hashes. Call it about once a second: a call reads at most 256 records or [`MAX_PAGE_BYTES`], and usually none.
+    ///
+    /// # Errors
+    /// Errors of the backend. The next call continues after the record that has failed.
+    pub fn scrub(&mut self) -> Result<Scrubbed, StoreError> {
+        let now = Duration::from_secs(self.totals.now().as_secs());
+        let mut scrubbed = Scrubbed::default();
+        let is_paused = now < self.scrub.pause_until && self.scrub.pause_until <= now + MAX_PAUSE;
+        if is_paused || self.stored_bytes() == 0 {
+            return Ok(scrubbed);
+        }
+        // The saved time is in the future if the clock was ahead.
+        let mut done_until = self.scrub.done_until.map_or(now, |time| time.min(now));
+        for _ in 0..MAX_STEP_RECORDS {
+            let Some((slot, entry)) = self.next_to_scrub()? else {
+                break;
+            };
+            let share = entry.counted_bytes() as f64 / self.stored_bytes() as f64;
+            let due = done_until + SCRUB_PERIOD.mul_f64(share.min(1.0));
+            if due > now {
+                self.scrub.pause_until = due.min(now + MAX_PAUSE);
+                break;
+            }
+            self.scrub.after = Some(slot);
+            match self.tables.record(&slot, &entry)? {
+                Some(_) => done_until = due.max(now.saturating_sub(MAX_BACKLOG)),
+                // The scrub has come round to the first damaged record of this step.
+                None if scrubbed.damaged.first() == Some(&slot) => break,
+                // A damaged record takes no time, so that a store that has lost many records finds them soon.
+                None => scrubbed.damaged.push(slot),
+            }
+            self.scrub.done_until = Some(done_until);
+            scrubbed.bytes += entry.length;
+            if scrubbed.bytes >= MAX_PAGE_BYTES as u64 {
+                break;
+            }
+        }
+        self.scrub.done_until = Some(done_until);
+        // The damaged records come first: removing them is more urgent, and a failed commit would lose their slots.
+        if scrubbed.damaged.is_empty() {
+            self.save_scrub(done_until)?;
+        }
+        Ok(scrubbed)
+    }
+
+    /// The slot after the position, or the first slot of the store.
+    fn next_to_scrub(&self) -> Result<Option<(Slot, Entry)>, StoreError> {
+        let first_after = |after| {
+            self.tables
+                .entries_in(
+                    &Scan {
+                        after,
+                        ..Scan::all(1)
+                    },
+                    1,
+                )
+                .next()
+        };
+        first_after(self.scrub.after)
+            .or_else(|| first_after(None))
+            .transpose()
+    }
+
+    fn save_scrub(&mut self, done_until: Duration) -> Result<(), StoreError> {
+        if self
+            .scrub
+            .saved
+            .is_some_and(|saved| saved.abs_diff(done_until) < SAVE_INTERVAL)
+        {
+            return Ok(());
+        }
+        let mut value = done_until.as_secs().to_be_bytes().to_vec();
+        value.extend(self.scrub.after.iter().flat_map(slot_to_bytes));
+        self.commit(&[Change {
+            table: Table::Meta,
+            key: Bytes::from_static(KEY),
+            value: Some(value.into()),
+        }])?;
+        self.scrub.saved = Some(done_until);
+        Ok(())
+    }
+}
