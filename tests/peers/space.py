@@ -1,6 +1,5 @@
 """The rows about disk space and the store."""
 
-import math
 import os
 import time
 from argparse import Namespace as Options
@@ -18,10 +17,10 @@ FORMER_RECORD_BYTES, FORMER_DISK_BYTES = 61_524, 68_639
 # The large store is filled with this number of files.
 LARGE_FILES = 10
 
-# All large files expire together. Their lifetime allows this time for each GB, and then the minimum of idle time.
-FILL_SECONDS_PER_GB, MIN_IDLE_SECONDS = 40, 30
+# The node pins each GB within this time, and is then idle.
+PIN_SECONDS_PER_GB, IDLE_SECONDS = 300, 30
 
-# After the expiry, this share of the space must return within this time.
+# After the removal, this share of the space must return within this time.
 RETURNED_PERCENT, RETURN_SECONDS = 90, 300
 
 DAY_SECONDS = 86_400
@@ -54,40 +53,53 @@ def small_files(testbed: Testbed, _: Options) -> Table:
 
 
 def large_store(testbed: Testbed, options: Options) -> Table:
-    """Fills one node, leaves it idle until all files expire, and waits for the space."""
-    size, put = options.store_size, Usage()
+    """Fills one node with pinned files, leaves it idle, removes the pins, and waits for the space.
+
+    Expiry would take longer: a node deletes no expired record in its first hour, as its clock may be wrong.
+    """
+    size, put, keys = options.store_size, Usage(), []
     with testbed.network(1) as network:
         (node,), empty = network.nodes, disk_usage(network.directory)
-        expiry = time.time() + size / GB * FILL_SECONDS_PER_GB + 2 * MIN_IDLE_SECONDS
+
+        def pin(*arguments: str) -> dict:
+            return network.run(node.machine, Usage(), "pin", *arguments, *node.entry)[-1]
+
         with including([node.process]) as fill:
             for _ in range(LARGE_FILES):
                 with testbed.random_file(size // LARGE_FILES) as original:
-                    key = network.put(testbed.client, original, put, "--ttl", f"{math.ceil(expiry - time.time())}s")
-                    network.get(testbed.client, key, original, Usage())
-                if time.time() > expiry - MIN_IDLE_SECONDS:
-                    raise LabError(f"puts and gets took over {FILL_SECONDS_PER_GB} s per GB; use an idle machine")
+                    keys.append(network.put(testbed.client, original, put))
+                    network.get(testbed.client, keys[-1], original, Usage())
+            pin("add", *keys)
+            deadline = time.monotonic() + max(1, size / GB) * PIN_SECONDS_PER_GB
+            while any(file["missing"] for file in pin("ls")["pinned"]):
+                if time.monotonic() > deadline:
+                    raise LabError(f"pinning took over {PIN_SECONDS_PER_GB} s per GB; use an idle machine")
+                time.sleep(1)
         stored, full = node.wait_for_records(size), disk_usage(network.directory)
 
-        idle_seconds = expiry - time.time() - MIN_IDLE_SECONDS / 2
         with including([node.process]) as idle:
-            time.sleep(idle_seconds)
+            time.sleep(IDLE_SECONDS)
+
+        removal = time.monotonic()
+        for key in keys:
+            pin("rm", key)
 
         def returned_percent() -> float:
             return max(0, 100 * (full - disk_usage(network.directory)) / (full - empty))
 
-        while returned_percent() < RETURNED_PERCENT and time.time() < expiry + RETURN_SECONDS:
+        while returned_percent() < RETURNED_PERCENT and time.monotonic() < removal + RETURN_SECONDS:
             time.sleep(1)
-        returned, waited = returned_percent(), max(0, time.time() - expiry)
+        returned, waited = returned_percent(), time.monotonic() - removal
         memory = peak_memory(node.process)
 
-    read_percent = 100 * idle.read / idle_seconds * DAY_SECONDS / stored
+    read_percent = 100 * idle.read / IDLE_SECONDS * DAY_SECONDS / stored
     table = Table(f"{size / GB:g} GB in one node")
     table.rate("put, MB/s", size / MB / put.seconds)
     table.cost("bytes written per stored byte", fill.written / stored, at_most=1.3)
     table.cost("disk usage per stored byte", full / stored, at_most=1.15)
-    table.cost(f"idle for {idle_seconds:.0f} s: % of the records read, scaled to a day", read_percent, at_most=4)
-    table.cost(f"idle for {idle_seconds:.0f} s: kB written", idle.written / 1000)
-    table.cost("expired: seconds of waiting for the space", waited)
-    table.rate("expired: % of the space returned by then", returned, at_least=RETURNED_PERCENT)
+    table.cost(f"idle for {IDLE_SECONDS} s: % of the records read, scaled to a day", read_percent, at_most=4)
+    table.cost(f"idle for {IDLE_SECONDS} s: kB written", idle.written / 1000)
+    table.cost("pin rm: seconds of waiting for the space", waited)
+    table.rate("pin rm: % of the space returned by then", returned, at_least=RETURNED_PERCENT)
     table.cost("peak memory, MiB", memory / MIB, at_most=200)
     return table
