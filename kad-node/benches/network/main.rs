@@ -1,0 +1,263 @@
+//! Joins, lookups, puts and gets among nodes in one process, with QUIC on loopback. Each operation is checked against
+//! the known result, and a wrong result fails the benchmark. Processor time is that of all nodes together.
+//!
+//! ```text
+//! cargo bench -p kad-node --bench network
+//! cargo bench -p kad-node --bench network -- joins --nodes 200 --json
+//! ```
+#![expect(clippy::print_stdout, reason = "the benchmark prints a report")]
+
+mod network;
+
+use std::error::Error;
+use std::time::Duration;
+
+use clap::{Parser, ValueEnum, value_parser};
+use kad_node::PutOptions;
+
+use self::network::{Network, Setup, Summary};
+
+/// Connections of each node in the scenario `pool`.
+const SMALL_POOL: usize = 128;
+
+/// The scenario `pool` reports the most expensive run of this many consecutive joins.
+const JOINS_PER_RUN: usize = 50;
+
+/// Lookups that open the connections before rates are measured.
+const WARM_UP_LOOKUPS: usize = 200;
+
+#[derive(Parser)]
+struct Args {
+    /// What to measure
+    #[arg(value_enum, default_value_t = Scenario::Churn)]
+    scenario: Scenario,
+    /// Number of nodes [default: that of the scenario]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(3..))]
+    nodes: Option<u16>,
+    /// Operations of each kind [default: 1000 for rates, otherwise 300]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]
+    ops: Option<u16>,
+    /// Size of a value in bytes
+    #[arg(long, value_name = "BYTES", default_value_t = 1024, value_parser = value_parser!(u16).range(16..))]
+    value_size: u16,
+    /// Operations in flight, for churn and rates
+    #[arg(long, value_name = "N", default_value_t = 32, value_parser = value_parser!(u16).range(1..))]
+    concurrency: u16,
+    /// Percentage of the nodes to kill [default: 25 for churn, 15 for dead]
+    #[arg(long, value_name = "PERCENT", value_parser = value_parser!(u8).range(..=50))]
+    kill: Option<u8>,
+    /// Print the figures as one JSON object
+    #[arg(long)]
+    json: bool,
+    /// Ignored; `cargo bench` passes it
+    #[arg(long)]
+    bench: bool,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Scenario {
+    /// 25 nodes with databases: latencies before and right after some nodes are killed
+    Churn,
+    /// 100 nodes: operations per second; a put waits for all holders
+    Rates,
+    /// 500 nodes with 128 connections each, which join one at a time: handshakes and their cost
+    Pool,
+    /// 1000 nodes that join 16 at a time: failures, handshakes until a node is usable, and exact lookups
+    Joins,
+    /// 500 nodes: median puts and gets, one at a time, before and after some nodes are killed
+    Dead,
+}
+
+impl Args {
+    fn nodes(&self, default: usize) -> usize {
+        self.nodes.map_or(default, usize::from)
+    }
+
+    fn ops(&self, default: usize) -> usize {
+        self.ops.map_or(default, usize::from)
+    }
+
+    fn setup(&self) -> Setup {
+        Setup {
+            value_size: self.value_size.into(),
+            has_databases: false,
+            connections: None,
+        }
+    }
+}
+
+/// The figures of a scenario, in the order in which they were measured.
+#[derive(Default)]
+struct Report {
+    figures: Vec<(String, f64)>,
+    failed: usize,
+}
+
+impl Report {
+    fn add(&mut self, name: impl Into<String>, figure: f64) {
+        self.figures.push((name.into(), (figure * 100.0).round() / 100.0));
+    }
+
+    /// Counts the failures of some operations.
+    fn check(&mut self, name: &str, summary: &Summary) {
+        if summary.failed > 0 {
+            eprintln!("error: {} of {} {name} failed", summary.failed, summary.count);
+        }
+        self.failed += summary.failed;
+    }
+
+    fn add_latencies(&mut self, name: &str, suffix: &str, summary: &Summary) {
+        self.check(&format!("{name}s{suffix}"), summary);
+        self.add(format!("{name}_ms{suffix}"), millis(summary.p50));
+        self.add(format!("{name}_p99_ms{suffix}"), millis(summary.p99));
+    }
+
+    fn add_costs(&mut self, name: &str, summary: &Summary) {
+        self.check(&format!("{name}s"), summary);
+        let (count, cost) = (summary.count as f64, &summary.cost);
+        self.add(format!("requests_per_{name}"), cost.requests as f64 / count);
+        self.add(format!("handshakes_per_{name}"), cost.handshakes as f64 / count);
+        self.add(format!("cpu_ms_per_{name}"), millis(cost.cpu) / count);
+    }
+
+    fn print(&self, is_json: bool) {
+        if is_json {
+            let figures = self.figures.iter().cloned();
+            println!("{}", figures.collect::<serde_json::Value>());
+        } else {
+            for (name, figure) in &self.figures {
+                println!("{name:<30} {figure:>10}");
+            }
+        }
+    }
+}
+
+fn millis(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e3
+}
+
+type Measured = Result<(), Box<dyn Error>>;
+
+#[tokio::main]
+async fn main() -> Measured {
+    let (args, mut report) = (Args::parse(), Report::default());
+    match args.scenario {
+        Scenario::Churn => churn(&args, &mut report).await,
+        Scenario::Rates => rates(&args, &mut report).await,
+        Scenario::Pool => pool(&args, &mut report).await,
+        Scenario::Joins => joins(&args, &mut report).await,
+        Scenario::Dead => dead(&args, &mut report).await,
+    }?;
+    report.print(args.json);
+    match report.failed {
+        0 => Ok(()),
+        failed => Err(format!("failed operations: {failed}").into()),
+    }
+}
+
+async fn churn(args: &Args, report: &mut Report) -> Measured {
+    let setup = Setup {
+        has_databases: true,
+        ..args.setup()
+    };
+    let (ops, concurrency, options) = (args.ops(300), args.concurrency.into(), PutOptions::default());
+    let mut network = Network::start(setup).await?;
+    report.check("joins", &network.join(args.nodes(25) - 1, 8).await);
+    report.add_latencies("lookup", "", &network.lookups(0..ops, 1).await);
+    report.add_latencies("put", "", &network.puts(0..ops, concurrency, options).await);
+    report.add_latencies("get", "", &network.gets(0..ops, concurrency).await);
+    network.kill(args.kill.unwrap_or(25));
+    // At the same time, so that both run into freshly killed nodes.
+    let (puts, gets) = tokio::join!(
+        network.puts(ops..2 * ops, concurrency.div_ceil(2), options),
+        network.gets(0..ops, concurrency.div_ceil(2))
+    );
+    report.add_latencies("put", "_with_dead", &puts);
+    report.add_latencies("get", "_with_dead", &gets);
+    network.stop().await;
+    Ok(())
+}
+
+async fn rates(args: &Args, report: &mut Report) -> Measured {
+    let (ops, concurrency) = (args.ops(1000), args.concurrency.into());
+    let mut network = Network::start(args.setup()).await?;
+    report.check("joins", &network.join(args.nodes(100) - 1, 8).await);
+    let warm_up = network.lookups(ops..ops + WARM_UP_LOOKUPS, 1).await;
+    report.check("lookups", &warm_up);
+    let options = PutOptions::default().wait_for_all(true);
+    for (name, summary) in [
+        ("lookup", network.lookups(0..ops, concurrency).await),
+        ("put", network.puts(0..ops, concurrency, options).await),
+        ("get", network.gets(0..ops, concurrency).await),
+    ] {
+        let rate = summary.count as f64 / summary.elapsed.as_secs_f64();
+        report.add(format!("{name}s_per_second"), rate);
+        report.add_costs(name, &summary);
+    }
+    Ok(())
+}
+
+async fn pool(args: &Args, report: &mut Report) -> Measured {
+    let setup = Setup {
+        connections: Some(SMALL_POOL),
+        ..args.setup()
+    };
+    let (joins, ops) = (args.nodes(500) - 1, args.ops(300));
+    let mut network = Network::start(setup).await?;
+    let (mut handshakes, mut most) = (0, 0.0_f64);
+    for first in (0..joins).step_by(JOINS_PER_RUN) {
+        let run = network.join(JOINS_PER_RUN.min(joins - first), 1).await;
+        report.check("joins", &run);
+        handshakes += run.cost.handshakes;
+        most = most.max(run.cost.handshakes as f64 / run.count as f64);
+    }
+    report.add("handshakes_per_join", handshakes as f64 / joins as f64);
+    report.add("max_handshakes_per_join", most);
+    let per_handshake = |summary: &Summary| millis(summary.cost.cpu) / summary.cost.handshakes.max(1) as f64;
+    let lookups = network.lookups(0..ops, 1).await;
+    report.add_costs("lookup", &lookups);
+    report.add("message_bytes_per_lookup", lookups.cost.bytes as f64 / ops as f64);
+    report.add("cpu_ms_per_handshake", per_handshake(&lookups));
+    let pings = network.pings(0..10 * ops).await;
+    report.check("PINGs", &pings);
+    report.add("cpu_ms_per_new_peer", per_handshake(&pings));
+    Ok(())
+}
+
+async fn joins(args: &Args, report: &mut Report) -> Measured {
+    let mut network = Network::start(args.setup()).await?;
+    let joins = network.join(args.nodes(1000) - 1, 16).await;
+    report.add("failed_joins", joins.failed as f64);
+    report.add("seconds_for_all_joins", joins.elapsed.as_secs_f64());
+    report.add("join_ms", millis(joins.p50));
+    report.add("join_p99_ms", millis(joins.p99));
+    report.add_costs("join", &joins);
+    let handshakes = network.handshakes_until_usable();
+    let mean = handshakes.iter().sum::<u64>() as f64 / handshakes.len().max(1) as f64;
+    report.add("handshakes_until_usable", mean);
+    let most = handshakes.iter().max().copied().unwrap_or_default();
+    report.add("max_handshakes_until_usable", most as f64);
+    let lookups = network.lookups(0..args.ops(300), 1).await;
+    report.check("lookups", &lookups);
+    let exact = (lookups.count - lookups.failed) as f64 / lookups.count as f64;
+    report.add("exact_lookups_percent", 100.0 * exact);
+    Ok(())
+}
+
+async fn dead(args: &Args, report: &mut Report) -> Measured {
+    let (ops, options) = (args.ops(300), PutOptions::default());
+    let mut network = Network::start(args.setup()).await?;
+    report.check("joins", &network.join(args.nodes(500) - 1, 8).await);
+    report.add_latencies("put", "", &network.puts(0..ops, 1, options).await);
+    report.add_latencies("get", "", &network.gets(0..ops, 1).await);
+    network.kill(args.kill.unwrap_or(15));
+    // New values, so that the readers have no more connections to the holders than before.
+    let values = ops..2 * ops;
+    report.add_latencies(
+        "put",
+        "_with_dead",
+        &network.puts(values.clone(), 1, options).await,
+    );
+    report.add_latencies("get", "_with_dead", &network.gets(values, 1).await);
+    Ok(())
+}
