@@ -46,9 +46,9 @@ pub struct Config {
     /// Interval at which this node compares its records with those of other holders, and fetches missing ones. Default
     /// 1 h: half of the nodes of IPFS stay for less than 2 h, and a record has 20 holders.
     ///
-    /// The first comparison runs when the node has joined. A census follows each comparison among one's own machines,
-    /// and every twelfth in an open network: the node sends missing replicas of its records to the nodes that should
-    /// hold them.
+    /// The first comparison runs when the node has filled its buckets. A census follows each comparison among one's own
+    /// machines, and every twelfth in an open network: the node sends missing replicas of its records to the nodes that
+    /// should hold them.
     pub repair_interval: Duration,
     /// Interval at which the node republishes its own records, or half of their lifetime if that is shorter. Default 24
     /// h (paper, section 2.5).

@@ -82,7 +82,7 @@ pub enum Input<A> {
     },
     /// Starts a repair now, or after the running one: the node fetches the records that it should hold, and sends
     /// missing replicas if that is due. Ends in [`Event::Repaired`](crate::Event::Repaired). Without this input, a node
-    /// repairs when it has joined and once in each [`repair_interval`](crate::Config::repair_interval).
+    /// repairs when it has filled its buckets and once in each [`repair_interval`](crate::Config::repair_interval).
     Repair,
     /// Begins or ends leaving. A leaving node takes no records and counts as no holder, but serves reads. Its
     /// [repairs](Self::Repair) send its records to the nodes that replace it.
@@ -159,8 +159,8 @@ pub enum Command<A> {
         /// The new expiry.
         expiry: UnixTime,
     },
-    /// Joins the network: looks up the node's own id, then fills the buckets. Ends in
-    /// [`Event::Bootstrapped`](crate::Event::Bootstrapped).
+    /// Joins the network: looks up the node's own id, then one contact for each empty bucket. Ends in
+    /// [`Event::Bootstrapped`](crate::Event::Bootstrapped). The buckets are then filled in the background.
     Bootstrap {
         /// Contacts to ask first, besides those of the table. At most [`MAX_SEEDS`]; the others are ignored.
         contacts: Vec<Contact<A>>,

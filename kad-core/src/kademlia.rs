@@ -178,7 +178,7 @@ impl<A: Address> Kademlia<A> {
             Input::Failure { id, failure } => self.on_failure(Handle::from_u64(id.0), failure),
             Input::Store { id, reply } => self.on_store_reply(Handle::from_u64(id.0), reply),
             Input::SetMode { client_mode } => self.set_mode(client_mode),
-            Input::Repair => self.repair(),
+            Input::Repair => self.repair_urgently(),
             Input::SetLeaving { is_leaving } => self.set_leaving(is_leaving),
             Input::Forget { id } => self.forget(id),
             Input::Timeout => self.on_timeout(),

@@ -60,6 +60,9 @@ pub(crate) struct LookupConfig {
     pub(crate) parallelism_far: usize,
     /// The next request goes to the fastest of this many closest candidates that were not asked yet.
     pub(crate) choices: usize,
+    /// Whether one request is in flight throughout, besides at most alpha late or abandoned ones. Slow responses then
+    /// slow down the lookup, which adds little to the queue of an overloaded peer, link or processor.
+    pub(crate) is_sequential: bool,
     /// Whether replacements for peers that are likely dead are asked in advance, which saves time and costs requests.
     pub(crate) eager: bool,
     /// The median response time. It weighs a hop against a faster contact.
@@ -82,6 +85,7 @@ impl LookupConfig {
             parallelism_near: parallelism,
             parallelism_far: parallelism,
             choices: usize::MAX,
+            is_sequential: false,
             eager: true,
             median_rtt: Duration::ZERO,
             order: NetworkKind::Own,
@@ -172,6 +176,11 @@ impl<A: Address> Lookup<A> {
         let hint = Hint { rtt, depth: 1 };
         self.shortlist
             .insert(seed.contact, Referrers::default(), path, hint);
+    }
+
+    /// Sets [`LookupConfig::is_sequential`].
+    pub(crate) const fn set_sequential(&mut self, is_sequential: bool) {
+        self.config.is_sequential = is_sequential;
     }
 
     /// The key that is looked up.
@@ -496,6 +505,10 @@ impl<A: Address> Lookup<A> {
     /// k after alpha consecutive responses without progress, and [`LookupConfig::parallelism_near`] within the radius.
     fn may_send_to(&self, candidate: &Candidate<A>) -> bool {
         let path = self.paths[usize::from(candidate.path)];
+        if self.config.is_sequential {
+            return path.pending == 0
+                && self.shortlist.count(&[State::Late, State::Abandoned]) < self.config.parallelism;
+        }
         let limit = match path.idle >= self.config.parallelism {
             true => self.config.results,
             false => self.config.parallelism_far,

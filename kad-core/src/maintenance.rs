@@ -1,8 +1,14 @@
-//! When buckets are refreshed and idle contacts are pinged.
+//! When buckets are filled and refreshed, and idle contacts are pinged.
+//!
+//! One of these lookups runs at a time, with one request in flight, and a pause follows that grows with its duration.
+//! So the nodes of an overloaded network do less in the background, without knowing where the bottleneck is.
+
+mod filling;
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use self::filling::Filling;
 use crate::rng::Rng;
 use crate::table::{Entry, RoutingTable};
 use crate::{Address, Config, Contact, Duration, ID_BITS, Instant, NodeId};
@@ -19,6 +25,17 @@ pub(crate) const PINGS_PER_ROUND: usize = 8;
 /// than a table with buckets of 20 has in a network of a million nodes.
 const ROUNDS_PER_INTERVAL: u32 = 128;
 
+/// The pause after a lookup is this multiple of its duration. So 1,000 nodes that fill their tables on one machine have
+/// about 110 requests in flight, which one core answers long before they time out.
+const PAUSE_FACTOR: u32 = 8;
+
+/// The longest pause is this part of the refresh interval, 112 s by default, so that all buckets are refreshed in time.
+const MAX_PAUSE_DIVISOR: u32 = 32;
+
+/// A contact that has answered within this part of the refresh interval is not pinged for a newcomer to its full bucket:
+/// 15 min by default, as in BEP 5.
+const GOOD_CONTACT_DIVISOR: u32 = 4;
+
 /// The schedule of the routing table's maintenance.
 #[derive(Debug)]
 pub(crate) struct Maintenance {
@@ -29,8 +46,14 @@ pub(crate) struct Maintenance {
     looked_up: Vec<Instant>,
     /// Buckets that wait for a refresh.
     pub(crate) stale_buckets: BTreeSet<u32>,
-    /// One refresh runs at a time, so that idle nodes send few packets.
+    /// `None` unless the node has joined and buckets are left to fill.
+    filling: Option<Filling>,
+    /// Whether the application waits until the buckets are filled, so that there are no pauses.
+    is_urgent: bool,
+    /// Whether a lookup is running.
     pub(crate) is_refreshing: bool,
+    /// The end of the pause after the latest lookup.
+    paused_until: Instant,
     next_pings: Instant,
     /// The last response and the id of the contact that was pinged last. Rounds continue after this contact, so that
     /// contacts that neither answer nor fail do not fill every round.
@@ -44,7 +67,10 @@ impl Maintenance {
             checks: 0,
             looked_up: Vec::new(),
             stale_buckets: BTreeSet::new(),
+            filling: None,
+            is_urgent: false,
             is_refreshing: false,
+            paused_until: now,
             next_pings: now.after(config.refresh_interval / ROUNDS_PER_INTERVAL),
             last_pinged: None,
         }
@@ -52,7 +78,76 @@ impl Maintenance {
 
     /// When the next work is due.
     pub(crate) fn next(&self) -> Instant {
-        self.next_refresh.min(self.next_pings)
+        let next = self.next_refresh.min(self.next_pings);
+        match !self.is_refreshing && (self.is_filling() || !self.stale_buckets.is_empty()) {
+            true => next.min(self.paused_until),
+            false => next,
+        }
+    }
+
+    /// Begins to fill the buckets of a node that has joined.
+    pub(crate) fn start_filling(&mut self) {
+        self.filling = Some(Filling::default());
+    }
+
+    pub(crate) const fn is_filling(&self) -> bool {
+        self.filling.is_some()
+    }
+
+    pub(crate) const fn is_urgent(&self) -> bool {
+        self.is_urgent
+    }
+
+    /// Ends the filling if no bucket is left, and returns whether it has ended now.
+    pub(crate) fn poll_filled<A: Address>(&mut self, table: &RoutingTable<A>, k: usize) -> bool {
+        let is_filled = self.is_filling() && !self.is_refreshing && self.next_filling(table, k).is_none();
+        if is_filled {
+            (self.filling, self.is_urgent) = (None, false);
+        }
+        is_filled
+    }
+
+    fn next_filling<A: Address>(&self, table: &RoutingTable<A>, k: usize) -> Option<Filling> {
+        self.filling?.next(table, first_sparse_bucket(table, k)?, k)
+    }
+
+    /// Fills the buckets without pauses, now or at the end of a running bootstrap.
+    pub(crate) fn hurry(&mut self, now: Instant) {
+        (self.is_urgent, self.paused_until) = (true, now);
+    }
+
+    /// Pauses after a lookup that ran from `started` until `now`.
+    pub(crate) fn pause(&mut self, config: &Config, rng: &mut Rng, now: Instant, started: Instant) {
+        let longest = config.refresh_interval / MAX_PAUSE_DIVISOR;
+        self.paused_until = now.after(match self.is_urgent {
+            true => Duration::ZERO,
+            false => rng.with_jitter(now.since(started).saturating_mul(PAUSE_FACTOR).min(longest)),
+        });
+    }
+
+    /// The bucket to look up now: the neighbourhood if it is stale, then a bucket to fill, then another stale bucket.
+    pub(crate) fn poll_lookup<A: Address>(
+        &mut self,
+        now: Instant,
+        table: &RoutingTable<A>,
+        k: usize,
+    ) -> Option<u32> {
+        if self.is_refreshing || now < self.paused_until {
+            return None;
+        }
+        let Some(sparse) = first_sparse_bucket(table, k) else {
+            self.stale_buckets.clear();
+            return None;
+        };
+        if !self.stale_buckets.split_off(&sparse).is_empty() {
+            return Some(sparse);
+        }
+        let Some(filling) = self.next_filling(table, k) else {
+            return self.stale_buckets.pop_first();
+        };
+        self.filling = Some(filling);
+        self.stale_buckets.retain(|&stale| Some(stale) != filling.bucket);
+        filling.bucket
     }
 
     /// Schedules the checks of a young node for one that has become a server.
@@ -75,8 +170,8 @@ impl Maintenance {
         }
         let backoff = |checks: u8| FIRST_REFRESH_DELAY.saturating_mul(4u32.saturating_pow(checks.into()));
         let is_young = backoff(self.checks) < config.refresh_interval;
-        // The first check is for the neighbourhood only.
-        let is_first = self.checks == 0;
+        // The first check is for the neighbourhood only, and so are those while the other buckets are being filled.
+        let is_filled = self.checks > 0 && !self.is_filling();
         self.checks = self.checks.saturating_add(u8::from(is_young));
         // At least four checks in each interval, so that no bucket waits much longer than that.
         let pause = backoff(self.checks).min(config.refresh_interval / 4);
@@ -85,7 +180,9 @@ impl Maintenance {
         for bucket in 0..sparse.map_or(0, |sparse| sparse + 1).min(ID_BITS) {
             let looked_up = self.looked_up.get(bucket as usize).copied();
             let is_old = looked_up.unwrap_or_default() + config.refresh_interval <= now;
-            if is_old || is_young && table.has_capacity(bucket) && (!is_first || Some(bucket) == sparse) {
+            let may_have_grown =
+                is_young && table.has_capacity(bucket) && (is_filled || Some(bucket) == sparse);
+            if is_old && !self.is_filling() || may_have_grown {
                 self.stale_buckets.insert(bucket);
             }
         }
@@ -130,6 +227,12 @@ impl Maintenance {
         }
         self.looked_up[first..=last].fill(now);
     }
+}
+
+/// Whether the contact that was idle for longest in a full bucket is pinged for a newcomer. A PING for each newcomer
+/// would double the handshakes of a lookup, and each pinged peer may ping this node, find it a newcomer, and ping another.
+pub(crate) fn is_questionable(config: &Config, last_seen: Instant, now: Instant) -> bool {
+    now.since(last_seen) >= config.refresh_interval / GOOD_CONTACT_DIVISOR
 }
 
 /// The first bucket that has, with all closer ones, fewer than k contacts, so that one lookup of this node's id finds

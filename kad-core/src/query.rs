@@ -230,6 +230,11 @@ impl<A: Address> Query<A> {
         }
     }
 
+    /// Whether it fills or refreshes a bucket.
+    pub(crate) const fn is_refresh(&self) -> bool {
+        self.id.is_none() && matches!(self.task, Task::FindNode(_))
+    }
+
     /// Whether it is one of the two halves of a repair.
     pub(crate) const fn is_repair(&self) -> bool {
         self.id.is_none() && matches!(self.task, Task::AntiEntropy(_) | Task::Census(_))

@@ -54,7 +54,7 @@ pub enum InsertResult<A> {
     },
     /// Its bucket is full. It is a replacement now.
     Waiting {
-        /// The contact of the bucket that was idle for longest: PING it.
+        /// The contact of the bucket that was idle for longest: PING it, unless it has answered lately.
         probe: Option<Contact<A>>,
     },
     /// It may not enter.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use kad_core::contract::Checked;
 use kad_core::{
     Command, Config, Contact, Duration, Failure, Found, Input, Instant, Key, Kind, NodeId, Now, Output, Read,
-    Rejection, ReplyId, Request, Response, StoreReply, UnixTime,
+    Rejection, ReplyId, Request, RequestId, Response, StoreReply, UnixTime,
 };
 
 use self::driver::{Driven, Kinds, RECORDS, run, run_and_record};
@@ -221,21 +221,19 @@ fn contacts_that_only_refuse_are_gone_after_a_refresh_and_a_quarter() {
 }
 
 #[test]
-fn a_silent_contact_is_asked_twice_and_is_gone_after_a_refresh() {
+fn a_silent_contact_is_asked_again_and_is_gone_after_a_refresh() {
     let refresh = Config::default().refresh_interval;
     let mut driven = with_contacts(30);
     let dead = member(7);
     let mut questions = 0;
     while driven.now.monotonic < Instant::ZERO + refresh {
         let mut outputs_left = tick(&mut driven);
-        let is_of_dead = |output: &Output<u32>| matches!(output, Output::Request { to, .. } if *to == dead);
-        questions += outputs_left.iter().filter(|output| is_of_dead(output)).count();
-        outputs_left.retain(|output| !is_of_dead(output));
-        answer_all(&mut driven, &mut outputs_left, |_| true);
+        questions += answer_except(&mut driven, &mut outputs_left, |_| true, |to| to == dead).len();
     }
     let table = driven.machine.machine().table();
     assert_eq!((table.len(), table.get(dead.id)), (29, None));
-    assert_eq!(questions, 2);
+    // The next refresh may ask it before the request of the previous one has failed.
+    assert!((2..=3).contains(&questions), "{questions} requests");
 }
 
 #[test]
@@ -248,8 +246,7 @@ fn a_contact_that_sends_from_another_address_is_still_pinged_at_its_known_one() 
         // It answers at neither, and asks again whenever the PING to it has timed out.
         let mut outputs_left = tick(&mut driven);
         outputs_left.extend(send_request(&mut driven, elsewhere));
-        outputs_left.retain(|output| !matches!(output, Output::Request { to, .. } if to.id == silent.id));
-        answer_all(&mut driven, &mut outputs_left, |_| true);
+        answer_except(&mut driven, &mut outputs_left, |_| true, |to| to.id == silent.id);
     }
     let table = driven.machine.machine().table();
     assert_eq!((table.len(), table.get(silent.id)), (29, None));
@@ -271,15 +268,11 @@ fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
     assert!(driven.machine.machine().table().get(contact.id).is_some());
     while driven.now.monotonic < Instant::ZERO + refresh {
         let mut outputs_left = tick(&mut driven);
-        while let Some(output) = outputs_left.pop() {
-            match output {
-                // The transport uses the connection to the new address.
-                Output::Request { id, to, .. } if to == contact => {
-                    let (response, rtt) = (Response::Rejected(Rejection::ClientMode), None);
-                    outputs_left.extend(driven.feed(Input::Response { id, response, rtt }));
-                }
-                other => answer_all(&mut driven, &mut vec![other], |_| true),
-            }
+        while let Some(id) = answer_except(&mut driven, &mut outputs_left, |_| true, |to| to == contact).pop()
+        {
+            // The transport uses the connection to the new address.
+            let (response, rtt) = (Response::Rejected(Rejection::ClientMode), None);
+            outputs_left = driven.feed(Input::Response { id, response, rtt });
         }
     }
     let table = driven.machine.machine().table();
@@ -322,8 +315,23 @@ fn unknown_peers_that_delay_pings_do_not_keep_the_dead_in_the_table() {
 
 /// Answers what the machine asks, with no news; what it asks those at other addresses than these never leaves it.
 fn answer_all(driven: &mut Driven, outputs_left: &mut Vec<Output<u32>>, is_reachable: impl Fn(u32) -> bool) {
+    answer_except(driven, outputs_left, is_reachable, |_| false);
+}
+
+/// Like [`answer_all`], but returns the requests to silent contacts unanswered.
+fn answer_except(
+    driven: &mut Driven,
+    outputs_left: &mut Vec<Output<u32>>,
+    is_reachable: impl Fn(u32) -> bool,
+    is_silent: impl Fn(Contact<u32>) -> bool,
+) -> Vec<RequestId> {
+    let mut unanswered = Vec::new();
     while let Some(output) = outputs_left.pop() {
         let input = match output {
+            Output::Request { id, to, .. } if is_silent(to) => {
+                unanswered.push(id);
+                continue;
+            }
             Output::Request { id, to, .. } if !is_reachable(to.address) => Input::Failure {
                 id,
                 failure: Failure::Local,
@@ -353,6 +361,7 @@ fn answer_all(driven: &mut Driven, outputs_left: &mut Vec<Output<u32>>, is_reach
         };
         outputs_left.extend(driven.feed(input));
     }
+    unanswered
 }
 
 #[test]

@@ -54,7 +54,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, NetworkId, NodeId};
 use quinn::Endpoint;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 pub use self::address::{ParseQuicAddressError, QuicAddress};
 pub use self::config::QuicLimits;
@@ -193,11 +193,11 @@ impl QuicTransport {
         }
         let reachable: Vec<_> = bound.iter().copied().map(reachable).collect();
 
-        let (dht, requests) = mpsc::channel(limits.inbound_requests.max(1));
+        let (dht, requests) = mpsc::channel(limits.max_requests().clamp(1, Semaphore::MAX_PERMITS));
         let (nat, nat_requests) = mpsc::channel(peer::MAX_NAT_REQUESTS);
         let state = Arc::new(TransportState {
             local: id,
-            pool: Pool::new(id, limits.connections),
+            pool: Pool::new(id, &limits),
             validated_handshakes: FairSemaphore::new(limits.pending_handshakes),
             unvalidated_handshakes: FairSemaphore::new(limits.pending_handshakes),
             dials: Dials::new(limits.dials),

@@ -36,7 +36,7 @@ use crate::connectivity::saved_contacts;
 use crate::files::Parity;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::OptionalValidator;
-use crate::{DenyList, ModePolicy, Node, Peer, SpawnError, Validator, identity};
+use crate::{DenyList, ModePolicy, Node, Peer, SpawnError, Validator, identity, memory};
 
 /// The name of the default network.
 pub const DEFAULT_NETWORK: &str = "nautilus";
@@ -123,7 +123,7 @@ impl Default for Builder {
             max_storage: None,
             store: Opaque(None),
             put_rule: Opaque(None),
-            quic: QuicLimits::default(),
+            quic: Self::default_quic_limits(),
             config: None,
             port_mapping: true,
             mdns: Mdns::default(),
@@ -357,7 +357,15 @@ impl Builder {
         self
     }
 
-    /// The limits of the QUIC transport.
+    /// The limits of the QUIC transport for this machine: [`QuicLimits::for_memory`] with the memory of the machine or
+    /// container on Linux, and [`QuicLimits::default`] elsewhere.
+    #[must_use]
+    pub fn default_quic_limits() -> QuicLimits {
+        memory::limit().map(QuicLimits::for_memory).unwrap_or_default()
+    }
+
+    /// The limits of the QUIC transport. Default [`default_quic_limits`](Self::default_quic_limits); many nodes in one
+    /// process should use [`QuicLimits::default`].
     #[must_use]
     pub fn quic_limits(mut self, limits: QuicLimits) -> Self {
         self.quic = limits;

@@ -80,6 +80,7 @@ mod engine;
 mod error;
 pub mod files;
 pub mod identity;
+mod memory;
 mod node;
 #[cfg(test)]
 #[path = "../../kad-store/tests/backends/observed.rs"]

@@ -305,8 +305,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.inner.storage.error()
     }
 
-    /// Joins again through the known contacts and these peers: looks up the node's own id, then fills every bucket that
-    /// has free entries. Returns the number of contacts.
+    /// Joins again through the known contacts and these peers: looks up the node's own id, and one contact for each empty
+    /// bucket. Returns the number of contacts. The buckets are then filled in the background.
     ///
     /// # Errors
     /// [`NodeError::Peer`] if a peer cannot be used, [`NodeError::Query`] if no peer answers.

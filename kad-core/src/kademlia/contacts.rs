@@ -7,6 +7,7 @@
 
 use super::Kademlia;
 use crate::lookup::Referrers;
+use crate::maintenance::is_questionable;
 use crate::peers::Liveness;
 use crate::requests::{PendingRequest, RequestEnd};
 use crate::table::{InsertResult, RemoveResult, ReplaceReason};
@@ -67,7 +68,14 @@ impl<A: Address> Kademlia<A> {
                 self.report_removed(out);
                 self.report_added(contact.clone());
             }
-            InsertResult::Waiting { probe: Some(old) } => self.probe(old),
+            InsertResult::Waiting { probe: Some(old) } => {
+                let last_seen = self.table.get(old.id).map(|entry| entry.last_seen);
+                if last_seen
+                    .is_some_and(|last_seen| is_questionable(&self.config, last_seen, self.now.monotonic))
+                {
+                    self.probe(old);
+                }
+            }
             InsertResult::Updated | InsertResult::Waiting { probe: None } | InsertResult::Refused(_) => {}
         }
     }

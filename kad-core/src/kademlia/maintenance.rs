@@ -1,4 +1,4 @@
-//! Periodic work for the routing table: refreshing buckets and pinging idle contacts. Also the switch of modes.
+//! Periodic work for the routing table: filling and refreshing buckets, and pinging idle contacts. Also the switch of modes.
 
 use alloc::vec::Vec;
 
@@ -6,7 +6,7 @@ use super::Kademlia;
 use super::lookups::MAINTENANCE_PARALLELISM;
 use crate::lookup::Lookup;
 use crate::maintenance::{PINGS_PER_ROUND, first_sparse_bucket};
-use crate::query::{FindNode, Task};
+use crate::query::{FindNode, Query, Task};
 use crate::table::Entry;
 use crate::timers::Timer;
 use crate::{Address, Contact, Duration};
@@ -17,7 +17,9 @@ const SMALL_NETWORK_IDLE_TIME: Duration = Duration::from_secs(60);
 impl<A: Address> Kademlia<A> {
     pub(super) fn set_maintenance_timer(&mut self) {
         let next = self.maintenance.next().min(self.replication.next());
-        self.timers.set(Timer::Maintenance, next);
+        // A pause may have ended before there was work.
+        let earliest = self.now.monotonic.after(Duration::ZERO);
+        self.timers.set(Timer::Maintenance, next.max(earliest));
     }
 
     pub(super) fn on_maintenance_timer(&mut self) {
@@ -46,8 +48,8 @@ impl<A: Address> Kademlia<A> {
                 self.maintenance.stale_buckets.insert(0);
             }
             self.retry_pings(PINGS_PER_ROUND);
-            self.refresh_next();
         }
+        self.refresh_next();
         let idle = self.maintenance.poll_pings(&self.config, now, &self.table);
         self.probe_all(idle);
         self.set_maintenance_timer();
@@ -70,29 +72,32 @@ impl<A: Address> Kademlia<A> {
         } else if was_holder {
             // The census sends the records to their new holders, and its requests say that this node is a client now.
             self.replication.request_census();
-            self.repair();
+            self.repair_urgently();
         }
     }
 
-    /// Refreshes the next stale bucket by a lookup of a random key. A lookup of this node's id refreshes all sparse
+    pub(super) fn on_bootstrap_ended(&mut self, query: &Query<A>) {
+        self.maintenance.start_filling();
+        self.pause_after(query);
+    }
+
+    /// Fills or refreshes the next bucket by a lookup of a random key. A lookup of this node's id refreshes all sparse
     /// buckets at once, unless that is the whole table: then a random key does so as well, and is a sample of the
     /// network size.
     fn refresh_next(&mut self) {
-        // A refresh without a usable contact ends at once, and calls this function again. That call must find no bucket,
-        // or 256 stale buckets would nest deeply enough to overflow the stack.
-        let mut stale_buckets = core::mem::take(&mut self.maintenance.stale_buckets);
-        while !self.maintenance.is_refreshing
-            && let Some(sparse) = first_sparse_bucket(&self.table, self.config.k)
-            && let Some(bucket) = stale_buckets.pop_first()
-        {
+        let k = self.config.k;
+        if self.maintenance.poll_filled(&self.table, k) {
+            self.repair_after_filling();
+        }
+        if let Some(bucket) = self.maintenance.poll_lookup(self.now.monotonic, &self.table, k) {
             self.stats.refreshes += 1;
-            let lookup = match sparse > 0 && bucket >= sparse {
+            let mut lookup = match bucket > 0 && first_sparse_bucket(&self.table, k) == Some(bucket) {
                 true => self.own_lookup(MAINTENANCE_PARALLELISM, Vec::new()),
                 false => self.bucket_lookup(bucket),
             };
+            lookup.set_sequential(!self.maintenance.is_urgent());
             self.start_refresh(lookup);
         }
-        self.maintenance.stale_buckets = stale_buckets;
     }
 
     fn start_refresh(&mut self, lookup: Lookup<A>) {
@@ -100,13 +105,22 @@ impl<A: Address> Kademlia<A> {
         self.start(None, Task::FindNode(FindNode::default()), Some(lookup));
     }
 
-    /// A refresh has ended; `lookup` is `None` if it timed out.
-    pub(super) fn on_refreshed(&mut self, lookup: Option<&Lookup<A>>) {
-        if let Some(lookup) = lookup {
+    pub(super) fn on_refreshed(&mut self, query: &Query<A>) {
+        if let Some(lookup) = query.lookup.as_ref().filter(|_| !query.stats.timed_out) {
             self.take_sample(lookup);
         }
         self.maintenance.is_refreshing = false;
-        self.refresh_next();
+        self.pause_after(query);
+    }
+
+    /// Only the next lookup waits: a repair follows at once if no bucket is left to fill.
+    fn pause_after(&mut self, query: &Query<A>) {
+        self.maintenance
+            .pause(&self.config, &mut self.rng, self.now.monotonic, query.started);
+        if self.maintenance.poll_filled(&self.table, self.config.k) {
+            self.repair_after_filling();
+        }
+        self.set_maintenance_timer();
     }
 
     /// Pings stale contacts again, longest idle first. Their last PING neither succeeded nor failed: this node could

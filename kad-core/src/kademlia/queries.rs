@@ -178,8 +178,10 @@ impl<A: Address> Kademlia<A> {
                 QueryAction::AnnounceJoined => self.announce_joined(handle),
                 QueryAction::NextBucket => match self.next_bucket(handle) {
                     Some(bucket) => {
-                        self.stats.refreshes += 1;
-                        self.queries[handle].lookup = Some(self.bucket_lookup(bucket));
+                        // It ends at the first node of the bucket.
+                        let mut lookup = self.bucket_lookup(bucket);
+                        lookup.set_sequential(true);
+                        self.queries[handle].lookup = Some(lookup);
                     }
                     None => return self.finish(handle),
                 },
@@ -232,21 +234,14 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A lookup of a bootstrap is done. Returns the bucket to fill next.
+    /// A lookup of a bootstrap is done. Returns the next empty bucket.
     fn next_bucket(&mut self, handle: Handle) -> Option<u32> {
         let sparse = first_sparse_bucket(&self.table, self.config.k)?;
         self.announce_joined(handle);
-        let query = &mut self.queries[handle];
-        let Task::Bootstrap(task) = &mut query.task else {
-            return None;
-        };
-        // The first lookup is that of this node's id. The others are samples of the network size.
-        let sample = query.lookup.take_if(|_| task.bucket.is_some());
-        let bucket = task.next_bucket(&self.table, sparse, self.config.k);
-        if let Some(lookup) = sample {
-            self.take_sample(&lookup);
+        match &mut self.queries[handle].task {
+            Task::Bootstrap(task) => task.next_bucket(&self.table, sparse),
+            _ => None,
         }
-        bucket
     }
 
     pub(super) fn on_query_timer(&mut self, handle: Handle) {
@@ -365,9 +360,7 @@ impl<A: Address> Kademlia<A> {
             Task::Store(task) if task.reason() == StoreReason::Republish => {
                 self.continue_scan(task.is_stored_locally());
             }
-            Task::FindNode(_) if is_own => {
-                self.on_refreshed(query.lookup.as_ref().filter(|_| !query.stats.timed_out));
-            }
+            Task::FindNode(_) if is_own => self.on_refreshed(&query),
             Task::Publish(task) => {
                 if let Some(republish) = task.republished() {
                     self.on_republished(republish);
@@ -376,7 +369,7 @@ impl<A: Address> Kademlia<A> {
             Task::AntiEntropy(task) => self.on_fetched(task),
             Task::Census(task) => self.on_census(task),
             Task::IncomingOffer(task) => self.answer_offer(task),
-            Task::Bootstrap(_) => self.on_bootstrap_ended(),
+            Task::Bootstrap(_) => self.on_bootstrap_ended(&query),
             Task::FindNode(_) | Task::Store(_) | Task::Single(_) => {}
         }
         Some(query)

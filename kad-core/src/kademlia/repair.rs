@@ -1,8 +1,9 @@
 //! When a repair runs. It fetches the records that this node should hold (`replication/anti_entropy.rs`), and then
 //! sends the replicas that other nodes lack (`replication/census.rs`).
 //!
-//! A repair starts when the node has joined, once in each repair interval, and on request. In a small network of one's
-//! own machines it also starts when a node arrives or departs. A repair that was interrupted continues.
+//! A repair starts when the node has joined and filled its buckets, once in each repair interval, and on request. In a
+//! small network of one's own machines it also starts when a node arrives or departs. A repair that was interrupted
+//! continues.
 
 use alloc::vec::Vec;
 
@@ -30,8 +31,8 @@ impl<A: Address> Kademlia<A> {
     /// Starts a repair, now or after the running one. A node that is joining waits: until its buckets are filled, it
     /// would fetch the records of the nodes that it does not know yet.
     pub(super) fn repair(&mut self) {
-        let must_end = |query: &Query<A>| query.is_repair() || matches!(query.task, Task::Bootstrap(_));
-        self.replication.is_repair_requested = self.queries.values().any(must_end);
+        self.replication.is_repair_requested =
+            self.is_joining() || self.queries.values().any(Query::is_repair);
         if self.replication.is_repair_requested {
             return;
         }
@@ -53,12 +54,32 @@ impl<A: Address> Kademlia<A> {
         self.start(None, Task::AntiEntropy(task), None);
     }
 
+    /// Starts a repair that the application waits for: buckets that are left are filled at full speed.
+    pub(super) fn repair_urgently(&mut self) {
+        if self.is_joining() {
+            self.maintenance.hurry(self.now.monotonic);
+            self.set_maintenance_timer();
+            if let Some(refresh) = self.queries.find(Query::is_refresh)
+                && let Some(lookup) = &mut self.queries[refresh].lookup
+            {
+                lookup.set_sequential(false);
+                self.advance(refresh);
+            }
+        }
+        self.repair();
+    }
+
+    fn is_joining(&self) -> bool {
+        let is_bootstrap = |query: &Query<A>| matches!(query.task, Task::Bootstrap(_));
+        self.maintenance.is_filling() || self.queries.values().any(is_bootstrap)
+    }
+
     pub(super) fn repair_after(&mut self, delay: Duration) {
         self.replication.repair_by(self.now.monotonic.after(delay));
         self.set_maintenance_timer();
     }
 
-    pub(super) fn on_bootstrap_ended(&mut self) {
+    pub(super) fn repair_after_filling(&mut self) {
         if self.replication.is_repair_requested || self.holder_id().is_some() && !self.table.is_empty() {
             self.repair_after(Duration::ZERO);
         }

@@ -20,6 +20,14 @@ impl<A: Address> Kademlia<A> {
         let (now, kind) = (self.now.monotonic, RequestKind::of(&request));
         let (known, config) = (self.table.get(contact.id), &self.config.tuning.timeouts);
         let mut deadlines = self.timeouts.deadlines(config, kind, known.as_ref(), now);
+        // A short timeout saves time only if lookups use the contact or wait for it, and costs a busy peer its entry.
+        let is_in_use = || match known.as_ref().filter(|entry| *entry.contact == contact) {
+            Some(entry) => entry.failures == 0,
+            None => self.requests.values().any(|request| request.contact == contact),
+        };
+        if query.is_none() && !is_in_use() {
+            deadlines = deadlines.failing_after(config.initial);
+        }
         if now < self.uplink_busy_until {
             deadlines = deadlines.with_queue_delay();
         }
@@ -100,7 +108,11 @@ impl<A: Address> Kademlia<A> {
             self.timeouts.sample_large_read(now.since(request.sent));
         } else if !request.kind.waits_for_disk() {
             let expected = TimeoutEstimator::expected(self.table.get(from.id).as_ref(), request.sent);
-            self.timeouts.sample(now.since(request.sent), expected);
+            let elapsed = now.since(request.sent);
+            self.timeouts.sample(elapsed, expected);
+            if let Some(expected) = expected {
+                self.timeouts.sample_peak(elapsed.saturating_sub(expected), now);
+            }
         }
         if !request.is_to_client {
             self.track_storing_node(from, &response);

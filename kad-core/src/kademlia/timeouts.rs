@@ -220,10 +220,16 @@ impl<A: Address> Kademlia<A> {
         self.requests[handle].state = RequestState::Abandoned;
         self.set_request_timer(handle);
         // A lookup of the k closest waits for this peer until it counts as down: a PING decides that in half a second
-        // instead of two.
+        // instead of two. Background work has the time, and a PING would add to the load of a peer that is merely busy.
         let contact = self.requests[handle].contact.clone();
         let id = contact.id;
-        self.probe(contact);
+        if self
+            .queries
+            .get(query_handle)
+            .is_some_and(|query| query.id.is_some())
+        {
+            self.probe(contact);
+        }
         self.stats.failures += 1;
         if let Some(query) = self.queries.get_mut(query_handle) {
             query.requests.retain(|&other| other != handle);

@@ -1,4 +1,7 @@
-//! Joining: a lookup of this node's id, then lookups that fill the buckets, from the far half of the key space inwards.
+//! Joining: a lookup of this node's id, then one contact for each empty bucket.
+//!
+//! Lookups are exact if every node knows its neighbours and one node of each bucket (Kademlia paper, section 3). Further
+//! contacts save hops, and each costs a handshake, so they follow in the background (`maintenance/filling.rs`).
 
 use crate::lookup::{Lookup, Step};
 use crate::table::RoutingTable;
@@ -7,40 +10,26 @@ use crate::{Address, Event, outcome};
 
 #[derive(Debug, Default)]
 pub(crate) struct Bootstrap {
-    /// The bucket that is being filled; `None` while this node's id is looked up.
-    pub(crate) bucket: Option<u32>,
-    /// Contacts that this bucket had when its lookup began.
-    contacts_before: usize,
-    /// Consecutive lookups of this bucket that brought few contacts.
-    unproductive: usize,
+    /// The empty bucket for which a contact is looked up; `None` while this node's id is looked up.
+    bucket: Option<u32>,
     /// Whether the application was notified that the neighbourhood knows this node.
     pub(crate) is_announced: bool,
 }
 
-/// A joining node looks up random points of a bucket larger than k until it is full, or 4 in a row brought few contacts:
-/// points fall near to each other by chance, and a third of the bucket may be known.
-const UNPRODUCTIVE_LOOKUPS: usize = 4;
-
 impl Bootstrap {
-    /// The bucket to look up next: one that is not full, before the `sparse` ones, which the lookup of this node's id
-    /// has filled. A bucket that takes more contacts than the k that one lookup finds gets further lookups.
-    pub(crate) fn next_bucket<A: Address>(
-        &mut self,
-        table: &RoutingTable<A>,
-        sparse: u32,
-        k: usize,
-    ) -> Option<u32> {
-        let first = self.bucket.map_or(0, |bucket| {
-            let added = table.bucket_len(bucket).saturating_sub(self.contacts_before);
-            self.unproductive = if added > k / 4 { 0 } else { self.unproductive + 1 };
-            bucket + u32::from(table.bucket_capacity() <= k || self.unproductive >= UNPRODUCTIVE_LOOKUPS)
-        });
-        let bucket = (first..sparse).find(|&bucket| table.has_capacity(bucket))?;
-        if self.bucket.replace(bucket) != Some(bucket) {
-            self.unproductive = 0;
-        }
-        self.contacts_before = table.bucket_len(bucket);
-        Some(bucket)
+    /// The next empty bucket before the `sparse` ones, which the lookup of this node's id has filled.
+    pub(crate) fn next_bucket<A: Address>(&mut self, table: &RoutingTable<A>, sparse: u32) -> Option<u32> {
+        let first = self.bucket.map_or(0, |bucket| bucket + 1);
+        self.bucket = (first..sparse).find(|&bucket| table.bucket_len(bucket) == 0);
+        self.bucket
+    }
+
+    /// Whether a node of the empty bucket has answered.
+    fn has_found_contact<A: Address>(&self, lookup: &Lookup<A>) -> bool {
+        self.bucket.is_some_and(|bucket| {
+            let mut distances = lookup.results().map(|result| result.id.distance(lookup.target()));
+            distances.any(|distance| distance.leading_zeros() > bucket)
+        })
     }
 }
 
@@ -49,6 +38,9 @@ impl<A: Address> QueryTask<A> for Bootstrap {
         let Some(lookup) = lookup else {
             return QueryAction::Finish;
         };
+        if self.has_found_contact(lookup) {
+            return QueryAction::NextBucket;
+        }
         match lookup.next() {
             Step::Ask(contact) => QueryAction::find_node(contact, lookup),
             // A peer that has just died must not delay a node that the others know by now.

@@ -28,6 +28,16 @@ impl Deadlines {
         }
     }
 
+    /// Extends the last deadline to at least `fail`, for a request that no query waits for.
+    pub(crate) fn failing_after(self, fail: Duration) -> Self {
+        let fail = self.fail.max(fail);
+        Self {
+            hedge: self.hedge,
+            abandon: fail,
+            fail,
+        }
+    }
+
     /// Shortens the deadlines for an unresponsive peer: another peer is asked at once, and the request is abandoned
     /// when a request to a healthy peer would be hedged.
     pub(crate) fn for_unresponsive(self) -> Self {
@@ -64,6 +74,9 @@ const HEDGE_FACTOR: u32 = 8;
 /// A large value that is still arriving is requested from another peer as well after 4 times the usual duration.
 const LARGE_READ_FACTOR: u32 = 4;
 
+/// How long the largest excess extends the timeout of PINGs.
+const PEAK_LIFETIME: Duration = Duration::from_secs(10);
+
 /// Estimates from recent response times when a response is late, and when it will not come.
 ///
 /// Contacts with a known round trip are measured against it. Unknown peers are measured against each other, dialling
@@ -72,6 +85,8 @@ const LARGE_READ_FACTOR: u32 = 4;
 pub(crate) struct TimeoutEstimator {
     /// By how much responses of known contacts exceeded their smoothed round trip.
     excess: Percentile<95>,
+    /// The largest recent excess, and when it expires. A percentile takes a hundred responses to notice an overload.
+    peak: (Duration, Instant),
     /// Response times of known contacts.
     known: Percentile<95>,
     /// Response times of unknown peers.
@@ -115,6 +130,18 @@ impl TimeoutEstimator {
     pub(crate) fn is_large_read_slow(&self, elapsed: Duration) -> bool {
         self.large_read
             .is_some_and(|usual| elapsed > LARGE_READ_FACTOR * usual)
+    }
+
+    /// Adds the time by which the response of a known contact exceeded its round trip, for the timeout of PINGs.
+    pub(crate) fn sample_peak(&mut self, excess: Duration, now: Instant) {
+        if excess >= self.peak(now) {
+            self.peak = (excess, now + PEAK_LIFETIME);
+        }
+    }
+
+    fn peak(&self, now: Instant) -> Duration {
+        let (excess, until) = self.peak;
+        if now < until { excess } else { Duration::ZERO }
     }
 
     /// Whether too few unknown peers have answered to predict how long one may take.
@@ -193,7 +220,8 @@ impl TimeoutEstimator {
             // A PING follows another late response, so that half of the usual time is enough. No query waits for
             // it, so it is never abandoned before it fails.
             RequestKind::Ping => {
-                let fail = abandon.max(config.store_floor / 8);
+                let under_load = self.peak(now).saturating_mul(8).min(config.initial);
+                let fail = abandon.max(config.store_floor / 8).max(under_load);
                 Deadlines {
                     hedge: ping_hedge,
                     abandon: fail,
@@ -312,6 +340,22 @@ mod tests {
             let deadlines = deadlines(&timeouts, kind, Some((2, 1)));
             assert!(deadlines.hedge > ms(100), "{kind:?} {deadlines:?}");
         }
+    }
+
+    #[test]
+    fn one_slow_response_extends_the_timeout_of_pings_for_a_while() {
+        let (mut timeouts, config) = (TimeoutEstimator::default(), RequestTimeouts::default());
+        (0..MIN_SAMPLES).for_each(|_| timeouts.sample(ms(2), None));
+        for excess in [150, 1] {
+            timeouts.sample_peak(ms(excess), Instant::ZERO);
+        }
+        let fail = |now| {
+            timeouts
+                .deadlines::<u32>(&config, RequestKind::Ping, None, now)
+                .fail
+        };
+        assert_eq!(fail(Instant::ZERO), ms(1200));
+        assert_eq!(fail(Instant::ZERO + PEAK_LIFETIME), ms(500));
     }
 
     #[test]

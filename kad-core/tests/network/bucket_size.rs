@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Parameters, outcome};
+use kad_core::{Command, Config, Duration, Parameters};
 
 use crate::network::simulation::Simulation;
 
@@ -23,17 +23,32 @@ fn lens(world: &Simulation, node: u32) -> [usize; 2] {
     [0, 1].map(|bucket| table.bucket_len(bucket))
 }
 
+/// Lets a new node join and fill its buckets. Returns the node and its requests until then.
+fn join_and_fill(world: &mut Simulation) -> (u32, u64) {
+    let id = world.rng.key().to_node_id();
+    let newcomer = world.add(id, &Arc::new(config()));
+    let contacts = vec![world.contact(7)];
+    world.command(newcomer, Command::Bootstrap { contacts });
+    let deadline = world.monotonic() + Duration::from_secs(600);
+    loop {
+        let stats = world.nodes[newcomer as usize].machine.machine().stats();
+        // The first repair follows.
+        if stats.repairs > 0 {
+            return (newcomer, stats.requests_sent);
+        }
+        assert!(world.monotonic() < deadline, "{stats:?}");
+        world.run_for(Duration::from_millis(100));
+    }
+}
+
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn a_node_that_joins_fills_its_large_buckets_at_once() {
+fn a_node_that_joins_fills_its_large_buckets() {
     // Random points may fall near to each other, so a joining node may stop a little early.
     let mut full = 0;
     for seed in 401..411 {
         let mut world = Simulation::joined(seed, 400, &config());
-        let id = world.rng.key().to_node_id();
-        let newcomer = world.add(id, &Arc::new(config()));
-        let contacts = vec![world.contact(7)];
-        let (_, stats) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
+        let (newcomer, requests) = join_and_fill(&mut world);
         for held in lens(&world, newcomer) {
             assert!(
                 held >= BUCKET_SIZE * 7 / 8,
@@ -42,7 +57,7 @@ fn a_node_that_joins_fills_its_large_buckets_at_once() {
         }
         full += usize::from(lens(&world, newcomer) == [BUCKET_SIZE; 2]);
         // Each of some 25 lookups asks eight.
-        assert!(stats.requests < 400, "{} requests", stats.requests);
+        assert!(requests < 400, "{requests} requests");
     }
     assert!(full >= 8, "{full} of 10 are full");
 }
@@ -50,14 +65,11 @@ fn a_node_that_joins_fills_its_large_buckets_at_once() {
 #[test]
 fn buckets_larger_than_the_network_cost_a_few_lookups_more() {
     let mut world = Simulation::joined(403, 30, &config());
-    let id = world.rng.key().to_node_id();
-    let newcomer = world.add(id, &Arc::new(config()));
-    let contacts = vec![world.contact(7)];
-    let (_, stats) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
+    let (newcomer, requests) = join_and_fill(&mut world);
     // It stops a little early: four lookups in a row found no more than two new nodes.
     let known = world.nodes[newcomer as usize].machine.machine().table().len();
     assert!(known >= 20, "{known} of 30");
-    assert!(stats.requests < 200, "{} requests", stats.requests);
+    assert!(requests < 200, "{requests} requests");
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn all_lookups_are_exact(world: &mut Simulation, lookups: usize) {
     }
 }
 
-fn a_lookup_is_exact(world: &mut Simulation, requester: u32, target: Key) {
+pub(crate) fn a_lookup_is_exact(world: &mut Simulation, requester: u32, target: Key) {
     let k = world.nodes[requester as usize].config.k;
     let truth: Vec<u32> = world
         .closest(target)
@@ -213,6 +213,8 @@ fn idle_nodes_stay_quiet() {
 #[test]
 fn a_lookup_reports_when_the_closest_had_answered() {
     let mut world = Simulation::joined(21, 60, &config_of(8));
+    // With full tables, a lookup does not need the slow peers to learn of the closest.
+    world.run_for(Duration::from_secs(600));
     let (late, mut waited) = (Duration::from_millis(120), 0);
     for round in 0..40 {
         let target = world.rng.key();

@@ -100,6 +100,8 @@ fn a_node_that_looks_up_what_others_want_all_day_goes_on_taking_samples() {
 #[test]
 fn a_node_with_k_contacts_estimates_the_size_before_any_lookup() {
     let mut world = Simulation::joined(540, 200, &config_of(8));
+    // Nodes that fill their tables would contact the newcomer.
+    world.run_for(Duration::from_secs(600));
     let config: Arc<Config> = world.nodes[0].config.clone();
     let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &config);

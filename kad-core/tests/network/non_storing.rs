@@ -52,7 +52,13 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
                 .all(|(peer, why)| stores_nothing(peer.address) && *why == Verdict::StoresNothing)
         );
         let copies = (0..90).filter(|&node| holds(&world, node, &record)).count();
-        assert!(copies >= K, "{copies} copies");
+        // A write tries the first 2 k nodes.
+        let tried = world.closest(record.key()).into_iter().take(2 * K);
+        let storing = tried.filter(|&node| !stores_nothing(node)).count();
+        assert!(
+            copies >= K.min(storing),
+            "{copies} copies at {storing} storing nodes"
+        );
         let holders = holders(&world, record.key(), &stores_nothing);
         found_holders += holders
             .iter()

@@ -150,6 +150,8 @@ fn full_nodes_are_replaced_in_writes_and_in_repair_which_then_goes_idle() {
 fn a_read_finds_a_chunk_that_the_twenty_closest_nodes_have_refused() {
     let mut world = machines(702, 30);
     let (chunk, writer) = (chunks(&mut world, 1, DAY).remove(0), client(&mut world, 0));
+    // Peers name only the 25 closest nodes, so the writer has to fill its table.
+    world.run_for(Duration::from_secs(60));
     let order = world.closest(chunk.key());
     order[..24]
         .iter()

@@ -11,6 +11,7 @@ use kad_core::{
     StoreReply, UnixTime, outcome,
 };
 
+use crate::network::processor::Processor;
 use crate::network::store::TestStore;
 
 /// When the simulated world begins, on its wall clocks.
@@ -168,6 +169,8 @@ pub(crate) struct Simulation {
     next_reply: u64,
     /// The longest one-way delay between two nodes.
     pub(crate) longest_way: Duration,
+    /// A processor that all nodes share; without one, work takes no time.
+    pub(crate) processor: Option<Processor>,
 }
 
 impl Simulation {
@@ -184,6 +187,7 @@ impl Simulation {
             next_arrival: 0,
             next_reply: 0,
             longest_way: Duration::from_millis(40),
+            processor: None,
         }
     }
 
@@ -543,7 +547,9 @@ impl Simulation {
                     self.push(Duration::ZERO, index, Arrival::Progress { id, sent: false });
                     self.push(queued, index, Arrival::Progress { id, sent: true });
                 }
-                let delay = queued + self.delay();
+                let processor = self.processor.as_mut();
+                let computed = processor.map(|processor| processor.request(self.now, index, to.address));
+                let delay = queued + computed.unwrap_or_default() + self.delay();
                 let from = self.contact(index);
                 let arrival = Arrival::Request {
                     asked,

@@ -30,6 +30,8 @@ fn contacts_of(
 #[test]
 fn only_the_given_contact_is_asked_and_it_returns_the_closest_of_its_table() {
     let mut world = Simulation::joined(201, 80, &Config::default());
+    // Tables change while they are filled.
+    world.run_for(Duration::from_secs(600));
     for round in 0..40 {
         let (requester, asked) = (round, 79 - round);
         let (contact, target) = (world.contact(asked), world.rng.key());

@@ -3,13 +3,27 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+/// The pool of a client and of a small machine, and the most inbound connections of one host in a larger pool.
+pub(super) const SMALL_POOL: usize = 128;
+
+/// The largest pool by memory: about four times the routing table in a network of 100,000 nodes.
+const LARGE_POOL: usize = 1024;
+
+/// Memory of the machine for each connection of the pool. A connection takes 35 kB, and about 1 MiB if its peer fills
+/// all windows, so that hostile peers can fill about an eighth of the memory.
+const MEMORY_PER_CONNECTION: u64 = 8 << 20;
+
 /// Limits of a QUIC transport. Each says what happens when it is reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuicLimits {
-    /// Connections in the pool, dialled and accepted together. Default 128: about the contacts of a busy node within
-    /// five minutes. Full: the address group with the most connections loses its least recently used one. A quarter is
-    /// reserved for connections that this node dialled. Half as many again may be closing after their last requests.
+    /// Connections in the pool, dialled and accepted together. Default 128; [`for_memory`](Self::for_memory) has more.
+    /// Full: the address group with the most connections loses its least recently used one. A quarter is reserved for
+    /// connections that this node dialled, and one host gets at most 128 inbound ones. Half as many again may be closing
+    /// after their last requests.
     pub connections: usize,
+    /// Connections in the pool in client mode, if that is fewer. Default 128, as each connection takes an entry in the
+    /// table of a home router.
+    pub client_connections: usize,
     /// Whether connections from one loopback address count as those of one host, and large frames on loopback are
     /// paced as on an uplink. Default `false`, as whole test networks share loopback.
     pub limit_loopback: bool,
@@ -18,7 +32,7 @@ pub struct QuicLimits {
     pub streams_per_connection: u32,
     /// Complete requests of all peers that wait for their answer. Default 1024: at most 272 MiB of frames. Full: refused
     /// as busy. One connection may have its even share of one half, two by default, plus a seventh of what is free in
-    /// the other half.
+    /// the other half. A pool of more than 128 connections adds to the limit, so that each connection may have one.
     pub inbound_requests: usize,
     /// Concurrent inbound handshakes. Default 256: about a quarter of a second of work for one core. Full: refused.
     pub pending_handshakes: usize,
@@ -55,10 +69,30 @@ pub struct QuicLimits {
     pub path_linger: Duration,
 }
 
+impl QuicLimits {
+    /// The limits for a machine or container with this memory in bytes: one connection for each 8 MiB, at least 128 and
+    /// at most 1024. A request over an open connection takes a twentieth of the processor time of a handshake.
+    #[must_use]
+    pub fn for_memory(bytes: u64) -> Self {
+        let connections = usize::try_from(bytes / MEMORY_PER_CONNECTION).unwrap_or(usize::MAX);
+        Self {
+            connections: connections.clamp(SMALL_POOL, LARGE_POOL),
+            ..Self::default()
+        }
+    }
+
+    /// The limit on inbound requests of all connections, open or draining.
+    pub(super) const fn max_requests(&self) -> usize {
+        let further_connections = self.connections.saturating_sub(SMALL_POOL).saturating_mul(2);
+        self.inbound_requests.saturating_add(further_connections)
+    }
+}
+
 impl Default for QuicLimits {
     fn default() -> Self {
         Self {
-            connections: 128,
+            connections: SMALL_POOL,
+            client_connections: SMALL_POOL,
             limit_loopback: false,
             streams_per_connection: 64,
             inbound_requests: 1024,
@@ -75,5 +109,20 @@ impl Default for QuicLimits {
             path_timeout: Duration::from_secs(120),
             path_linger: Duration::from_secs(30),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pool_grows_with_the_memory_within_bounds() {
+        let pools = [0, 1 << 30, 4 << 30, 8 << 30, u64::MAX].map(QuicLimits::for_memory);
+        assert!(pools.iter().all(|limits| limits.client_connections == 128));
+        assert_eq!(
+            pools.map(|limits| limits.connections),
+            [128, 128, 512, 1024, 1024]
+        );
     }
 }

@@ -6,7 +6,8 @@
 //!
 //! A full pool still accepts every peer: it evicts a connection of the address group that has the most
 //! ([`eviction_victim`]). So a joining node gets its first answers, and no address group can lock others out. A quarter
-//! of the pool is reserved for outbound connections.
+//! of the pool is reserved for outbound connections. One host gets no more inbound connections in a large pool than in
+//! a small one, so that it cannot fill more memory.
 
 use std::cmp::Reverse;
 use std::collections::hash_map::Entry;
@@ -14,13 +15,14 @@ use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use kad_core::{Contact, NodeId, Source, eviction_victim};
 use tokio::sync::{SetOnce, watch};
 
 use super::address::{QuicAddress, canonical};
+use super::config::{QuicLimits, SMALL_POOL};
 use super::error::{QuicError, code};
 use super::gauge::Gauge;
 use super::rate_limit::Turn;
@@ -133,6 +135,14 @@ impl PooledConnection {
         self.users.load(Ordering::Acquire) > self.incomplete_requests.get()
     }
 
+    /// Within an address group, idle connections are evicted first, and of these the least recently used one.
+    fn eviction_rank(&self) -> (bool, Reverse<u64>) {
+        (
+            !self.has_pending_request(),
+            Reverse(self.last_used.load(Ordering::Relaxed)),
+        )
+    }
+
     /// Closes the connection if no request is in progress. A request that is accepted at the same moment either keeps
     /// it open or is never delivered, so that the peer can safely repeat it.
     fn close_if_idle(&self) -> bool {
@@ -208,7 +218,9 @@ pub(super) enum PoolEntry {
 /// The connections of a transport.
 pub(crate) struct Pool {
     local: NodeId,
-    capacity: usize,
+    server_capacity: usize,
+    client_capacity: usize,
+    is_client: AtomicBool,
     clock: AtomicU64,
     inner: Mutex<Inner>,
 }
@@ -224,12 +236,26 @@ struct Inner {
 }
 
 impl Pool {
-    pub(crate) fn new(local: NodeId, capacity: usize) -> Self {
+    pub(crate) fn new(local: NodeId, limits: &QuicLimits) -> Self {
         Self {
             local,
-            capacity: capacity.max(1),
+            server_capacity: limits.connections.max(1),
+            client_capacity: limits.connections.min(limits.client_connections).max(1),
+            is_client: AtomicBool::new(false),
             clock: AtomicU64::new(0),
             inner: Mutex::default(),
+        }
+    }
+
+    /// Chooses the capacity. A pool that is above it does not grow, and shrinks as its connections become idle.
+    pub(crate) fn set_client_mode(&self, is_client: bool) {
+        self.is_client.store(is_client, Ordering::Relaxed);
+    }
+
+    fn capacity(&self) -> usize {
+        match self.is_client.load(Ordering::Relaxed) {
+            true => self.client_capacity,
+            false => self.server_capacity,
         }
     }
 
@@ -245,7 +271,9 @@ impl Pool {
         if let Some(pooled) = inner.connections.get(&to.id) {
             return Ok(PoolEntry::Open(self.touch(pooled)));
         }
-        let is_full = inner.connections.len() >= self.capacity
+        // An idle connection can be evicted in any case, and is found sooner than the best one.
+        let is_full = inner.connections.len() >= self.capacity()
+            && !inner.connections.values().any(|pooled| pooled.is_idle())
             && self
                 .eviction_candidate(&inner, Source::of_id(to.id), true)
                 .is_none();
@@ -278,31 +306,44 @@ impl Pool {
         dialled: bool,
     ) -> Option<Arc<PooledConnection>> {
         let outbound = inner.connections.values().filter(|pooled| pooled.dialled).count();
-        let reserved = self.capacity / OUTBOUND_RESERVE_DIVISOR;
+        let reserved = self.capacity() / OUTBOUND_RESERVE_DIVISOR;
         let protects_outbound = outbound + usize::from(dialled) <= reserved;
-        let age = |pooled: &PooledConnection| Reverse(pooled.last_used.load(Ordering::Relaxed));
-        // Within the largest group, idle connections are evicted first, and of these the least recently used one.
         let candidates = inner
             .connections
             .values()
             .filter(|pooled| !(protects_outbound && pooled.dialled))
-            .map(|pooled| {
-                (
-                    Some(pooled),
-                    pooled.source,
-                    (!pooled.has_pending_request(), age(pooled)),
-                )
-            });
+            .map(|pooled| (Some(pooled), pooled.source, pooled.eviction_rank()));
         let yields = dialled && !protects_outbound;
         let new = (None, source, (false, Reverse(if yields { 0 } else { u64::MAX })));
         eviction_victim(candidates.chain([new])).flatten().cloned()
+    }
+
+    /// The connection to evict for a new one, if its host has all the inbound connections that it may have.
+    fn excess_of_host(inner: &Inner, new: &PooledConnection) -> Option<Arc<PooledConnection>> {
+        if new.dialled || inner.connections.len() < SMALL_POOL {
+            return None;
+        }
+        let of_host = inner
+            .connections
+            .values()
+            .filter(|pooled| pooled.source == new.source);
+        of_host.clone().nth(SMALL_POOL - 1)?;
+        of_host.max_by_key(|pooled| pooled.eviction_rank()).cloned()
+    }
+
+    /// Removes a connection, which closes once it is idle.
+    fn evict(&self, inner: &mut Inner, pooled: &Arc<PooledConnection>) {
+        inner.connections.remove(&pooled.peer);
+        if !pooled.close_if_idle() {
+            self.drain(inner, pooled);
+        }
     }
 
     /// Lets a removed connection finish its requests.
     fn drain(&self, inner: &mut Inner, pooled: &Arc<PooledConnection>) {
         let _ = pooled.is_draining.set(());
         inner.draining.push_back(pooled.clone());
-        if inner.draining.len() > (self.capacity / 2).max(1)
+        if inner.draining.len() > (self.capacity() / 2).max(1)
             && let Some(oldest) = inner.draining.pop_front()
         {
             oldest.connection.close(code::BUSY, b"");
@@ -323,12 +364,11 @@ impl Pool {
             }
             // Not closed at once even if idle, as its last answer may still be queued.
             self.drain(&mut inner, &old);
-        } else if inner.connections.len() >= self.capacity {
+        } else if let Some(excess) = Self::excess_of_host(&inner, new) {
+            self.evict(&mut inner, &excess);
+        } else if inner.connections.len() >= self.capacity() {
             let evicted = self.eviction_candidate(&inner, new.source, new.dialled)?;
-            inner.connections.remove(&evicted.peer);
-            if !evicted.close_if_idle() {
-                self.drain(&mut inner, &evicted);
-            }
+            self.evict(&mut inner, &evicted);
         }
         inner.connections.insert(new.peer, new.clone());
         Some(self.touch(new))

@@ -122,7 +122,7 @@ impl TransportState {
             _connection: pooled
                 .pending_requests
                 .try_increment(share + free.div_ceil(DYNAMIC_THRESHOLD_DIVISOR))?,
-            _total: self.pending_requests.try_increment(limit)?,
+            _total: self.pending_requests.try_increment(self.limits.max_requests())?,
         })
     }
 

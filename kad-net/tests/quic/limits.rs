@@ -1,5 +1,6 @@
 //! The limits of the transport, and its behaviour when they are reached.
 
+use kad_net::nat::reachability::ModePolicy;
 use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
 use kad_net::{MAX_FRAME, Reply, Transport};
 
@@ -77,6 +78,56 @@ async fn an_own_dial_fails_while_own_requests_use_every_connection() {
     inbound.reply.send("answer".into()).await;
     assert_eq!(asking.await.unwrap().unwrap().frame, "answer");
     ask(&a, &c.local(), b"y").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_client_has_a_smaller_pool_than_a_server() {
+    let peers = [echo(2), echo(3), echo(4)];
+    for (mode, is_first_kept) in [(ModePolicy::Server, true), (ModePolicy::Client, false)] {
+        let mut config = config(1);
+        config.limits.client_connections = 2;
+        (config.nat.reachability.mode, config.nat.is_passive) = (mode, true);
+        let a = bind(config);
+        for peer in &peers {
+            ask(&a, &peer.local(), b"x").await.unwrap();
+        }
+        assert_eq!(
+            ask(&a, &peers[0].local(), b"x").await.unwrap().reused,
+            is_first_kept
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_large_pool_holds_more_peers_but_no_more_of_one_host() {
+    let peers: Vec<_> = (2..142).map(node).collect();
+    for (is_one_host, expected) in [(false, 140), (true, 128)] {
+        let limits = QuicLimits {
+            limit_loopback: is_one_host,
+            ..QuicLimits::for_memory(2 << 30)
+        };
+        let a = limited(u8::from(is_one_host), limits);
+        serve_echo(&a);
+        for peer in &peers {
+            ask(peer, &a.local(), b"x").await.unwrap();
+        }
+        eventually("the excess is closed", || a.stats().connections == expected).await;
+    }
+}
+
+#[tokio::test]
+async fn every_connection_of_a_large_pool_may_have_a_request() {
+    let limits = QuicLimits {
+        inbound_requests: 4,
+        ..QuicLimits::for_memory(2 << 30)
+    };
+    let (a, mut unanswered) = (limited(1, limits), Vec::new());
+    for n in 2..10 {
+        let (peer, to) = (node(n), a.local());
+        tokio::spawn(async move { ask(&peer, &to, b"x").await });
+        unanswered.push(soon(a.accept()).await.unwrap());
+    }
+    assert_eq!((unanswered.len(), a.stats().requests_refused), (8, 0));
 }
 
 /// A node with a pool of 16 connections, whose limits also apply to loopback.

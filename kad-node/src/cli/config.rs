@@ -185,7 +185,7 @@ struct ParametersTable {
 #[serde(deny_unknown_fields, default)]
 struct LimitsTable {
     providers_per_key: u32,
-    connections: usize,
+    connections: Option<usize>,
     queries: usize,
 }
 
@@ -194,7 +194,7 @@ impl Default for LimitsTable {
         let (store, core) = (Limits::default(), Config::default());
         Self {
             providers_per_key: store.max_providers_per_key,
-            connections: QuicLimits::default().connections,
+            connections: None,
             queries: core.max_queries,
         }
     }
@@ -299,7 +299,7 @@ impl Settings {
         }
         let positive = [
             limits.providers_per_key.into(),
-            limits.connections as u64,
+            limits.connections.unwrap_or(1) as u64,
             limits.queries as u64,
         ];
         if positive.contains(&0) {
@@ -352,11 +352,13 @@ impl Settings {
     }
 
     fn quic(&self) -> QuicLimits {
+        let (chosen, default) = (self.limits.connections, Builder::default_quic_limits());
         QuicLimits {
-            connections: self.limits.connections,
+            connections: chosen.unwrap_or(default.connections),
+            client_connections: chosen.unwrap_or(default.client_connections),
             max_upload: self.max_upload,
             max_download: self.max_download,
-            ..QuicLimits::default()
+            ..default
         }
     }
 
@@ -452,23 +454,21 @@ mod tests {
                 ),
             ),
             (
-                format!(
-                    "{:?}",
-                    (file.port_mapping, file.mdns, file.parity, file.quic().connections)
-                ),
-                format!(
-                    "{:?}",
-                    (
-                        default.port_mapping,
-                        default.mdns,
-                        default.parity,
-                        default.quic().connections
-                    )
-                ),
+                format!("{:?}", (file.port_mapping, file.mdns, file.parity)),
+                format!("{:?}", (default.port_mapping, default.mdns, default.parity)),
             ),
         ] {
             assert_eq!(shown, default);
         }
+    }
+
+    #[test]
+    fn the_number_of_connections_follows_the_memory_unless_it_is_set_for_both_modes() {
+        assert_eq!(Settings::default().quic(), Builder::default_quic_limits());
+        let limits = toml::from_str::<Settings>("[limits]\nconnections = 300")
+            .unwrap()
+            .quic();
+        assert_eq!((limits.connections, limits.client_connections), (300, 300));
     }
 
     #[test]
@@ -516,6 +516,7 @@ mod tests {
             "[parameters]\nk = 0",
             "[parameters]\nmax_value = 262145",
             "[limits]\nqueries = 0",
+            "[limits]\nconnections = 0",
         ] {
             assert!(
                 toml::from_str::<Settings>(text).unwrap().check().is_err(),

@@ -3,7 +3,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -11,7 +11,7 @@ use indicatif::DecimalBytes;
 use kad_core::Key;
 use kad_net::WireAddress as _;
 use kad_node::files::{self, GetFileOptions, PutFileOptions};
-use kad_node::{Builder, Node, PutOptions};
+use kad_node::{Builder, Node, PutOptions, QuicLimits};
 use kad_store::{RedbBackend, RedbConfig};
 use serde_json::json;
 
@@ -25,12 +25,6 @@ const MAX_NODES: u64 = 1_000;
 
 /// Nodes that join at a time, all through the first.
 const MAX_JOINING: usize = 8;
-
-/// Interval between two checks whether a node is idle.
-const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Longest wait for a node to become idle.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Size of the file if none is given.
 const DEFAULT_BYTES: usize = 5_000_000;
@@ -195,6 +189,8 @@ fn builder(number: usize, directory: &Path) -> Result<Builder, Failure> {
     Ok(Node::builder()
         .network(network_name())
         .listen(listen)
+        // All nodes share the memory of one machine.
+        .quic_limits(QuicLimits::default())
         .store(store))
 }
 
@@ -205,9 +201,6 @@ async fn start(count: usize, directory: &Path) -> Result<Vec<Node>, Failure> {
     let joining = (1..count).map(async |number| {
         let node = builder(number, directory)?.bootstrap(peer).spawn().await?;
         node.joined().await?;
-        // Its far buckets are still filling. Without this wait the handshakes of ever more nodes pile up, until
-        // PINGs time out and lookups skip living peers: with 100 nodes on two cores, in 3 of 8 runs.
-        wait_until_idle(&node).await?;
         Ok::<_, Failure>(node)
     });
     let mut joining = stream::iter(joining).buffered(MAX_JOINING);
@@ -215,21 +208,5 @@ async fn start(count: usize, directory: &Path) -> Result<Vec<Node>, Failure> {
         nodes.push(node);
         bar.set_count(nodes.len(), count);
     }
-    // A new node enters routing tables only after it has answered their PINGs.
-    for node in &nodes {
-        wait_until_idle(node).await?;
-    }
     Ok(nodes)
-}
-
-/// Waits until a node has no queries and no requests in flight.
-async fn wait_until_idle(node: &Node) -> Result<(), Failure> {
-    let started_at = Instant::now();
-    loop {
-        let stats = node.stats().await?.core;
-        if stats.queries + stats.in_flight == 0 || started_at.elapsed() >= IDLE_TIMEOUT {
-            return Ok(());
-        }
-        tokio::time::sleep(IDLE_POLL_INTERVAL).await;
-    }
 }

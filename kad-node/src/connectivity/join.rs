@@ -203,7 +203,7 @@ impl<T: Transport> Joiner<T> {
         wait_until(&self.table_state, |state| *state == wanted).await
     }
 
-    /// Joins, and reports success once the closest nodes know this one. Filling the distant buckets takes longer.
+    /// Joins, and reports success once the closest nodes know this one. Contacts for the distant buckets follow.
     async fn attempt_reporting(
         &self,
         check: &mut Option<ReachabilityCheck<T::Address>>,

@@ -40,7 +40,10 @@ impl Measurement {
     async fn begin() -> Self {
         static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let alone = ALONE.lock().await;
-        let daemon = Daemon::start::<&str>(&[]);
+        // The default depends on the memory of the machine, and attackers on loopback do not count as one host.
+        let config = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&config, "[limits]\nconnections = 128").unwrap();
+        let daemon = Daemon::start(&["--config", config.path().to_str().unwrap()]);
         let honest = Honest::start(attackers::target(&daemon));
         Self {
             daemon,

@@ -463,6 +463,10 @@ impl Service {
 
     fn publish(&self) {
         let (reachability, agent) = (&self.network.reachability, &self.agent);
+        self.network
+            .transport
+            .pool
+            .set_client_mode(agent.mode() == Mode::Client);
         reachability
             .needs_servers
             .store(agent.needs_servers(), Ordering::Relaxed);
