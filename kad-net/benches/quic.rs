@@ -68,7 +68,7 @@ struct TransportPair {
 impl TransportPair {
     fn new(mtu_discovery: bool) -> Self {
         let limits = QuicLimits {
-            mtu_discovery,
+            mtu_discovery_below: if mtu_discovery { usize::MAX } else { 0 },
             ..QuicLimits::default()
         };
         let asking = Arc::new(node([1; 32], limits.clone()));

@@ -132,7 +132,7 @@ impl PeerNetwork {
         });
         // Each transport has an extension of its own.
         let _ = extension.network.set(Arc::downgrade(&network));
-        tokio::spawn(accept::listen(transport.clone(), server, alive.clone()));
+        tokio::spawn(accept::listen(transport.clone(), server, None, alive.clone()));
         let service = Service::new(network.clone(), config, keypair, bound, requests, closed_circuits);
         transport.tasks.spawn(service.run());
         Ok(network)

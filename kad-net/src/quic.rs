@@ -229,7 +229,8 @@ impl QuicTransport {
         );
         let peers = peers.map_err(|e| BindError::from_io(first, e))?;
         for endpoint in endpoints {
-            tokio::spawn(accept::listen(state.clone(), endpoint, token.clone()));
+            let probing = Some(state.setup.probing_server.clone());
+            tokio::spawn(accept::listen(state.clone(), endpoint, probing, token.clone()));
         }
         Ok(Self {
             state,

@@ -10,9 +10,19 @@ use crate::slab::Handle;
 use crate::task::InvalidResponse;
 use crate::timers::Timer;
 use crate::{
-    Address, Contact, Difference, Duration, Event, Failure, Output, Rejection, Request, RequestId, Response,
-    Verdict,
+    Address, Contact, Difference, Duration, Event, Failure, Found, Output, Rejection, Request, RequestId,
+    Response, Verdict,
 };
+
+/// The size of the first record in a response to FIND_VALUE.
+fn value_bytes<A>(response: &Response<A>) -> usize {
+    match response {
+        Response::Values { found, .. } if let [Found::Record(record), ..] = &found[..] => {
+            record.as_bytes().len()
+        }
+        _ => 0,
+    }
+}
 
 impl<A: Address> Kademlia<A> {
     /// Sends a request and sets its timer. Without a query, it is a PING that checks whether a peer is alive.
@@ -28,7 +38,10 @@ impl<A: Address> Kademlia<A> {
         if query.is_none() && !is_in_use() {
             deadlines = deadlines.failing_after(config.initial);
         }
-        if now < self.uplink_busy_until {
+        let is_large_read = query
+            .and_then(|query| self.queries.get(query))
+            .is_some_and(Query::is_large_read);
+        if now < self.uplink_busy_until || is_large_read {
             deadlines = deadlines.with_queue_delay();
         }
         // Only a lookup can ask another peer instead.
@@ -105,7 +118,8 @@ impl<A: Address> Kademlia<A> {
         }
         let query = request.query.and_then(|query| self.queries.get(query));
         if has_records && query.is_some_and(Query::is_large_read) {
-            self.timeouts.sample_large_read(now.since(request.sent));
+            self.timeouts
+                .sample_large_read(now.since(request.sent), value_bytes(&response));
         } else if !request.kind.waits_for_disk() {
             let expected = TimeoutEstimator::expected(self.table.get(from.id).as_ref(), request.sent);
             let elapsed = now.since(request.sent);

@@ -18,8 +18,8 @@ use crate::slab::Handle;
 use crate::timers::Timer;
 use crate::{Address, Contact, Duration};
 
-/// How long the uplink counts as busy after a large request was queued or got through: a value of the largest size
-/// takes a second at 500 kbit/s.
+/// How long the uplink counts as busy after a large request was queued or got through, or bytes of a response
+/// have arrived.
 const UPLINK_BUSY_TIME: Duration = Duration::from_secs(2);
 
 /// The shortest extension of a deadline while most peers of a query are late.
@@ -57,6 +57,9 @@ impl<A: Address> Kademlia<A> {
         self.timers.set(Timer::Request(handle), request.next_deadline());
         if let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) {
             query.timeout_from = now;
+            if query.is_large_read() {
+                self.timeouts.on_large_read_progress(now.since(request.sent));
+            }
             if !sent && before == RequestState::Abandoned {
                 // The uplink was slow and not the peer, so the query waits for the response again.
                 query.requests.push(handle);
@@ -73,11 +76,15 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn on_request_timer(&mut self, handle: Handle) {
-        let now = self.now.monotonic;
+        let (now, stall) = (self.now.monotonic, self.download_stall());
         let Some(request) = self.requests.get_mut(handle) else {
             return;
         };
         let idle = now.since(request.last_progress);
+        let limit = match request.state {
+            RequestState::Abandoned => request.deadlines.fail,
+            _ => request.deadlines.abandon,
+        };
         if request.state == RequestState::Sending {
             request.last_progress = request.last_progress.max(self.uplink_progress);
             match request.next_deadline() > now {
@@ -87,7 +94,10 @@ impl<A: Address> Kademlia<A> {
         } else if request.next_deadline() > now {
             // Other responses of the peer have made progress.
             self.set_request_timer(handle);
-        } else if idle >= request.deadlines.fail {
+        } else if (limit..limit + stall).contains(&idle) {
+            let deadline = request.last_progress + limit + stall;
+            self.timers.set(Timer::Request(handle), deadline);
+        } else if idle >= request.deadlines.fail + stall {
             self.end_request(handle, RequestEnd::TimedOut);
         } else if idle < request.deadlines.abandon {
             self.on_late(handle);
@@ -99,6 +109,14 @@ impl<A: Address> Kademlia<A> {
             let deadlines = &mut self.requests[handle].deadlines;
             deadlines.abandon = extended(idle).min(deadlines.fail);
             self.set_request_timer(handle);
+        }
+    }
+
+    /// The silence of a peer that this node's own downloads explain.
+    fn download_stall(&self) -> Duration {
+        match self.now.monotonic < self.uplink_busy_until {
+            true => self.timeouts.download_stall(&self.config.tuning.timeouts),
+            false => Duration::ZERO,
         }
     }
 
@@ -135,14 +153,14 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Whether the request is for a large value, its peer has sent records in the later half of the wait, and the wait is
-    /// not unusually long. Another peer would then only send the value a second time.
+    /// Whether the request is for a large value, its peer has sent records in the later half of the wait or is stalled by
+    /// other downloads, and the wait is not unusually long. Another peer would then only send the value a second time.
     fn is_arriving(&self, request: &PendingRequest<A>) -> bool {
         let now = self.now.monotonic;
         let (waited, idle) = (now.since(request.sent), now.since(request.last_progress));
         let query = request.query.and_then(|query| self.queries.get(query));
         query.is_some_and(Query::is_large_read)
-            && 2 * idle < waited
+            && (2 * idle < waited || idle < self.download_stall())
             && !self.timeouts.is_large_read_slow(waited)
     }
 

@@ -3,7 +3,7 @@
 use super::percentile::Percentile;
 use super::{OFFER_TIMEOUT, RequestKind};
 use crate::table::Entry;
-use crate::{Address, Duration, Instant, RequestTimeouts};
+use crate::{Address, Duration, Instant, MAX_VALUE, RequestTimeouts};
 
 /// The deadlines of a request, counted from when it was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,6 +77,9 @@ const LARGE_READ_FACTOR: u32 = 4;
 /// How long the largest excess extends the timeout of PINGs.
 const PEAK_LIFETIME: Duration = Duration::from_secs(10);
 
+/// The usual duration of a large read before the first has ended: a chunk at 500 kbit/s.
+const INITIAL_LARGE_READ: Duration = Duration::from_secs(4);
+
 /// Estimates from recent response times when a response is late, and when it will not come.
 ///
 /// Contacts with a known round trip are measured against it. Unknown peers are measured against each other, dialling
@@ -96,6 +99,8 @@ pub(crate) struct TimeoutEstimator {
     samples: u32,
     /// The smoothed time in which large values have arrived.
     large_read: Option<Duration>,
+    /// The longest time for which a large value was arriving. It stands in until the first has arrived.
+    longest_wait: Duration,
 }
 
 impl TimeoutEstimator {
@@ -118,7 +123,11 @@ impl TimeoutEstimator {
 
     /// Adds the time in which a large value has arrived. The estimate follows slower transfers faster than faster ones,
     /// because the values that are in flight together share the link, and the first of them arrives early.
-    pub(crate) fn sample_large_read(&mut self, elapsed: Duration) {
+    pub(crate) fn sample_large_read(&mut self, elapsed: Duration, bytes: usize) {
+        // The root of a file and its last chunk may be small, and say nothing about the other chunks.
+        if bytes < MAX_VALUE / 8 {
+            return;
+        }
         self.large_read = Some(match self.large_read {
             None => elapsed,
             Some(usual) if elapsed > usual => (usual + elapsed) / 2,
@@ -126,10 +135,20 @@ impl TimeoutEstimator {
         });
     }
 
+    /// A large value is still arriving after this time.
+    pub(crate) fn on_large_read_progress(&mut self, elapsed: Duration) {
+        self.longest_wait = self.longest_wait.max(elapsed);
+    }
+
+    /// How long a healthy peer may be silent while large values arrive. On a slow link they fill its queue, and a
+    /// connection that loses several packets in a row stalls for seconds (RFC 9002, section 6.2.1).
+    pub(crate) fn download_stall(&self, config: &RequestTimeouts) -> Duration {
+        (self.large_read.unwrap_or(self.longest_wait) / 2).min(config.cap)
+    }
+
     /// Whether a large value that is still arriving after this time takes unusually long.
     pub(crate) fn is_large_read_slow(&self, elapsed: Duration) -> bool {
-        self.large_read
-            .is_some_and(|usual| elapsed > LARGE_READ_FACTOR * usual)
+        elapsed > LARGE_READ_FACTOR * self.large_read.unwrap_or(INITIAL_LARGE_READ)
     }
 
     /// Adds the time by which the response of a known contact exceeded its round trip, for the timeout of PINGs.

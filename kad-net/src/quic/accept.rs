@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use kad_core::NodeId;
-use quinn::{Connection, Endpoint, Incoming};
+use quinn::{Connection, Endpoint, Incoming, ServerConfig};
 
 use super::error::code;
 use super::extension::InboundConnection;
@@ -24,8 +24,14 @@ const MAX_UNVALIDATED_PER_HOST: usize = 2;
 /// How long a draining connection stays open without requests, as some of the peer may be in flight: a few round trips.
 const DRAIN_LINGER: Duration = Duration::from_secs(1);
 
-/// Accepts connections of peers until the endpoint is closed.
-pub(crate) async fn listen(state: Arc<TransportState>, endpoint: Endpoint, token: TaskToken) {
+/// Accepts connections of peers until the endpoint is closed. While few connections are open, `probing` replaces the
+/// endpoint's configuration.
+pub(crate) async fn listen(
+    state: Arc<TransportState>,
+    endpoint: Endpoint,
+    probing: Option<Arc<ServerConfig>>,
+    token: TaskToken,
+) {
     while let Some(incoming) = endpoint.accept().await {
         // The handshake validates this address; later packets may come from elsewhere.
         let from = incoming.remote_address();
@@ -33,10 +39,11 @@ pub(crate) async fn listen(state: Arc<TransportState>, endpoint: Endpoint, token
         let Some((incoming, permit)) = admit(&state, incoming) else {
             continue;
         };
+        let config = probing.clone().filter(|_| state.probes_mtu());
         let pending = state.handshakes.increment();
         let (state, token) = (state.clone(), token.clone());
         tokio::spawn(async move {
-            let authenticated = handshake(&state, incoming).await;
+            let authenticated = handshake(&state, incoming, config).await;
             drop((pending, permit));
             let Some((connection, peer)) = authenticated else {
                 state.counters.refused.fetch_add(1, Relaxed);
@@ -84,8 +91,16 @@ fn admit(state: &TransportState, incoming: Incoming) -> Option<(Incoming, Permit
 }
 
 /// Completes the handshake within its timeout and authenticates the peer.
-async fn handshake(state: &TransportState, incoming: Incoming) -> Option<(Connection, NodeId)> {
-    let connecting = tokio::time::timeout(state.limits.handshake_timeout, incoming.accept().ok()?);
+async fn handshake(
+    state: &TransportState,
+    incoming: Incoming,
+    config: Option<Arc<ServerConfig>>,
+) -> Option<(Connection, NodeId)> {
+    let connecting = match config {
+        Some(config) => incoming.accept_with(config),
+        None => incoming.accept(),
+    };
+    let connecting = tokio::time::timeout(state.limits.handshake_timeout, connecting.ok()?);
     let connection = connecting.await.ok()?.ok()?;
     match tls::peer_id(&connection) {
         Some(peer) if peer != state.local => return Some((connection, peer)),

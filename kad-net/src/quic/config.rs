@@ -57,9 +57,9 @@ pub struct QuicLimits {
     /// Bytes per second of all large DHT requests and answers that this node receives, on average: a frame is delayed
     /// after it has arrived, and so is the next. Default: no limit. Peers give up their writes below about 100 kB/s.
     pub max_download: Option<NonZeroU64>,
-    /// Whether connections probe for a larger MTU than 1200 bytes. Default `false`, as the probes cost short
-    /// connections more than they gain.
-    pub mtu_discovery: bool,
+    /// While fewer connections are open, a new connection probes for packets of 1452 instead of 1200 bytes (RFC 8899).
+    /// Default 8: among few nodes each connection carries much, and among many the probes cost more than they gain.
+    pub mtu_discovery_below: usize,
     /// How long application connections wait for another path when the last one is lost, and for a peer that
     /// acknowledges nothing after a stream was shut down. Default 2 minutes: an outage of one minute, and the time to
     /// find a path after it. Then they fail.
@@ -105,7 +105,7 @@ impl Default for QuicLimits {
             stream_deadline: Duration::from_secs(10),
             max_upload: None,
             max_download: None,
-            mtu_discovery: false,
+            mtu_discovery_below: 8,
             path_timeout: Duration::from_secs(120),
             path_linger: Duration::from_secs(30),
         }

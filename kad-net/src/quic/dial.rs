@@ -86,7 +86,11 @@ pub(crate) async fn dial(
     address: &QuicAddress,
     expected: Option<NodeId>,
 ) -> Result<ConnectionGuard, QuicError> {
-    let (connection, peer) = connect(state, &state.setup.client, address, expected).await?;
+    let config = match state.probes_mtu() {
+        true => &state.setup.probing_client,
+        false => &state.setup.client,
+    };
+    let (connection, peer) = connect(state, config, address, expected).await?;
     // A QUIC server does not migrate, so the peer has this address.
     let remote = canonical(connection.remote_address());
     let now = state.clock.now();

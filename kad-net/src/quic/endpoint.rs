@@ -25,6 +25,9 @@ use crate::transport::MAX_FRAME;
 pub(crate) struct Setup {
     pub(crate) client: ClientConfig,
     pub(crate) server: ServerConfig,
+    /// The configurations of connections that probe for a larger MTU.
+    pub(super) probing_client: ClientConfig,
+    pub(super) probing_server: Arc<ServerConfig>,
     /// TLS client configuration of application connections.
     pub(crate) application_tls: Arc<QuicClientConfig>,
     pub(crate) reset: ResetKey,
@@ -45,9 +48,15 @@ impl Setup {
             reason: e.to_string(),
         })?;
         let uplink = Uplink::new(limits.limit_loopback);
-        let mut transport = transport(limits);
-        transport.congestion_controller_factory(uplink.clone());
-        let transport = Arc::new(transport);
+        let transport = |mtu_discovery| {
+            let mut transport = transport(limits);
+            transport.congestion_controller_factory(uplink.clone());
+            transport.mtu_discovery_config(mtu_discovery);
+            Arc::new(transport)
+        };
+        let mut one_probe = MtuDiscoveryConfig::default();
+        one_probe.minimum_change(MTU_STEP);
+        let (transport, probing) = (transport(None), transport(Some(one_probe)));
 
         let mut client = ClientConfig::new(tls.client);
         client.transport_config(transport.clone());
@@ -62,9 +71,15 @@ impl Setup {
         server.incoming_buffer_size(INCOMING_BUFFER);
         server.incoming_buffer_size_total(INCOMING_BUFFER * limits.pending_handshakes as u64);
 
+        let (mut probing_client, mut probing_server) = (client.clone(), server.clone());
+        probing_client.transport_config(probing.clone());
+        probing_server.transport_config(probing);
+
         Ok(Self {
             client,
             server,
+            probing_client,
+            probing_server: Arc::new(probing_server),
             application_tls: tls.application,
             reset: ResetKey(hash(Domain::ConnectionReset, &[&keypair.secret()])),
             uplink,
@@ -98,8 +113,7 @@ fn transport(limits: &QuicLimits) -> TransportConfig {
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(limits.keep_alive)
         .crypto_buffer_size(CRYPTO_BUFFER)
-        .initial_rtt(INITIAL_RTT)
-        .mtu_discovery_config(limits.mtu_discovery.then(MtuDiscoveryConfig::default));
+        .initial_rtt(INITIAL_RTT);
     config
 }
 
@@ -201,6 +215,9 @@ pub(crate) const CONNECTION_WINDOW: u32 = MAX_FRAME as u32 + 48 * 1024;
 
 /// Unacknowledged bytes kept for one peer at first.
 pub(crate) const SEND_WINDOW: u64 = 2 * CONNECTION_WINDOW as u64;
+
+/// More than half of the range from 1200 to 1452 bytes, so that quinn probes only its upper end.
+const MTU_STEP: u16 = 200;
 
 /// Queued datagram bytes in each direction: about 40 of the largest. Full: the oldest is dropped.
 pub(crate) const DATAGRAM_BUFFER: usize = 64 * 1024;

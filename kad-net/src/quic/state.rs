@@ -126,6 +126,11 @@ impl TransportState {
         })
     }
 
+    /// Whether a new connection probes for a larger MTU.
+    pub(super) fn probes_mtu(&self) -> bool {
+        self.connections.get() + self.handshakes.get() < self.limits.mtu_discovery_below
+    }
+
     /// A connection has carried a frame of this size.
     pub(super) fn on_frame(&self, pooled: &PooledConnection, size: usize) {
         let (windows, connection) = (&pooled.windows, &pooled.connection);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kad_net::quic::QuicTransport;
 use kad_net::{Reply as _, Transport as _};
 
-use super::nodes::{ask, node, soon};
+use super::nodes::{ask, bind, config, soon};
 
 /// Headers of a datagram over IPv4.
 const UDP_AND_IP: u64 = 28;
@@ -33,7 +33,12 @@ async fn ask_and_answer(a: &QuicTransport, b: &QuicTransport) {
 
 #[tokio::test]
 async fn a_request_costs_some_two_hundred_bytes_and_a_handshake_some_four_thousand() {
-    let (a, b) = (node(1), node(2));
+    // As among many nodes, where connections do not probe for a larger MTU.
+    let [a, b] = [1, 2].map(|n| {
+        let mut config = config(n);
+        config.limits.mtu_discovery_below = 0;
+        bind(config)
+    });
     ask_and_answer(&a, &b).await;
     // What follows the handshake (its confirmation, new connection ids) comes with the first few exchanges.
     for _ in 0..10 {
