@@ -19,7 +19,10 @@ use self::schedule::{Outcome, Schedule};
 use super::output::{self, Failure};
 
 /// Files that are checked at a time. With their chunks, they use an eighth of the queries of an application.
-const MAX_FILES: usize = 4;
+const MAX_FILES: usize = 2;
+
+/// Chunks in flight for one file. Each file then holds two stripes with their parity in memory, about 40 MiB.
+const PARALLEL_CHUNKS: usize = 20;
 
 /// The list of pinned files of a running node, which other commands change through the control socket.
 pub(crate) struct Pinner {
@@ -65,7 +68,9 @@ impl Pinner {
     /// Checks the pinned files according to the schedule, and never returns. `max_bytes` limits the size of a
     /// file that is not complete yet.
     pub(crate) async fn run(self: Arc<Self>, max_bytes: u64) {
-        let options = GetFileOptions::default().max_bytes(max_bytes);
+        let options = GetFileOptions::default()
+            .max_bytes(max_bytes)
+            .parallel(PARALLEL_CHUNKS);
         let mut schedule = Schedule::default();
         loop {
             // If joining has failed, the download reports it.
