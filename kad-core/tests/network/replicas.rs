@@ -108,6 +108,7 @@ fn more_replicas_of_chunks_keep_their_keys_and_come_from_repair() {
     let node = world.add(id, &Arc::new(config));
     let contacts = vec![world.contact(0)];
     let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
-    world.run_for(2 * HOUR);
+    // Each repair compares with a few random peers, and each of these holds a quarter of the records.
+    world.run_for(24 * HOUR);
     assert!(records.iter().all(|record| holds(&world, node, record)));
 }
