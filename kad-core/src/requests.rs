@@ -17,6 +17,10 @@ use crate::{
 /// Bytes of a response extend its deadlines by this time at most.
 pub(crate) const UPLINK_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Replaces [`UPLINK_TIMEOUT`] for the response to a large read: a chunk at 1 kB/s, as from a holder with a rate limit and
+/// many readers. Another holder is asked much sooner.
+pub(crate) const LARGE_READ_TIMEOUT: Duration = Duration::from_secs(300);
+
 /// A node answers an OFFER within this time, with [`Verdict::Wanted`](crate::Verdict) for the values that it could not
 /// fetch. A holder sends two chunks to four nodes in this time at 1 Mbit/s.
 pub(crate) const OFFER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -63,13 +67,13 @@ impl<A: Address> Requests<A> {
     }
 
     /// Records are moving to or from a peer. Other records wait for the same link, disk or rate limit, so their wait is
-    /// not a silence of the peer, for up to [`UPLINK_TIMEOUT`].
+    /// not a silence of the peer, for up to their [`progress_limit`](PendingRequest::progress_limit).
     pub(crate) fn on_transfer_progress(&mut self, peer: NodeId, direction: Direction, now: Instant) {
         for request in self.values_mut() {
             if request.contact.id == peer
                 && request.kind.transfer() == Some(direction)
                 && request.state != RequestState::Sending
-                && now.since(request.sent) < UPLINK_TIMEOUT
+                && now.since(request.sent) < request.progress_limit()
             {
                 request.last_progress = now;
             }
@@ -102,6 +106,8 @@ pub(crate) struct PendingRequest<A> {
     pub(crate) deadlines: Deadlines,
     /// The peer was unresponsive already when this was sent.
     pub(crate) was_unresponsive: bool,
+    /// Whether it belongs to a [`Read::Large`](crate::Read::Large).
+    pub(crate) is_large_read: bool,
     pub(crate) state: RequestState,
     /// The peer switched to client mode after this was sent: its response counts, but does not add it to the routing
     /// table.
@@ -180,6 +186,15 @@ impl<A> PendingRequest<A> {
             }
             RequestState::Hedged => self.last_progress + self.deadlines.abandon,
             RequestState::Abandoned => self.last_progress + self.deadlines.fail,
+        }
+    }
+
+    /// The time after which progress no longer extends its deadlines.
+    pub(crate) const fn progress_limit(&self) -> Duration {
+        if self.is_large_read {
+            LARGE_READ_TIMEOUT
+        } else {
+            UPLINK_TIMEOUT
         }
     }
 

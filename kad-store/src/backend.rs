@@ -57,6 +57,12 @@ pub trait Backend: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Returns the keys of [`Table::Bodies`] whose values the backend found missing when it was opened, and forgets them.
+    /// The [scrub](crate::Store::scrub) checks those records first. The default is none.
+    fn take_lost_bodies(&self) -> Vec<Bytes> {
+        Vec::new()
+    }
+
     /// The bytes that the database takes on a disk of this machine. The writing thread calls it after each commit. The
     /// default is 0.
     fn disk_bytes(&self) -> u64 {
@@ -154,6 +160,10 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
 
     fn maintain(&self) -> Result<(), StoreError> {
         (**self).maintain()
+    }
+
+    fn take_lost_bodies(&self) -> Vec<Bytes> {
+        (**self).take_lost_bodies()
     }
 
     fn disk_bytes(&self) -> u64 {

@@ -32,7 +32,7 @@ use ::redb::{
 };
 use bytes::Bytes;
 
-use self::packs::{Extent, Packs};
+use self::packs::{Extent, Packs, loss_detector};
 use crate::{Backend, Change, Commit, Pair, StoreError, Table};
 
 /// The version of the file format. Files of other versions are not opened.
@@ -105,6 +105,8 @@ struct Writer {
     unsettled: Vec<(Bytes, Extent)>,
     /// The database file is shrunk only above this size, after an attempt that did not help.
     shrink_above: u64,
+    /// The keys of the bodies whose packs were missing or too short at the start.
+    lost: Vec<Bytes>,
 }
 
 /// The database as of one commit.
@@ -157,21 +159,25 @@ impl RedbBackend {
     }
 
     fn with_opener(path: PathBuf, open: Open) -> Result<Self, StoreError> {
-        let (database, committed, extents) = catch_panic(|| {
-            let database = open()?;
-            let committed = tables_of(&database)?;
-            let extents = committed
-                .all_extents()
-                .and_then(|all| all.map(|pair| Ok(pair?.1)).collect());
-            Ok((database, committed, extents.map_err(store_error)?))
-        })?;
         let mut directory = path.clone().into_os_string();
         directory.push(".bodies");
         let directory = PathBuf::from(directory);
+        let (mut extents, mut lost) = (Vec::new(), Vec::new());
+        let (database, committed) = catch_panic(|| {
+            let database = open()?;
+            let (committed, mut is_lost) = (tables_of(&database)?, loss_detector(&directory));
+            for pair in committed.all_extents().map_err(store_error)? {
+                let (key, extent) = pair.map_err(store_error)?;
+                lost.extend(is_lost(extent).then(|| Bytes::copy_from_slice(key.value())));
+                extents.push(extent);
+            }
+            Ok((database, committed))
+        })?;
         let writer = Writer {
             packs: Packs::open(directory.clone(), extents)?,
             unsettled: Vec::new(),
             shrink_above: 0,
+            lost,
         };
         Ok(Self {
             path,
@@ -450,6 +456,10 @@ impl Backend for RedbBackend {
         writer.packs.punch(HOLES_PER_STEP);
         self.compact_pack(writer)?;
         self.shrink_database(writer)
+    }
+
+    fn take_lost_bodies(&self) -> Vec<Bytes> {
+        std::mem::take(&mut self.writer().lost)
     }
 
     fn disk_bytes(&self) -> u64 {

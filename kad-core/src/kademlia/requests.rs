@@ -64,6 +64,7 @@ impl<A: Address> Kademlia<A> {
             last_progress: now,
             deadlines,
             was_unresponsive,
+            is_large_read,
             state: RequestState::Waiting,
             is_to_client: false,
         });

@@ -12,8 +12,7 @@
 
 use super::Kademlia;
 use crate::peers::Liveness;
-use crate::query::Query;
-use crate::requests::{Direction, PendingRequest, RequestEnd, RequestKind, RequestState, UPLINK_TIMEOUT};
+use crate::requests::{Direction, PendingRequest, RequestEnd, RequestKind, RequestState};
 use crate::slab::Handle;
 use crate::timers::Timer;
 use crate::{Address, Contact, Duration};
@@ -48,7 +47,7 @@ impl<A: Address> Kademlia<A> {
         } else if before == RequestState::Sending {
             (request.state, request.sent) = (RequestState::Waiting, now);
             self.uplink_progress = now;
-        } else if now.since(request.sent) >= UPLINK_TIMEOUT {
+        } else if now.since(request.sent) >= request.progress_limit() {
             // A response of the largest size takes a while; one that never ends must not take longer.
             return;
         }
@@ -158,8 +157,7 @@ impl<A: Address> Kademlia<A> {
     fn is_arriving(&self, request: &PendingRequest<A>) -> bool {
         let now = self.now.monotonic;
         let (waited, idle) = (now.since(request.sent), now.since(request.last_progress));
-        let query = request.query.and_then(|query| self.queries.get(query));
-        query.is_some_and(Query::is_large_read)
+        request.is_large_read
             && (2 * idle < waited || idle < self.download_stall())
             && !self.timeouts.is_large_read_slow(waited)
     }

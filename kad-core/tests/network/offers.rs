@@ -68,7 +68,11 @@ fn many_large_values_are_sent_about_once_each() {
                 "seed {seed}"
             );
         }
-        // They may be asked for once more, by the same publisher or another: this costs next to nothing.
+        // They may be asked for once more, by the same publisher or another: only values that lack a replica are sent.
+        let lacking = records
+            .iter()
+            .filter(|record| replicas(&world, record) < 20)
+            .count();
         let before = world.nodes[8].uplink.sent;
         let command = Command::StoreMany {
             records: records.clone(),
@@ -77,7 +81,7 @@ fn many_large_values_are_sent_about_once_each() {
         let _ = world.ask::<outcome::StoredMany<_>>(8, command);
         let sent = (world.nodes[8].uplink.sent - before) as f64 / bytes(&records);
         assert!(
-            sent <= 0.1,
+            sent <= 0.1 + lacking as f64 / records.len() as f64,
             "sent {sent} times what was there already, seed {seed}"
         );
     }

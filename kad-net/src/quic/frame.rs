@@ -45,6 +45,11 @@ impl FrameSender {
         Ok(self.stream.write_chunk(part).await?)
     }
 
+    /// Resolves when the peer no longer wants the frame, or the connection has ended.
+    pub(super) async fn cancelled(&self) {
+        let _ = self.stream.stopped().await;
+    }
+
     /// Lets the other frames of the connection go first, so that a PING is answered in time during a transfer.
     pub(super) fn yield_to_small_frames(&self) {
         // An error means that the stream is closed.

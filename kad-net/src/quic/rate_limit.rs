@@ -1,8 +1,8 @@
 //! Limits the rate of the large frames of all connections in one direction.
 //!
-//! Each transfer reserves the time that its bytes take at that rate, and waits for the end of it (virtual scheduling,
-//! ITU-T I.371). A connection has one reservation at a time, so connections get equal shares. No reservation lasts while
-//! this node waits for a peer.
+//! A transfer reserves the time of one small piece after another, and waits for the end of it (virtual scheduling,
+//! ITU-T I.371). A connection has one reservation at a time, so connections get equal shares, and a cancelled transfer
+//! wastes one piece at most. No reservation lasts while this node waits for a peer.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::mutex::Mutex;
 /// Unused time that may be made up for, so that late timers do not lower the rate.
 const BURST: Duration = Duration::from_millis(100);
 
-/// An answer is sent in pieces of this duration, so that the peer sees progress.
+/// A piece takes 10 ms, or two packets if that is longer.
 const PIECES_PER_SECOND: u64 = 100;
 
 /// A limit in bytes per second.
@@ -37,15 +37,23 @@ impl RateLimit {
         }
     }
 
-    /// Bytes of one piece of an answer.
+    /// Bytes of one piece.
     pub(super) fn piece(&self) -> usize {
         let bytes = usize::try_from(self.rate.get() / PIECES_PER_SECOND);
         bytes.unwrap_or(usize::MAX).max(LARGE_FRAME)
     }
 
-    /// Waits for the time of these bytes.
-    pub(super) async fn pay(&self, turn: &Turn, bytes: usize) {
+    /// Waits for the connection's turn, and then for the time of these bytes.
+    pub(super) async fn pay(&self, turn: &Turn, mut bytes: usize) {
         let _turn = turn.lock().await;
+        while bytes > 0 {
+            let piece = self.piece().min(bytes);
+            self.reserve(piece).await;
+            bytes -= piece;
+        }
+    }
+
+    async fn reserve(&self, bytes: usize) {
         let duration = Duration::from_secs_f64(bytes as f64 / self.rate.get() as f64);
         let now = Instant::now();
         let until = {
@@ -78,5 +86,19 @@ mod tests {
         let (greedy, modest) = tokio::join!(join_all((0..64).map(|_| send(&greedy, 10))), send(&modest, 100));
         assert!((1950..2050).contains(&modest), "{modest} ms");
         assert_eq!(greedy.into_iter().max(), Some(7400));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_frames_and_cancelled_frames_take_no_more_than_their_share() {
+        let (limit, started) = (RateLimit::new(NonZeroU64::new(100_000).unwrap()), Instant::now());
+        let pay = async |bytes| {
+            limit.pay(&Turn::default(), bytes).await;
+            started.elapsed().as_millis()
+        };
+        for _ in 0..40 {
+            assert!(futures::FutureExt::now_or_never(pay(262_144)).is_none());
+        }
+        let (_, small) = tokio::join!(pay(262_144), pay(10_000));
+        assert!(small < 1300, "{small} ms");
     }
 }

@@ -211,7 +211,7 @@ pub(super) async fn receive(
                 if let Some(limit) = limit_for(&state.setup.max_download, bytes.len()) {
                     tokio::select! {
                         () = limit.pay(&pooled.download_turn, bytes.len()) => {}
-                        _ = pooled.connection.closed() => return,
+                        () = sender.cancelled() => return,
                     }
                 }
                 drop(incomplete);
@@ -305,20 +305,11 @@ impl Reply for QuicReply {
             return;
         }
         let (state, pooled, sender) = (&self.state, &self.pooled, &mut self.sender);
-        let (connection, deadline) = (&pooled.connection, state.limits.stream_deadline);
         let sent = if size <= LARGE_FRAME {
-            let sent = timeout(deadline, sender.send(&mut [frame])).await;
+            let sent = timeout(state.limits.stream_deadline, sender.send(&mut [frame])).await;
             sent.unwrap_or(Err(SendError::Slow))
         } else {
-            let mut sending = std::pin::pin!(send_large(state, pooled, sender, frame));
-            loop {
-                let before = connection.stats().udp_tx.bytes;
-                match timeout(deadline, &mut sending).await {
-                    Ok(sent) => break sent,
-                    Err(_) if connection.stats().udp_tx.bytes - before >= UNIT as u64 => {}
-                    Err(_) => break Err(SendError::Slow),
-                }
-            }
+            send_large(state, pooled, sender, frame).await
         };
         match sent {
             Ok(()) => state.counters.bytes_sent.fetch_add(size as u64, Relaxed),
@@ -341,9 +332,26 @@ async fn send_large(
     while let Some(limit) = state.setup.max_upload.as_ref().filter(|_| !frame.is_empty()) {
         let piece = frame.split_to(limit.piece().min(frame.len()));
         limit.pay(&pooled.upload_turn, piece.len()).await;
-        sender.send_part(piece).await?;
+        while_peer_reads(state, pooled, sender.send_part(piece)).await?;
     }
-    sender.send(&mut [frame]).await?;
+    while_peer_reads(state, pooled, sender.send(&mut [frame])).await?;
     state.on_frame(pooled, size);
     Ok(())
+}
+
+/// Waits for a write while the connection carries a [`UNIT`] within each deadline, as other answers may come first.
+async fn while_peer_reads(
+    state: &TransportState,
+    pooled: &ConnectionGuard,
+    write: impl Future<Output = Result<(), SendError>>,
+) -> Result<(), SendError> {
+    let (mut write, sent_bytes) = (std::pin::pin!(write), || pooled.connection.stats().udp_tx.bytes);
+    loop {
+        let before = sent_bytes();
+        match timeout(state.limits.stream_deadline, &mut write).await {
+            Ok(written) => return written,
+            Err(_) if sent_bytes() - before >= UNIT as u64 => {}
+            Err(_) => return Err(SendError::Slow),
+        }
+    }
 }

@@ -169,7 +169,11 @@ impl Packs {
         if bodies.is_empty() {
             return Ok(Vec::new());
         }
-        let mut current = match self.current.take().filter(|current| current.end < PACK_BYTES) {
+        // Bodies in a pack that was deleted from outside would be acknowledged, and could never be read.
+        let directory = &self.directory;
+        let is_usable =
+            |current: &Current| current.end < PACK_BYTES && path_of(directory, current.number).exists();
+        let mut current = match self.current.take().filter(is_usable) {
             Some(current) => current,
             None => self.create()?,
         };
@@ -308,6 +312,15 @@ impl Current {
         }
         self.file.sync_data()?;
         Ok(extents)
+    }
+}
+
+/// Returns a test of whether an extent lies in a pack that is missing or too short. It measures each pack once.
+pub(super) fn loss_detector(directory: &Path) -> impl FnMut(Extent) -> bool {
+    let mut lengths = BTreeMap::new();
+    move |extent| {
+        let measure = || fs::metadata(path_of(directory, extent.pack)).map_or(0, |file| file.len());
+        *lengths.entry(extent.pack).or_insert_with(measure) < extent.offset + extent.length
     }
 }
 

@@ -286,6 +286,27 @@ fn without_holes_a_pack_is_compacted_once_it_is_mostly_garbage() {
 }
 
 #[test]
+#[cfg(unix)]
+fn a_deleted_pack_takes_no_further_bodies_and_its_records_are_found_at_the_next_start() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records");
+    let open = || RedbBackend::open(&path, &RedbConfig::default()).unwrap();
+    let mut store = filled(open(), 5);
+    std::fs::remove_dir_all(path.with_extension("bodies")).unwrap();
+    store.put(Put::new(&large(5))).unwrap();
+    store.flush().unwrap();
+    drop(store);
+
+    let mut store = filled(open(), 0);
+    let mut lost: Vec<_> = (0..5).map(|number| large(number).slot()).collect();
+    let mut damaged = store.scrub().unwrap().damaged;
+    lost.sort();
+    damaged.sort();
+    assert_eq!(damaged, lost);
+    assert!(store.reader().get(&large(5).slot()).unwrap().is_some());
+}
+
+#[test]
 #[cfg(target_os = "linux")]
 fn opening_frees_the_garbage_of_a_crash() {
     let folder = tempfile::tempdir().unwrap();

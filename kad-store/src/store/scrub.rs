@@ -50,6 +50,8 @@ pub(super) struct Scrub {
     saved: Option<Duration>,
     /// No record is due before this time.
     pause_until: Duration,
+    /// Records whose bodies the backend has missed. They are checked at once.
+    lost: Vec<Slot>,
 }
 
 impl Scrub {
@@ -61,7 +63,9 @@ impl Scrub {
         };
         let mut bytes = saved.unwrap_or_default();
         let done_until = bytes.try_get_u64().ok().map(Duration::from_secs);
+        let lost = tables.0.take_lost_bodies();
         Ok(Self {
+            lost: lost.iter().filter_map(|key| slot_from_bytes(key).ok()).collect(),
             after: slot_from_bytes(&bytes).ok(),
             done_until,
             saved: done_until,
@@ -79,8 +83,17 @@ impl Store {
     pub fn scrub(&mut self) -> Result<Scrubbed, StoreError> {
         let now = Duration::from_secs(self.totals.now().as_secs());
         let mut scrubbed = Scrubbed::default();
+        while scrubbed.damaged.len() < MAX_STEP_RECORDS
+            && let Some(slot) = self.scrub.lost.pop()
+        {
+            if let Some(entry) = self.tables.entry(&slot)?
+                && self.tables.record(&slot, &entry)?.is_none()
+            {
+                scrubbed.damaged.push(slot);
+            }
+        }
         let is_paused = now < self.scrub.pause_until && self.scrub.pause_until <= now + MAX_PAUSE;
-        if is_paused || self.stored_bytes() == 0 {
+        if is_paused || !scrubbed.damaged.is_empty() || self.stored_bytes() == 0 {
             return Ok(scrubbed);
         }
         // The saved time is in the future if the clock was ahead.

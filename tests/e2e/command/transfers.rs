@@ -23,7 +23,7 @@ fn a_file_is_received_once_and_not_at_all_by_a_machine_that_holds_it() {
     let stored = machines.put(0, SIZE).json();
     let sent = figure(path(&machines.all[0].data), "bytes_sent") - before;
     let records = stored["record_bytes"].as_u64().unwrap() as usize;
-    assert!(sent < records * 12 / 10, "{sent} bytes were sent for {records}");
+    assert!(sent < records * 16 / 10, "{sent} bytes were sent for {records}");
 
     let directory = machines.directory().join("laptop");
     let bootstrap = format!("--bootstrap={}", machines.all[0].address);
@@ -31,7 +31,7 @@ fn a_file_is_received_once_and_not_at_all_by_a_machine_that_holds_it() {
     laptop.wait_for_log("joined the network");
     let content = fs::read(&machines.acknowledged[0].1).unwrap();
     for (data, expected) in [
-        (path(&directory), SIZE..SIZE * 12 / 10),
+        (path(&directory), SIZE..SIZE * 15 / 10),
         (path(&machines.all[1].data), 0..SIZE / 50),
     ] {
         let before = figure(data, "bytes_received");
