@@ -154,7 +154,7 @@ class TestFrames(AgainstDaemons):
             "version": b"\x02\x01\x00\x00",
             "must-understand flag": b"\x01\x01\x10\x00",
             "record kind": bytes(question[:35]) + b"\x03\x00\x00\x00\x00",
-            "want": bytes(question[:35]) + b"\x00\x02\x00\x00\x00",
+            "want": bytes(question[:35]) + b"\x00\x03\x00\x00\x00",
         }.items():
             assert await self.answer_to(frame) == wire.Rejected(Reason.UNSUPPORTED), name
 
@@ -278,7 +278,11 @@ class TestStoring(AgainstDaemons):
 
     async def test_a_value_that_is_too_large_is_refused_and_the_largest_is_not(self):
         largest = Immutable(self.identity.id * (records.MAX_VALUE // 32))
-        assert await self.store(Immutable(largest.value + b"!")) == (Verdict.REFUSED, Refusal.TOO_LARGE)
+        signed = self.mutable(value=bytes(records.MAX_MUTABLE_VALUE + 1))
+        assert await self.store(signed) == (Verdict.REFUSED, Refusal.TOO_LARGE)
+        # The largest immutable value fills a message.
+        with pytest.raises(WasRejected, match=f"reason {Reason.MALFORMED.value}"):
+            await self.store(Immutable(largest.value + b"!"))
         assert await self.store(largest) == (Verdict.STORED, 0)
         found, _ = await self.client.find_at(self.node.contact, FindValue(largest.key, RecordKind.IMMUTABLE))
         assert found == [largest]

@@ -430,10 +430,10 @@ async def test_peers_that_do_not_read_large_answers_delay_no_transfer() -> None:
         async with Flood(attacks) as flood:
             await flood.settle(len(attacks), 8)
             await asyncio.sleep(2)
-            attacked = await seconds_to_put_and_get(internet, home)
-    figures = f"a put and a get of 1 MB take {quiet:.1f} s, and {attacked:.1f} s with {flood.held} stalled connections"
+            attacked, stalled = await seconds_to_put_and_get(internet, home), flood.held
+    figures = f"a put and a get of 1 MB take {quiet:.1f} s, and {attacked:.1f} s with {stalled} stalled connections"
     print(figures)
-    assert attacked <= 3 * quiet + 2, figures
+    assert stalled == len(attacks) and attacked <= 3 * quiet + 2, figures
 
 
 @pytest.mark.long
