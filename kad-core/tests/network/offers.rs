@@ -56,7 +56,8 @@ fn many_large_values_are_sent_about_once_each() {
         };
         let sent = (world.nodes[7].uplink.sent - before) as f64 / bytes(&records);
         eprintln!("seed {seed}: {sent:.2} times their size in {:?}", stats.elapsed);
-        assert!(sent <= 1.5, "sent {sent} times their size, seed {seed}");
+        // One holder passes on each value. If its uplink is too slow for that, the publisher sends the value again.
+        assert!(sent <= 2.0, "sent {sent} times their size, seed {seed}");
         for (record, placement) in records.iter().zip(placements) {
             let holders = placement.stored.holders.len() + usize::from(placement.stored.local);
             assert!(

@@ -79,7 +79,8 @@ fn commands_use_a_running_node_in_either_mode() {
     let dir = tempfile::tempdir().unwrap();
     let server = Daemon::start(&["--network", "mine"]);
     let at = format!("--bootstrap={}", server.address);
-    for mode in ["server", "client"] {
+    // The server comes last: once it is killed, it counts as an unreachable holder.
+    for mode in ["client", "server"] {
         let data = dir.path().join(mode);
         let mut node = Daemon::start(&["--network", "mine", "--mode", mode, "--data", path(&data), &at]);
         node.wait_for_log("joined the network");
