@@ -160,9 +160,18 @@ async fn a_daemon_that_leaves_hands_its_records_over_to_the_next_closest() {
     // No repair happens in time.
     let mut network = Network::new(9, "1h");
     let keys = network.filled().await;
-    let leaving = network.daemons.remove(4);
+    // Ids are random, and some daemons hold few values.
+    let held = |index: &usize| {
+        let id = network.daemons[*index].id.parse().unwrap();
+        keys.iter()
+            .filter(|key| network.closest(**key).contains(&id))
+            .count()
+    };
+    let index = (1..network.daemons.len()).max_by_key(held).unwrap();
+    let data = network.disks.path().join(index.to_string());
+    let leaving = network.daemons.remove(index);
     let before = network.lacking(&keys).await;
-    let left = run(&["leave", "--json", "--data", path(&network.disks.path().join("4"))]).json();
+    let left = run(&["leave", "--json", "--data", path(&data)]).json();
     assert!(left["sent"].as_u64() > Some(0), "{left}");
     let (code, last) = leaving.wait();
     assert_eq!((code, last["left"].as_bool()), (Some(0), Some(true)));
