@@ -100,6 +100,7 @@ fn copies_and_parity_are_settings_of_the_network_and_only_parity_changes_a_key()
         [&two, &default, &without_parity].map(figures),
         [[2, 0], [4, 5], [4, 0]]
     );
-    assert!(two["stored_bytes"].as_u64().unwrap() < 3 * 1_500_000, "{two}");
+    // These are the copies with the full lifetime. Each node has the index.
+    assert!(two["copies_mean"].as_f64().unwrap() < 3.0, "{two}");
     assert!(two["key"] == without_parity["key"] && two["key"] != default["key"]);
 }
