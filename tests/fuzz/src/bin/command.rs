@@ -4,7 +4,7 @@
 
 /// These parsers are part of the program, not of the library, so the target includes their files.
 #[allow(dead_code, reason = "the program uses the rest")]
-#[path = "../../../../kad-node/src/cli"]
+#[path = "../../../../kad-node/src/bin/kad-node"]
 mod cli {
     pub(crate) mod invitation;
     pub(crate) mod parse;

@@ -9,8 +9,8 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 use super::RunningNode;
-use crate::cli::format::{counted, date};
-use crate::cli::output::{EXIT_FAILURE, EXIT_UNHEALTHY};
+use crate::format::{counted, date};
+use crate::output::{EXIT_FAILURE, EXIT_UNHEALTHY};
 
 /// How long metrics and reports reuse an assessment among one's own machines.
 const MAX_AGE: Duration = Duration::from_secs(60);

@@ -6,10 +6,10 @@ use kad_net::WireAddress as _;
 use kad_node::Node;
 use serde_json::json;
 
-use crate::cli::bootstrap::MAINLINE_PREFIX;
-use crate::cli::config::{ModeSetting, Settings, given_or};
-use crate::cli::output;
-use crate::cli::status::mode_name;
+use crate::bootstrap::MAINLINE_PREFIX;
+use crate::config::{ModeSetting, Settings, given_or};
+use crate::output;
+use crate::status::mode_name;
 
 pub(super) fn announce(node: &Node, settings: &Settings) {
     let network = &settings.network;

@@ -7,7 +7,7 @@ use kad_net::nat::candidates::CandidateKind;
 use kad_node::{IgnoredAddress, Mode, ModePolicy, NetworkKind, Node, NodeError, Scope};
 use serde_json::{Value, json};
 
-use crate::cli::config::Settings;
+use crate::config::Settings;
 
 pub(crate) const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, restart \
     this node with --listen 0.0.0.0:4000, and start the other one with --bootstrap and an address of this machine";

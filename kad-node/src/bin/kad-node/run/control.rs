@@ -13,14 +13,14 @@ use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::cli::arguments::{Membership, NetworkArgs};
-use crate::cli::control::{NEW_SOCKET, Request, SOCKET, read_line, write_line};
-use crate::cli::format::counted;
-use crate::cli::output::{CommandResult, Failure, Output};
-use crate::cli::parse::parse_key;
-use crate::cli::pin::list::{PinReport, unpinned};
-use crate::cli::status::RunningNode;
-use crate::cli::{leave, proxy};
+use crate::arguments::{Membership, NetworkArgs};
+use crate::control::{NEW_SOCKET, Request, SOCKET, read_line, write_line};
+use crate::format::counted;
+use crate::output::{CommandResult, Failure, Output};
+use crate::parse::parse_key;
+use crate::pin::list::{PinReport, unpinned};
+use crate::status::RunningNode;
+use crate::{leave, proxy};
 
 /// Limit on a request in bytes: twice the longest list of keys.
 const MAX_REQUEST: u64 = 512 << 10;
@@ -175,7 +175,7 @@ impl Control {
 }
 
 /// Replaces the socket of a killed node; this one has locked the directory. The socket gets its name once only the
-/// owner can open it. Its path is absolute, so that [`running_nodes`](crate::cli::control::running_nodes) finds it.
+/// owner can open it. Its path is absolute, so that [`running_nodes`](crate::control::running_nodes) finds it.
 fn listen(data: &Path) -> io::Result<UnixListener> {
     let data = data.canonicalize()?;
     let new = data.join(NEW_SOCKET);

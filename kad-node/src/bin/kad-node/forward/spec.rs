@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use kad_core::NodeId;
 
-use crate::cli::parse::parse_node_id;
+use crate::parse::parse_node_id;
 
 /// Limit on a target in bytes. A host name has at most 253 (RFC 1035).
 pub(super) const MAX_TARGET: usize = 255;

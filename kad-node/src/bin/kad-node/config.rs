@@ -399,7 +399,7 @@ fn located(text: &str, error: &toml::de::Error) -> String {
 mod tests {
     use super::*;
 
-    const EXAMPLE: &str = include_str!("../../../docs/kad-node.toml");
+    const EXAMPLE: &str = include_str!("../../../../docs/kad-node.toml");
 
     /// The example with all keys in effect.
     fn all() -> String {

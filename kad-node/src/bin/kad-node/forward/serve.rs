@@ -12,10 +12,10 @@ use tokio::time::timeout;
 
 use super::request::{self, CONNECT_TIMEOUT, REQUEST_TIMEOUT};
 use super::spec::{AllowedPeer, Target};
-use crate::cli::config::{Settings, given_or};
-use crate::cli::invitation::Invitation;
-use crate::cli::output::Failure;
-use crate::cli::pipe::{LocalSocket, splice};
+use crate::config::{Settings, given_or};
+use crate::invitation::Invitation;
+use crate::output::Failure;
+use crate::pipe::{LocalSocket, splice};
 
 /// TCP connections of all peers at a time. Further ones are refused.
 const MAX_SERVED: usize = 256;

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::spec::{MAX_TARGET, Target};
-use crate::cli::untrusted::Untrusted;
+use crate::untrusted::Untrusted;
 
 /// Limit on the time to read a request or to write an answer.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

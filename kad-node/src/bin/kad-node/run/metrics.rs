@@ -17,8 +17,8 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::cli::output::Failure;
-use crate::cli::status::{Assessment, RunningNode};
+use crate::output::Failure;
+use crate::status::{Assessment, RunningNode};
 
 /// Requests that are answered at a time; further connections wait.
 const MAX_REQUESTS: usize = 8;

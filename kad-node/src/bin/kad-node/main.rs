@@ -164,7 +164,7 @@ enum Command {
     },
 }
 
-pub(crate) fn main() -> ExitCode {
+fn main() -> ExitCode {
     let matches = command().try_get_matches();
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use tokio::time::{sleep, timeout};
 
-use crate::cli::control::{ControlClient, NodeArgs, Request};
-use crate::cli::output::{CommandResult, EXIT_UNHEALTHY, Failure, notice};
+use crate::control::{ControlClient, NodeArgs, Request};
+use crate::output::{CommandResult, EXIT_UNHEALTHY, Failure, notice};
 
 /// A node that runs answers `--alive` from memory.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(10);

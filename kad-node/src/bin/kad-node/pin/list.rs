@@ -10,12 +10,12 @@ use kad_node::{Node, NodeError};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::cli::arguments::JoinArgs;
-use crate::cli::client::{dht_client, with_own_node};
-use crate::cli::control::{ControlClient, NodeArgs, Request};
-use crate::cli::format::{counted, date, table, until};
-use crate::cli::output::{self, CommandResult, Failure, Output};
-use crate::cli::progress::Progress;
+use crate::arguments::JoinArgs;
+use crate::client::{dht_client, with_own_node};
+use crate::control::{ControlClient, NodeArgs, Request};
+use crate::format::{counted, date, table, until};
+use crate::output::{self, CommandResult, Failure, Output};
+use crate::progress::Progress;
 
 /// Records whose replicas are counted at a time: a sixteenth of the queries of an application.
 const MAX_PARALLEL_COUNTS: usize = 16;

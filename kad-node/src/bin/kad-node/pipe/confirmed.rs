@@ -20,9 +20,9 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::{LocalIo, PipeError, copy_both};
-use crate::cli::forward::request::{self, read_response, respond};
-use crate::cli::output::Failure;
-use crate::cli::path_log::PathLog;
+use crate::forward::request::{self, read_response, respond};
+use crate::output::Failure;
+use crate::path_log::PathLog;
 
 /// First bytes of the two streams.
 const DATA: u8 = 0;
