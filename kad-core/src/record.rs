@@ -25,7 +25,7 @@ pub use self::error::RecordError;
 pub use self::layout::{IMMUTABLE_HEADER_BYTES, MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_SALT, RawRecord};
 pub use self::precedence::{Verdict, precedence, put_status};
 pub use self::versions::{next_clock_version, next_issued, next_version, renew};
-use crate::crypto::{self, Domain, Keypair, PublicKey};
+use crate::crypto::{self, Domain, Keypair};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 
 /// The largest immutable value in bytes, 256 KiB: a chunk of a file. `docs/performance.md` compares other sizes.
@@ -46,7 +46,7 @@ pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(600);
 pub enum Kind {
     /// The key is the hash of the value, so any node can store and verify it.
     Immutable = 0,
-    /// The key is the hash of a public key and a salt. The owner signs each version.
+    /// The key is the hash of the owner's node id and a salt. The owner signs each version.
     Mutable = 1,
     /// An announcement that a node provides what the key names, signed by that node.
     Provider = 2,
@@ -216,7 +216,7 @@ impl Record {
         rules: &Rules,
         now: UnixTime,
     ) -> Result<Self, RecordError> {
-        let key = mutable_key(&owner.public(), version.salt);
+        let key = mutable_key(owner.node_id(), version.salt);
         let digest = |unsigned: &[u8]| signed_digest(&rules.network, key, unsigned);
         Self::verify(RawRecord::mutable(owner, version, digest)?, rules, now)
     }
@@ -264,7 +264,7 @@ impl Record {
         }
         let key = match raw.kind() {
             Kind::Provider => raw.provider_key(),
-            Kind::Mutable | Kind::Immutable => mutable_key(&author, raw.salt()),
+            Kind::Mutable | Kind::Immutable => mutable_key(NodeId::from_public_key(&author), raw.salt()),
         };
         let (unsigned, signature) = raw.split_signature();
         if !author.verifies(&signed_digest(&rules.network, key, unsigned), &signature) {
@@ -370,10 +370,10 @@ pub fn immutable_key(content: Content, value: &[u8]) -> Key {
 
 /// The key of the mutable record that `owner` has under `salt`. The empty salt is that of the peer record.
 #[must_use]
-pub fn mutable_key(owner: &PublicKey, salt: &[u8]) -> Key {
+pub fn mutable_key(owner: NodeId, salt: &[u8]) -> Key {
     match salt {
-        [] => NodeId::from_public_key(owner).to_key(),
-        _ => Key::from_bytes(crypto::hash(Domain::MutableKey, &[owner.as_bytes(), salt])),
+        [] => owner.to_key(),
+        _ => Key::from_bytes(crypto::hash(Domain::MutableKey, &[&owner.to_bytes(), salt])),
     }
 }
 

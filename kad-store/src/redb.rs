@@ -36,7 +36,7 @@ use self::packs::{Extent, Packs, loss_detector};
 use crate::{Backend, Change, Commit, Pair, StoreError, Table};
 
 /// The version of the file format. Files of other versions are not opened.
-pub const FORMAT: u64 = 7;
+pub const FORMAT: u64 = 8;
 
 const METADATA: TableDefinition<'_, &str, u64> = TableDefinition::new("nautilus-kad about");
 

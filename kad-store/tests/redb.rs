@@ -103,14 +103,14 @@ fn another_format_is_refused_by_its_number() {
         matches!(
             error,
             StoreError::Format {
-                found: 8,
-                supported: 7,
+                found: 9,
+                supported: 8,
                 ..
             }
         ),
         "{error:?}"
     );
-    assert!(error.to_string().contains("format 7"), "{error}");
+    assert!(error.to_string().contains("format 8"), "{error}");
     assert!(std::fs::read(&path).unwrap() == before, "not one byte changed");
 }
 

@@ -143,7 +143,7 @@ HASHES = {
     "node id 2": TWO.id,
     "key of the immutable value hello": HELLO.key,
     "key of the file of zeros": ZEROS[-1].key,
-    "key of public key 1 and salt blog": BLOG.key,
+    "key of node id 1 and salt blog": BLOG.key,
     "digest of record, mutable blog": records.record_digest(RECORDS["mutable blog"]),
     "value of a peer record": PEER_RECORD.encode(),
     "fingerprint of 100 values": records.fingerprint([Immutable(bytes([n])) for n in range(100)]).hash,

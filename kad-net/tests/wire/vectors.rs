@@ -419,8 +419,8 @@ fn names() -> Vec<(String, String)> {
         ),
         key("key of the file of zeros", file_index().key()),
         key(
-            "key of public key 1 and salt blog",
-            mutable_key(&keypair(1).public(), b"blog"),
+            "key of node id 1 and salt blog",
+            mutable_key(keypair(1).node_id(), b"blog"),
         ),
         ("value of a peer record".to_owned(), hex(&peer_record_value())),
         (

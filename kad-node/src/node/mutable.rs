@@ -76,7 +76,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         value: Option<&[u8]>,
         options: MutableOptions,
     ) -> Result<Stored<A>, NodeError> {
-        let key = mutable_key(&owner.public(), salt);
+        let key = mutable_key(owner.node_id(), salt);
         let seq_of = |record: &Option<Record>| record.as_ref().map_or(0, |record| record.seq());
         let mut before = self
             .newest_or_cached(key, self.inner.config.read_quorum())
@@ -167,7 +167,10 @@ impl<A: kad_net::WireAddress> Node<A> {
             return Err(Refusal::new("the publisher is on the deny list of this node").into());
         }
         Ok(self
-            .newest(mutable_key(owner, salt), self.inner.config.read_quorum())
+            .newest(
+                mutable_key(kad_core::NodeId::from_public_key(owner), salt),
+                self.inner.config.read_quorum(),
+            )
             .await?
             .version())
     }

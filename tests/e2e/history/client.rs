@@ -16,7 +16,7 @@ const QUORUM: usize = 6;
 
 /// The key of the record that a history is about.
 pub(crate) fn key_of(owner: &Keypair) -> Key {
-    mutable_key(&owner.public(), SALT)
+    mutable_key(owner.node_id(), SALT)
 }
 
 pub(crate) struct Client<A> {

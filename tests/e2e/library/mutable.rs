@@ -254,7 +254,7 @@ async fn the_first_node_of_a_network_writes_and_reads_versions_alone() {
 async fn a_publisher_that_is_denied_is_not_read_from_memory_either() {
     let nodes = nodes(9, 0).await;
     let owner = Keypair::from_secret(&[93; 32]);
-    let key = mutable_key(&owner.public(), b"a");
+    let key = mutable_key(owner.node_id(), b"a");
     nodes[1]
         .put_mutable(&owner, b"a", "a value", MutableOptions::default())
         .await
@@ -274,7 +274,7 @@ async fn a_publisher_that_is_denied_is_not_read_from_memory_either() {
 async fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
     let nodes = nodes(9, 0).await;
     let owner = Keypair::from_secret(&[96; 32]);
-    let key = mutable_key(&owner.public(), b"a");
+    let key = mutable_key(owner.node_id(), b"a");
     let often = WatchOptions::default().intervals(Duration::from_millis(100), Duration::from_millis(200));
     let mut watch = nodes[7].watch(key, often);
     let put = |value: &'static str| nodes[1].put_mutable(&owner, b"a", value, MutableOptions::default());
@@ -314,7 +314,7 @@ async fn a_watch_without_changes_backs_off() {
         .put_mutable(&owner, b"a", "one", MutableOptions::default())
         .await
         .unwrap();
-    let key = mutable_key(&owner.public(), b"a");
+    let key = mutable_key(owner.node_id(), b"a");
     let often = WatchOptions::default().intervals(Duration::from_millis(100), Duration::from_secs(100));
     let mut watch = nodes[7].watch(key, often);
     assert_eq!(written(watch.next().await).0, 1);

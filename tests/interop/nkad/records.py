@@ -67,7 +67,7 @@ class Network:
 
     @property
     def alpn(self) -> str:
-        return "nkad/6/" + self.digest[:8].hex()
+        return "nkad/7/" + self.digest[:8].hex()
 
 
 class Identity:
@@ -256,7 +256,7 @@ Record = Immutable | Mutable | Provider
 
 
 def mutable_key(owner: bytes, salt: bytes) -> bytes:
-    return derive("mutable key", owner + salt) if salt else node_id(owner)
+    return derive("mutable key", node_id(owner) + salt) if salt else node_id(owner)
 
 
 def record_digest(record: Record) -> bytes:

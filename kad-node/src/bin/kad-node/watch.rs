@@ -54,7 +54,10 @@ pub(crate) async fn watch(args: WatchArgs) -> CommandResult {
 }
 
 async fn print_changes(node: &Node, args: &WatchArgs) -> CommandResult {
-    let key = mutable_key(&args.record.public_key, args.record.salt.as_bytes());
+    let key = mutable_key(
+        kad_core::NodeId::from_public_key(&args.record.public_key),
+        args.record.salt.as_bytes(),
+    );
     let options = WatchOptions::default().after(args.after);
     let options = options.intervals(options.min_interval.min(args.every), args.every);
     let mut watch = node.watch(key, options);

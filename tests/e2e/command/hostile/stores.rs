@@ -228,7 +228,7 @@ async fn too_frequent_versions_are_refused_with_a_reason_and_counted() {
         held(
             &attacker,
             &to,
-            kad_core::record::mutable_key(&owner.public(), b"salt")
+            kad_core::record::mutable_key(owner.node_id(), b"salt")
         )
         .await,
         Some(16)

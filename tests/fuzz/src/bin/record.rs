@@ -44,7 +44,7 @@ fn check(input: &[u8]) -> bool {
                 expiry,
                 value,
             };
-            let signed = sign(bytes, &author, mutable_key(&author.public(), salt));
+            let signed = sign(bytes, &author, mutable_key(author.node_id(), salt));
             (signed, Record::mutable(&author, &version, &rules(), NOW))
         }
         Kind::Provider => {
