@@ -21,6 +21,9 @@ const IS_TOMBSTONE: u8 = 2;
 /// The flag of an index node of a file.
 const IS_FILE_INDEX: u8 = 4;
 
+/// The flag of a record that only a pin keeps.
+const IS_ONLY_PINNED: u8 = 128;
+
 /// The replica class is in the flags from this bit on.
 const REPLICAS_SHIFT: u8 = 3;
 
@@ -58,6 +61,7 @@ pub(crate) fn timed_from_bytes(mut bytes: &[u8]) -> Result<(UnixTime, Slot), Sto
 impl Entry {
     pub(crate) fn to_bytes(self) -> Bytes {
         let flags = (u8::from(self.own.is_some()) * OWN)
+            | (u8::from(!self.is_held) * IS_ONLY_PINNED)
             | (u8::from(self.is_tombstone) * IS_TOMBSTONE)
             | (u8::from(self.is_file_index) * IS_FILE_INDEX);
         let mut bytes = Vec::with_capacity(ENTRY_BYTES);
@@ -75,11 +79,12 @@ impl Entry {
         let (expiry, due) = (take_time(&mut bytes)?, take_time(&mut bytes)?);
         let [flags] = take(&mut bytes)?;
         let lifetime = Duration::from_secs(u32::from_be_bytes(take(&mut bytes)?).into());
-        let replicas = ReplicaClass::EACH.get(usize::from(flags >> REPLICAS_SHIFT));
+        let replicas = ReplicaClass::EACH.get(usize::from((flags & !IS_ONLY_PINNED) >> REPLICAS_SHIFT));
         Ok(Self {
             expiry,
             due,
             own: (flags & OWN != 0).then_some(lifetime),
+            is_held: flags & IS_ONLY_PINNED == 0,
             is_tombstone: flags & IS_TOMBSTONE != 0,
             is_file_index: flags & IS_FILE_INDEX != 0,
             replicas: *replicas.ok_or_else(|| StoreError::Corrupt {
@@ -136,7 +141,8 @@ mod tests {
             let length = length.into();
             let own = own.map(|secs| Duration::from_secs(secs.into()));
             let replicas = ReplicaClass::EACH[class];
-            let entry = Entry { expiry: s, due: t, own, is_tombstone, is_file_index, replicas, length, mark, source };
+            let is_held = mark % 2 == 0;
+            let entry = Entry { expiry: s, due: t, own, is_held, is_tombstone, is_file_index, replicas, length, mark, source };
             prop_assert_eq!(Entry::from_bytes(&entry.to_bytes()).unwrap(), entry);
         }
     }

@@ -68,6 +68,7 @@ mod error;
 mod index;
 mod layout;
 mod memory;
+mod meta;
 mod reader;
 mod record;
 #[cfg(feature = "redb")]
@@ -81,6 +82,7 @@ pub use self::backend::Blocking;
 pub use self::backend::{AsyncBackend, Backend, Change, Commit, Pair, Table};
 pub use self::error::StoreError;
 pub use self::memory::MemoryBackend;
+pub use self::meta::Meta;
 pub use self::reader::{EntryPage, Reader};
 pub use self::record::{DiskBudget, Entry, Limits, MIN_COUNTED_BYTES, Put, Refusals, StoredRecord, Usage};
 #[cfg(feature = "redb")]

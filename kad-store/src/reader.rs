@@ -7,6 +7,7 @@ use kad_core::summary::{MAX_PREFIX_BITS, Position};
 use kad_core::{Duration, Fingerprint, Key, Prefix, RawRecord, Segment, Slot, UnixTime};
 
 use crate::index::{Clock, Index};
+use crate::meta::{Meta, MetaChanges};
 use crate::tables::{SlotContent, Tables};
 use crate::{Entry, MAX_PAGE_BYTES, Page, Scan, StoreError, StoredRecord, Table};
 
@@ -143,6 +144,21 @@ impl Reader {
         let entries = slots.iter().zip(tables.entries(&slots)?);
         let entries = entries.filter_map(|(slot, entry)| Some((*slot, entry.filter(is_wanted)?)));
         Ok((entries.collect(), next))
+    }
+
+    /// Reads the rows of [`Meta`]. Two reads may see different flushes.
+    ///
+    /// # Errors
+    /// The error of `read`, or [`StoreError::Closed`].
+    pub fn read_meta<T>(
+        &self,
+        read: impl FnOnce(&Meta<'_>) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        read(&Meta {
+            tables: &self.0.tables()?,
+            unflushed: &MetaChanges::new(),
+            changes: MetaChanges::new(),
+        })
     }
 
     /// Whether there may be records under a key; if false, there are none. Answered from memory.

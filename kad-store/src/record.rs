@@ -93,6 +93,8 @@ pub struct Entry {
     pub due: UnixTime,
     /// The lifetime of a record that this node publishes, in whole seconds; `None` for records of other nodes.
     pub own: Option<Duration>,
+    /// Whether a write without a pin was acknowledged for it. It then stays until its expiry, also if a pin ends.
+    pub is_held: bool,
     /// Whether it is a deletion or a withdrawal.
     pub is_tombstone: bool,
     /// Whether it is an [index node](kad_core::Content::FileIndex) of a file.

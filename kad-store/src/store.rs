@@ -4,6 +4,7 @@
 //! Later writes see them at once.
 
 mod admission;
+mod pins;
 mod scrub;
 mod totals;
 
@@ -24,6 +25,7 @@ use self::totals::Totals;
 use crate::backend::SLOT_BYTES;
 use crate::index::Index;
 use crate::layout::{slot_to_bytes, timed_to_bytes};
+use crate::meta::MetaChanges;
 use crate::reader::Shared;
 use crate::scan::LAST_SLOT;
 use crate::tables::{SlotContent, Tables};
@@ -70,6 +72,8 @@ pub struct Store {
     refusals: Refusals,
     /// The slots that were changed since the last flush.
     changes: BTreeMap<Slot, PendingChange>,
+    /// The rows that were changed since the last flush.
+    meta: MetaChanges,
     /// The records in `changes` that expire, by expiry.
     by_expiry: BTreeSet<(UnixTime, Slot)>,
     /// Bytes of the records in `changes`.
@@ -139,6 +143,7 @@ impl Store {
             disk: DiskBudget::UNLIMITED,
             refusals: Refusals::default(),
             changes: BTreeMap::new(),
+            meta: MetaChanges::new(),
             by_expiry: BTreeSet::new(),
             bytes: 0,
             uncertain: BTreeMap::new(),
@@ -228,6 +233,7 @@ impl Store {
             (Verdict::Unchanged, Some(old), Origin::Pin { .. } | Origin::Republished { .. }) => {
                 Version::Stored(old.entry, old.entry.expiry)
             }
+            (Verdict::Unchanged, Some(_), Origin::Peer(_)) => return self.hold(slot).map(|()| verdict),
             _ => return Ok(verdict),
         };
         let before = stored.map(|stored| stored.entry);
@@ -270,7 +276,13 @@ impl Store {
                 .inspect_err(|full| self.count_refusal(*full));
             return Ok(admitted.map_or(Verdict::Full, |()| Verdict::Wanted));
         };
+        // This node renews only what it has put before, so its own renewal promises nothing new.
+        let is_own_pin = source.is_unknown() && !old.is_held;
+        if is_own_pin {
+            return self.reschedule(key, expiry, old.due);
+        }
         if old.expiry >= expiry {
+            self.hold(slot)?;
             return Ok(Verdict::Unchanged);
         }
         let version = Version::Stored(old, expiry);
@@ -308,12 +320,14 @@ impl Store {
             (Origin::Peer(_), Some((pinned, old))) => (Some(pinned), old.due, Source::UNKNOWN),
             (Origin::Peer(source), None) => (None, UnixTime::default(), source),
         };
+        let is_held = matches!(origin, Origin::Peer(_)) || old.is_some_and(|old| old.is_held);
         let (entry, body) = match version {
             Version::New(raw) => {
                 let entry = Entry {
                     expiry: raw.expiry(),
                     due,
                     own,
+                    is_held,
                     is_tombstone: raw.is_tombstone(),
                     is_file_index: raw.content() == Content::FileIndex,
                     replicas: raw.replicas(),
@@ -328,6 +342,7 @@ impl Store {
                     expiry,
                     due,
                     own,
+                    is_held,
                     source,
                     ..stored
                 },
@@ -446,10 +461,11 @@ impl Store {
     /// nevertheless, the next operation detects that.
     pub fn flush(&mut self) -> Result<(), StoreError> {
         self.resolve_failed_commit()?;
-        if self.changes.is_empty() {
+        if self.changes.is_empty() && self.meta.is_empty() {
             return Ok(());
         }
         let committed = self.commit(&self.to_commit());
+        self.meta.clear();
         self.by_expiry.clear();
         self.bytes = 0;
         let changes = std::mem::take(&mut self.changes);
@@ -561,6 +577,12 @@ impl Store {
                 push(Table::Bodies, &key, changed.body.clone());
             }
         }
+        let row = |(key, value)| Change {
+            table: Table::Meta,
+            key,
+            value,
+        };
+        all.extend(self.meta.clone().into_iter().map(row));
         all
     }
 

@@ -130,7 +130,7 @@ impl Tables {
     }
 
     /// The pairs of a range, read on demand. Each call of the backend requests four times as many as the previous one.
-    fn pairs(
+    pub(crate) fn pairs(
         &self,
         table: Table,
         Range { mut start, end }: Range<Vec<u8>>,
@@ -153,7 +153,7 @@ impl Tables {
 }
 
 /// The smallest key that is greater than this one.
-fn after(key: &[u8]) -> Vec<u8> {
+pub(crate) fn after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 

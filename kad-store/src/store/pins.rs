@@ -1,0 +1,66 @@
+//! The end of a pin, and the rows in which a node lists its pins.
+
+use kad_core::{Slot, UnixTime};
+
+use super::{MAX_BATCH_SLOTS, Store};
+use crate::meta::MetaChanges;
+use crate::{Entry, Meta, StoreError};
+
+/// Rows that may wait for a flush. An update may exceed the limit, but none begins beyond it.
+const MAX_BATCH_ROWS: usize = 4 * MAX_BATCH_SLOTS;
+
+impl Store {
+    /// Reads and changes the rows of [`Meta`]. If `update` succeeds, the next flush commits its changes together with
+    /// the records. Otherwise no row changes.
+    ///
+    /// # Errors
+    /// The error of `update`, or [`StoreError::BatchFull`], which requires a flush first.
+    pub fn update_meta<T>(
+        &mut self,
+        update: impl FnOnce(&mut Meta<'_>) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        if self.meta.len() >= MAX_BATCH_ROWS {
+            return Err(StoreError::BatchFull);
+        }
+        let mut meta = Meta {
+            tables: &self.tables,
+            unflushed: &self.meta,
+            changes: MetaChanges::new(),
+        };
+        let result = update(&mut meta)?;
+        let changes = meta.changes;
+        self.meta.extend(changes);
+        Ok(result)
+    }
+
+    /// Ends the pin of a record, and returns the counted bytes that this has freed.
+    ///
+    /// The record stays until its expiry if `keep` is set, or if it [was also stored without a pin](Entry::is_held).
+    /// Otherwise it is removed. A record that is not pinned does not change.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn unpin(&mut self, slot: &Slot, keep: bool) -> Result<u64, StoreError> {
+        let Some(old) = self.entry_of(slot)?.filter(|old| old.own.is_some()) else {
+            return Ok(0);
+        };
+        self.check_batch([slot], 0)?;
+        let new = (keep || old.is_held).then_some(Entry {
+            own: None,
+            due: UnixTime::default(),
+            is_held: true,
+            ..old
+        });
+        self.change(*slot, Some(old), new, None);
+        Ok(if new.is_some() { 0 } else { old.counted_bytes() })
+    }
+
+    /// Records that a write without a pin was acknowledged, because the store had the record already.
+    pub(super) fn hold(&mut self, slot: Slot) -> Result<(), StoreError> {
+        if let Some(old) = self.entry_of(&slot)?.filter(|old| !old.is_held) {
+            self.check_batch([&slot], 0)?;
+            self.change(slot, Some(old), Some(Entry { is_held: true, ..old }), None);
+        }
+        Ok(())
+    }
+}
