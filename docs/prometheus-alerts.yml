@@ -35,6 +35,14 @@ groups:
         annotations:
           summary: "The data of {{ $labels.instance }} lacks copies"
           description: "Take no machine away now. 'kad-node status' on that machine says what is missing, and what to do."
+      - alert: KadNodePinIncomplete
+        expr: kad_pins_incomplete > 0
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} lacks chunks of {{ $value }} pinned files"
+          description: "'kad-node pin ls' shows their progress and errors. Start the nodes that hold them, or raise --max-storage."
       - alert: KadNodePeerUnreachable
         expr: kad_unreachable_nodes > 0
         for: 15m

@@ -18,6 +18,7 @@ jobs:
           - slow
           - year
           - churn
+          - api
           - simulations
           - nat
           - roaming

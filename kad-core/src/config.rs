@@ -1,7 +1,7 @@
 //! The settings of the core, with units, defaults and their sources.
 
 use crate::table::TableConfig;
-use crate::{Duration, NodeId, Parameters, ReplicaClass};
+use crate::{Duration, Parameters, ReplicaClass};
 
 /// Whose machines the peers are, which decides how far a node trusts them with space and copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -83,9 +83,6 @@ pub struct Tuning {
     /// 16. Further ones get [`Verdict::RateLimited`](crate::Verdict). Default 1 s. [`Duration::ZERO`] turns the limit
     /// off.
     pub rewrite_interval: Duration,
-    /// The node on this machine through which all requests go. Default none. It shares the uplink of this node, so other
-    /// nodes are not asked to fetch values from it.
-    pub proxy: Option<NodeId>,
 }
 
 /// A query that transfers records ends after this time without progress, and a lookup this long after its start. Both
@@ -129,7 +126,6 @@ impl Config {
                 failed_peer_timeout: Duration::from_secs(120),
                 max_pending_requests: 1024,
                 rewrite_interval: Duration::from_secs(1),
-                proxy: None,
             },
         }
     }

@@ -255,6 +255,12 @@ impl<A: Address> Checked<A> {
                 assert!(self.contacts.remove(id), "{id:?} was not in the table");
             }
             Output::Event(event) => {
+                if let Event::Traced(finished) = event
+                    && let Ok(traced) = &finished.result
+                {
+                    assert_eq!(traced.requests.len(), finished.stats.requests as usize);
+                    assert!(traced.requests.len() <= crate::outcome::MAX_TRACED_REQUESTS);
+                }
                 if let Some(Finished { query, .. }) = event.ended() {
                     assert!(self.running_queries.remove(&query), "{query:?} had ended before");
                 }

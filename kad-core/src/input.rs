@@ -108,6 +108,12 @@ pub enum Command<A> {
         /// The key.
         target: Key,
     },
+    /// Runs the lookup of [`FindNode`](Self::FindNode), and logs each request. Ends in
+    /// [`Event::Traced`](crate::Event::Traced), which has a result even if no peer answered.
+    Trace {
+        /// The key.
+        target: Key,
+    },
     /// Finds a node: looks up its id, and collects its peer record on the way. Ends in
     /// [`Event::Located`](crate::Event::Located).
     Locate {

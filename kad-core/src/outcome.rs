@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 
 use crate::record::{Record, Verdict};
-use crate::{Contact, Duration, QueryId, UnixTime};
+use crate::{Contact, Duration, Failure, NodeId, QueryId, UnixTime};
 
 /// A query that has ended. Each query ends exactly once, unless it is cancelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +28,48 @@ impl<T> Finished<T> {
 /// The closest nodes that answered, closest first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Closest<A>(pub Vec<Contact<A>>);
+
+/// A traced lookup ends with its result so far once it has sent 1024 requests. Lookups among honest peers send a small
+/// multiple of k.
+pub const MAX_TRACED_REQUESTS: usize = 1024;
+
+/// The result and the requests of a lookup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Traced<A> {
+    /// The closest nodes that answered, closest first; empty if no node answered.
+    pub closest: Vec<Contact<A>>,
+    /// All [`QueryStats::requests`] requests in the order of sending, at most [`MAX_TRACED_REQUESTS`].
+    pub requests: Vec<TracedRequest<A>>,
+}
+
+/// One request of a lookup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TracedRequest<A> {
+    /// The peer, with the address to which the request was sent.
+    pub peer: Contact<A>,
+    /// The node whose response first named the peer; `None` if the lookup took the peer from the routing table.
+    pub referrer: Option<NodeId>,
+    /// The time from the start of the lookup to the request.
+    pub sent: Duration,
+    /// The time from the start of the lookup to the response or failure; `None` if the lookup ended first.
+    pub ended: Option<Duration>,
+    /// How the request ended.
+    pub outcome: RequestOutcome,
+}
+
+/// How a request of a lookup ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequestOutcome {
+    /// The peer sent a valid response.
+    Answered {
+        /// The number of contacts in the response.
+        contacts: usize,
+    },
+    /// The request failed. A timeout is [`Failure::Unreachable`], and any rejection is [`Failure::Busy`].
+    Failed(Failure),
+    /// The lookup ended first.
+    Abandoned,
+}
 
 /// What is known about the addresses of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -172,6 +172,8 @@ pub struct Due {
 pub enum Event<A> {
     /// A [`Command::FindNode`](crate::Command::FindNode) has ended.
     Closest(Finished<outcome::Closest<A>>),
+    /// A [`Command::Trace`](crate::Command::Trace) has ended.
+    Traced(Finished<outcome::Traced<A>>),
     /// A [`Command::Locate`](crate::Command::Locate) has ended.
     Located(Finished<outcome::Located<A>>),
     /// A [`Command::FindValue`](crate::Command::FindValue) has ended.
@@ -265,6 +267,7 @@ macro_rules! outcomes {
 
 outcomes! {
     Closest: outcome::Closest<A>,
+    Traced: outcome::Traced<A>,
     Located: outcome::Located<A>,
     Found: outcome::Found<A>,
     Stored: outcome::Stored<A>,

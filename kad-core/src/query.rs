@@ -5,6 +5,7 @@ mod find_node;
 mod find_value;
 mod single;
 mod store;
+mod trace;
 mod transfer_times;
 
 use alloc::vec::Vec;
@@ -14,6 +15,7 @@ pub(crate) use self::find_node::FindNode;
 pub(crate) use self::find_value::FindValueTask;
 pub(crate) use self::single::SingleRequest;
 pub(crate) use self::store::{StoreReason, StoreTask};
+use self::trace::Trace;
 use self::transfer_times::TransferTimes;
 use crate::lookup::{Lookup, Referrers};
 use crate::replication::{AntiEntropy, Census, IncomingOffer, Publish};
@@ -51,7 +53,7 @@ pub(crate) struct Query<A> {
 /// What a query is for.
 #[derive(Debug)]
 pub(crate) enum Task<A> {
-    FindNode(FindNode),
+    FindNode(FindNode<A>),
     FindValue(FindValueTask<A>),
     Store(StoreTask<A>),
     Publish(Publish<A>),
@@ -112,6 +114,14 @@ impl<A: Address> Query<A> {
     pub(crate) fn next(&mut self) -> QueryAction<A> {
         let idle = self.requests.is_empty();
         self.task.as_dyn_mut().next(self.lookup.as_mut(), idle)
+    }
+
+    /// The log of requests, if the query is a [`Command::Trace`](crate::Command::Trace).
+    pub(crate) const fn trace(&mut self) -> Option<&mut Trace<A>> {
+        match &mut self.task {
+            Task::FindNode(task) => task.trace.as_mut(),
+            _ => None,
+        }
     }
 
     /// When its timer fires next. It times out for lack of progress, whatever the amount of data and the speed of the

@@ -161,6 +161,16 @@ impl From<Failure> for RequestEnd {
 }
 
 impl RequestEnd {
+    /// The failure that a trace reports.
+    pub(crate) const fn failure(self) -> Failure {
+        match self {
+            Self::Unreachable | Self::TimedOut | Self::Late => Failure::Unreachable,
+            Self::Refused | Self::ClientMode => Failure::Busy,
+            Self::Invalid => Failure::Malformed,
+            Self::NotSent | Self::UplinkStalled | Self::Cancelled => Failure::Local,
+        }
+    }
+
     /// Whether the core ended it because it took too long.
     pub(crate) const fn is_timeout(self) -> bool {
         matches!(self, Self::TimedOut | Self::Late | Self::UplinkStalled)

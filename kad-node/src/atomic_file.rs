@@ -50,8 +50,11 @@ pub fn commit(temporary: &Path, target: &Path, existing: Existing) -> io::Result
     }
 }
 
-/// Writes a whole file with mode 0600.
-pub(crate) fn write(target: &Path, bytes: &[u8], existing: Existing) -> io::Result<()> {
+/// Writes a whole file with mode 0600. Blocks on the disk. Only one process at a time may replace a target.
+///
+/// # Errors
+/// As for [`commit`].
+pub fn write(target: &Path, bytes: &[u8], existing: Existing) -> io::Result<()> {
     let mut temporary = target.as_os_str().to_owned();
     temporary.push(match existing {
         // Processes may race to create a file. Replacing happens under the lock of a data directory, where one name

@@ -70,6 +70,7 @@ pub struct Builder {
     copies: Option<usize>,
     parity: Parity,
     listen: Vec<SocketAddr>,
+    default_port: u16,
     external_address: Option<SocketAddr>,
     socket: Option<Arc<dyn DatagramSocket>>,
     peers: Vec<Peer>,
@@ -107,6 +108,7 @@ impl Default for Builder {
             copies: None,
             parity: Parity::default(),
             listen: Vec::new(),
+            default_port: 0,
             external_address: None,
             socket: None,
             peers: Vec::new(),
@@ -216,6 +218,14 @@ impl Builder {
     #[must_use]
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.listen.push(address);
+        self
+    }
+
+    /// The UDP port of a node without a [listening address](Self::listen). Unlike an address, it selects no network. If
+    /// the port is in use, the node logs a warning and takes a free port. Default 0: any free port.
+    #[must_use]
+    pub fn default_port(mut self, port: u16) -> Self {
+        self.default_port = port;
         self
     }
 
@@ -493,15 +503,11 @@ impl Builder {
             nat: self.nat_config(scope, !contacts.is_empty()),
             ..QuicConfig::new(keypair.clone(), network, self.listen.clone())
         };
-        let transport = Arc::new(match QuicTransport::bind(config.clone()) {
-            // The machine may have no IPv6.
-            Err(_) if has_default_listen => {
-                self.listen.truncate(1);
-                config.listen.truncate(1);
-                QuicTransport::bind(config)?
-            }
-            bound => bound?,
+        let transport = Arc::new(match has_default_listen {
+            true => bind_default(&mut config, self.default_port)?,
+            false => QuicTransport::bind(config.clone())?,
         });
+        self.listen = config.listen;
         // A start that fails at a wrong listening address records nothing.
         if let (Some(files), Some(kind)) = (&files, kind_to_record) {
             recorded.record_network_kind(files, kind);
@@ -592,6 +598,23 @@ impl Builder {
             is_passive: !self.nat,
             ..NatConfig::default()
         }
+    }
+}
+
+/// Listens on all interfaces, and leaves the addresses that were used in `config`.
+fn bind_default(config: &mut QuicConfig, port: u16) -> Result<QuicTransport, SpawnError> {
+    config.listen = DEFAULT_LISTEN.map(|any| SocketAddr::new(any.ip(), port)).into();
+    let bound = QuicTransport::bind(config.clone()).or_else(|_| {
+        // The machine may have no IPv6.
+        config.listen.truncate(1);
+        QuicTransport::bind(config.clone())
+    });
+    match bound {
+        Err(error) if port != 0 => {
+            tracing::warn!(%error, "the default port {port} cannot be used, so the node takes a free port");
+            bind_default(config, 0)
+        }
+        bound => Ok(bound?),
     }
 }
 

@@ -95,7 +95,7 @@ pub enum NodeError {
     },
     /// This node could not pin the record, because its store has reached `Limits::max_bytes`, or its disk is nearly
     /// full. Other nodes may have stored it.
-    #[error("the local store is full; unpin a file with 'kad-node pin rm', or raise --max-storage")]
+    #[error("the local store is full")]
     StoreFull,
     /// Holders have a newer version, or another one than expected. Usually another writer was faster.
     #[error("the record has version {current}, which conflicts with this write; read it again")]
@@ -103,7 +103,7 @@ pub enum NodeError {
         /// The newest version that a holder reported; 0 if there is none.
         current: u64,
     },
-    /// More nodes refused the version than stored it, because the record changes too fast.
+    /// At least as many nodes refused the version as stored it, because the record changes too fast.
     #[error(
         "{refused} nodes refused it and {acknowledged} stored it, because the record is rewritten too often; wait some \
          seconds and write it again"

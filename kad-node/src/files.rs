@@ -52,7 +52,7 @@
 //! ```
 //!
 //! Chunks expire after their time to live like all records, unless a node republishes them: the one that stored them
-//! ([`PutFileOptions::pin`]), or any other that pins the file ([`Files::pin`]).
+//! ([`PutFileOptions::pin`]), or any other that pins the file ([`pins`](crate::pins)).
 //! [`GetFileOptions::repair`] and [`Files::repair`] restore missing replicas on request.
 
 mod chunk_store;
@@ -64,12 +64,12 @@ mod fetcher;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod get;
-mod local_tree;
+pub(crate) mod lease;
 mod maintenance;
+mod open;
 mod options;
 mod partial_file;
-pub mod pin_list;
-pub mod pins;
+pub(crate) mod purge;
 mod put;
 mod reference;
 mod repair;
@@ -88,7 +88,9 @@ use kad_net::quic::QuicAddress;
 pub use self::code::{DEFAULT_CODE, ErasureCode, ErasureCodeError, MAX_DATA, MAX_PARITY, Parity};
 pub use self::encryption::Secret;
 pub use self::error::{GetFileError, PutFileError};
+pub use self::open::OpenFile;
 pub use self::options::{DEFAULT_MIN_REPLICAS, GetFileOptions, PutFileOptions, RepairOptions};
+pub use self::partial_file::ResumableFile;
 pub use self::reference::{Reference, ReferenceError};
 use crate::node::{CopyCount, Node, Value};
 
@@ -120,7 +122,7 @@ impl<A> Clone for Files<'_, A> {
 }
 
 impl<A: WireAddress> Node<A> {
-    /// Stores, fetches and pins files of any size.
+    /// Stores and fetches files of any size.
     #[must_use]
     pub fn files(&self) -> Files<'_, A> {
         Files { node: self }
@@ -195,13 +197,13 @@ impl<A> StoredFile<A> {
     }
 }
 
-/// Result of getting, repairing or pinning a file.
+/// Result of getting or repairing a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FetchedFile {
     /// The key of the file.
     pub key: Key,
-    /// Its size in bytes. [`Files::repair`] and [`Files::pin`] do not decrypt, so they include the padding and the
+    /// Its size in bytes. [`Files::repair`] does not decrypt, so it includes the padding and the
     /// authentication tags of an encrypted file.
     pub bytes: u64,
     /// Number of data chunks, at least 1.
@@ -261,12 +263,12 @@ pub struct RepairStats {
     pub checked: u64,
     /// Records that had too few replicas and were stored again.
     pub stored: u64,
-    /// Records that this node has newly pinned; 0 except for [`Files::pin`].
-    pub pinned: u64,
+    /// Records that this node has newly pinned.
+    pub(crate) pinned: u64,
     /// Records whose replicas could not be counted, or that could not be stored, in any attempt.
     pub failed: u64,
     /// Failed records that this node could not pin because its own records had reached their limits.
-    pub over_limit: u64,
+    pub(crate) over_limit: u64,
 }
 
 impl RepairStats {

@@ -5,7 +5,8 @@
 //! ([`Builder::store`]) or another transport ([`Builder::spawn_with`]) can replace them.
 //!
 //! Applications depend on this crate alone, which re-exports the types of the others that its functions use. Without
-//! the default features the library has about half of the dependencies: `cli` builds the command, `mdns` finds nodes in
+//! the default features the library has about half of the dependencies: `cli` builds the command, `api` the HTTP API,
+//! `mdns` finds nodes in
 //! the local network, and `port-mapping` asks the router for a port.
 //!
 //! Paths such as `docs/security.md` name documents in the source repository of Nautilus KAD, the project of this crate.
@@ -52,8 +53,11 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `api` | the HTTP API, the gateway and the metrics (feature `api`) |
 //! | `builder` | configures a node, starts its tasks, and stops them |
+//! | [`pins`] | pins and names, and the task that maintains them |
 //! | [`files`], [`crawl`] | files of any size; crawls of the network |
+//! | [`directory`] | directories as ZIP files |
 //! | `node` | the handle [`Node`] |
 //! | `connectivity` | joining, server or client mode, the peer record, port mapping, mDNS, saved contacts |
 //! | `engine` | the driver of the state machine in `kad-core`, and its handle |
@@ -70,22 +74,28 @@
 //! - Only files can be encrypted, and only the holder of a key can renew what it signed.
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "api")]
+pub mod api;
+mod as_text;
 pub mod atomic_file;
 mod builder;
 mod clock;
 mod connectivity;
 pub mod crawl;
+pub mod directory;
 mod disk;
 mod engine;
 mod error;
 pub mod files;
 pub mod identity;
 mod memory;
+mod name;
 mod node;
 #[cfg(test)]
 #[path = "../../kad-store/tests/backends/observed.rs"]
 mod observed;
 mod peer;
+pub mod pins;
 mod private;
 mod storage;
 
@@ -98,10 +108,11 @@ pub use self::disk::DiskSpace;
 pub use self::engine::address_filter::IgnoredAddress;
 pub use self::engine::membership::JoinState;
 pub use self::error::{JoinError, NodeError, SpawnError};
+pub use self::name::{Name, ParseNameError};
 pub use self::node::{
     BatchReport, Change, Closest, ConnectError, CopyCount, DEFAULT_LIFETIME, Destination, ForgetError,
     Health, HealthState, KeyOutcome, LeaveError, LeaveProgress, MutableOptions, MutableValue, Node,
-    NodeAddresses, NodeStats, PeerContacts, Pong, Problem, Provider, ProxyError, PutOptions, ShutdownReport,
+    NodeAddresses, NodeStats, PeerContacts, PeerInfo, Pong, Problem, Provider, PutOptions, ShutdownReport,
     Stored, Value, Watch, WatchOptions, topic_key,
 };
 pub use self::peer::Peer;
@@ -110,7 +121,7 @@ pub use self::storage::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED
 pub use self::storage::policy::{Refusal, Validator};
 
 // Types of the other crates in signatures of this one.
-pub use kad_core::outcome::Copies;
+pub use kad_core::outcome::{Copies, RequestOutcome, Traced, TracedRequest};
 pub use kad_core::{
     Config, Contact, Event, Failure, Finished, Holder, Key, Keypair, Kind, NetworkId, NetworkKind, NodeId,
     Parameters, PublicKey, QueryError, QueryId, QueryStats, Record, RecordError, Rejection, ReplicaClass,

@@ -10,12 +10,11 @@ mod leave;
 mod locate;
 mod many;
 mod mutable;
-mod proxy;
 mod records;
 mod renew;
 mod results;
 mod survey;
-mod turns;
+mod transfers;
 mod version_cache;
 mod watch;
 mod write;
@@ -27,23 +26,23 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kad_core::{
-    Command, Config, Contact, Event, Kademlia, Key, Keypair, NetworkId, NetworkKind, NodeId, Rules, Stats,
-    outcome,
+    Command, Config, Contact, Event, Kademlia, Key, Keypair, NetworkId, NetworkKind, NodeId, QueryStats,
+    Rules, Stats, outcome,
 };
 use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{QuicAddress, QuicTransport};
-use kad_net::wire::{Codec, Scope};
+use kad_net::wire::Scope;
 use kad_net::{BoxFuture, TransportStats};
-use kad_store::Reader;
+use kad_store::{Meta, Reader, StoreError};
 use tokio::sync::broadcast;
 use tokio::sync::watch::Receiver;
+use tokio::task::JoinSet;
 
 pub(crate) use self::connect::PeerConnector;
 pub use self::connect::{ConnectError, Destination};
 pub use self::copies::CopyCount;
 use self::dyn_transport::DynTransport;
-pub use self::dyn_transport::ProxyError;
 pub use self::health::{Health, HealthState, Problem};
 pub use self::leave::{ForgetError, LeaveError, LeaveProgress};
 pub use self::locate::NodeAddresses;
@@ -51,8 +50,8 @@ pub use self::many::{BatchReport, KeyOutcome};
 pub use self::mutable::MutableOptions;
 pub use self::records::topic_key;
 pub(crate) use self::renew::Renewed;
-pub use self::results::{Closest, MutableValue, PeerContacts, Pong, Provider, Stored, Value};
-pub(crate) use self::turns::Turns;
+pub use self::results::{Closest, MutableValue, PeerContacts, PeerInfo, Pong, Provider, Stored, Value};
+pub(crate) use self::transfers::{LeaseUse, Transfers};
 pub(crate) use self::version_cache::VersionCache;
 pub use self::watch::{Change, Watch, WatchOptions};
 pub use self::write::PutOptions;
@@ -63,6 +62,7 @@ use crate::engine::handle::DriverHandle;
 use crate::engine::membership::JoinState;
 use crate::error::{JoinError, NodeError};
 use crate::files::code::Parity;
+use crate::files::purge::purge;
 use crate::peer::Peer;
 use crate::storage::deny::DenyList;
 use crate::storage::policy::Policy;
@@ -76,12 +76,15 @@ use crate::storage::{self, Storage, StorageStats};
 /// have stored some replicas.
 pub struct Node<A = QuicAddress> {
     pub(crate) inner: Arc<Inner<A>>,
+    /// The task that works with a handle of its own. It ends with the application's last handle.
+    task: Option<Arc<JoinSet<()>>>,
 }
 
 impl<A> Clone for Node<A> {
     fn clone(&self) -> Self {
         Self {
             inner: self.inner.clone(),
+            task: self.task.clone(),
         }
     }
 }
@@ -103,10 +106,8 @@ pub(crate) struct Inner<A> {
     pub(crate) withdraw_record: Option<WithdrawRecord>,
     /// The newest versions of mutable records that this node has read or written.
     pub(crate) version_cache: Mutex<VersionCache>,
-    /// The queues of [`Node::proxy_request`].
-    pub(crate) turns: Turns,
+    pub(crate) transfers: Transfers,
     pub(crate) policy: Arc<Policy>,
-    pub(crate) codec: Codec,
     pub(crate) addresses: Arc<AddressFilter>,
     /// The external address that the user has given.
     pub(crate) external_address: Option<SocketAddr>,
@@ -157,10 +158,30 @@ pub struct NodeStats {
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
-    pub(crate) fn new(inner: Inner<A>) -> Self {
+    /// Starts `background` with a handle that does not keep the node running.
+    pub(crate) fn new<F: Future<Output = ()> + Send + 'static>(
+        inner: Inner<A>,
+        background: impl FnOnce(Self) -> F,
+    ) -> Self {
+        let (inner, mut task) = (Arc::new(inner), JoinSet::new());
+        task.spawn(background(Self {
+            inner: inner.clone(),
+            task: None,
+        }));
         Self {
-            inner: Arc::new(inner),
+            inner,
+            task: Some(Arc::new(task)),
         }
+    }
+
+    /// Reads the tables of pins, as of the last flush.
+    pub(crate) async fn read_meta<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Meta<'_>) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, NodeError> {
+        let reader = self.inner.reader.clone();
+        let read: Box<dyn FnOnce() -> _ + Send> = Box::new(move || reader.read_meta(read));
+        storage::blocking(read).await
     }
 
     /// The id of this node.
@@ -204,6 +225,9 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     /// Replaces the deny list, and returns the number of stored records that were removed because of it.
     ///
+    /// The chunks of a denied file are removed too, unless another file in this store has them. They are not refused, so
+    /// they return from nodes that do not deny the file.
+    ///
     /// The new list applies at once. Removing records reads the whole store; it continues if this future is dropped.
     ///
     /// # Errors
@@ -213,7 +237,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.inner.policy.set_deny_list(list);
         let node = &self.inner;
         let (reader, storage, policy) = (node.reader.clone(), node.storage.clone(), node.policy.clone());
-        storage::blocking(move || storage::purge(&reader, &storage, &policy)).await
+        let rules = node.rules;
+        storage::blocking(move || purge(&reader, &storage, &policy, &rules)).await
     }
 
     /// The network of this node.
@@ -337,6 +362,14 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(Closest { contacts, stats })
     }
 
+    /// Like [`closest`](Self::closest), with each request of the lookup. If no node answers, the trace shows why.
+    ///
+    /// # Errors
+    /// [`NodeError::Query`] if no node is known.
+    pub async fn trace(&self, target: Key) -> Result<(outcome::Traced<A>, QueryStats), NodeError> {
+        self.inner.engine.ask(Command::Trace { target }).await
+    }
+
     /// Pings a node. The answer has its clock and the address from which it sees this node.
     ///
     /// # Errors
@@ -360,6 +393,12 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(PeerContacts::of(answer))
     }
 
+    /// Calls `observer` with the kind (`lookup`, `read` or `write`) and the cost of each such query of the application,
+    /// for example for a histogram. It must not block. A node has one observer; later calls have no effect.
+    pub fn observe_queries(&self, observer: impl Fn(&'static str, QueryStats) + Send + Sync + 'static) {
+        self.inner.engine.observer.get_or_init(|| Box::new(observer));
+    }
+
     /// Events from now on. A receiver that falls more than 1024 events behind misses the oldest ones, and gets their
     /// number.
     #[must_use]
@@ -380,6 +419,26 @@ impl<A: kad_net::WireAddress> Node<A> {
                 let contacts = machine.table().contacts().map(|entry| entry.contact.clone());
                 let with_bucket = |contact: Contact<A>| (contact.id.distance(local).leading_zeros(), contact);
                 contacts.map(with_bucket).collect()
+            })
+            .await
+    }
+
+    /// The contacts of the routing table with their measurements.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`].
+    pub async fn peers(&self) -> Result<Vec<PeerInfo<A>>, NodeError> {
+        self.inner
+            .engine
+            .inspect(|machine| {
+                let entries = machine.table().contacts();
+                entries
+                    .map(|entry| PeerInfo {
+                        contact: entry.contact.clone(),
+                        rtt: entry.rtt,
+                        failures: entry.failures,
+                    })
+                    .collect()
             })
             .await
     }

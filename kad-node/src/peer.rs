@@ -74,7 +74,7 @@ impl FromStr for Peer {
         }
         if text.parse::<NodeId>().is_ok() {
             return Err(invalid(
-                "this is an id without an address, which 'kad-node find-node' looks up",
+                "this is an id without an address, which 'kad-node lookup' looks up",
             ));
         }
         let (id, address) = match text.split_once('@') {

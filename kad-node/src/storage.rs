@@ -7,25 +7,28 @@ pub(crate) mod data_directory;
 pub(crate) mod deny;
 mod disk;
 mod health;
+pub(crate) mod pins;
 pub(crate) mod policy;
 mod purge;
 mod writer;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kad_core::{Key, Kind, NodeId, Origin, Slot, Source, StoreEntry, StoreReply, UnixTime};
-use kad_store::{Store, StoreError};
-use tokio::sync::{Semaphore, watch};
+use kad_store::{Meta, Store, StoreError};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 use self::health::Health;
 pub use self::health::StorageStats;
 use self::policy::Policy;
 pub(crate) use self::purge::purge;
-use self::writer::{Write, Writer};
+use self::writer::{Callback, Change, Write, Writer};
 use crate::error::NodeError;
 
 /// Writes that can wait for the store's thread. Further ones are answered with [`StoreReply::Failed`], which peers see
@@ -34,6 +37,11 @@ const MAX_WAITING: usize = 1024;
 
 /// Bytes of the records that can wait for their flush: 64 MiB. Further records are refused too.
 const MAX_WAITING_BYTES: usize = kad_store::MAX_BATCH_BYTES;
+
+/// The pause of a write of this node that finds the queue full.
+const FULL_QUEUE_DELAY: Duration = Duration::from_millis(10);
+
+type StoreChange<T> = Box<dyn FnOnce(&mut Store) -> Result<T, StoreError> + Send>;
 
 /// Handle of the thread that writes to the store.
 pub(crate) struct Storage {
@@ -176,6 +184,64 @@ impl Storage {
         }
         let failed = |reason| StoreError::Io(io::Error::other(reason));
         Err(self.error().map_or(StoreError::Closed, failed))
+    }
+
+    /// Changes the tables of pins atomically, and waits until that is durable.
+    pub(crate) async fn update_meta<T: Send + 'static>(
+        &self,
+        update: impl FnOnce(&mut Meta<'_>) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, NodeError> {
+        self.enqueue(|store| store.update_meta(update)).await.await
+    }
+
+    /// Makes a change that frees space, also on a full disk, and waits until it is durable.
+    pub(crate) async fn shrink<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut Store) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, NodeError> {
+        self.submit(Write::Removal, Box::new(change)).await.await
+    }
+
+    /// Waits until a change is queued, so that later writes follow it. The returned future waits until it is durable.
+    pub(crate) async fn enqueue<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut Store) -> Result<T, StoreError> + Send + 'static,
+    ) -> BoxFuture<'_, Result<T, NodeError>> {
+        self.submit(Write::Change, Box::new(change)).await
+    }
+
+    async fn submit<T: Send + 'static>(
+        &self,
+        kind: fn(Change, Callback) -> Write,
+        change: StoreChange<T>,
+    ) -> BoxFuture<'_, Result<T, NodeError>> {
+        let ((applied, result), (flushed, reply)) = (oneshot::channel(), oneshot::channel());
+        // The caller may have dropped the future.
+        let apply = move |writer: &mut Writer| match change(&mut writer.store) {
+            Ok(value) => {
+                drop(applied.send(Ok(value)));
+                Ok(StoreReply::Put(Vec::new()))
+            }
+            Err(error) => {
+                drop(applied.send(Err(error.to_string())));
+                Err(error)
+            }
+        };
+        let mut write = kind(Box::new(apply), Box::new(|reply| drop(flushed.send(reply))));
+        let try_send = |write| self.writes.lock().ok()?.as_ref()?.try_send(write).err();
+        while let Some(TrySendError::Full(returned)) = try_send(write) {
+            write = returned;
+            tokio::time::sleep(FULL_QUEUE_DELAY).await;
+        }
+        Box::pin(async {
+            match (reply.await.map_err(|_| NodeError::Stopped)?, result.await) {
+                (_, Ok(Err(error))) => Err(NodeError::Store(error)),
+                (StoreReply::Failed, _) | (_, Err(_)) => {
+                    Err(self.error().map_or(NodeError::NotPinned, NodeError::Store))
+                }
+                (_, Ok(Ok(value))) => Ok(value),
+            }
+        })
     }
 
     /// Accepts no further writes, and waits until the waiting ones are flushed. Idempotent.

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import select
 import subprocess
 import tempfile
@@ -43,10 +42,6 @@ class Daemons:
         self.program = program
         self._directory = tempfile.TemporaryDirectory(prefix="nkad-")
         self.directory = Path(self._directory.name)
-        # The settings of the user do not apply to tests.
-        self.environment = {
-            name: value for name, value in os.environ.items() if not name.startswith(("KAD_", "XDG_"))
-        } | {"HOME": self._directory.name}
         self.nodes: list[Daemon] = []
 
     def start(self, count: int, *options: str) -> None:
@@ -59,7 +54,7 @@ class Daemons:
             command += ["--bootstrap", self.nodes[0].bootstrap]
         log = self.directory / f"node-{len(self.nodes)}.log"
         with log.open("wb") as errors:
-            process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, env=self.environment)
+            process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors)
         try:
             started = json.loads(_first_line(process, log))
             host, port = started["addresses"][0].rsplit(":", 1)
@@ -84,7 +79,6 @@ class Daemons:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
-            env=self.environment,
         )
         try:
             output, errors = await asyncio.wait_for(process.communicate(stdin), COMMAND_SECONDS)

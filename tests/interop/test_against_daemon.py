@@ -1,9 +1,11 @@
 """The Python client against real nodes: what one implementation writes, the other reads."""
 
 import asyncio
+import io
 import secrets
 import ssl
 import time
+import zipfile
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -227,7 +229,7 @@ class TestRouting(AgainstDaemons):
 
     async def test_the_command_finds_the_same_nodes(self):
         target = Identity().id
-        answer = await self.daemons.ask("closest", target.hex())
+        answer = await self.daemons.ask("lookup", target.hex())
         named = [contact["id"] for contact in answer["closest"]]
         assert named == [contact.id.hex() for contact in await self.client.closest(target)]
 
@@ -480,27 +482,35 @@ class TestBothWays(AgainstDaemons):
             assert await self.client.get_file(key) == data
             assert (key == files.split(data, NETWORK)[-1].key) == (options == plain)
 
+    async def test_a_named_directory_from_python(self):
+        archive = io.BytesIO()
+        with zipfile.ZipFile(archive, "w") as directory:
+            directory.writestr("a/b", self.identity.id)
+        file = Immutable(archive.getvalue())
+        for record in (file, self.mutable(salt=b"docs", value=f"kad:{file.key.hex()}".encode())):
+            assert acknowledged(await self.client.put(record)) == NODES
+        assert (await self.fetched("get", f"docs@{self.identity.id.hex()}/a/b"))[1] == self.identity.id
+
     async def test_mutable_from_python(self):
         for seq, value in ((1, b"old"), (2, b"new")):
             verdicts = await self.client.put(self.mutable(seq=seq, salt=b"blog", value=value), expected=seq - 1)
             assert acknowledged(verdicts) == NODES
-        question = ("get-mutable", self.identity.public_key.hex(), "--salt", "blog")
-        answer, value = await self.fetched(*question)
-        assert (answer["seq"], value) == (2, b"new")
+        question = ("record", "get", f"blog@{self.identity.id.hex()}")
+        answer = await self.daemons.ask(*question)
+        assert (answer["version"], answer["value"]) == (2, "new")
         await self.client.put(self.mutable(seq=3, salt=b"blog", tombstone=True))
-        path = self.daemons.directory / "nothing"
-        await self.daemons.ask(*question, "--output", str(path), status=1)
+        assert (await self.daemons.ask(*question, status=1))["code"] == "deleted"
 
     async def test_mutable_from_the_command(self):
         key_file = str(self.daemons.directory / f"{self.identity.id.hex()}.key")
         owner = bytes.fromhex((await self.daemons.command("key", "new", "--out", key_file))["public_key"])
-        arguments = ("--sign-with", key_file, "--salt", "blog")
+        arguments = ("blog", "--sign-with", key_file)
         for seq, value in ((1, b"old"), (2, b"new")):
-            answer = await self.daemons.ask("put-mutable", *arguments, "-", stdin=value)
-            assert answer["seq"] == seq
+            answer = await self.daemons.ask("record", "put", *arguments, "-", stdin=value)
+            assert answer["version"] == seq
         found = await self.client.get_mutable(owner, b"blog")
         assert (found.seq, found.value, found.tombstone) == (2, b"new", False)
-        await self.daemons.ask("delete-mutable", *arguments)
+        await self.daemons.ask("record", "rm", *arguments)
         found = await self.client.get_mutable(owner, b"blog")
         assert (found.seq, found.value, found.tombstone) == (3, b"", True)
 
@@ -517,7 +527,7 @@ class TestBothWays(AgainstDaemons):
         key = Identity().id
         assert acknowledged(await self.client.put(self.provider(key))) == NODES
         (listed,) = (await self.daemons.ask("providers", key.hex()))["providers"]
-        assert (listed["id"], listed["payload"]) == (self.identity.id.hex(), "here")
+        assert (listed["id"], listed["value"]) == (self.identity.id.hex(), "here")
         await self.client.put(self.provider(key, issued=self.now + 1, tombstone=True))
         await self.daemons.ask("providers", key.hex(), status=1)
         assert await self.client.providers(key) == {}

@@ -16,7 +16,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-WITH_SCRIPTS = ["README.md", "docs/tutorial.md", "docs/commands.md"]
+WITH_SCRIPTS = ["README.md", "docs/tutorial.md", "docs/commands.md", "docs/api.md"]
 WITH_COMMANDS = [*WITH_SCRIPTS, "docs/embedding.md"]
 WITH_LINKS = ["*.md", "docs/*.md", "tests/*.md"]
 
@@ -71,6 +71,8 @@ def test_the_commands_work(name: str, tmp_path: Path) -> None:
     directory, log = tmp_path / "empty", tmp_path / "log"
     directory.mkdir()
     environment = {key: value for key, value in os.environ.items() if not key.startswith("KAD_")}
+    # Each document gets a new default data directory.
+    environment["XDG_DATA_HOME"] = str(tmp_path)
     with log.open("wb") as output:
         # A separate session, so that its background processes can be killed with it.
         options = {"cwd": directory, "env": environment, "start_new_session": True}

@@ -72,6 +72,10 @@ def prometheus(kad_node: str, tmp_path_factory: pytest.TempPathFactory) -> Itera
             process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
             stack.callback(process.terminate)
         wait_for(lambda: len(ask("query", query="kad_healthy == 1")["result"]) == 2, "two healthy nodes are not seen")
+        # A histogram appears with its first sample.
+        subprocess.run([kad_node, "put", RULES, "--data", directory / "one"], check=True, stdout=subprocess.DEVNULL)
+        uploads = 'kad_http_request_duration_seconds_count{route="/v1/files"}'
+        wait_for(lambda: ask("query", query=uploads)["result"], "the upload is not counted")
         yield
 
 
@@ -93,4 +97,6 @@ def test_all_queries_are_valid_and_name_existing_metrics() -> None:
 
 def test_no_alert_is_active_for_healthy_nodes() -> None:
     wait_for(lambda: all(rule["health"] == "ok" for rule in rules()), "not all rules have been evaluated")
-    wait_for(lambda: not ask("alerts")["alerts"], "an alert is active")
+    # The free space of the disk depends on other programs, such as a build.
+    active = 'ALERTS{alertname!="KadNodeDiskFillsUp"}'
+    wait_for(lambda: not ask("query", query=active)["result"], "an alert is active")

@@ -93,7 +93,7 @@ def test_a_container_is_reached_at_its_published_port(tmp_path: Path) -> None:
         external = f"{home.public}:14000"
         node = start(stack, home.client.namespace, "0.0.0.0", seed, tmp_path / "node", "--external-address", external)
         wait_for_copies(elsewhere, seed, 2)
-        assert external in json.dumps(ask(elsewhere, seed, "find-node", node.id))
+        assert external in json.dumps(ask(elsewhere, seed, "lookup", node.id)["node"])
 
 
 @pytest.mark.parametrize("is_public", [False, True])

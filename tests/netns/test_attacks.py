@@ -10,6 +10,7 @@ import os
 import random
 import re
 import time
+import zipfile
 
 import pytest
 from aioquic.quic.events import ProtocolNegotiated, QuicEvent
@@ -326,18 +327,25 @@ async def test_peers_cannot_inject_text_into_terminals_or_logs() -> None:
             "ping": await internet.shown(home, "ping", at),
             "get": await internet.shown(home, "get", "0" * 64, "--bootstrap", at),
         }
-        stored = await internet.command(home, "put", "-", stdin=b"a value", seconds=GENEROUS_SECONDS)
-        names = internet.file("names", f"{stored['key']}  \x1b]0;title\x07\x1b[2Jname\n".encode())
+        tree = internet.directory / ESCAPES
+        tree.mkdir()
+        (tree / ESCAPES).write_text("content")
+        os.mkfifo(tree / f"skipped {ESCAPES}")
+        with zipfile.ZipFile(unsafe := internet.directory / "unsafe.zip", "w") as archive:
+            archive.writestr(f"../{ESCAPES}", "content")
+        listed, refused = [
+            await internet.command(home, "put", str(path), seconds=GENEROUS_SECONDS) for path in (tree, unsafe)
+        ]
         back = str(internet.directory / "back")
-        shown["get --list"] = await internet.shown(home, "get", "--list", names, "-o", back, "--bootstrap", honest)
-        two = internet.file(f"one\n{stored['key']}  .bashrc", b"two")
-        shown["put"] = await internet.shown(home, "put", two, internet.file("other", b"other"), "--bootstrap", honest)
+        for command in (["put", str(tree)], ["ls", listed["key"]], ["get", refused["key"], "--extract", back]):
+            shown[f"{command[0]} of a directory"] = text = await internet.shown(home, *command, "--bootstrap", honest)
+            assert "forged line" in text, f"{command[0]} does not show the name: {text}"
         daemon = await asyncio.to_thread(Daemon, home.client.namespace, [at], "--no-mdns", "--no-port-mapping")
         warned = await asyncio.to_thread(daemon.errors.wait, lambda line: "WARN" in line, GENEROUS_SECONDS)
         assert warned, f"the daemon did not log the refusal; {daemon.said()}"
         await asyncio.sleep(2)
         shown["log"] = "\n".join(text for _, text in daemon.errors.all())
-    forged = ("\x1b", "\u009b", "\n2026-01-01T00:00:00Z", "\n" + stored["key"] + "  .bashrc")
+    forged = ("\x1b", "\u009b", "\n2026-01-01T00:00:00Z")
     affected = [name for name, text in shown.items() if any(part in text for part in forged)]
     figures = f"checked {', '.join(shown)}; hostile text appeared in: {', '.join(affected) or 'none'}"
     print(figures)

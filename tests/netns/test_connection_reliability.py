@@ -198,7 +198,7 @@ def wait_for_candidate(client: Client, bootstrap: list[str], node: str, kind: st
     """Waits until the peer record of a node has an address of this kind, or `CANDIDATE_SECONDS` have passed."""
     until = time.monotonic() + CANDIDATE_SECONDS
     while time.monotonic() < until:
-        record = ask(client.namespace, bootstrap, "find-node", node)
+        record = ask(client.namespace, bootstrap, "lookup", node).get("node") or {}
         if any(candidate["kind"] == kind for candidate in record.get("candidates", [])):
             return
         time.sleep(2)

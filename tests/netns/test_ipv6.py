@@ -88,7 +88,7 @@ def describe(outcome: Outcome) -> str:
 
 
 def peer_record(home: Home, network: PublicNetwork, listener: Listener) -> dict:
-    return ask(home.client.namespace, network.bootstrap, "find-node", listener.id, seconds=20)
+    return ask(home.client.namespace, network.bootstrap, "lookup", listener.id, seconds=20).get("node") or {}
 
 
 def is_complete(kind: Kind, said: dict) -> bool:
@@ -164,7 +164,7 @@ def test_an_ipv6_only_client_reaches_k_nodes_of_an_idle_network_through_each_boo
         client = lab.home("ada", ONLY_V6.v4, DELAY, v6=ONLY_V6.v6).client.namespace
         until = time.monotonic() + VERIFIED_SECONDS
         for peer in (peer for peer in network.bootstrap if "[" in peer):
-            while (found := len(ask(client, [peer], "closest", os.urandom(32).hex()).get("closest", []))) < 20:
+            while (found := len(ask(client, [peer], "lookup", os.urandom(32).hex()).get("closest", []))) < 20:
                 assert time.monotonic() < until, f"{found} nodes were reached through {peer}"
                 time.sleep(1)
 

@@ -223,7 +223,7 @@ def test_put_and_get_work_behind_each_kind_of_router() -> None:
                 assert said["status"] == 0, f"get failed behind {home.kind}: {said}"
             blocked = lab.home("blocked", "block")
             said = ask(blocked.client.namespace, network.bootstrap, "get", keys[0], "-o", "/dev/null")
-            assert said["status"] in (1, 2) and said.get("error"), f"without UDP: {said}"
+            assert said["status"] in (1, 2) and said.get("detail"), f"without UDP: {said}"
             print(f"  error without UDP: {said['error']}")
             daemon = Daemon(homes[2].client.namespace, network.bootstrap)
             with daemon:

@@ -206,7 +206,7 @@ async def test_a_flood_from_60_address_groups_removes_nothing_and_locks_no_sende
     figures += (
         f"{'' if is_renewed else 'not '}renewed; a new sender stored after {waited:.0f} s, and a large file failed "
     )
-    figures += f"with: {refused.get('error')}"
+    figures += f"with: {refused.get('detail')}"
     print(figures)
     assert lost == 0 and is_renewed and late.unexpired(), figures
-    assert refused["status"] != 0 and re.search("full|space", str(refused.get("error"))), figures
+    assert refused["status"] != 0 and re.search("full|space", str(refused.get("detail"))), figures

@@ -50,8 +50,8 @@ SLOWER = 3
 # An outage that connections survive, and the time limit for both ends to detect a dead connection.
 OUTAGE_SECONDS, DEAD_SECONDS = 60, 150
 
-# Daemons report their record count once a second.
-REPORTED_SECONDS = 2
+# Time in which the last requests of a put could still remove a contact.
+SETTLE_SECONDS = 2
 
 # Time limit for a process to exit once its work is done.
 END_SECONDS = 15
@@ -78,7 +78,7 @@ class Internet:
 
     def _start(self, address: str) -> None:
         known = [] if address in self.bootstrap else self.bootstrap
-        how = ["--mode", "server", "--no-mdns", "--no-port-mapping", "--report", "1s"]
+        how = ["--mode", "server", "--no-mdns", "--no-port-mapping", "--metrics", "127.0.0.1:0"]
         self.daemons.append(Daemon(self.lab.internet, known, *how, listen=address))
 
     def _meet(self) -> None:
@@ -91,15 +91,14 @@ class Internet:
 
     def contacts(self) -> list[int]:
         """Contacts in the table of each daemon."""
-        return self._reported("contacts")
+        return self._metric("kad_contacts")
 
-    def records(self) -> int:
-        """Records in the stores of all daemons."""
-        return sum(self._reported("records"))
+    def stored_bytes(self) -> int:
+        """Bytes of the records in the stores of all daemons."""
+        return sum(self._metric("kad_store_bytes"))
 
-    def _reported(self, what: str) -> list[int]:
-        reports = [daemon.reports() for daemon in self.daemons]
-        return [report[-1][what] if report else 0 for report in reports]
+    def _metric(self, name: str) -> list[int]:
+        return [round(daemon.metric(name)) for daemon in self.daemons]
 
     def __enter__(self):
         return self
@@ -128,7 +127,7 @@ def put(internet: Internet, home: Home, size: int) -> tuple[dict, float, int]:
     """Stores a file from a home, and checks its availability after the publisher has exited. Returns the publisher's
     report, its duration in seconds, and the bytes that it sent."""
     with random_file(size) as files:
-        records, before, began = internet.records(), home.sent(), time.monotonic()
+        held, before, began = internet.stored_bytes(), home.sent(), time.monotonic()
         timeout = 60 + 400 * size * 8 / home.line.up
         stored = ask(home.client.namespace, internet.bootstrap, "put", str(files.sent), seconds=timeout)
         took, sent = time.monotonic() - began, home.sent() - before
@@ -137,11 +136,11 @@ def put(internet: Internet, home: Home, size: int) -> tuple[dict, float, int]:
         fetched = ask(internet.lab.internet, internet.bootstrap, *get, seconds=GENEROUS_SECONDS)
         assert fetched["status"] == 0 and files.are_alike(), f"another node cannot get the file: {fetched}"
     assert stored["copies"] >= min(COPIES if stored["chunks"] == 1 else COPIES_OF_CHUNK, len(internet.daemons)), stored
-    # The daemons report their records once a second, and must confirm the publisher's count.
-    claimed = round(stored["copies_mean"] * sum(stored.get(kind, 0) for kind in ("chunks", "parity", "indexes")))
+    # The daemons must confirm the publisher's count.
+    claimed = stored["stored_bytes"]
     until = time.monotonic() + GENEROUS_SECONDS
-    while (added := internet.records() - records) < claimed:
-        assert time.monotonic() < until, f"the publisher counts {claimed} replicas, but the daemons gained {added}"
+    while (added := internet.stored_bytes() - held) < claimed:
+        assert time.monotonic() < until, f"the publisher counts {claimed} bytes, but the daemons gained {added}"
         time.sleep(0.2)
     return stored, took, sent
 
@@ -160,15 +159,24 @@ def test_files_are_stored_at_line_rate_without_losing_contacts(chosen: Choice, s
             with subtests.test(line=line, size=size):
                 home, known = lab.home(f"h{number}", "cone", line=named(line)), internet.contacts()
                 stored, took, sent = put(internet, home, size)
-                time.sleep(REPORTED_SECONDS)
+                time.sleep(SETTLE_SECONDS)
                 lost = sum(max(0, then - now) for then, now in zip(known, internet.contacts()))
                 transmission = sent * 8 / home.line.up
                 row = [line, size, f"{took:.1f}", f"{sent / size:.1f}", f"{took / transmission:.2f}"]
-                rows.append([*row, stored["copies"], f"{stored['copies_mean']:.1f}", lost])
+                rows.append([*row, stored["copies"], f"{stored['stored_bytes'] / size:.1f}", lost])
                 assert took <= SLACK * transmission + MORE_SECONDS
                 assert size < 1_000_000 or sent <= MAX_SENT * size
                 assert lost == 0, "healthy contacts were lost"
-    head = ["line", "bytes", "s", "sent / size", "time / (sent / rate)", "fewest replicas", "mean", "contacts lost"]
+    head = [
+        "line",
+        "bytes",
+        "s",
+        "sent / size",
+        "time / (sent / rate)",
+        "fewest replicas",
+        "stored / size",
+        "contacts lost",
+    ]
     print_table(head, rows)
 
 
@@ -380,7 +388,7 @@ def test_an_unresponsive_resolver_does_not_delay_a_command_that_has_another_boot
         mute = ["sh", "-c", f'mount --bind {resolvers.name} /etc/resolv.conf && exec "$@"', "sh"]
         known = ["--network", NETWORK, "--bootstrap", f"slow.example:{PORT},{internet.bootstrap[0]}"]
         with Process(client, *mute, "getent", "hosts", "slow.example") as resolving:
-            with Process(client, *mute, program("kad-node"), "closest", "0" * 64, *known) as process:
+            with Process(client, *mute, program("kad-node"), "lookup", "0" * 64, *known) as process:
                 assert process.wait(END_SECONDS) == 0, process.said()
             assert resolving.process.poll() is None, "the command took as long as the resolver"
             print(f"the command took {time.monotonic() - process.began:.1f} s")

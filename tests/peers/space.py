@@ -4,9 +4,8 @@ import os
 import time
 from argparse import Namespace as Options
 
-from lab.namespace import LabError
 from results import GB, MB, MIB, Table
-from testbed import Testbed, verify
+from testbed import Testbed
 from usage import Usage, disk_usage, including, peak_memory
 
 SMALL_FILES, SMALL_BYTES = 1000, 1000
@@ -17,8 +16,7 @@ FORMER_RECORD_BYTES, FORMER_DISK_BYTES = 61_524, 68_639
 # The large store is filled with this number of files.
 LARGE_FILES = 10
 
-# The node pins each GB within this time, and is then idle.
-PIN_SECONDS_PER_GB, IDLE_SECONDS = 300, 30
+IDLE_SECONDS = 30
 
 # After the removal, this share of the space must return within this time.
 RETURNED_PERCENT, RETURN_SECONDS = 90, 300
@@ -27,7 +25,7 @@ DAY_SECONDS = 86_400
 
 
 def small_files(testbed: Testbed, _: Options) -> Table:
-    originals, copies, listing = (testbed.directory / name for name in ("originals", "copies", "list"))
+    originals = testbed.directory / "originals"
     originals.mkdir()
     paths = [originals / str(number) for number in range(SMALL_FILES)]
     for path in paths:
@@ -35,15 +33,12 @@ def small_files(testbed: Testbed, _: Options) -> Table:
     put, get = Usage(), Usage()
     with testbed.network() as network:
         empty = disk_usage(network.directory)
-        listing.write_text("".join(f"{path}\n" for path in paths))
-        lines = network.run(testbed.client, put, "put", "--encrypt", "--list", listing, *network.entry)
+        node = network.nodes[0]
+        files = [network.run(node.machine, put, "put", "--encrypt", path, *node.entry)[-1] for path in paths]
         stored = network.wait_for_copies(SMALL_FILES * SMALL_BYTES)
         on_disk = disk_usage(network.directory) - empty
-        entries = [f"{line['reference']}  {os.path.basename(line['file'])}\n" for line in lines if "file" in line]
-        listing.write_text("".join(entries))
-        network.run(testbed.client, get, "get", "--list", listing, "--output", copies, *network.entry)
-    for path in paths:
-        verify(path, copies / path.name)
+        for path, file in zip(paths, files):
+            network.get(node.machine, file["reference"], path, get, node.entry)
     table = Table(f"{SMALL_FILES:,} encrypted files of 1 kB on three nodes")
     table.cost("bytes of records per file and node", max(stored) // SMALL_FILES, at_most=FORMER_RECORD_BYTES)
     table.cost("bytes on disk per file and node", on_disk // len(stored) // SMALL_FILES, at_most=FORMER_DISK_BYTES)
@@ -60,29 +55,18 @@ def large_store(testbed: Testbed, options: Options) -> Table:
     size, put, keys = options.store_size, Usage(), []
     with testbed.network(1) as network:
         (node,), empty = network.nodes, disk_usage(network.directory)
-
-        def pin(*arguments: str) -> dict:
-            return network.run(node.machine, Usage(), "pin", *arguments, *node.entry)[-1]
-
         with including([node.process]) as fill:
             for _ in range(LARGE_FILES):
                 with testbed.random_file(size // LARGE_FILES) as original:
-                    keys.append(network.put(testbed.client, original, put))
+                    keys.append(network.run(node.machine, put, "put", original, *node.entry)[-1]["key"])
                     network.get(testbed.client, keys[-1], original, Usage())
-            pin("add", *keys)
-            deadline = time.monotonic() + max(1, size / GB) * PIN_SECONDS_PER_GB
-            while any(file["missing"] for file in pin("ls")["pinned"]):
-                if time.monotonic() > deadline:
-                    raise LabError(f"pinning took over {PIN_SECONDS_PER_GB} s per GB; use an idle machine")
-                time.sleep(1)
         stored, full = node.wait_for_records(size), disk_usage(network.directory)
 
         with including([node.process]) as idle:
             time.sleep(IDLE_SECONDS)
 
         removal = time.monotonic()
-        for key in keys:
-            pin("rm", key)
+        network.run(node.machine, Usage(), "pin", "rm", *keys, *node.entry)
 
         def returned_percent() -> float:
             return max(0, 100 * (full - disk_usage(network.directory)) / (full - empty))

@@ -44,6 +44,11 @@ impl<A: Address> Kademlia<A> {
                 let lookup = self.node_lookup(target, alpha);
                 (Task::FindNode(FindNode::exact()), Some(lookup))
             }
+            Command::Trace { target } => {
+                let lookup = self.node_lookup(target, alpha);
+                let task = FindNode::traced(&lookup, self.now.monotonic);
+                (Task::FindNode(task), Some(lookup))
+            }
             Command::Locate { id } => {
                 let task = FindNode::with_peer_record(id.to_key());
                 (Task::FindNode(task), Some(self.lookup(id.to_key(), k, alpha)))
@@ -384,6 +389,7 @@ fn too_many<A>(query: QueryId, command: &Command<A>) -> Event<A> {
     }
     match command {
         Command::FindNode { .. } => Event::Closest(refused(query)),
+        Command::Trace { .. } => Event::Traced(refused(query)),
         Command::Locate { .. } => Event::Located(refused(query)),
         Command::FindValue { .. } => Event::Found(refused(query)),
         Command::Store { .. } => Event::Stored(refused(query)),

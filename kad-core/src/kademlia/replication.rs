@@ -190,7 +190,6 @@ impl<A: Address> Kademlia<A> {
         PlacementPolicy {
             k: self.config.k,
             chunk_replicas: self.config.chunk_replicas,
-            proxy: self.config.tuning.proxy,
             kind: self.config.network_kind,
             holder_id: self.holder_id(),
             network_size: self.density().for_sybil_defence(),

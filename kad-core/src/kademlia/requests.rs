@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::Referrers;
+use crate::outcome::RequestOutcome;
 use crate::query::Query;
 use crate::requests::{Direction, PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator};
 use crate::slab::Handle;
@@ -72,6 +73,9 @@ impl<A: Address> Kademlia<A> {
         if let Some(query) = query.and_then(|query| self.queries.get_mut(query)) {
             query.requests.push(handle);
             query.stats.requests += 1;
+            if let Some(trace) = query.trace() {
+                trace.on_sent(&contact, now);
+            }
         }
         self.stats.requests_sent += 1;
         let (id, to) = (RequestId(handle.to_u64()), contact);
@@ -169,10 +173,17 @@ impl<A: Address> Kademlia<A> {
                 let failed = self.table.get(contact.id).filter(|entry| entry.failures > 0);
                 failed.is_none_or(|entry| entry.contact != contact) && !self.liveness.is_down(contact, now)
             };
+            let contacts = match &response {
+                Response::Nodes { closer, .. } => closer.len(),
+                _ => 0,
+            };
             query
                 .on_response(from, response, is_alive)
                 .map_err(|InvalidResponse| RequestEnd::Invalid)?;
             query.record_timing(request, rtt, now);
+            if let Some(trace) = query.trace() {
+                trace.on_ended(request, RequestOutcome::Answered { contacts }, now);
+            }
             self.advance(handle);
         }
         Ok(())
@@ -180,6 +191,13 @@ impl<A: Address> Kademlia<A> {
 
     pub(super) fn on_failure(&mut self, handle: Handle, failure: Failure) {
         if let (Failure::WrongIdentity, Some(request)) = (failure, self.requests.get(handle)) {
+            // `RequestEnd` does not distinguish this failure from an unreachable peer.
+            if let Some(trace) = request
+                .query
+                .and_then(|query| self.queries.get_mut(query)?.trace())
+            {
+                trace.on_ended(request, RequestOutcome::Failed(failure), self.now.monotonic);
+            }
             self.on_other_node_at(&request.contact.clone());
         }
         self.end_request(handle, failure.into());
@@ -229,6 +247,9 @@ impl<A: Address> Kademlia<A> {
             && let Some(query) = self.queries.get_mut(handle)
         {
             query.last_error = end.error();
+            if let Some(trace) = query.trace() {
+                trace.on_ended(request, RequestOutcome::Failed(end.failure()), self.now.monotonic);
+            }
             query.stats.failures += u32::from(is_first);
             if matches!(
                 end,

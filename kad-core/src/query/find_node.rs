@@ -2,17 +2,19 @@
 
 use alloc::vec::Vec;
 
+use super::trace::Trace;
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
 use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask, record_query};
-use crate::{Address, Contact, Event, Key, Kind, Request, Response, StoreOp, StoreReply, outcome};
+use crate::{Address, Contact, Event, Instant, Key, Kind, Request, Response, StoreOp, StoreReply, outcome};
 
 /// A lookup of contacts. The default is that of a bucket refresh.
-#[derive(Debug, Default)]
-pub(crate) struct FindNode {
+#[derive(Debug)]
+pub(crate) struct FindNode<A> {
     search: Option<PeerRecordSearch>,
     /// Whether to wait for overdue responses of the closest peers until they count as down.
     is_exact: bool,
+    pub(super) trace: Option<Trace<A>>,
 }
 
 #[derive(Debug)]
@@ -23,12 +25,31 @@ struct PeerRecordSearch {
     newest: Option<Record>,
 }
 
-impl FindNode {
+impl<A> Default for FindNode<A> {
+    fn default() -> Self {
+        Self {
+            search: None,
+            is_exact: false,
+            trace: None,
+        }
+    }
+}
+
+impl<A: Address> FindNode<A> {
     /// Finds the k closest contacts, even if one of them is busy.
     pub(crate) const fn exact() -> Self {
         Self {
             search: None,
             is_exact: true,
+            trace: None,
+        }
+    }
+
+    /// Finds the k closest contacts, and logs the requests of `lookup`.
+    pub(crate) fn traced(lookup: &Lookup<A>, now: Instant) -> Self {
+        Self {
+            trace: Some(Trace::new(lookup, now)),
+            ..Self::exact()
         }
     }
 
@@ -42,6 +63,7 @@ impl FindNode {
                 newest,
             }),
             is_exact: false,
+            trace: None,
         }
     }
 }
@@ -66,11 +88,14 @@ impl PeerRecordSearch {
     }
 }
 
-impl<A: Address> QueryTask<A> for FindNode {
+impl<A: Address> QueryTask<A> for FindNode<A> {
     fn next(&mut self, lookup: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
         let Some(lookup) = lookup else {
             return QueryAction::Finish;
         };
+        if self.trace.as_ref().is_some_and(Trace::is_full) {
+            return QueryAction::Finish;
+        }
         if let Some(search) = &mut self.search
             && search.local == LocalOp::NotStarted
         {
@@ -92,7 +117,7 @@ impl<A: Address> QueryTask<A> for FindNode {
 
     fn on_response(
         &mut self,
-        _: &Contact<A>,
+        from: &Contact<A>,
         response: Response<A>,
     ) -> Result<LookupUpdate<A>, InvalidResponse> {
         let Response::Nodes { closer, peer_record } = response else {
@@ -100,6 +125,9 @@ impl<A: Address> QueryTask<A> for FindNode {
         };
         if let Some(record) = peer_record {
             self.search.as_mut().ok_or(InvalidResponse)?.add(record)?;
+        }
+        if let Some(trace) = &mut self.trace {
+            trace.on_contacts(from.id, &closer);
         }
         Ok(closer.into())
     }
@@ -116,6 +144,11 @@ impl<A: Address> QueryTask<A> for FindNode {
 
     fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let closest: Vec<_> = lookup.into_iter().flat_map(Lookup::results).collect();
+        if let Some(trace) = &self.trace {
+            let requests = trace.requests.clone();
+            let traced = (!requests.is_empty()).then_some(outcome::Traced { closest, requests });
+            return Some(Event::Traced(end.with(traced)));
+        }
         let has_result = !closest.is_empty();
         Some(match &self.search {
             None => Event::Closest(end.with(has_result.then_some(outcome::Closest(closest)))),
@@ -165,7 +198,7 @@ mod tests {
         };
         let provider = Record::provider(&other, &announcement, &rules(), NOW).unwrap();
         let peer = Contact::new(NodeId::default(), 0u32);
-        let answer = |task: &mut FindNode, peer_record| {
+        let answer = |task: &mut FindNode<u32>, peer_record| {
             let peer_record = Some(peer_record);
             let response = Response::Nodes {
                 closer: Vec::new(),
@@ -181,7 +214,7 @@ mod tests {
         ] {
             assert_eq!(answer(&mut task, wrong), Err(InvalidResponse));
         }
-        let found = |task: &FindNode| task.search.as_ref().and_then(|search| search.newest.clone());
+        let found = |task: &FindNode<u32>| task.search.as_ref().and_then(|search| search.newest.clone());
         assert_eq!(found(&task), None);
         let right = peer_record(&owner, b"", 1);
         assert_eq!(answer(&mut task, right.clone()), Ok(()));

@@ -201,7 +201,6 @@ impl World {
         let reason = StoreReason::Publish { pin: false };
         let policy = PlacementPolicy {
             chunk_replicas: 5,
-            proxy: None,
             kind: crate::NetworkKind::Open,
             k: K,
             holder_id: None,

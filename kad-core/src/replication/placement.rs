@@ -28,8 +28,6 @@ const MAX_FAILED_NODES: usize = 256;
 pub(crate) struct PlacementPolicy {
     pub(crate) k: usize,
     pub(crate) chunk_replicas: usize,
-    /// The node on this machine through which all requests go.
-    pub(crate) proxy: Option<NodeId>,
     pub(crate) kind: NetworkKind,
     /// This node's id, if this node stores for others.
     pub(crate) holder_id: Option<NodeId>,

@@ -112,7 +112,6 @@ pub(crate) struct Replicas<A> {
     is_mutable: bool,
     /// The number of replicas in a network with enough nodes.
     target: usize,
-    proxy: Option<NodeId>,
     replicas: Vec<Replica<A>>,
     /// Whether this node is one of the closest, so that its copy counts as a replica.
     pub(crate) is_local_holder: bool,
@@ -179,7 +178,6 @@ impl<A: Address> Replicas<A> {
             has_bytes,
             is_mutable: kind == Kind::Mutable,
             target: policy.replicas(payload.replicas()),
-            proxy: policy.proxy,
             replicas: Vec::new(),
             is_local_holder: false,
             local_verdict: None,
@@ -364,14 +362,12 @@ impl<A: Address> Replicas<A> {
     /// What a node that waits for the record is sent next. If nothing is in flight, it is not [`Next::Wait`].
     pub(crate) fn next_for(&self, node: NodeId) -> Next {
         let sent = self.get(node).map_or(Sent::Nothing, |replica| replica.sent);
-        let is_proxy = |node: NodeId| self.has_bytes && self.proxy == Some(node);
-        if !self.is_offered || sent == Sent::Holders || sent == Sent::Key && is_proxy(node) {
+        if !self.is_offered || sent == Sent::Holders {
             return Next::Store;
         }
         // A renewal names any holders, as one of them may have been sent the value a moment ago.
         let is_source = |replica: &&Replica<A>| {
-            let was_sent = replica.sent == Sent::Record && !is_proxy(replica.node.id);
-            !replica.has_failed && replica.is_stored() && (was_sent || !self.has_bytes)
+            !replica.has_failed && replica.is_stored() && (replica.sent == Sent::Record || !self.has_bytes)
         };
         let sources = self.replicas.iter().filter(is_source);
         let mut sources: Vec<NodeId> = sources.map(|replica| replica.node.id).collect();
@@ -395,9 +391,7 @@ impl<A: Address> Replicas<A> {
             return Next::Offer(Vec::new());
         }
         let awaits_source = match self.has_bytes {
-            true => self
-                .in_flight(Sent::Record)
-                .any(|replica| !is_proxy(replica.node.id)),
+            true => self.stores_in_flight() > 0,
             false => self.in_flight(Sent::Key).next().is_some(),
         };
         if awaits_source { Next::Wait } else { Next::Store }

@@ -141,6 +141,7 @@ impl Choices<'_> {
     fn command(&mut self) -> Command<u32> {
         any_variant!(self, {
             Command::FindNode { .. } => Command::FindNode { target: self.key() },
+            Command::Trace { .. } => Command::Trace { target: self.key() },
             Command::Locate { .. } => Command::Locate { id: self.id() },
             Command::FindValue { .. } => Command::FindValue {
                 key: self.key(),

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Event, Input, Key, NodeId, Parameters, QueryError, outcome};
+use kad_core::outcome::RequestOutcome;
+use kad_core::{
+    Command, Config, Duration, Event, Failure, Input, Key, NodeId, Parameters, QueryError, outcome,
+};
 
 use crate::network::simulation::Simulation;
 
@@ -114,9 +117,58 @@ fn a_node_without_contacts_says_so() {
     let target = world.rng.key();
     let (closest, stats) = world.ask::<outcome::Closest<_>>(alone, Command::FindNode { target });
     assert_eq!((closest, stats.requests), (Err(QueryError::NoContacts), 0));
+    let (traced, _) = world.ask::<outcome::Traced<_>>(alone, Command::Trace { target });
+    assert_eq!(traced, Err(QueryError::NoContacts));
     let (joined, stats) =
         world.ask::<outcome::Bootstrapped>(alone, Command::Bootstrap { contacts: Vec::new() });
     assert_eq!((joined, stats.requests), (Err(QueryError::NoContacts), 0));
+}
+
+#[test]
+fn a_trace_lists_the_requests_of_an_ordinary_lookup_among_dead_nodes() {
+    let [mut world, mut untraced] = [(); 2].map(|()| Simulation::joined(53, 100, &config_of(8)));
+    let target = Key::from_limbs([0; 4]);
+    let nodes = world.closest(target);
+    let (requester, dead) = (nodes[99], [nodes[0], nodes[3]]);
+    for node in dead {
+        world.kill(node);
+        untraced.kill(node);
+    }
+    let (traced, stats) = world.ask(requester, Command::Trace { target });
+    let outcome::Traced { closest, requests } = traced.unwrap();
+    let expected = untraced.ask(requester, Command::FindNode { target });
+    assert_eq!((Ok(outcome::Closest(closest)), stats), expected);
+    assert_eq!(requests.len(), stats.requests as usize);
+    assert_eq!((requests[0].referrer, requests[0].sent), (None, Duration::ZERO));
+    assert!(requests.iter().any(|request| request.referrer.is_some()));
+    for request in &requests {
+        let has_failed = request.outcome == RequestOutcome::Failed(Failure::Unreachable);
+        assert_eq!(has_failed, dead.contains(&request.peer.address));
+        match request.ended {
+            Some(ended) => assert!((request.sent..=stats.elapsed).contains(&ended)),
+            None => assert_eq!(request.outcome, RequestOutcome::Abandoned),
+        }
+        if let Some(id) = request.referrer {
+            let referrer = requests.iter().find(|other| other.peer.id == id).unwrap();
+            assert!(matches!(
+                referrer.outcome,
+                RequestOutcome::Answered { contacts: 1.. }
+            ));
+            assert!(referrer.ended.unwrap() <= request.sent);
+        }
+    }
+}
+
+#[test]
+fn a_lookup_without_responses_returns_its_trace() {
+    let mut world = Simulation::joined(54, 3, &Config::default());
+    world.kill(0);
+    world.kill(1);
+    let target = world.rng.key();
+    let outcome::Traced { closest, requests } = world.ask(2, Command::Trace { target }).0.unwrap();
+    assert_eq!(closest, []);
+    let outcomes: Vec<_> = requests.iter().map(|request| request.outcome).collect();
+    assert_eq!(outcomes, [RequestOutcome::Failed(Failure::Unreachable); 2]);
 }
 
 #[test]

@@ -156,7 +156,7 @@ pub(crate) async fn within_limits<T>(
 ) -> Result<T, QuicError> {
     let limit = state.limits.handshake_timeout;
     let result = tokio::time::timeout(limit, state.dials.run(passes_uplink, dial)).await;
-    result.map_err(|_| QuicError::unreachable(format_args!("no handshake within {limit:?}")))?
+    result.map_err(|_| QuicError::unreachable(format_args!("the handshake timed out after {limit:?}")))?
 }
 
 /// Happy Eyeballs (RFC 8305, section 5): the attempts start one after another, `stagger` apart or as soon as an earlier

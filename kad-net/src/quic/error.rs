@@ -41,7 +41,7 @@ pub enum QuicError {
     #[error("the node at this address belongs to another network")]
     OtherNetwork,
     /// The address or id is that of this node.
-    #[error("this is our own address")]
+    #[error("it is this node's own address")]
     SelfDial,
     /// All connections of the pool are in use.
     #[error("all connections of this node are in use")]

@@ -31,10 +31,12 @@ use crate::engine::driver::{Driver, DriverParts};
 use crate::engine::handle::{DriverHandle, Startup};
 use crate::engine::membership::{JoinState, RecentContacts, TableState};
 use crate::engine::rpc::Rpc;
-use crate::node::{Inner, PeerConnector, Turns, WithdrawRecord};
+use crate::files::purge::purge;
+use crate::node::{Inner, PeerConnector, Transfers, WithdrawRecord};
+use crate::pins::pinner;
+use crate::storage::Storage;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::Policy;
-use crate::storage::{self, Storage};
 use crate::{Mode, ModePolicy, Node, SpawnError, private};
 
 /// Commands that wait for the driver; further callers wait until there is space.
@@ -63,7 +65,7 @@ impl Builder {
         let deny_list = self.deny_list.take().unwrap_or_default();
         let policy = Arc::new(Policy::new(rules, self.validator.clone(), deny_list));
         let records_file = files.as_ref().map(|files| files.path("records.redb"));
-        let (storage, reader) = self.start_storage(records_file, policy.clone()).await?;
+        let (storage, reader) = self.start_storage(records_file, policy.clone(), rules).await?;
 
         let clock = Clock::new();
         let (command_sender, commands) = mpsc::channel(MAX_COMMANDS);
@@ -190,13 +192,13 @@ impl Builder {
             engine: engine.downgrade(),
             transport: transport.clone(),
             storage: storage.clone(),
-            codec: codec.clone(),
+            codec,
             network,
             files,
             is_ephemeral,
         };
         let running = supervisor.start(driver, supervisor_events, local_network);
-        Ok(Node::new(Inner {
+        let inner = Inner {
             engine,
             local: transport.local(),
             keypair,
@@ -209,9 +211,8 @@ impl Builder {
             published,
             withdraw_record,
             policy,
-            turns: Turns::default(),
+            transfers: Transfers::default(),
             version_cache: Mutex::default(),
-            codec,
             addresses,
             external_address: self.external_address,
             network_kind: config.network_kind,
@@ -225,7 +226,8 @@ impl Builder {
             quic,
             connector,
             running: Mutex::new(Some(running)),
-        }))
+        };
+        Ok(Node::new(inner, pinner::run))
     }
 
     /// The configuration of the state machine.
@@ -256,6 +258,7 @@ impl Builder {
         &self,
         file: Option<PathBuf>,
         policy: Arc<Policy>,
+        rules: Rules,
     ) -> Result<(Arc<Storage>, Reader), SpawnError> {
         let limits = Limits {
             max_bytes: self.max_storage.unwrap_or(self.limits.max_bytes),
@@ -276,7 +279,7 @@ impl Builder {
             }
             let reader = store.reader();
             let storage = Storage::start(store, file, policy.clone()).map_err(SpawnError::System)?;
-            let removed = storage::purge(&reader, &storage, &policy)?;
+            let removed = purge(&reader, &storage, &policy, &rules)?;
             if removed > 0 {
                 tracing::info!(removed, "records on the deny list were removed");
             }

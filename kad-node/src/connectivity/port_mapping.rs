@@ -166,7 +166,7 @@ impl<R: Router> Mapper<R> {
                     }
                     // Most networks have no such router, so log each reason only once.
                     if last_error.as_ref() != Some(&error) {
-                        tracing::info!(?error, "the router forwards no port");
+                        tracing::info!(reason = ?error, "no port mapping is available");
                         last_error = Some(error);
                     }
                 }

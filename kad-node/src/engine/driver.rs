@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use kad_core::{
     Command, Contact, Event, Failure, Input, Kademlia, Keypair, Outbox, QueryId, Record, ReplyId, Request,
-    RequestId, Response, UnixTime, Verdict,
+    RequestId, UnixTime, Verdict,
 };
 use kad_net::Transport;
 use kad_store::Reader;
@@ -66,19 +66,7 @@ pub(crate) enum DriverCommand<A> {
         due: UnixTime,
         answer: oneshot::Sender<Verdict>,
     },
-    /// Answer the request of a client on this machine.
-    Serve {
-        from: Contact<A>,
-        request: Request,
-        answer: oneshot::Sender<Response<A>>,
-    },
     Shutdown,
-}
-
-/// Where the response to a request goes.
-enum Requester<A, R> {
-    Peer(R),
-    Local(oneshot::Sender<Response<A>>),
 }
 
 /// Results that tasks and the store send to the driver.
@@ -115,7 +103,7 @@ pub(crate) struct Driver<T: Transport> {
     /// The tasks of requests in flight; the state machine limits their number.
     requests: HashMap<RequestId, AbortHandle>,
     /// Requests that wait for their response; the transport limits those of peers.
-    replies: HashMap<ReplyId, Requester<T::Address, T::Reply>>,
+    replies: HashMap<ReplyId, T::Reply>,
     next_reply: u64,
     /// Limits the reads of provider pages, each of which verifies up to 64 signatures. Without it, one host that asks
     /// for pages delays other requests by up to 360 ms.
@@ -174,7 +162,7 @@ impl<T: Transport> Driver<T> {
                 count = incoming.recv_many(&mut requests, BATCH_SIZE) => {
                     running = count > 0;
                     for Incoming { from, client_mode, request, reply } in requests.drain(..) {
-                        driver.serve(from, client_mode, request, Requester::Peer(reply));
+                        driver.serve(from, client_mode, request, reply);
                     }
                 }
             }
@@ -229,26 +217,15 @@ impl<T: Transport> Driver<T> {
             DriverCommand::Input(input) => self.feed(input),
             DriverCommand::Inspect(inspect) => inspect(&self.parts.machine),
             DriverCommand::Pin { record, due, answer } => self.pin(record, due, answer),
-            DriverCommand::Serve {
-                from,
-                request,
-                answer,
-            } => self.serve(from, true, request, Requester::Local(answer)),
             DriverCommand::Shutdown => return false,
         }
         true
     }
 
-    fn serve(
-        &mut self,
-        from: Contact<T::Address>,
-        client_mode: bool,
-        request: Request,
-        requester: Requester<T::Address, T::Reply>,
-    ) {
+    fn serve(&mut self, from: Contact<T::Address>, client_mode: bool, request: Request, reply: T::Reply) {
         let reply_to = ReplyId(self.next_reply);
         self.next_reply += 1;
-        self.replies.insert(reply_to, requester);
+        self.replies.insert(reply_to, reply);
         self.feed(Input::Request {
             from,
             client_mode,

@@ -1,5 +1,6 @@
 //! Handles through which the application and the tasks of a node send commands to the driver.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kad_core::{Command, Contact, Event, Input, Kademlia, Outcome, QueryError, QueryId, QueryStats, outcome};
@@ -25,7 +26,11 @@ pub(crate) struct DriverHandle<A> {
     commands: mpsc::Sender<DriverCommand<A>>,
     /// If set, queries of a starting node wait for the first contact.
     startup: Option<Startup>,
+    pub(crate) observer: Arc<OnceLock<Observer>>,
 }
+
+/// Gets the kind and the cost of each query that has ended.
+type Observer = Box<dyn Fn(&'static str, QueryStats) + Send + Sync>;
 
 /// The progress of a starting node.
 #[derive(Clone)]
@@ -65,7 +70,11 @@ impl<A> Drop for CancelOnDrop<'_, A> {
 
 impl<A: Clone> DriverHandle<A> {
     pub(crate) fn new(commands: mpsc::Sender<DriverCommand<A>>, startup: Option<Startup>) -> Self {
-        Self { commands, startup }
+        Self {
+            commands,
+            startup,
+            observer: Arc::default(),
+        }
     }
 
     /// Like [`query`](Self::query), without the id.
@@ -121,6 +130,15 @@ impl<A: Clone> DriverHandle<A> {
         };
         let outcome = outcome.await;
         guard.is_running = false;
+        if let (Some(observer), Ok(event)) = (self.observer.get(), &outcome) {
+            match event {
+                Event::Closest(ended) => observer("lookup", ended.stats),
+                Event::Located(ended) => observer("lookup", ended.stats),
+                Event::Found(ended) => observer("read", ended.stats),
+                Event::Stored(ended) => observer("write", ended.stats),
+                _ => {}
+            }
+        }
         outcome_of(outcome.ok())
     }
 

@@ -67,6 +67,28 @@ pub(super) trait ChunkStore: Sync {
     ) -> impl Future<Output = Result<(), NodeError>> + Send;
 }
 
+impl<A: WireAddress> Node<A> {
+    pub(super) fn chunk(&self, content: Content, value: &[u8], ttl: Duration) -> Result<Record, NodeError> {
+        let now = UnixTime::system();
+        Ok(Record::with_content(
+            content,
+            value,
+            now + ttl,
+            self.rules(),
+            now,
+        )?)
+    }
+
+    pub(super) async fn store_chunk(
+        &self,
+        record: Record,
+        options: PutOptions,
+    ) -> Result<Stored<A>, NodeError> {
+        let _turn = self.inner.transfers.writes.acquire().await;
+        self.store(record, options).await
+    }
+}
+
 impl<A: WireAddress> ChunkStore for Node<A> {
     type Address = A;
 
@@ -76,9 +98,8 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         value: &Bytes,
         options: PutOptions,
     ) -> Result<Stored<A>, NodeError> {
-        let now = UnixTime::system();
-        let record = Record::with_content(content, value, now + options.ttl, self.rules(), now)?;
-        self.store(record, options).await
+        self.store_chunk(self.chunk(content, value, options.ttl)?, options)
+            .await
     }
 
     async fn renew(
@@ -105,8 +126,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         value: &Bytes,
         min_replicas: usize,
     ) -> Result<bool, NodeError> {
-        let now = UnixTime::system();
-        let record = Record::with_content(content, value, now + Duration::from_secs(1), self.rules(), now)?;
+        let record = self.chunk(content, value, Duration::from_secs(1))?;
         let (key, digest) = (record.key(), record.digest());
         let holders = self.holders(key, Kind::Immutable).await?;
         // A holder of another record under this key is not a holder of the value.

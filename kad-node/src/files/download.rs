@@ -16,9 +16,9 @@ use crate::Value;
 /// The record with the key of a file: its topmost index node, or its only chunk.
 pub(super) struct Root {
     key: Key,
-    value: Value,
+    pub(super) value: Value,
     /// `None` for a file of one chunk.
-    reader: Option<TreeReader>,
+    pub(super) reader: Option<TreeReader>,
 }
 
 impl Root {

@@ -62,6 +62,9 @@ pub enum PutFileError {
         /// Bytes that can get enough copies.
         available: u64,
     },
+    /// The file was stored, but its pin could not be saved.
+    #[error("the pin could not be saved: {0}")]
+    Pin(#[source] NodeError),
     /// The time to live is longer than the network allows. Nothing was stored.
     #[error("the lifetime is longer than this network allows")]
     LifetimeTooLong,
@@ -145,15 +148,13 @@ pub enum GetFileError {
         offset: u64,
     },
     /// The file is encrypted, and no secret was given.
-    #[error("this file is encrypted; give its whole key, KEY#SECRET, as 'kad-node put' printed it")]
+    #[error("this file is encrypted, and its secret is missing")]
     Encrypted,
     /// The file is encrypted with another secret.
-    #[error(
-        "the secret after the # does not belong to this file; give the name as 'kad-node put' printed it"
-    )]
+    #[error("the secret does not belong to this file")]
     WrongSecret,
     /// A secret was given, but the file is not encrypted.
-    #[error("this file is not encrypted; give its key alone, without the # and what follows")]
+    #[error("this file is not encrypted, but a secret was given")]
     NotEncrypted,
     /// A chunk was not encrypted with the secret for its position: a node without the secret has assembled this file,
     /// perhaps from chunks of genuine ones. No byte of the chunk was written.
@@ -241,12 +242,14 @@ pub enum GetFileError {
         /// The bytes that would fit.
         available: u64,
     },
-    /// The node's store reached `Limits::max_bytes`, or its disk became nearly full, before the whole
-    /// file was pinned. Records pinned until then stay pinned; the rest was not fetched.
-    #[error(
-        "this node's own records reached their limits before all of the file was stored; remove something with \
-         'kad-node pin rm', or raise --max-storage"
-    )]
+    /// Records of a file were fetched for a pin, but could not be stored.
+    #[error("{records} of the file's chunks could not be stored")]
+    NotPinned {
+        /// The number of these records.
+        records: u64,
+    },
+    /// The node's store or its disk has no space for a file that is to be pinned.
+    #[error("not enough space on this node to pin the file")]
     PinLimit {
         /// The key of the file.
         key: Key,

@@ -5,13 +5,13 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kad_core::Key;
 use kad_core::record::{Content, immutable_key};
+use kad_core::{Key, QueryError};
 
 use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
 use super::code::shard_length;
 use super::partial_file::PartialContent;
-use super::tree::{Position, Shape, Stripe};
+use super::tree::{Position, Shape, Stripe, TreeReader};
 use super::window::Window;
 use super::{ErasureCode, FetchedFile, GetFileError, Plan, RepairOptions};
 use crate::{NodeError, Value};
@@ -81,6 +81,13 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
         }
         let totals = self.finish_record(&value).await;
         Ok((key, value.bytes, totals))
+    }
+
+    /// Fetches the index node that a reader has requested, and passes it to the reader.
+    pub(super) async fn open_index(&self, tree: &mut TreeReader, at: Position) -> Result<(), GetFileError> {
+        let (key, bytes, _) = self.index(at).await?;
+        tree.open(&bytes)
+            .map_err(|source| GetFileError::BadIndex { key, source })
     }
 
     /// Counts a fetched index node, or the only chunk of a file, and maintains its replicas if requested.
@@ -228,8 +235,12 @@ impl Shards<'_> {
         let value = match result {
             Ok(Some(value)) => value,
             Ok(None) => return Ok(()),
-            // Other shards may restore this one.
-            Err(error) if !self.stripe.parity.is_empty() && is_transient(&error) => {
+            // Other shards may restore this one. Without peers, they are in the local store.
+            Err(error)
+                if !self.stripe.parity.is_empty()
+                    && (is_transient(&error)
+                        || matches!(error, NodeError::Query(QueryError::NoContacts))) =>
+            {
                 self.last_error = Some((key, error));
                 return Ok(());
             }

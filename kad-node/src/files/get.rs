@@ -140,7 +140,10 @@ pub(super) async fn fetch(
 }
 
 /// The cipher of an encrypted file. The commitment in the root reveals a wrong secret before anything else is fetched.
-fn cipher(commitment: Option<Commitment>, file: &Reference) -> Result<Option<Cipher>, GetFileError> {
+pub(super) fn cipher(
+    commitment: Option<Commitment>,
+    file: &Reference,
+) -> Result<Option<Cipher>, GetFileError> {
     match (commitment, &file.secret) {
         (None, None) => Ok(None),
         (None, Some(_)) => Err(GetFileError::NotEncrypted),

@@ -16,12 +16,8 @@ use crate::NodeError;
 impl<C: ChunkStore> Fetcher<'_, C> {
     /// Whether all records of a stripe are already pinned.
     pub(super) async fn is_pinned(&self, stripe: &Stripe) -> bool {
-        for key in stripe.keys() {
-            if !self.chunks.is_pinned(key).await {
-                return false;
-            }
-        }
-        true
+        let pinned = join_all(stripe.keys().into_iter().map(|key| self.chunks.is_pinned(key))).await;
+        !pinned.contains(&false)
     }
 
     /// Maintains the replicas of all data and parity chunks of a stripe.

@@ -1,5 +1,7 @@
 //! Partial files: an incomplete download next to its target, which the next attempt resumes.
 
+mod resumable;
+
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
@@ -11,6 +13,7 @@ use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 use tokio::sync::Mutex;
 
+pub use self::resumable::ResumableFile;
 use super::encryption::Cipher;
 use super::tree::{Position, Shape};
 use super::{GetFileError, Reference, Secret};
@@ -49,10 +52,7 @@ impl PartialFile {
             let Some(name) = target.file_name() else {
                 return Err(failed(&target, io::ErrorKind::InvalidFilename.into()));
             };
-            let mut partial = match name.len() {
-                0..=MAX_NAME => name.to_owned(),
-                _ => OsString::from("file"),
-            };
+            let mut partial = stem(name);
             partial.push(format!(".{}.part", &key.to_string()[..KEY_DIGITS]));
             let path = directory_of(&target).join(partial);
             let file =
@@ -162,6 +162,7 @@ fn remove_abandoned(target: &Path) {
     };
     for entry in entries.flatten() {
         if is_part_of(&entry.file_name(), target)
+            && entry.file_type().is_ok_and(|kind| kind.is_file())
             && let Ok(file) = fs::File::open(entry.path())
             && file.try_lock().is_ok()
         {
@@ -170,10 +171,18 @@ fn remove_abandoned(target: &Path) {
     }
 }
 
+/// What the names of a target's partial files begin with: its name, or the hash of a long name.
+fn stem(name: &OsStr) -> OsString {
+    match name.len() {
+        0..=MAX_NAME => name.to_owned(),
+        _ => blake3::hash(name.as_encoded_bytes()).to_string().into(),
+    }
+}
+
 /// Whether this is the name of a partial file of the target.
 fn is_part_of(name: &OsStr, target: &Path) -> bool {
-    let target = target.file_name().unwrap_or_default().as_encoded_bytes();
-    let rest = name.as_encoded_bytes().strip_prefix(target);
+    let stem = stem(target.file_name().unwrap_or_default());
+    let rest = name.as_encoded_bytes().strip_prefix(stem.as_encoded_bytes());
     let key = rest.and_then(|rest| rest.strip_prefix(b".")?.strip_suffix(b".part"));
     key.is_some_and(|key| key.len() == KEY_DIGITS && key.iter().all(u8::is_ascii_hexdigit))
 }
@@ -181,14 +190,26 @@ fn is_part_of(name: &OsStr, target: &Path) -> bool {
 /// Opens and locks a file, and creates it if necessary.
 fn lock(path: &Path, is_private: bool) -> io::Result<fs::File> {
     let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false);
+    options.read(true).write(true);
     // A symbolic link with this name could lead anywhere.
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::custom_flags(&mut options, libc::O_NOFOLLOW);
     loop {
-        let file = match is_private {
-            true => private::open(&mut options, path)?,
-            false => options.open(path)?,
+        let created = match is_private {
+            true => private::open(options.create_new(true), path),
+            false => options.create_new(true).open(path),
+        };
+        let file = match created {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                let file = options.create_new(false).open(path)?;
+                #[cfg(unix)]
+                check_owner(&file, path)?;
+                if is_private {
+                    private::restrict(path)?;
+                }
+                file
+            }
+            created => created?,
         };
         match file.try_lock() {
             // The command that held the lock may have renamed the file in the meantime.
@@ -201,6 +222,26 @@ fn lock(path: &Path, is_private: bool) -> io::Result<fs::File> {
             }
             Err(TryLockError::Error(error)) => return Err(error),
         }
+    }
+}
+
+/// Refuses a file that another user of a shared directory may have planted, and could read or change later.
+#[cfg(unix)]
+fn check_owner(file: &fs::File, path: &Path) -> io::Result<()> {
+    use std::os::unix::fs::MetadataExt as _;
+    // On NFS and FAT, a user's files may have another owner than the process, so a new file is the reference.
+    let probe = path.with_extension(format!(
+        "{:x}",
+        getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?
+    ));
+    let own = fs::File::create_new(&probe)?.metadata();
+    fs::remove_file(probe)?;
+    let found = file.metadata()?;
+    match found.is_file() && found.nlink() == 1 && found.uid() == own?.uid() {
+        true => Ok(()),
+        false => Err(io::Error::other(
+            "it exists, and is not a partial file of this user",
+        )),
     }
 }
 

@@ -1,29 +1,32 @@
 //! Stores a file while it is read.
 
 use std::collections::VecDeque;
+use std::io;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kad_core::record::{Content, immutable_key};
-use kad_core::{ID_BYTES, Key, ReplicaClass, UnixTime};
+use kad_core::{ID_BYTES, Key, QueryError, ReplicaClass, UnixTime};
 use kad_net::WireAddress;
 use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::chunk_store::{ChunkStore, put_with_retries};
 use super::encryption::{Cipher, OVERHEAD_OF_LAST_CHUNK};
+use super::lease::Lease;
 use super::tree::{Format, IndexNode, Shape, SizeLimits, TreeBuilder};
 use super::upload::{Tally, Upload};
 use super::window::Window;
 use super::{Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredFile};
-use crate::{CopyCount, PutOptions, Stored};
+use crate::storage::pins::{self, Reason, leases};
+use crate::{CopyCount, NodeError, PutOptions, Stored};
 
 /// The bytes that a record adds to its immutable value: version, kind and content type.
 const RECORD_OVERHEAD: u64 = 3;
 
-impl<A: WireAddress> Files<'_, A> {
+impl<'a, A: WireAddress> Files<'a, A> {
     /// Stores all bytes of `reader` as one file. The length need not be known, so pipes work too.
     ///
     /// Each record needs [enough copies](PutOptions::min_copies) within [`CHUNK_ATTEMPTS`](super::CHUNK_ATTEMPTS)
@@ -31,8 +34,10 @@ impl<A: WireAddress> Files<'_, A> {
     /// its time to live last, so its key always names a complete file.
     ///
     /// Records get their time to live only when all of them are stored. Until then they live for an hour plus the
-    /// duration of the upload so far, so that a put that fails gives its space back. Pinned files and files of one
+    /// duration of the upload so far, so that a put that fails gives its space back. Files of one
     /// chunk get their time to live at once.
+    ///
+    /// With [`PutFileOptions::pin`], the complete file gets a [pin](crate::pins) without a label.
     ///
     /// `progress` is called after each record and must not block.
     ///
@@ -46,9 +51,62 @@ impl<A: WireAddress> Files<'_, A> {
     /// and bytes that were read are lost.
     pub async fn put(
         self,
+        mut reader: impl AsyncRead + Unpin + Send,
+        options: PutFileOptions,
+        mut progress: impl FnMut(Progress) + Send,
+    ) -> Result<StoredFile<A>, PutFileError> {
+        match options.put.pin {
+            true => {
+                self.put_pinned(Reason::Label(String::new()), reader, options, progress)
+                    .await
+            }
+            false => {
+                self.put_into(self.node, &mut reader, options, &mut progress)
+                    .await
+            }
+        }
+    }
+
+    pub(crate) async fn put_pinned(
+        self,
+        reason: Reason,
         reader: impl AsyncRead + Unpin + Send,
-        mut options: PutFileOptions,
+        options: PutFileOptions,
         progress: impl FnMut(Progress) + Send,
+    ) -> Result<StoredFile<A>, PutFileError> {
+        let (stored, lease) = self.put_leased(reader, options, progress).await?;
+        let (key, bytes, id) = (stored.key, stored.bytes, lease.id);
+        let pinned = self.node.inner.storage.update_meta(move |meta| {
+            pins::attach(meta, key, id, Some(bytes))?;
+            pins::add(meta, key, reason, None)
+        });
+        pinned.await.map_err(PutFileError::Pin)?;
+        self.node.inner.transfers.on_pin_changed(key);
+        Ok(stored)
+    }
+
+    /// Stores a file, and pins its records under a new lease.
+    pub(crate) async fn put_leased(
+        self,
+        mut reader: impl AsyncRead + Unpin + Send,
+        options: PutFileOptions,
+        mut progress: impl FnMut(Progress) + Send,
+    ) -> Result<(StoredFile<A>, Lease<'a, A>), PutFileError> {
+        let id = leases::new_id().map_err(|error| PutFileError::Entropy(io::Error::other(error)))?;
+        let lease = Lease::lock(self.node, id, false).await;
+        let stored = self
+            .put_into(&lease, &mut reader, options.pin(true), &mut progress)
+            .await?;
+        Ok((stored, lease))
+    }
+
+    /// Takes trait objects, so that the upload is not compiled again for each caller.
+    async fn put_into(
+        self,
+        chunks: &impl ChunkStore<Address = A>,
+        reader: &mut (dyn AsyncRead + Unpin + Send),
+        mut options: PutFileOptions,
+        progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<StoredFile<A>, PutFileError> {
         if options.put.ttl > self.node.rules().max_lifetime {
             return Err(PutFileError::LifetimeTooLong);
@@ -59,7 +117,7 @@ impl<A: WireAddress> Files<'_, A> {
             true => Some(Secret::generate().map_err(PutFileError::Entropy)?),
             false => None,
         };
-        store(self.node, plan, options, secret, reader, progress).await
+        Box::pin(store(chunks, plan, options, secret, reader, progress)).await
     }
 }
 
@@ -194,10 +252,10 @@ impl Shortage {
         })
     }
 
-    /// Fails if a record does not exist. If the lookup fails, the put of the record decides.
+    /// Fails if a record does not exist. If no peer answers, the put of the record decides.
     async fn check(self, chunks: &impl ChunkStore, key: Key) -> Result<(), PutFileError> {
         match chunks.get(key).await {
-            Ok(None) => Err(PutFileError::NoSpace {
+            Ok(None) | Err(NodeError::Query(QueryError::NoContacts)) => Err(PutFileError::NoSpace {
                 needed: self.needed,
                 available: self.available,
             }),

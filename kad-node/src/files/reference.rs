@@ -38,10 +38,10 @@ pub struct Reference {
 #[non_exhaustive]
 pub enum ReferenceError {
     /// The key is malformed.
-    #[error("the key of a file has 64 hexadecimal digits, as 'kad-node put' prints it")]
+    #[error("the key of a file has 64 hexadecimal digits")]
     Key,
     /// The secret is malformed.
-    #[error("the secret after the # has 64 hexadecimal digits, as 'kad-node put' prints it")]
+    #[error("the secret after the # has 64 hexadecimal digits")]
     Secret,
 }
 

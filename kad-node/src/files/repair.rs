@@ -5,45 +5,103 @@
 //!
 //! Pinned records count as this node's own, which it republishes periodically.
 
+use std::collections::HashSet;
+
 use kad_core::Key;
 use kad_net::WireAddress;
 
 use super::chunk_store::ChunkStore;
 use super::download::{Download, Root};
 use super::fetcher::{Fetcher, Maintenance};
-use super::{FetchedFile, Files, GetFileError, GetFileOptions, Plan, Progress};
+use super::lease::Lease;
+use super::tree::{MAX_CHUNK, Step};
+use super::{FetchedFile, Files, GetFileError, GetFileOptions, Plan, Progress, RepairOptions};
 
-impl<A: WireAddress> Files<'_, A> {
-    /// Pins a file or any immutable value: fetches all of its records, adds them to this node's own, and restores
-    /// missing replicas. From then on this node republishes them before they expire, while it runs and after a restart,
-    /// if it has a data directory and restarts before they expire. The secret of an encrypted file is not needed.
-    ///
-    /// Records that are already pinned are skipped, so an interrupted call resumes when it is repeated.
-    /// [`GetFileOptions::repair`], or its default, sets the sufficient number of replicas and the initial time to live.
-    /// The file counts in full towards the limits of the node's own records; set [`GetFileOptions::max_bytes`] for keys
-    /// from untrusted sources.
-    ///
-    /// # Errors
-    /// [`GetFileError`]; records pinned until then stay pinned. The call ends with [`GetFileError::PinLimit`] once the
-    /// node's own records have reached their limits. Other failures to pin a record are counted in
-    /// [`RepairStats::failed`](super::RepairStats::failed) and are not errors.
-    ///
-    /// # Cancel safety
-    /// Dropping the future cancels requests in flight. Records pinned until then stay pinned.
-    pub async fn pin(
-        self,
+/// Chunks in flight for a pin. The file then holds two stripes with their parity in memory.
+const PARALLEL_FOR_PIN: usize = 20;
+
+/// Files up to this size in bytes, one stripe by default, do not wait for the downloads of larger files.
+const SMALL_PIN: u64 = 20 * MAX_CHUNK;
+
+impl<A: WireAddress> Lease<'_, A> {
+    /// Pins the records of a file that are not pinned yet, and restores their missing replicas. Returns the bytes of its
+    /// data chunks. A file that `is_new` is refused at once if it does not fit into the store.
+    pub(crate) async fn download(
+        &self,
         key: Key,
-        options: GetFileOptions,
-        progress: impl FnMut(Progress) + Send,
-    ) -> Result<FetchedFile, GetFileError> {
-        let plan = self.plan(options.parallel);
-        let repair = options.repair.unwrap_or_default();
+        is_new: bool,
+        progress: &mut (dyn FnMut(Progress) + Send),
+    ) -> Result<u64, GetFileError> {
+        let (node, plan) = (&self.node.inner, self.node.files().plan(PARALLEL_FOR_PIN));
+        let root = Root::fetch(self, plan, key).await?;
+        let total = root.total();
+        if is_new && !self.fits(plan, &root).await? {
+            return Err(GetFileError::PinLimit { key });
+        }
+        let turns = if total > SMALL_PIN {
+            &node.transfers.large_pins
+        } else {
+            &node.transfers.small_pins
+        };
+        let _turn = turns.acquire().await;
+        self.set_progress(0, total);
+
         // The default exceeds the longest lifetime of some networks, and a pin is renewed anyway.
-        let ttl = repair.put.ttl.min(self.node.rules().max_lifetime);
-        let maintenance = Maintenance::Pin(repair.put(repair.put.ttl(ttl)));
-        maintain(self.node, plan, key, options, maintenance, progress).await
+        let mut repair = RepairOptions::default();
+        repair.put.ttl = repair.put.ttl.min(node.rules.max_lifetime);
+        let pinned = Box::pin(maintain_below(
+            self,
+            plan,
+            root,
+            Maintenance::Pin(repair),
+            |done| {
+                self.set_progress(done.bytes, total);
+                progress(done);
+            },
+        ));
+        match pinned.await?.repair.failed {
+            0 => Ok(total),
+            records => Err(GetFileError::NotPinned { records }),
+        }
     }
 
+    /// Whether the chunks that the store lacks fit into it. Fetches only index nodes, and none if space is ample.
+    async fn fits(&self, plan: Plan, root: &Root) -> Result<bool, GetFileError> {
+        let storage = self.node.inner.storage.stats();
+        let Some(mut tree) = root.reader.clone() else {
+            return Ok(true);
+        };
+        // This also limits the work for a tree that names one chunk again and again.
+        if tree.total > storage.max_bytes {
+            return Ok(false);
+        }
+        if tree
+            .shape
+            .children(1, tree.total)
+            .saturating_mul(tree.shape.chunk)
+            <= storage.free_bytes
+        {
+            return Ok(true);
+        }
+        let (fetcher, mut missing, mut bytes) = (Fetcher::new(self, plan, None, None), HashSet::new(), 0);
+        while bytes <= storage.free_bytes {
+            match tree.step() {
+                Step::Stripe(stripe) => {
+                    for (index, key) in stripe.keys().into_iter().enumerate() {
+                        if !self.node.inner.reader.may_hold(key) && missing.insert(key.to_limbs()[0]) {
+                            bytes += stripe.data.get(index).unwrap_or(&stripe.data[0]).length;
+                        }
+                    }
+                }
+                Step::Index(at) => fetcher.open_index(&mut tree, at).await?,
+                Step::Done => return Ok(true),
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl<A: WireAddress> Files<'_, A> {
     /// Restores missing replicas of a file, as [`get`](Self::get) does with [`GetFileOptions::repair`] or its
     /// default, but without writing or decrypting the file.
     ///
@@ -71,11 +129,21 @@ pub(super) async fn maintain(
     key: Key,
     options: GetFileOptions,
     maintenance: Maintenance,
-    mut progress: impl FnMut(Progress) + Send,
+    progress: impl FnMut(Progress) + Send,
 ) -> Result<FetchedFile, GetFileError> {
     let root = Root::fetch(chunks, plan, key).await?;
+    options.check_size(root.total())?;
+    maintain_below(chunks, plan, root, maintenance, progress).await
+}
+
+async fn maintain_below(
+    chunks: &impl ChunkStore,
+    plan: Plan,
+    root: Root,
+    maintenance: Maintenance,
+    mut progress: impl FnMut(Progress) + Send,
+) -> Result<FetchedFile, GetFileError> {
     let total = root.total();
-    options.check_size(total)?;
     let fetcher = Fetcher::new(chunks, plan, Some(maintenance), None);
     let mut download = Download::start(&fetcher, root).await;
     while download.next().await?.is_some() {
@@ -88,7 +156,7 @@ pub(super) async fn maintain(
         });
         // Further records would not fit either.
         if done.repair.over_limit > 0 {
-            return Err(GetFileError::PinLimit { key });
+            return Err(GetFileError::PinLimit { key: done.key });
         }
     }
     Ok(download.totals)

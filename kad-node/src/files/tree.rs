@@ -62,24 +62,10 @@ pub const MAX_CHILDREN: u64 = (MAX_CHUNK - HEADER_BYTES as u64) / ID_BYTES as u6
 /// Bytes of an index node before its keys, or before the commitment if there is one.
 const HEADER_BYTES: usize = 14;
 
-/// The keys of the index nodes that an index node lists; none at level 1 or if it is invalid.
-pub(super) fn children(index: &bytes::Bytes, limits: SizeLimits) -> Vec<kad_core::Key> {
-    match Index::parse(index, limits) {
-        Ok(index) if index.level > 1 => (0..).map_while(|position| index.key(position)).collect(),
-        _ => Vec::new(),
-    }
-}
-
 /// All keys that an index node lists; `None` if it is invalid.
 pub(super) fn keys(index: &bytes::Bytes, limits: SizeLimits) -> Option<Vec<kad_core::Key>> {
     let index = Index::parse(index, limits).ok()?;
     Some((0..).map_while(|position| index.key(position)).collect())
-}
-
-/// An index node with these keys, valid or not.
-#[cfg(test)]
-pub(super) fn node(format: Format, level: u8, total: u64, keys: &[u8]) -> bytes::Bytes {
-    Index::write(format, level, total, keys)
 }
 
 /// Why an index node is invalid. Content addressing rules out damage in transit, so the publisher made it this way.

@@ -73,10 +73,9 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
         }
     }
 
-    /// Whether records get a shorter lifetime at first. The node itself renews a pinned record with the lifetime of its
-    /// first put.
+    /// Whether records get a shorter lifetime at first.
     pub(super) fn is_provisional(&self) -> bool {
-        self.options.put.ttl > UPLOAD_LIFETIME && !self.options.put.pin
+        self.options.put.ttl > UPLOAD_LIFETIME
     }
 
     /// The options for a record of the incomplete file.

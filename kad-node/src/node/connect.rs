@@ -382,7 +382,7 @@ async fn monitor(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::
     // `wait_for` also accepts the last value of a closed channel, so check for that.
     while path.wait_for(|path| path.kind.is_none()).await.is_ok() && path.has_changed().is_ok() {
         let Some(inner) = node.upgrade() else { return };
-        let node = Node { inner };
+        let node = Node { inner, task: None };
         let Ok(connector) = node.connector() else {
             return;
         };

@@ -11,6 +11,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
 use super::Node;
+use crate::storage::pins;
 use crate::{JoinError, JoinState, NodeError};
 
 /// A repair that takes longer is probably transferring records, and the check reports its progress.
@@ -57,6 +58,13 @@ pub enum Problem<A> {
     OneCopy(u64),
     /// This number of further records has fewer replicas than it should.
     UnderReplicated(u64),
+    /// This node lacks records of pinned files.
+    IncompletePins {
+        /// The number of these files.
+        files: u64,
+        /// Why the download of one of them has failed; `None` if no download has.
+        error: Option<String>,
+    },
     /// About this number of records is left to fetch.
     Fetching(u64),
     /// One of the operator's machines does not answer, and no other one can replace it.
@@ -100,6 +108,11 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
             Self::OneCopy(chunks) => write!(f, "{chunks} chunks have no copy on another node"),
             Self::UnderReplicated(1) => f.write_str("1 chunk has too few copies"),
             Self::UnderReplicated(chunks) => write!(f, "{chunks} chunks have too few copies"),
+            Self::IncompletePins { files, error } => {
+                let noun = if *files == 1 { "file is" } else { "files are" };
+                write!(f, "{files} pinned {noun} incomplete")?;
+                error.as_ref().map_or(Ok(()), |error| write!(f, " ({error})"))
+            }
             Self::Fetching(1) => f.write_str("1 chunk is left to fetch"),
             Self::Fetching(chunks) => write!(f, "{chunks} chunks are left to fetch"),
             Self::Unreachable(StoringNode { contact, .. }) => {
@@ -157,6 +170,12 @@ impl<A: WireAddress> Node<A> {
             copies.under_replicated - copies.only_here,
             Problem::UnderReplicated,
         ));
+        match self.read_meta(pins::count_incomplete).await {
+            Ok((0, _)) => {}
+            Ok((files, error)) => problems.push(Problem::IncompletePins { files, error }),
+            Err(NodeError::Store(error)) => problems.insert(0, Problem::StoreFails(error)),
+            Err(error) => return Err(error),
+        }
         problems.extend(unless_zero(left_to_fetch, Problem::Fetching));
         problems.extend(unreachable.into_iter().map(Problem::Unreachable));
         if problems.is_empty() && stats.contacts == 0 && !self.is_standalone() {
@@ -180,7 +199,7 @@ impl<A: WireAddress> Node<A> {
         self.count(false).await
     }
 
-    async fn count(&self, pins_only: bool) -> Result<Copies, NodeError> {
+    pub(crate) async fn count(&self, pins_only: bool) -> Result<Copies, NodeError> {
         Ok(self.inner.engine.ask(Command::CountCopies { pins_only }).await?.0)
     }
 

@@ -40,7 +40,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// With [`expected`](MutableOptions::expected), the write succeeds if three quarters of the closest nodes that
     /// answered have stored it, and none of them reports a concurrent version afterwards. A conflict does not mean that
-    /// another version has won: read again.
+    /// another version has won: read again. The writes of one record through one node take turns.
     ///
     /// # Errors
     /// As for [`put`](Self::put); [`NodeError::Conflict`] if there is a newer version, another version than expected,
@@ -77,6 +77,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         options: MutableOptions,
     ) -> Result<Stored<A>, NodeError> {
         let key = mutable_key(owner.node_id(), salt);
+        // Two concurrent writes of the same value would sign the same record, and both would succeed.
+        let _turn = self.inner.transfers.lock_record(key).await;
         let seq_of = |record: &Option<Record>| record.as_ref().map_or(0, |record| record.seq());
         let mut before = self
             .newest_or_cached(key, self.inner.config.read_quorum())

@@ -19,6 +19,18 @@ pub struct Closest<A> {
     pub stats: QueryStats,
 }
 
+/// A contact of the routing table.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PeerInfo<A> {
+    /// Its id and address.
+    pub contact: Contact<A>,
+    /// Its smoothed round-trip time, if one was measured.
+    pub rtt: Option<Duration>,
+    /// The requests that have failed since its last answer.
+    pub failures: u8,
+}
+
 /// A node's answer to FIND_NODE.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

@@ -1,14 +1,16 @@
 //! Watching a mutable record: a stream of its newer versions.
 
+use std::collections::BTreeMap;
+use std::future::ready;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::stream::{self, BoxStream, Stream, StreamExt as _};
+use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
 use kad_core::{Key, Record};
 
 use super::mutable::NewestVersion;
-use super::{MutableValue, Node};
+use super::{MutableValue, Node, Provider};
 use crate::NodeError;
 
 /// Options of a watch.
@@ -55,6 +57,9 @@ impl WatchOptions {
 /// The shortest wait between two reads, to limit the load on the holders.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The wait between two reads of watched providers.
+const PROVIDERS_INTERVAL: Duration = Duration::from_secs(5);
+
 /// A change of a watched record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -69,6 +74,13 @@ pub enum Change {
 }
 
 impl Change {
+    fn of(newest: &NewestVersion) -> Option<Self> {
+        match newest.record.as_ref()? {
+            record if record.is_tombstone() => Some(Self::Deleted { seq: record.seq() }),
+            _ => newest.version().map(Self::Written),
+        }
+    }
+
     /// The version.
     #[must_use]
     pub const fn seq(&self) -> u64 {
@@ -119,6 +131,38 @@ struct WatchState<A> {
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
+    /// Like [`get_mutable`](Self::get_mutable), by the [key](crate::Name::key) of the record. It also reports a deletion.
+    ///
+    /// # Errors
+    /// As for [`get_mutable`](Self::get_mutable).
+    pub async fn read_mutable(&self, key: Key) -> Result<Option<Change>, NodeError> {
+        Ok(Change::of(
+            &self.newest(key, self.inner.config.read_quorum()).await?,
+        ))
+    }
+
+    /// Watches up to about `count` providers of a key: yields the list at once, and again whenever a provider, an address or
+    /// a payload changes. It polls every 5 s while an item is awaited, continues after errors, and ends with the node.
+    pub fn watch_providers(
+        &self,
+        key: Key,
+        count: usize,
+    ) -> BoxStream<'static, Result<Vec<Provider<A>>, NodeError>> {
+        let lists = stream::unfold((self.clone(), Duration::ZERO), move |(node, wait)| async move {
+            tokio::time::sleep(wait).await;
+            let found = node.providers(key, count).await;
+            (!matches!(found, Err(NodeError::Stopped))).then_some((found, (node, PROVIDERS_INTERVAL)))
+        });
+        let mut last = None;
+        let changes = lists.try_filter(move |providers| {
+            let announced =
+                |provider: &Provider<A>| (provider.id, (provider.address.clone(), provider.payload.clone()));
+            let now = Some(BTreeMap::from_iter(providers.iter().map(announced)));
+            ready(std::mem::replace(&mut last, now) != last)
+        });
+        changes.boxed()
+    }
+
     /// Watches the mutable record with this key ([`mutable_key`](kad_core::record::mutable_key) of an owner and a
     /// salt): reports the current version, then each newer one, deletions included. A version that is only signed again
     /// with another expiry is no change.
@@ -173,12 +217,6 @@ impl<A: kad_net::WireAddress> WatchState<A> {
             Some(last) => version(record) > version(last),
             None => record.seq() > self.options.after,
         };
-        if !is_newer {
-            return None;
-        }
-        if record.is_tombstone() {
-            return Some(Change::Deleted { seq: record.seq() });
-        }
-        newest.version().map(Change::Written)
+        Change::of(newest).filter(|_| is_newer)
     }
 }

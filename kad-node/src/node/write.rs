@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use kad_core::{Command, QueryId, QueryStats, Record, ReplicaClass, UnixTime, Verdict, outcome};
+use kad_core::{
+    Command, MAX_RECORD, QueryError, QueryId, QueryStats, Record, ReplicaClass, UnixTime, Verdict, outcome,
+};
 use tokio::sync::oneshot;
 
 use super::{CopyCount, DEFAULT_LIFETIME, Node, Stored};
@@ -92,7 +94,12 @@ impl PutOptions {
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
-    pub(crate) async fn store(&self, record: Record, options: PutOptions) -> Result<Stored<A>, NodeError> {
+    /// Stores a complete record, for example a record that another program has signed. Its own expiry applies instead of
+    /// [`PutOptions::ttl`], and only its signer can renew it.
+    ///
+    /// # Errors
+    /// As for [`put_mutable`](Self::put_mutable).
+    pub async fn store(&self, record: Record, options: PutOptions) -> Result<Stored<A>, NodeError> {
         self.write(&record, None, options).await?.check()
     }
 
@@ -118,7 +125,15 @@ impl<A: kad_net::WireAddress> Node<A> {
                     .max(options.min_copies.unwrap_or(1)),
             },
         };
-        let (query, stored, stats) = self.inner.engine.query(command).await?;
+        let (query, stored, stats) = match self.inner.engine.query(command).await {
+            // A storing node needs no peer for a write while it has space.
+            Err(NodeError::Query(QueryError::NoContacts))
+                if self.is_storing() && self.inner.storage.stats().free_bytes < MAX_RECORD as u64 =>
+            {
+                return Err(NodeError::StoreFull);
+            }
+            result => result?,
+        };
         Ok(self.write_outcome(record, options, stored, query, stats))
     }
 
@@ -211,8 +226,8 @@ impl<A> WriteOutcome<A> {
     pub(super) fn check_copies(self, quorum: usize) -> Result<Stored<A>, NodeError> {
         let count = |verdict| self.refusals.iter().filter(|other| **other == verdict).count();
         let (acknowledged, refused) = (self.stored.replicas(), count(Verdict::RateLimited));
-        // A read would more likely find an older version than this one.
-        if refused > acknowledged {
+        // A read would find an older version at least as often as this one.
+        if refused >= acknowledged.max(1) {
             return Err(NodeError::RateLimited {
                 acknowledged,
                 refused,

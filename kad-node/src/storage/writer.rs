@@ -12,9 +12,9 @@ use kad_core::{
 };
 use kad_store::{Put, Reader, Store, StoreError};
 
-use super::disk;
 use super::health::{Health, is_lasting};
 use super::policy::Policy;
+use super::{disk, pins};
 
 /// The most writes that share one flush, which limits how long the first one waits.
 const MAX_BATCH: usize = 256;
@@ -51,8 +51,8 @@ pub(super) enum Write {
     Check,
 }
 
-type Change = Box<dyn FnOnce(&mut Writer) -> Result<StoreReply, StoreError> + Send>;
-type Callback = Box<dyn FnOnce(StoreReply) + Send>;
+pub(super) type Change = Box<dyn FnOnce(&mut Writer) -> Result<StoreReply, StoreError> + Send>;
+pub(super) type Callback = Box<dyn FnOnce(StoreReply) + Send>;
 
 impl Write {
     pub(super) fn new(
@@ -72,7 +72,7 @@ impl Write {
 
 /// The store, and the writes that its next flush completes.
 pub(super) struct Writer {
-    store: Store,
+    pub(super) store: Store,
     reader: Reader,
     file: Option<PathBuf>,
     /// Whether the log has said that the store refuses records, and the store has had little space since.
@@ -262,7 +262,14 @@ impl Writer {
                 verdicts.push(Verdict::Refused(RecordError::Denied));
                 continue;
             }
-            if self.write(&mut verdicts, |store| store.put(put)) == Verdict::Stored {
+            let put_and_list = |store: &mut Store| {
+                let verdict = store.put(put)?;
+                if let (Origin::Pin { .. }, Verdict::Stored | Verdict::Unchanged) = (origin, verdict) {
+                    store.update_meta(|meta| pins::on_pinned(meta, record))?;
+                }
+                Ok(verdict)
+            };
+            if self.write(&mut verdicts, put_and_list) == Verdict::Stored {
                 self.track_change(record.slot(), record.as_raw());
             }
         }
@@ -358,6 +365,7 @@ impl Writer {
                 Err(StoreError::BatchFull) => self.store.flush().and_then(|()| self.store.remove(slot))?,
                 removed => removed?,
             };
+            self.store.update_meta(|meta| pins::on_lost(meta, slot))?;
         }
         Ok(StoreReply::Expired { more: false })
     }
@@ -368,7 +376,12 @@ impl Writer {
             return;
         }
         let discarded = self.store.remove_damaged(&slot);
-        let discarded = discarded.and_then(|discarded| self.store.flush().map(|()| discarded));
+        let discarded = discarded.and_then(|discarded| {
+            if discarded {
+                self.store.update_meta(|meta| pins::on_lost(meta, &slot))?;
+            }
+            self.store.flush().map(|()| discarded)
+        });
         self.update_stats();
         match discarded {
             Ok(discarded) => self.health.count(|stats| stats.discarded += u64::from(discarded)),

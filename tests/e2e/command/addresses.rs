@@ -31,7 +31,7 @@ fn a_bootstrap_name_works_like_its_address() {
     third.wait_for_contact(&second.id);
     second.wait_for_contact(&third.id);
     until("the first node knows both", || {
-        let found = run(&["closest", "--json", &"ab".repeat(32), &bootstrap])
+        let found = run(&["lookup", "--json", &"ab".repeat(32), &bootstrap])
             .json()
             .to_string();
         found.contains(&second.id) && found.contains(&third.id)
@@ -76,7 +76,7 @@ async fn peers_list_and_reach_a_node_at_its_external_address() {
         tokio::spawn(publish(outer, daemon.address.parse().unwrap()));
         first.wait_for_contact(&daemon.id);
         assert_eq!(listed(path(dir.path()), &daemon).unwrap()[0], external);
-        let found = run(&["find-node", "--json", &daemon.id, &bootstrap]).json();
+        let found = run(&["lookup", "--json", &daemon.id, &bootstrap]).json();
         assert!(found.to_string().contains(&external), "{found}");
         published.push(daemon);
     }

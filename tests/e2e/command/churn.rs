@@ -18,7 +18,7 @@ use kad_node::files::{GetFileOptions, PutFileOptions};
 use kad_node::{ModePolicy, Node, Peer};
 use serde_json::{Value, json};
 
-use crate::command::process::{DEADLINE, Daemon};
+use crate::command::process::{DEADLINE, Daemon, http, text};
 use crate::history::check::{Guarantee, History, check, tally};
 use crate::history::client::Client;
 
@@ -116,7 +116,7 @@ impl Network {
         let mut arguments = vec![
             format!("--config={}", self.config.display()),
             format!("--data={}", disk.display()),
-            "--report=1s".to_owned(),
+            "--metrics=127.0.0.1:0".to_owned(),
         ];
         arguments.extend(
             self.entry_points()
@@ -165,8 +165,17 @@ impl Network {
 
     fn note_repair(&mut self, number: usize) {
         let member = &mut self.members[number];
-        if let Some(report) = member.daemon.as_mut().and_then(Daemon::last_report) {
-            member.reported = report["repair_bytes"].as_u64().unwrap();
+        if let Some(daemon) = &member.daemon {
+            // Unlike `status`, a scrape waits at most 2 s for a health check.
+            let metrics = http(
+                &text(&daemon.started["metrics"]),
+                "GET /metrics",
+                "Host: localhost",
+            );
+            let bytes = metrics
+                .lines()
+                .find_map(|line| line.strip_prefix("kad_repair_bytes_total "));
+            member.reported = bytes.unwrap().parse::<f64>().unwrap() as u64;
         }
     }
 
@@ -176,13 +185,17 @@ impl Network {
         self.repaired + self.members.iter().map(|member| member.reported).sum::<u64>()
     }
 
-    /// Bytes of records on running daemons, from their next reports.
+    /// Bytes of records on running daemons.
     fn stored_bytes(&mut self) -> u64 {
         let running = self
             .members
             .iter_mut()
             .filter_map(|member| member.daemon.as_mut());
-        let bytes = running.map(|daemon| daemon.next_report()["record_bytes"].as_u64().unwrap());
+        let bytes = running.map(|daemon| {
+            daemon.run(&["status", "--alive", "--json"]).json()["record_bytes"]
+                .as_u64()
+                .unwrap()
+        });
         bytes.sum()
     }
 }

@@ -30,7 +30,7 @@ fn a_client_reaches_a_daemon_over_ipv6() {
     }
     let daemon = Daemon::start_at::<&str>("[::1]:0", &[]);
     let put = run_with_input(&["put", "--bootstrap", &daemon.address, "--json", "-"], b"six").json();
-    assert_eq!(put["stored_at"][0]["addresses"][0], daemon.address.as_str());
+    assert_eq!(put["copies"], 1);
     let key = put["key"].as_str().unwrap().to_owned();
     assert_eq!(run(&["get", &key, "--bootstrap", &daemon.address]).text(), "six");
 }
@@ -40,7 +40,7 @@ fn flags_override_the_environment_which_overrides_the_config_file() {
     let dir = tempfile::tempdir().unwrap();
     let (good, bad) = (dir.path().join("good.toml"), dir.path().join("bad.toml"));
     let daemon = Daemon::start(&["--network", "mine"]);
-    let closest = ["closest", &"00".repeat(32), "--json"].map(ToOwned::to_owned);
+    let closest = ["lookup", &"00".repeat(32), "--json"].map(ToOwned::to_owned);
     fs::write(
         &good,
         format!("network = \"mine\"\nbootstrap = [\"{}\"]\n", daemon.address),
@@ -94,7 +94,7 @@ fn the_environment_selects_the_network_for_all_commands() {
     let (id, address) = (text(&first["id"]), text(&first["addresses"][0]));
     for arguments in [
         ["ping", &address, "--json"],
-        ["closest", &id, &format!("--bootstrap={address}")],
+        ["lookup", &id, &format!("--bootstrap={address}")],
     ] {
         finish(&mut in_network("mine", &arguments)).text();
         assert!(!finish(&mut in_network("other", &arguments)).status.success());
@@ -114,7 +114,7 @@ fn a_daemon_reads_its_config_file() {
     fs::write(&config, text).unwrap();
     let daemon = Daemon::start(&["--config", path(&config)]);
     assert!(data.join("records.redb").is_file());
-    assert_eq!(daemon.network, "small");
+    assert_eq!(daemon.started["network"], "small");
     let client = [
         "--config",
         path(&config),
@@ -132,7 +132,7 @@ fn a_daemon_reads_its_config_file() {
     assert_eq!(run_with_input(&plain, &[7; 1001]).json()["chunks"], 2);
     let key = dir.path().join("key");
     run(&["key", "new", "--out", path(&key)]).text();
-    let mutable = ["put-mutable", "--sign-with", path(&key), "--salt", "a"];
+    let mutable = ["record", "put", "a", "--sign-with", path(&key)];
     let sentence = run_with_input(&[mutable.as_slice(), &client].concat(), &[0; 1001]).failure(2);
     assert!(sentence.contains("1000 bytes"), "{sentence}");
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::command::process::{Daemon, finish, kad_node, path, run, run_with_input, text, until};
+use crate::command::process::{Daemon, expires, finish, kad_node, path, run, run_with_input, text, until};
 
 /// Makes a key file, and returns its id and public key.
 fn new_key(file: &Path) -> (String, String) {
@@ -69,18 +69,16 @@ fn a_stored_value_is_fetched_by_its_key() {
     assert_eq!(put["bytes"], 60_000);
     assert_eq!(put["copies"], 3);
     assert_eq!(put["chunks"], 1);
-    let mut ids: Vec<String> = put["stored_at"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|at| text(&at["id"]))
-        .collect();
+    let lookup = run(&["lookup", "--json", &text(&put["key"]), "--bootstrap", at]).json();
+    let mut ids: Vec<String> = lookup["holders"].as_array().unwrap().iter().map(text).collect();
     let mut wanted: Vec<String> = daemons.iter().map(|daemon| daemon.id.clone()).collect();
     ids.sort();
     wanted.sort();
     assert_eq!(ids, wanted);
-    assert!(put["stored_at"][0]["addresses"][0].is_string());
-    assert!(text(&put["expires"]).ends_with('Z') && put["expires_unix"].is_u64());
+    assert!(
+        (7100..=7201).contains(&expires(&put).secs_since(kad_core::UnixTime::system())),
+        "{put}"
+    );
     let key = text(&put["key"]);
     assert_eq!(key.len(), 64);
 
@@ -89,7 +87,6 @@ fn a_stored_value_is_fetched_by_its_key() {
     assert_eq!(got["bytes"], 60_000);
     assert_eq!(got["key"], key.as_str());
     assert_eq!(got["output"], path(&output));
-    assert_eq!(got["expires_unix"], put["expires_unix"]);
     assert_eq!(fs::read(&output).unwrap(), bytes);
 
     for output in [&[][..], &["-o", "-"]] {
@@ -111,34 +108,23 @@ fn a_file_larger_than_a_record_is_stored_in_chunks() {
         (Some(1_500_000), Some(3))
     );
     assert!(
-        put["chunks"].as_u64() > Some(1) && put["indexes"].as_u64() >= Some(1),
+        put["chunks"].as_u64() > Some(1) && put["parity"].as_u64() >= Some(1),
         "{put}"
     );
     let key = text(&put["key"]);
     let from = daemons[1].address.as_str();
     let got = run(&["get", &key, "--bootstrap", from, "-o", path(&output), "--json"]).json();
-    assert_eq!(
-        (got["bytes"].as_u64(), &got["chunks"]),
-        (Some(1_500_000), &put["chunks"])
-    );
+    assert_eq!(got["bytes"], 1_500_000);
     assert!(fs::read(&output).unwrap() == bytes);
     let piped = run(&["get", &key, "--bootstrap", from]);
     assert!(piped.status.success() && piped.stdout == bytes);
 }
 
 #[test]
-fn put_stores_standard_input_and_prints_the_holders() {
+fn put_stores_standard_input_and_says_when_it_expires() {
     let daemon = Daemon::start::<&str>(&[]);
     let report = run_with_input(&["put", "--bootstrap", &daemon.address, "-"], b"from a pipe").text();
-    for part in [
-        "key",
-        "bytes    11",
-        "expires",
-        "UTC (in ",
-        "copies   1",
-        &daemon.id,
-        &daemon.address,
-    ] {
+    for part in ["key", "size     11 B", "expires", "UTC (in ", "copies   1"] {
         assert!(report.contains(part), "{part} is missing in {report}");
     }
     assert!(!report.contains('\u{1b}'), "colours without a terminal: {report}");
@@ -190,48 +176,46 @@ fn too_few_replicas_give_exit_status_1() {
 fn a_mutable_record_is_written_read_and_deleted_if_the_version_matches() {
     let dir = tempfile::tempdir().unwrap();
     let key_file = dir.path().join("owner.key");
-    let (id, owner) = new_key(&key_file);
+    let (id, public_key) = new_key(&key_file);
     let daemons = Daemon::network(2);
     let at = format!("--bootstrap={}", daemons[1].address);
-    let sign = ["--sign-with", path(&key_file), "--salt", "status", &at, "--json"];
+    let sign = ["--sign-with", path(&key_file), "status", &at, "--json"];
     let put = |more: &[&str], value: &[u8]| {
-        run_with_input(&[&["put-mutable"], sign.as_slice(), more, &["-"]].concat(), value)
+        run_with_input(
+            &[&["record", "put"], sign.as_slice(), more, &["-"]].concat(),
+            value,
+        )
     };
 
     let first = put(&[], b"one").json();
     assert_eq!(
-        (first["seq"].as_u64(), first["copies"].as_u64()),
+        (first["version"].as_u64(), first["copies"].as_u64()),
         (Some(1), Some(2))
     );
-    assert_eq!(first["owner"], owner.as_str());
-    assert_eq!(first["salt"], "status");
-    assert_eq!(put(&["--expected", "1"], b"two").json()["seq"], 2);
-    let sentence = put(&["--expected", "1", "--seq", "3"], b"rival").failure(1);
+    let name = format!("status@{id}");
+    assert_eq!(first["owner"], id);
+    assert_eq!(first["name"], name);
+    assert_eq!(put(&["--expected", "1"], b"two").json()["version"], 2);
+    let sentence = put(&["--expected", "1"], b"rival").failure(1);
     assert!(sentence.contains("version 2"), "{sentence}");
-    assert!(put(&["--seq", "1"], b"late").failure(1).contains("version 2"));
+    assert_eq!(
+        put(&["--expected", "0"], b"late").problem(1),
+        "precondition_failed"
+    );
 
-    let read = ["get-mutable", &owner, "--salt", "status", &at];
+    let read = ["record", "get", &name, &at];
     assert_eq!(run(&read).text(), "two");
-    let sentence = run(&["get-mutable", &id, "--salt", "status", &at]).failure(1);
-    assert!(sentence.contains("give the public key"), "{sentence}");
-    let output = dir.path().join("out");
-    let got = run(&[read.as_slice(), &["--json", "-o", path(&output)]].concat()).json();
-    assert_eq!((got["seq"].as_u64(), got["bytes"].as_u64()), (Some(2), Some(3)));
-    assert_eq!(fs::read(&output).unwrap(), b"two");
+    let sentence = run(&["record", "get", &format!("status@{public_key}"), &at]).failure(1);
+    assert!(sentence.contains("not its public key"), "{sentence}");
+    let got = run(&[read.as_slice(), &["--json"]].concat()).json();
+    assert_eq!((&got["version"], &got["value"]), (&json!(2), &json!("two")));
 
-    let deleted = run(&[&["delete-mutable"], sign.as_slice()].concat()).json();
-    assert_eq!(deleted["seq"], 3);
-    assert!(run(&read).failure(1).contains("no record"));
-    assert_eq!(put(&[], b"again").json()["seq"], 4);
+    let deleted = run(&[&["record", "rm"], sign.as_slice()].concat()).json();
+    assert_eq!(deleted["version"], 3);
+    assert!(run(&read).failure(1).contains("was deleted"));
+    assert_eq!(put(&[], b"again").json()["version"], 4);
     assert_eq!(run(&read).text(), "again");
-    let mistyped = run(&[
-        "delete-mutable",
-        "--sign-with",
-        path(&key_file),
-        "--salt",
-        "staus",
-        &at,
-    ]);
+    let mistyped = run(&["record", "rm", "--sign-with", path(&key_file), "staus", &at]);
     assert!(mistyped.stderr.contains("no such record"), "{mistyped:?}");
 }
 
@@ -239,58 +223,53 @@ fn a_mutable_record_is_written_read_and_deleted_if_the_version_matches() {
 fn watch_prints_each_version_up_to_the_given_count() {
     let dir = tempfile::tempdir().unwrap();
     let key_file = dir.path().join("owner.key");
-    let (_, owner) = new_key(&key_file);
+    let name = format!("news@{}", new_key(&key_file).0);
     let daemons = Daemon::network(2);
     let at = format!("--bootstrap={}", daemons[1].address);
-    let sign = ["--sign-with", path(&key_file), "--salt", "news", &at, "--json"];
+    let sign = ["--sign-with", path(&key_file), "news", &at, "--json"];
     let put = |value: &[u8]| {
-        run_with_input(&[&["put-mutable"], sign.as_slice(), &["-"]].concat(), value).json();
+        run_with_input(&[&["record", "put"], sign.as_slice(), &["-"]].concat(), value).json();
     };
     put(b"one\x1b[31m");
     let mut watch = kad_node()
-        .args([
-            "watch", &owner, "--salt", "news", "--count", "3", "--every", "1s", "--json", &at,
-        ])
+        .args(["record", "watch", &name, "--count", "3", "--json", &at])
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut next = || -> Value { serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap() };
     let first = next();
     assert_eq!(
-        (&first["seq"], &first["value"]),
+        (&first["version"], &first["value"]),
         (&json!(1), &json!("one\x1b[31m"))
     );
     put(b"\xff\x00");
     let second = next();
     assert_eq!(
-        (&second["seq"], &second["value_hex"]),
-        (&json!(2), &json!("ff00"))
+        (&second["version"], &second["value_base64"]),
+        (&json!(2), &json!("/wA="))
     );
-    run(&[&["delete-mutable"], sign.as_slice()].concat()).json();
-    assert_eq!(next(), json!({ "seq": 3, "deleted": true }));
-    assert_eq!(next(), json!({ "changes": 3 }));
+    run(&[&["record", "rm"], sign.as_slice()].concat()).json();
+    let third = next();
+    assert_eq!((&third["version"], &third["deleted"]), (&json!(3), &json!(true)));
     assert_eq!(watch.wait().unwrap().code(), Some(0));
 
     put(b"four\x1b[31m");
-    let words = run(&[
-        "watch", &owner, "--salt", "news", "--after", "3", "--count", "1", &at,
-    ])
-    .text();
+    let words = run(&["record", "watch", &name, "--after", "3", "--count", "1", &at]).text();
     assert!(
         words.starts_with("version 4 \"four\\x1b[31m\", 9 bytes, expires 2"),
         "{words:?}"
     );
     assert_eq!(words.lines().count(), 1);
 
-    let sentence = run(&["watch", &daemons[0].id.to_string(), "--salt", "news", &at]).failure(2);
-    assert!(sentence.contains("give its public key"), "{sentence}");
+    let sentence = run(&["record", "watch", "news", &at]).failure(2);
+    assert!(sentence.contains("news@OWNER_ID"), "{sentence}");
 }
 
 #[test]
 fn providers_are_announced_and_withdrawn_and_their_payload_is_escaped() {
     let dir = tempfile::tempdir().unwrap();
     let key_file = dir.path().join("mine.key");
-    let (id, public_key) = new_key(&key_file);
+    let (id, _) = new_key(&key_file);
     let daemons = Daemon::network(2);
     let at = format!("--bootstrap={}", daemons[0].address);
     let what = "cd".repeat(32);
@@ -299,16 +278,15 @@ fn providers_are_announced_and_withdrawn_and_their_payload_is_escaped() {
     assert!(run(&["providers", &what, &at]).failure(1).contains("no provider"));
     let payload = "here \u{1b}[31m";
     let provided = run(&[provide.as_slice(), &["--payload", payload]].concat()).json();
-    assert_eq!(provided["provider"], id.as_str());
+    assert_eq!(provided["owner"], id.as_str());
     assert_eq!(provided["copies"], 2);
-    assert_eq!(provided["withdrawn"], false);
+    assert_eq!(provided["renewed"], false);
 
     let list = run(&["providers", &what, &at, "--json", "--count", "5"]).json();
     let found = list["providers"].as_array().unwrap();
     assert_eq!(found.len(), 1);
     assert_eq!(found[0]["id"], id.as_str());
-    assert_eq!(found[0]["public_key"], public_key.as_str());
-    assert_eq!(found[0]["payload"], payload);
+    assert_eq!(found[0]["value"], payload);
     assert_eq!(
         found[0]["addresses"],
         json!([]),
@@ -319,8 +297,8 @@ fn providers_are_announced_and_withdrawn_and_their_payload_is_escaped() {
 
     // Both may be of the same second; the withdrawal wins then.
     assert_eq!(
-        run(&[provide.as_slice(), &["--withdraw"]].concat()).json()["withdrawn"],
-        true
+        run(&[provide.as_slice(), &["--withdraw"]].concat()).json()["copies"],
+        2
     );
     run(&["providers", &what, &at, "--json"]).failure(1);
 }
@@ -361,23 +339,23 @@ fn a_client_is_found_by_its_peer_record_until_it_stops() {
     let asking = |more: &[&str]| Daemon::start(&[&["--mode", "client", &at], more].concat());
     let hidden = asking(&["--no-peer-record"]);
     let client = asking(&[]);
-    let find = ["find-node", &client.id, &at, "--json"];
+    assert!(run(&["ping", &client.address]).failure(1).contains("client mode"));
+    let find = ["lookup", &client.id, &at, "--json"];
     until("the peer record has a relay", || {
         let found = run(&find);
-        found.status.success() && !found.json()["relays"].as_array().unwrap().is_empty()
+        found.status.success() && found.json()["node"]["relays"][0].is_object()
     });
-    let found = run(&find).json();
+    let found = &run(&find).json()["node"];
     assert_eq!(found["mode"], "client");
     assert_eq!(found["addresses"], serde_json::json!([]));
     assert_eq!(found["candidates"][0]["address"], client.address.as_str());
-    let table = run(&["find-node", &client.id, &at]).text();
+    let table = run(&["lookup", &client.id, &at]).text();
     assert!(table.contains("client") && table.contains("relay"), "{table}");
-    let error = run(&["find-node", &hidden.id, &at]).failure(1);
-    assert!(error.contains("no node with the id"), "{error}");
+    let is_missing = |id: &str| run(&["lookup", id, &at]).text().contains("no running node");
+    assert!(is_missing(&hidden.id));
     let id = client.id.clone();
     assert_eq!(client.stop(Signal::SIGTERM).0, Some(0));
-    let error = run(&["find-node", &id, &at]).failure(1);
-    assert!(error.contains("has shut down"), "{error}");
+    assert!(is_missing(&id));
 }
 
 #[test]
@@ -385,30 +363,37 @@ fn nodes_are_found_listed_and_pinged() {
     let daemons = Daemon::network(3);
     let at = format!("--bootstrap={}", daemons[0].address);
 
-    let found = run(&["find-node", &daemons[2].id, &at, "--json"]).json();
-    assert_eq!(found["id"], daemons[2].id.as_str());
+    let found = run(&["lookup", &daemons[2].id, &at, "--json"]).json();
+    assert_eq!(found["key"], daemons[2].id.as_str());
+    let found = &found["node"];
     assert_eq!(found["addresses"][0], daemons[2].address.as_str());
     assert_eq!(found["mode"], "server");
-    let table = run(&["find-node", &daemons[2].id, &at]).text();
+    let table = run(&["lookup", &daemons[2].id, &at]).text();
     assert!(
         table.contains("server") && table.contains(&daemons[2].address),
         "{table}"
     );
-    run(&["find-node", &"00".repeat(32), &at, "--json"]).failure(1);
+    assert!(run(&["lookup", &"00".repeat(32), &at, "--json"]).json()["node"].is_null());
+    assert!(
+        run(&["get", &daemons[2].id, &at])
+            .failure(1)
+            .contains("this is the id of a node")
+    );
 
-    let list = run(&["closest", &daemons[1].id, &at, "--json"]).json();
+    let list = run(&["lookup", &daemons[1].id, &at, "--json"]).json();
     let closest = list["closest"].as_array().unwrap();
     assert_eq!(closest.len(), 3);
-    assert_eq!(
-        (closest[0]["id"].as_str(), closest[0]["prefix_bits"].as_u64()),
-        (Some(daemons[1].id.as_str()), Some(256))
-    );
-    let bits: Vec<u64> = closest
-        .iter()
-        .map(|node| node["prefix_bits"].as_u64().unwrap())
-        .collect();
-    assert!(bits.is_sorted_by(|near, far| near >= far), "{bits:?}");
-    let table = run(&["closest", &daemons[1].id, &at]).text();
+    let key: kad_core::Key = daemons[1].id.parse().unwrap();
+    assert_eq!(closest[0]["id"], daemons[1].id);
+    assert!(closest.is_sorted_by_key(|node| {
+        text(&node["id"])
+            .parse::<kad_core::NodeId>()
+            .unwrap()
+            .distance(key)
+    }));
+    let traced = run(&["lookup", "--trace", &daemons[1].id, &at]).text();
+    assert_eq!(traced.matches(" contact").count(), 3, "{traced}");
+    let table = run(&["lookup", &daemons[1].id, &at]).text();
     assert!(
         daemons
             .iter()
@@ -434,7 +419,7 @@ fn nodes_are_found_listed_and_pinged() {
 fn help_and_completions_are_printed() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         assert!(
-            run(&["completions", shell]).text().contains("put-mutable"),
+            run(&["completions", shell]).text().contains("providers"),
             "{shell}"
         );
     }

@@ -10,9 +10,8 @@ use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, Kind, NodeId, Slot};
 use kad_store::{Limits, RedbBackend, RedbConfig, Store};
 use nix::sys::signal::Signal;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::command::machines::Machines;
 use crate::command::process::{
     Daemon, finish, kad_node, noise, outcome, path, run, run_with_input, text, until,
 };
@@ -43,7 +42,6 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
         (report["bytes"].as_u64(), report["chunks"].as_u64()),
         (Some(608_000), Some(3))
     );
-    assert_eq!(report["encrypted"], true);
     let reference = text(&report["reference"]);
     let (key, secret) = reference.split_once('#').unwrap();
     assert_eq!((key, secret.len()), (report["key"].as_str().unwrap(), 64));
@@ -67,9 +65,9 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
     let other = "5e".repeat(32);
     let plain = text(&run(&["put", "--json", &at, path(&input)]).json()["key"]);
     for (name, expected_text) in [
-        (key.to_owned(), "encrypted; give its whole key, KEY#SECRET"),
+        (key.to_owned(), "its secret is missing; give KEY#SECRET"),
         (format!("{key}#{other}"), "does not belong to this file"),
-        (format!("{plain}#{other}"), "not encrypted; give its key alone"),
+        (format!("{plain}#{other}"), "not encrypted"),
         (format!("{key}#{}", &secret[1..]), "after the #"),
     ] {
         let refused = run(&[get.as_slice(), &[name.as_str()]].concat()).failure(2);
@@ -86,17 +84,19 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
 #[test]
 fn standard_input_can_be_encrypted_and_its_holder_stores_no_plaintext() {
     let dir = tempfile::tempdir().unwrap();
-    let daemon = Daemon::with_data(dir.path(), None);
+    let mut daemon = Daemon::with_data(dir.path(), None);
     let at = format!("--bootstrap={}", daemon.address);
     let plaintext = b"a word that is nowhere else";
-    let report = run_with_input(&["put", &at, "--encrypt", "-"], plaintext).text();
+    let report = run_with_input(&["put", "--data", path(dir.path()), "--encrypt", "-"], plaintext).text();
     let key = report
         .lines()
         .next()
         .and_then(|line| line.strip_prefix("key      "))
         .unwrap();
     assert_eq!(run(&["get", &at, key]).text().as_bytes(), plaintext);
-    assert!(report.contains("bytes    27\nchunks   1\n"), "{report}");
+    assert!(report.contains("27 B in 1 chunk"), "{report}");
+    assert_eq!(daemon.run(&["get", key]).bytes(), plaintext);
+    assert!(daemon.logged(&key[65..]).is_empty());
     daemon.stop(Signal::SIGTERM);
     let (_, secret) = key.split_once('#').unwrap();
     let secret: Vec<u8> = secret.parse::<Key>().unwrap().to_bytes().into();
@@ -166,19 +166,12 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
         let arguments = ["get", &key, at, "-o", path(&output), "--json"];
         run(&[arguments.as_slice(), more].concat())
     };
-    assert_eq!(get(&at, &[]).json()["restored"], 2);
+    get(&at, &[]).json();
     assert!(fs::read(&output).unwrap() == bytes);
-    let repaired = run(&["repair", &key, &at, "--json"]).json();
-    assert_eq!(repaired["restored"], 2);
-    assert_eq!(
-        repaired["repair"],
-        json!({ "checked": 7, "stored": 2, "failed": 0 })
-    );
-    assert_eq!(
-        get(&at, &[]).json()["restored"],
-        0,
-        "the repair has stored the chunks"
-    );
+    let are_stored = || [1, 2].map(|lost| run(&["get", &chunks[lost].to_string(), &at]).status.success());
+    assert_eq!(are_stored(), [false; 2]);
+    daemon.run(&["pin", "add", &key]).text();
+    assert_eq!(are_stored(), [true; 2], "pinning has restored the chunks");
 
     fs::write(&output, "what was there before").unwrap();
     let (_daemon, at) = without(daemon, &chunks[..3]);
@@ -192,43 +185,12 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
 }
 
 #[test]
-fn a_repair_stores_only_records_with_too_few_replicas() {
-    let (machines, put) = Machines::with_one_copy(1_200_000, &[]);
-    let at = format!("--bootstrap={}", machines.all[0].address);
-    assert_eq!(
-        (put["copies"].as_u64(), put["chunks"].as_u64()),
-        (Some(1), Some(5))
-    );
-
-    let key = text(&put["key"]);
-    let repair = ["repair", &key, &at];
-    let whole = run(&[repair.as_slice(), &["--min-copies", "1", "--json"]].concat()).json();
-    // Five chunks, as many parity chunks, and the index node.
-    assert_eq!(
-        whole["repair"],
-        json!({ "checked": 11, "stored": 0, "failed": 0 })
-    );
-    let report = run(&repair).text();
-    assert!(
-        report.ends_with("11 of 11 records had too few replicas and were stored again\n"),
-        "{report}"
-    );
-    let report = run(&repair).text();
-    assert!(
-        report.starts_with("all records have enough replicas (11 checked)"),
-        "more replicas than nodes are impossible: {report}"
-    );
-    machines.assert_readable(1);
-}
-
-#[test]
 fn put_warns_if_a_file_changes_while_it_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
-    let (busy, other) = (dir.path().join("busy"), dir.path().join("other"));
+    let busy = dir.path().join("busy");
     fs::write(&busy, "content").unwrap();
-    fs::write(&other, "other").unwrap();
     let file = fs::File::options().write(true).open(&busy).unwrap();
     let (_test, ended) = sync_channel::<()>(0);
     thread::spawn(move || {
@@ -240,12 +202,11 @@ fn put_warns_if_a_file_changes_while_it_is_read() {
             thread::sleep(Duration::from_micros(50));
         }
     });
-    for files in [&[path(&busy)][..], &[path(&busy), path(&other)]] {
-        until("it warns", || {
-            let stored = run(&[&["put", &at], files].concat());
-            stored.stderr.contains("busy changed while it was read")
-        });
-    }
+    until("it warns", || {
+        run(&["put", &at, path(&busy)])
+            .stderr
+            .contains("busy changed while it was read")
+    });
 }
 
 #[test]

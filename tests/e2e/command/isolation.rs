@@ -1,7 +1,7 @@
 //! Protection against other users of the machine, foreign nodes and malicious files.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use kad_core::record::Content;
@@ -9,7 +9,7 @@ use kad_core::{Duration, Record, Request, Response, StoreEntry, Verdict};
 use nix::sys::signal::Signal;
 
 use crate::command::hostile::attackers::{answer_to, frame, member, now, rules, target};
-use crate::command::process::{Daemon, kad_node, path, run, run_with_input, text};
+use crate::command::process::{Daemon, kad_node, path, run, text};
 
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
@@ -82,7 +82,7 @@ fn fetched_files_keep_the_mode_of_the_replaced_file_and_decrypted_ones_are_priva
     );
     let plain = plain.split_whitespace().nth(1).unwrap();
     let encrypted = run(&["put", &at, "--json", "--encrypt", path(&file)]).json();
-    assert_eq!(encrypted["encrypted"], true);
+    assert!(encrypted["secret"].is_string());
     let encrypted = text(&encrypted["reference"]);
 
     let copy = dir.path().join("copy");
@@ -100,91 +100,48 @@ fn fetched_files_keep_the_mode_of_the_replaced_file_and_decrypted_ones_are_priva
         refused.stderr.contains("10 bytes") && refused.stderr.contains("--max-bytes"),
         "{refused:?}"
     );
-    let refused = run(&["repair", &at, plain, "--max-bytes", "9"]);
-    assert!(refused.stderr.contains("10 bytes"), "{refused:?}");
 }
 
-#[test]
-fn malicious_names_in_a_list_control_no_terminal_and_leave_no_directory() {
-    let dir = tempfile::tempdir().unwrap();
-    let daemon = Daemon::start::<&str>(&[]);
-    let at = format!("--bootstrap={}", daemon.address);
-    let names = [
-        format!("a\n{}  .bashrc", "ab".repeat(32)),
-        "\u{1b}]0;title\u{7}".to_owned(),
-    ];
-    let files = names.each_ref().map(|name| dir.path().join(name));
-    files.iter().for_each(|file| fs::write(file, "x").unwrap());
-    let printed = run(&["put", &at, path(&files[0]), path(&files[1])]).text();
-    assert_eq!(printed.lines().count(), 2, "{printed:?}");
-    assert!(
-        !printed
-            .trim_end()
-            .chars()
-            .any(|one| one.is_control() && one != '\n'),
-        "{printed:?}"
-    );
-    let out = dir.path().join("out");
-    run_with_input(&["get", &at, "--list", "-", "-o", path(&out)], printed.as_bytes()).text();
-    for file in &files {
-        assert!(
-            out.join(file.strip_prefix("/").unwrap()).exists(),
-            "{}",
-            file.display()
-        );
-    }
-
-    let outside = dir.path().join("outside");
-    fs::create_dir(&outside).unwrap();
-    fs::write(outside.join("file"), "as it was").unwrap();
-    symlink(&outside, out.join("link")).unwrap();
-    symlink(outside.join("file"), out.join("file")).unwrap();
-    let key = printed.trim_start_matches('\\').split_once(' ').unwrap().0;
-    for name in ["link/new", "link/new/below", "link/file", "file"] {
-        let line = format!("{key}  {name}");
-        let refused = run_with_input(&["get", &at, "--list", "-", "-o", path(&out)], line.as_bytes());
-        assert_eq!(refused.status.code(), Some(1), "{refused:?}");
-        assert!(refused.stderr.contains("leads out of"), "{refused:?}");
-    }
-    // The name of the partial file is predictable.
-    symlink(outside.join("new"), out.join(format!("name.{}.part", &key[..16]))).unwrap();
-    let line = format!("{key}  name");
-    let refused = run_with_input(&["get", &at, "--list", "-", "-o", path(&out)], line.as_bytes());
-    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
-    assert_eq!(fs::read_dir(&outside).unwrap().count(), 1);
-    assert_eq!(fs::read(outside.join("file")).unwrap(), b"as it was");
-}
-
-/// An index can name the same child many times, so a single record can describe 870 TB.
+/// An index can name the same child many times, so five records can describe 288 PB.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endless_file_is_refused_before_anything_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
-    let bytes: u64 = 2 * 262_144 * 8191 * 8191 * 8191;
-    let root = [&[3, 4][..], &bytes.to_be_bytes(), &[0; 4], &[7; 64]].concat();
-    let end = now() + Duration::from_secs(3600);
-    let record = Record::with_content(Content::FileIndex, &root, end, &rules(), now()).unwrap();
-    let key = record.key().to_string();
-    let entry = StoreEntry {
-        record: Ok(record),
-        expected: None,
+    let (peer, end) = (member(1), now() + Duration::from_secs(3600));
+    let store = async |content, value: &[u8]| {
+        let record = Record::with_content(content, value, end, &rules(), now()).unwrap();
+        let key = record.key();
+        let store = Request::Store {
+            entries: vec![StoreEntry {
+                record: Ok(record),
+                expected: None,
+            }],
+        };
+        let stored = answer_to(&peer, &target(&daemon), frame(&store), &store).await;
+        assert!(
+            matches!(&stored, Response::Stored { verdicts, .. } if verdicts[..] == [Verdict::Stored]),
+            "{stored:?}"
+        );
+        key
     };
-    let store = Request::Store { entries: vec![entry] };
-    let stored = answer_to(&member(1), &target(&daemon), frame(&store), &store).await;
-    assert!(
-        matches!(&stored, Response::Stored { verdicts, .. } if verdicts[..] == [Verdict::Stored]),
-        "{stored:?}"
-    );
+    let (mut key, mut bytes) = (store(Content::CHUNK, &vec![7; 262_144]).await, 262_144_u64);
+    for (level, children) in [(1, 8191), (2, 8191), (3, 8191), (4, 2)] {
+        bytes *= children as u64;
+        let index = [
+            &[3, level][..],
+            &bytes.to_be_bytes(),
+            &[0; 4],
+            &key.to_bytes().repeat(children),
+        ]
+        .concat();
+        key = store(Content::FileIndex, &index).await;
+    }
+    let key = key.to_string();
 
     let at = format!("--bootstrap={}", daemon.address);
     let (file, copy) = (dir.path().join("file"), dir.path().join("copy"));
-    for refused in [
-        run(&["get", &at, &key, "-o", path(&copy)]),
-        run(&["repair", &at, &key]),
-    ] {
-        assert_eq!(refused.status.code(), Some(2), "{refused:?}");
-        assert!(refused.stderr.contains(&bytes.to_string()), "{refused:?}");
-    }
+    let refused = run(&["get", &at, &key, "-o", path(&copy)]).failure(2);
+    assert!(refused.contains(&bytes.to_string()), "{refused}");
     // As with > file in a shell.
     let output = fs::File::create(&file).unwrap();
     let refused = kad_node()

@@ -1,6 +1,5 @@
 //! Puts make all their copies while nodes pause, and while many commands use one node.
 
-use std::fs;
 use std::thread;
 use std::time::Duration;
 
@@ -31,18 +30,15 @@ fn fifty_large_and_two_hundred_small_puts_at_once_make_all_copies() {
 }
 
 #[test]
-fn pauses_of_all_servers_fail_no_file_of_a_list() {
+fn pauses_of_all_servers_fail_no_put() {
     for servers in [1, 3] {
         let mut machines = Machines::start(&vec![LARGE; servers]);
-        let names: Vec<_> = (0..500).map(|_| path(&machines.file(100)).to_owned()).collect();
-        let list = machines.directory().join("list");
-        fs::write(&list, names.join("\n")).unwrap();
+        let file = machines.file(8_000_000);
         let mut command = kad_node();
         command.args([
             "put",
             "--json",
-            "--list",
-            path(&list),
+            path(&file),
             "--bootstrap",
             &machines.all[0].address,
         ]);
@@ -52,6 +48,6 @@ fn pauses_of_all_servers_fail_no_file_of_a_list() {
             thread::sleep(Duration::from_millis(100));
             Machines::pause(&machines.all);
         }
-        assert_eq!(put.join().unwrap().json()["files"], 500);
+        assert_eq!(put.join().unwrap().json()["copies"], servers);
     }
 }

@@ -2,12 +2,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kad_node::{Key, Kind, ModePolicy, Node, Peer};
+use kad_node::{Key, Kind, ModePolicy, Node, Peer, UnixTime};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -101,7 +101,6 @@ impl Machines {
             added: 0,
             files: 0,
         };
-        fs::write(machines.deny_list(), "").unwrap();
         for limit in limits {
             machines.add(*limit);
         }
@@ -135,7 +134,6 @@ impl Machines {
             .map(|other| format!("--bootstrap={}", other.address))
             .collect();
         let has_peers = !arguments.is_empty();
-        arguments.push(format!("--deny={}", path(&self.deny_list())));
         let machine = &mut self.all[index];
         arguments.push(format!("--data={}", path(&machine.data)));
         arguments.extend(machine.limit.map(|limit| format!("--max-storage={limit}")));
@@ -200,19 +198,31 @@ impl Machines {
         path
     }
 
+    /// A pin needs space on its own machine, so a small machine among large machines stores with a lifetime.
+    fn put_command(&self, index: usize) -> Command {
+        let (mut command, machine) = (kad_node(), &self.all[index]);
+        let is_small = self.all.iter().any(|other| other.limit > machine.limit);
+        command
+            .args(["put", "--json", "--data", path(&machine.data)])
+            .args(is_small.then_some("--ttl=24h"));
+        command
+    }
+
     /// Starts to put a new file through a machine.
     pub(crate) fn start_put(&mut self, index: usize, bytes: usize) -> (Child, PathBuf) {
         let file = self.file(bytes);
-        (self.all[index].spawn(&["put", "--json", path(&file)]), file)
+        (self.put_command(index).arg(&file).spawn().unwrap(), file)
     }
 
     /// Like [`start_put`](Self::start_put), but the command reads standard input and does not know the size.
     pub(crate) fn start_piped_put(&mut self, index: usize, bytes: usize) -> (Child, PathBuf) {
         let file = self.file(bytes);
-        let mut command = kad_node();
-        command.args(["put", "--json", "-", "--data", path(&self.all[index].data)]);
         (
-            command.stdin(fs::File::open(&file).unwrap()).spawn().unwrap(),
+            self.put_command(index)
+                .arg("-")
+                .stdin(fs::File::open(&file).unwrap())
+                .spawn()
+                .unwrap(),
             file,
         )
     }
@@ -231,59 +241,13 @@ impl Machines {
         self.finish_put(put)
     }
 
-    /// Starts two machines, of which only the first holds a new file. The second was full during the put, and has no reason
-    /// to repair before its next periodic repair. Also returns the result of the put.
-    pub(crate) fn with_one_copy(bytes: usize, options: &[&str]) -> (Self, Value) {
-        let mut machines = Self::start(&[LARGE, Some(4_000_000)]);
-        let fillers = [[246_000; 16].as_slice(), &[10; 16]]
-            .concat()
-            .into_iter()
-            .map(|bytes| machines.file(bytes));
-        let (fillers, file): (Vec<_>, _) = (fillers.collect(), machines.file(bytes));
-        let put = |more: &[&str]| machines.all[0].run(&[&["put", "--min-copies=1"], more].concat());
-        let mut keys = String::new();
-        for files in fillers.chunks(16) {
-            let listed = put(&files.iter().map(|file| path(file)).collect::<Vec<_>>()).stdout;
-            keys.extend(
-                String::from_utf8(listed)
-                    .unwrap()
-                    .lines()
-                    .map(|line| format!("{}\n", &line[..64])),
-            );
-        }
-        let stored = put(&[&["--json", path(&file)], options].concat()).json_with_warning();
-        fs::write(machines.deny_list(), keys).unwrap();
-        machines.all[1].signal(Signal::SIGHUP);
-        machines.all[1]
-            .daemon
-            .as_mut()
-            .unwrap()
-            .wait_for_log("the deny list was reloaded");
-        machines.acknowledged.push((text(&stored["reference"]), file));
-        (machines, stored)
-    }
-
-    fn deny_list(&self) -> PathBuf {
-        self.directory.path().join("denied")
-    }
-
     /// Fetches all acknowledged files through a machine, and compares them.
     #[track_caller]
     pub(crate) fn assert_readable(&self, index: usize) {
         assert!(!self.acknowledged.is_empty());
-        let copies = tempfile::tempdir().unwrap();
-        let lines = (0..)
-            .zip(&self.acknowledged)
-            .map(|(number, (key, _))| format!("{key}  {number}\n"));
-        let list = copies.path().join("list");
-        fs::write(&list, lines.collect::<String>()).unwrap();
-        self.all[index]
-            .run(&["get", "--json", "--list", path(&list), "-o", path(copies.path())])
-            .json();
-        for (number, (key, file)) in self.acknowledged.iter().enumerate() {
-            let copy = copies.path().join(number.to_string());
+        for (key, file) in &self.acknowledged {
             assert!(
-                fs::read(copy).unwrap() == fs::read(file).unwrap(),
+                self.all[index].run(&["get", key]).bytes() == fs::read(file).unwrap(),
                 "{key} differs"
             );
         }
@@ -291,6 +255,29 @@ impl Machines {
 
     /// The fewest machines that hold one of these values.
     pub(crate) fn fewest_holders(&self, keys: impl Iterator<Item = Key>) -> usize {
+        self.with_client(async |node| {
+            let mut fewest = usize::MAX;
+            for key in keys {
+                fewest = fewest.min(node.holders(key, Kind::Immutable).await.unwrap().len());
+            }
+            fewest
+        })
+    }
+
+    /// The seconds until a value expires; `None` if it is not found.
+    pub(crate) fn seconds_left(&self, key: Key) -> Option<u64> {
+        self.with_client(async |node| {
+            Some(
+                node.get(key)
+                    .await
+                    .unwrap()?
+                    .expires
+                    .secs_since(UnixTime::system()),
+            )
+        })
+    }
+
+    pub(crate) fn with_client<T>(&self, read: impl AsyncFnOnce(&Node) -> T) -> T {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let peer: Peer = self.running().next().unwrap().address.parse().unwrap();
             let node = Node::builder()
@@ -300,12 +287,9 @@ impl Machines {
                 .await
                 .unwrap();
             node.joined().await.unwrap();
-            let mut fewest = usize::MAX;
-            for key in keys {
-                fewest = fewest.min(node.holders(key, Kind::Immutable).await.unwrap().len());
-            }
+            let result = read(&node).await;
             node.shutdown().await.unwrap();
-            fewest
+            result
         })
     }
 

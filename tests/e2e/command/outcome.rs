@@ -3,6 +3,7 @@
 use std::fmt;
 use std::process::ExitStatus;
 
+use kad_node::api::types::Problem;
 use serde_json::Value;
 
 pub(crate) struct Outcome {
@@ -25,10 +26,15 @@ impl fmt::Debug for Outcome {
 impl Outcome {
     /// Standard output of a command that succeeded and printed nothing to standard error.
     #[track_caller]
-    pub(crate) fn text(self) -> String {
+    pub(crate) fn bytes(self) -> Vec<u8> {
         assert_eq!(self.status.code(), Some(0), "{self:?}");
         assert_eq!(self.stderr, "", "{self:?}");
-        String::from_utf8(self.stdout).unwrap()
+        self.stdout
+    }
+
+    #[track_caller]
+    pub(crate) fn text(self) -> String {
+        String::from_utf8(self.bytes()).unwrap()
     }
 
     /// The object on the last line of a command that succeeded.
@@ -75,13 +81,29 @@ impl Outcome {
         let &[message] = errors.as_slice() else {
             panic!("not one error: {self:?}");
         };
-        if !self.stdout.is_empty() {
-            let stdout = std::str::from_utf8(&self.stdout).unwrap();
-            let last: Value = serde_json::from_str(stdout.lines().last().unwrap()).unwrap();
-            assert_eq!(last["error"], message);
-            assert_eq!(last.as_object().unwrap().len(), 1);
-        }
         let hints = self.stderr.lines().filter_map(|line| line.strip_prefix("hint: "));
-        hints.fold(message.to_owned(), |message, hint| format!("{message}; {hint}"))
+        let hint = hints
+            .map(str::to_owned)
+            .reduce(|hints, hint| format!("{hints}; {hint}"));
+        if !self.stdout.is_empty() {
+            let problem: Problem = serde_json::from_value(self.last_json()).unwrap();
+            assert_eq!(
+                sentence(&problem.detail, problem.hint),
+                sentence(message, hint.clone())
+            );
+        }
+        sentence(message, hint)
     }
+
+    /// The code in the problem document of a command that failed with this exit status.
+    #[track_caller]
+    pub(crate) fn problem(self, status: i32) -> Value {
+        let code = self.last_json()["code"].take();
+        self.failure(status);
+        code
+    }
+}
+
+fn sentence(message: &str, hint: Option<String>) -> String {
+    hint.map_or_else(|| message.to_owned(), |hint| format!("{message}; {hint}"))
 }

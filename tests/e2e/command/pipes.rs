@@ -119,7 +119,7 @@ impl Listening {
         let mut rest = String::new();
         self.stderr.read_to_string(&mut rest).unwrap();
         assert_eq!(self.child.wait().unwrap().code(), Some(1), "{rest}");
-        text(&object(&rest)["error"])
+        text(&object(&rest)["detail"])
     }
 }
 
@@ -214,7 +214,7 @@ fn a_listener_with_keep_serves_several_peers_and_refuses_strangers() {
     }
     let stranger = run_with_input(&["connect", &id, "chat/1", &at, "--json"], b"three");
     assert_eq!(stranger.status.code(), Some(1), "{}", stranger.stderr);
-    let error = text(&object(&stranger.stderr)["error"]);
+    let error = text(&object(&stranger.stderr)["hint"]);
     assert!(error.contains("--from"), "{error}");
     // For another protocol, there is an error at once.
     let wrong = run_with_input(&["connect", &id, "other/1", &at, "--identity", path(&key)], b"");
@@ -261,7 +261,7 @@ fn a_full_output_fails_both_ends_of_a_pipe_with_the_reason() {
         let sends = |to: &Listening| {
             let sent = piped(&["connect", &to.peer, "--json", &at], noise(1, size));
             assert_eq!(sent.status.code(), Some(1), "{}", sent.stderr);
-            text(&object(&sent.stderr)["error"])
+            text(&object(&sent.stderr)["detail"])
         };
         let full = File::options().write(true).open("/dev/full").unwrap();
         let listening = Listening::between(&daemon, &[], Stdio::null(), full.into());

@@ -4,7 +4,7 @@ use std::fs;
 
 use nix::sys::signal::Signal;
 
-use crate::command::process::{Daemon, run, run_with_input};
+use crate::command::process::{Daemon, feed, path, run, run_with_input};
 
 /// Stores a value through a daemon, and returns its key.
 fn put(daemon: &Daemon, value: &[u8]) -> String {
@@ -45,12 +45,11 @@ fn denied_records_are_removed_refused_and_not_served() {
     let write = |value: &[u8], bootstrap: &str| {
         let key = owner.to_str().unwrap();
         let arguments = [
-            "put-mutable",
-            "-",
+            "record",
+            "put",
+            "s",
             "--sign-with",
             key,
-            "--salt",
-            "s",
             "--bootstrap",
             bootstrap,
             "--json",
@@ -58,18 +57,15 @@ fn denied_records_are_removed_refused_and_not_served() {
         run_with_input(&arguments, value)
     };
     let read = |bootstrap: &str| {
-        let arguments = [
-            "get-mutable",
-            publisher,
-            "--salt",
-            "s",
+        run(&[
+            "record",
+            "get",
+            &format!("s@{}", shown["id"].as_str().unwrap()),
             "--bootstrap",
             bootstrap,
-            "--json",
-        ];
-        run(&[&arguments[..], &["-o", "/dev/null"]].concat())
-            .status
-            .success()
+        ])
+        .status
+        .success()
     };
     assert_eq!(write(b"hello", &bootstrap).json()["copies"], 1);
     assert!(is_served(&daemon, &unwanted) && is_served(&daemon, &wanted) && read(&bootstrap));
@@ -121,10 +117,34 @@ fn a_daemon_without_storage_routes_to_those_that_store() {
     storing.wait_for_contact(&idle.id);
     let put = run_with_input(&["put", "--bootstrap", &idle.address, "--json", "-"], b"x").json();
     assert_eq!(put["copies"], 1, "{put}");
-    assert_eq!(put["stored_at"][0]["id"], storing.id.as_str());
     let key = put["key"].as_str().unwrap();
+    assert_eq!(
+        run(&["lookup", "--json", key, &idle.bootstrap()]).json()["holders"][0],
+        storing.id
+    );
     assert!(is_served(&idle, key), "lookups through it find the value");
     let last = idle.stop(Signal::SIGTERM).1;
     assert_eq!(last["records"], 0);
     assert!(last["refused"]["stores_nothing"].as_u64() > Some(0), "{last}");
+}
+
+#[test]
+fn the_deny_list_of_a_node_applies_to_its_commands() {
+    let (dir, holder) = (tempfile::tempdir().unwrap(), Daemon::start::<&str>(&[]));
+    let (key, list) = (put(&holder, b"unwanted"), dir.path().join("denied"));
+    fs::write(&list, &key).unwrap();
+    let daemon = Daemon::start_in(
+        &dir.path().join("data"),
+        &["--deny", path(&list), &holder.bootstrap()],
+    );
+    for command in [
+        &["put", "-"][..],
+        &["get", &key, "-o", "/dev/null"],
+        &["pin", "add", &key],
+    ] {
+        assert_eq!(
+            feed(daemon.command(command).arg("--json"), b"unwanted").problem(2),
+            "denied"
+        );
+    }
 }

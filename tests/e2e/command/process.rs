@@ -3,12 +3,15 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read, Write as _};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kad_core::UnixTime;
+use kad_node::api::types::Timestamp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -43,10 +46,10 @@ pub(crate) fn kad_node_under_nohup() -> Command {
     prepared(shell)
 }
 
-fn prepared(mut command: Command) -> Command {
+pub(crate) fn prepared(mut command: Command) -> Command {
     command
         .env_remove("KAD_BOOTSTRAP")
-        // Commands must not find the nodes of other tests.
+        // No command may use the default directory in the user's home.
         .env("KAD_DATA", "")
         .env_remove("KAD_NETWORK")
         .env_remove("RUST_LOG")
@@ -63,8 +66,12 @@ pub(crate) fn run<S: AsRef<OsStr>>(arguments: &[S]) -> Outcome {
 
 /// Runs a command to its end, with something on its standard input.
 pub(crate) fn run_with_input<S: AsRef<OsStr>>(arguments: &[S], input: &[u8]) -> Outcome {
-    let mut command = kad_node();
-    let mut child = command.args(arguments).stdin(Stdio::piped()).spawn().unwrap();
+    feed(kad_node().args(arguments), input)
+}
+
+/// Runs a prepared command to its end, with something on its standard input.
+pub(crate) fn feed(command: &mut Command, input: &[u8]) -> Outcome {
+    let mut child = command.stdin(Stdio::piped()).spawn().unwrap();
     // A command that ends early has the reason in its outcome.
     let _ = child.stdin.take().unwrap().write_all(input);
     outcome(child)
@@ -93,11 +100,11 @@ pub(crate) fn outcome(mut child: Child) -> Outcome {
 
 /// Repeats a check until it succeeds, up to the deadline.
 pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + DEADLINE;
+    let began = Instant::now();
     while !holds() {
-        assert!(Instant::now() < deadline, "never: {what}");
+        assert!(began.elapsed() < DEADLINE, "never: {what}");
         // Other tests need the processor too.
-        thread::sleep(Duration::from_millis(1));
+        thread::sleep((began.elapsed() / 50).max(Duration::from_millis(1)));
     }
 }
 
@@ -114,7 +121,7 @@ fn read_all(mut stream: impl Read + Send + 'static) -> Receiver<Vec<u8>> {
     receiver
 }
 
-fn read_lines(stream: impl Read + Send + 'static) -> Receiver<String> {
+pub(crate) fn read_lines(stream: impl Read + Send + 'static) -> Receiver<String> {
     let (sender, receiver) = sync_channel(MAX_UNREAD_LINES);
     thread::spawn(move || {
         for line in BufReader::new(stream).lines() {
@@ -133,6 +140,22 @@ pub(crate) fn text(value: &Value) -> String {
         .as_str()
         .unwrap_or_else(|| panic!("{value} is no text"))
         .to_owned()
+}
+
+/// When the result of a write expires.
+pub(crate) fn expires(written: &Value) -> UnixTime {
+    Timestamp::try_from(text(&written["expires"])).unwrap().0
+}
+
+/// The whole response to a request without a body, such as `GET /`.
+pub(crate) fn http(address: &str, request: &str, headers: &str) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
+    write!(
+        stream,
+        "{request} HTTP/1.1\r\nConnection: close\r\n{headers}\r\n\r\n"
+    )
+    .unwrap();
+    std::io::read_to_string(stream).unwrap()
 }
 
 /// A path as an argument.
@@ -160,7 +183,8 @@ pub(crate) struct Daemon {
     pub(crate) id: String,
     /// The address it listens on.
     pub(crate) address: String,
-    pub(crate) network: String,
+    /// Its first line.
+    pub(crate) started: Value,
 }
 
 impl Daemon {
@@ -177,17 +201,11 @@ impl Daemon {
     }
 
     pub(crate) fn start_at<S: AsRef<OsStr>>(listen: &str, arguments: &[S]) -> Self {
-        Self::command("run", listen, arguments)
+        Self::spawn(kad_node().args(["run", "--listen", listen]).args(arguments))
     }
 
-    /// Starts one with another command than `run`.
-    pub(crate) fn command<S: AsRef<OsStr>>(command: &str, listen: &str, arguments: &[S]) -> Self {
-        Self::spawn(
-            kad_node()
-                .args(command.split(' '))
-                .args(["--listen", listen])
-                .args(arguments),
-        )
+    pub(crate) fn start_in(data: &Path, arguments: &[&str]) -> Self {
+        Self::start(&[&["--data", path(data)], arguments].concat())
     }
 
     /// Starts a prepared command.
@@ -217,7 +235,7 @@ impl Daemon {
             log: Vec::new(),
             id: text(&fields["id"]),
             address: text(&fields["addresses"][0]),
-            network: text(&fields["network"]),
+            started: fields,
         }
     }
 
@@ -258,25 +276,31 @@ impl Daemon {
         }
     }
 
-    /// The last unread report.
-    pub(crate) fn last_report(&mut self) -> Option<Value> {
-        let last = self.stdout.try_iter().last()?;
-        let mut line: Value = serde_json::from_str(&last).unwrap();
-        Some(line["report"].take())
+    /// The flag that joins through this node.
+    pub(crate) fn bootstrap(&self) -> String {
+        format!("--bootstrap={}", self.address)
     }
 
-    /// The next report, without the unread ones.
-    pub(crate) fn next_report(&mut self) -> Value {
-        self.stdout.try_iter().for_each(drop);
-        self.next_json()["report"].take()
+    /// A command that uses this node, which has a data directory.
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = kad_node();
+        command
+            .env("KAD_DATA", text(&self.started["data"]))
+            .args(arguments);
+        command
     }
 
-    /// Waits for the next line of its output.
-    pub(crate) fn next_json(&self) -> Value {
-        match self.stdout.recv_timeout(DEADLINE) {
-            Ok(line) => serde_json::from_str(&line).unwrap(),
-            Err(error) => panic!("there is no output: {error}"),
-        }
+    pub(crate) fn run(&self, arguments: &[&str]) -> Outcome {
+        finish(&mut self.command(arguments))
+    }
+
+    #[track_caller]
+    pub(crate) fn put(&self, bytes: &[u8], options: &[&str]) -> Value {
+        feed(self.command(&["put", "--json", "-"]).args(options), bytes).json()
+    }
+
+    pub(crate) fn pins(&self) -> Vec<Value> {
+        serde_json::from_value(self.run(&["pin", "ls", "--json"]).json()["pins"].take()).unwrap()
     }
 
     /// Waits until it has a contact in its table.

@@ -29,10 +29,6 @@ fn files_that_cannot_be_read_or_written() {
         &[path(&none), "cannot be read"],
     );
     refused(
-        &["put", path(dir.path()), "--bootstrap", "127.0.0.1:9"],
-        &["is a directory"],
-    );
-    refused(
         &["get", KEY, "-o", path(dir.path()), "--bootstrap", "127.0.0.1:9"],
         &["is a directory", "-o"],
     );
@@ -42,10 +38,6 @@ fn files_that_cannot_be_read_or_written() {
         &["cannot be written"],
     );
     refused(&["get", KEY, "--bootstrap", "127.0.0.1:9"], &["-o FILE"]);
-    refused(
-        &["get-mutable", KEY, "--salt", "a", "--bootstrap", "127.0.0.1:9"],
-        &["-o FILE"],
-    );
     refused(&["key", "show", path(&none)], &[path(&none), "key new"]);
     refused(&["key", "new", "--out", path(&beyond)], &["cannot be written"]);
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -53,7 +45,7 @@ fn files_that_cannot_be_read_or_written() {
 
 #[test]
 fn invalid_arguments() {
-    refused(&["get", "xyz", "-o", "out"], &["64 hexadecimal digits"]);
+    refused(&["get", "x y z", "-o", "out"], &["64 hexadecimal digits"]);
     refused(&["get", &KEY[1..], "-o", "out"], &["64 hexadecimal digits"]);
     refused(
         &["get", &format!("{KEY}#{}", &KEY[1..]), "-o", "out"],
@@ -61,12 +53,14 @@ fn invalid_arguments() {
     );
     refused(&["put", "-", "--parity", "10"], &["DATA+PARITY", "10+6"]);
     refused(&["put", "-", "--parity", "10+129"], &["1 to 128 parity chunks"]);
-    refused(&["closest", "no"], &["64 hexadecimal digits"]);
-    refused(&["find-node", "no"], &["64 hexadecimal digits"]);
-    refused(&["get-mutable", "no", "--salt", "a"], &["64 hexadecimal digits"]);
+    refused(&["run", "--allow-forward", "53/udp"], &["UDP is not supported"]);
+    refused(&["run", "--api", "127.0.0.1:0"], &["needs a data directory"]);
+    refused(&["put", "a", "b"], &["unexpected argument"]);
+    refused(&["lookup", "no"], &["64 hexadecimal digits"]);
+    refused(&["record", "get", "a@no"], &["64 hexadecimal digits"]);
     refused(&["get", KEY, "--bootstrap", "host"], &["port is missing"]);
     refused(&["ping", "::1:9"], &["brackets"]);
-    refused(&["ping", KEY], &["without an address", "find-node"]);
+    refused(&["ping", KEY], &["without an address", "lookup"]);
     refused(
         &["ping", "nowhere.invalid:1"],
         &["cannot be resolved", "IP address"],
@@ -84,16 +78,13 @@ fn invalid_arguments() {
     refused(&["put", "-", "--ttl", "soon"], &["24h"]);
     refused(&["put", "-", "--ttl", "0s"], &["1s"]);
     refused(&["put", "-", "--min-copies", "0"], &["1..=32"]);
-    refused(&["put-mutable", "-", "--salt", &"s".repeat(65)], &["limit is 64"]);
+    refused(&["record", "put", &"s".repeat(65)], &["1 to 63"]);
     refused(
         &["provide", KEY, "--payload", &"p".repeat(1025)],
         &["limit is 1024"],
     );
-    refused(
-        &["put-mutable", "-", "--salt", "a"],
-        &["must be signed", "key new"],
-    );
-    refused(&["delete-mutable", "--salt", "a"], &["must be signed"]);
+    refused(&["record", "put", "a"], &["must be signed", "key new"]);
+    refused(&["record", "rm", "a"], &["must be signed"]);
     refused(&["provide", KEY], &["must be signed"]);
     refused(&["run", "--listen", "localhost"], &["an address and a port"]);
     refused(&["dance"], &["dance"]);
@@ -106,7 +97,7 @@ fn no_bootstrap_node() {
         &["no bootstrap node is known", "--bootstrap", "KAD_BOOTSTRAP"],
     );
     refused(
-        &["closest", KEY, "--bootstrap", "nowhere.invalid:1"],
+        &["lookup", KEY, "--bootstrap", "nowhere.invalid:1"],
         &["nowhere.invalid", "resolved"],
     );
 }
@@ -116,7 +107,7 @@ fn a_bootstrap_node_that_does_not_answer() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let at = silent.local_addr().unwrap().to_string();
     refused(
-        &["closest", KEY, "--bootstrap", &at],
+        &["lookup", KEY, "--bootstrap", &at],
         &[&at, "no answer", "check that it is running"],
     );
 }
@@ -137,12 +128,12 @@ fn another_network_and_another_node() {
     let daemon = Daemon::start::<&str>(&[]);
     let at = daemon.address.as_str();
     refused(
-        &["closest", KEY, "--bootstrap", at, "--network", "other"],
-        &[at, "another network"],
+        &["lookup", KEY, "--bootstrap", at, "--network", "other"],
+        &[at, "another network", "--network-secret-file"],
     );
     let wrong = format!("{KEY}@{at}");
     refused(
-        &["closest", KEY, "--bootstrap", &wrong],
+        &["lookup", KEY, "--bootstrap", &wrong],
         &["another node", &daemon.id],
     );
 }
@@ -157,16 +148,7 @@ fn values_and_lifetimes_above_the_limits_of_the_network() {
     let long = run_with_input(&["put", "-", "--ttl", "8d", &at, "--json"], b"x").failure(2);
     assert!(long.contains("--ttl"), "{long}");
     let large = vec![0; 65_537];
-    let own = [
-        "put-mutable",
-        "-",
-        "--sign-with",
-        path(&key),
-        "--salt",
-        "a",
-        &at,
-        "--json",
-    ];
+    let own = ["record", "put", "--sign-with", path(&key), "a", &at, "--json"];
     let sentence = run_with_input(&own, &large).failure(2);
     assert!(sentence.contains("65536"), "{sentence}");
 }
@@ -240,7 +222,7 @@ fn a_config_file_with_mistakes() {
     ] {
         fs::write(&config, text).unwrap();
         refused(&["run", "--config", path(&config)], &expected_text);
-        refused(&["closest", KEY, "--config", path(&config)], &expected_text);
+        refused(&["lookup", KEY, "--config", path(&config)], &expected_text);
         assert_eq!(fs::read_to_string(&config).unwrap(), text);
     }
     refused(
@@ -316,10 +298,10 @@ fn damaged_key_files_are_not_changed() {
         );
         refused(&["key", "show", path(&key)], &[why]);
         let own = [
-            "delete-mutable",
+            "record",
+            "rm",
             "--sign-with",
             path(&key),
-            "--salt",
             "a",
             "--bootstrap",
             "127.0.0.1:9",

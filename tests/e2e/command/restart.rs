@@ -42,8 +42,8 @@ fn a_restarted_daemon_has_its_identity_records_and_contacts() {
     assert_eq!(daemon.id, id);
     daemon.wait_for_log("joined the network");
     let at = format!("--bootstrap={}", daemon.address);
-    let found = run(&["find-node", &neighbour.id, &at, "--json"]).json();
-    assert_eq!(found["addresses"][0], neighbour.address.as_str());
+    let found = run(&["lookup", &neighbour.id, &at, "--json"]).json();
+    assert_eq!(found["node"]["addresses"][0], neighbour.address.as_str());
 
     // Without the neighbour, the value can only come from the disk.
     neighbour.kill();

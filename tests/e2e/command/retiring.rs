@@ -1,8 +1,9 @@
 //! Machines are added, replaced and retired: `status`, `leave`, `forget`, and a normal stop.
 
 use std::fs;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use kad_node::files::GetFileOptions;
+use kad_node::{Key, UnixTime};
 use nix::sys::signal::Signal;
 
 use crate::command::machines::{LARGE, Machines};
@@ -53,14 +54,17 @@ fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
     machines.wait_until_healthy();
     machines.all[0].run(&["leave", "--json"]).json();
 
-    let copy = machines.directory().join("copy");
-    let fetched = machines.all[1]
-        .run(&["get", "--json", &text(&renewed["key"]), "-o", path(&copy)])
-        .json();
-    let expires = UNIX_EPOCH + Duration::from_secs(fetched["expires_unix"].as_u64().unwrap());
+    machines.all[0].daemon = None;
+    let key: Key = text(&renewed["key"]).parse().unwrap();
+    let fetched = machines.with_client(async |node| {
+        node.files()
+            .get(key, tokio::io::sink(), GetFileOptions::default(), |_| ())
+            .await
+            .unwrap()
+    });
     assert!(
-        expires > SystemTime::now() + Duration::from_secs(6 * 86_400),
-        "{fetched}"
+        fetched.expires.secs_since(UnixTime::system()) > 6 * 86_400,
+        "{fetched:?}"
     );
     assert_eq!(machines.all[1].status()["health"], "degraded");
 }
@@ -122,7 +126,7 @@ fn leaving_fails_without_space_and_two_nodes_can_leave_at_once() {
     machines.restart_with(2, LARGE);
     let leaving = [0, 1].map(|index| machines.all[index].spawn(&["leave", "--json"]));
     for left in leaving.map(outcome) {
-        assert_eq!(left.json()["left"], true);
+        assert!(left.status.success(), "{left:?}");
     }
     for machine in machines.all.drain(..2) {
         assert_eq!(machine.daemon.unwrap().wait().0, Some(0));
@@ -140,15 +144,18 @@ fn a_node_that_leaves_says_that_its_pins_are_no_longer_renewed() {
     machines.wait_until_healthy();
     let left = machines.all[0].run(&["leave", "--json"]).json_with_warning();
     assert!(
-        text(&left["warning"]).contains("no longer renews 1 pinned file"),
+        text(&left["warning"]).contains("no longer renews its pins") && left["pins"][0]["key"] == key,
         "{left}"
     );
 
+    let lock = fs::File::open(machines.all[0].data.join("lock")).unwrap();
+    lock.try_lock().expect("the directory is released");
+
     machines.all[1]
-        .run(&["pin", "add", "--json", &"ab".repeat(32)])
+        .run(&["pin", "add", "--json", "--background", &"ab".repeat(32)])
         .json();
     let problems = machines.all[1].status()["problems"].to_string();
-    assert!(problems.contains("lacks chunks of 1 pinned file"), "{problems}");
+    assert!(problems.contains("1 pinned file is incomplete"), "{problems}");
 }
 
 #[test]

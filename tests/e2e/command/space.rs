@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::process::Stdio;
 
 use kad_core::summary::UPLOAD_LIFETIME;
-use kad_core::{Content, UnixTime, record::immutable_key};
+use kad_core::{Content, record::immutable_key};
 use kad_node::files::tree::MAX_CHUNK;
 use nix::sys::signal::Signal;
 
@@ -80,10 +80,10 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
             .status
             .success()
     );
-    let record = ["--json", "--salt=name", "--sign-with", path(&key)];
+    let record = ["--json", "--sign-with", path(&key)];
     let value = machines.file(10_000);
     machines.all[0]
-        .run(&[&["put-mutable", path(&value)], &record[..]].concat())
+        .run(&[&["record", "put", "name", path(&value)], &record[..]].concat())
         .json();
 
     let stored = machines.put(0, 1_000_000).json_with_warning();
@@ -108,7 +108,7 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
 
     machines.all[1].stop(Signal::SIGTERM);
     machines.all[2].stop(Signal::SIGTERM);
-    let deleted = machines.all[0].run(&[&["delete-mutable"], &record[..]].concat());
+    let deleted = machines.all[0].run(&[&["record", "rm", "name"], &record[..]].concat());
     assert_eq!(deleted.json_with_warning()["missing"]["unreachable"], 2);
 }
 
@@ -116,13 +116,8 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
 fn a_killed_put_leaves_chunks_for_an_hour_and_a_complete_one_for_their_lifetime() {
     let machines = Machines::start(&[LARGE; 2]);
     let (machine, bytes) = (&machines.all[0], noise(0, 1_000_000));
-    let first = immutable_key(Content::CHUNK, &bytes[..MAX_CHUNK as usize]).to_string();
-    let seconds_left = || {
-        let found = machine
-            .run(&["get", &first, "--json", "-o", "/dev/null"])
-            .last_json();
-        Some(found["expires_unix"].as_u64()? - UnixTime::system().as_secs())
-    };
+    let first = immutable_key(Content::CHUNK, &bytes[..MAX_CHUNK as usize]);
+    let seconds_left = || machines.seconds_left(first);
     let mut command = kad_node();
     command.args(["put", "-", "--data", path(&machine.data)]);
     let mut put = command.stdin(Stdio::piped()).spawn().unwrap();
@@ -130,6 +125,9 @@ fn a_killed_put_leaves_chunks_for_an_hour_and_a_complete_one_for_their_lifetime(
     until("the first chunk is stored", || seconds_left().is_some());
     put.kill().unwrap();
     put.wait().unwrap();
+    until("the chunks are unpinned", || {
+        machine.figure("storage_pinned_bytes") == 0
+    });
     assert!(seconds_left() < Some(UPLOAD_LIFETIME.as_secs() + 60));
 
     let file = machines.directory().join("complete");

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::Stdio;
 
@@ -12,7 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::command::process::{
-    Daemon, finish, kad_node, noise, outcome, path, run, run_with_input, text, until,
+    Daemon, finish, http, kad_node, noise, outcome, path, run, run_with_input, text, until,
 };
 
 #[test]
@@ -88,7 +87,6 @@ fn commands_use_a_running_node_in_either_mode() {
         let key = text(&put.json()["key"]);
         let got = finish(kad_node().env("KAD_DATA", &data).args(["get", &key]));
         assert_eq!(got.stdout, mode.as_bytes());
-        assert!(got.stderr.contains("using the node running in"), "{}", got.stderr);
         let elsewhere = finish(
             kad_node()
                 .env("KAD_DATA", &data)
@@ -100,7 +98,10 @@ fn commands_use_a_running_node_in_either_mode() {
     let _alone = Daemon::start(&["--mode", "client", "--no-mdns", "--data", path(&alone)]);
     until("the node without peers is named", || {
         let got = run(&["get", &"ab".repeat(32), "--data", path(&alone)]);
-        got.status.code() == Some(2) && got.stderr.contains("reaches no peer; 'kad-node status --data")
+        got.status.code() == Some(1)
+            && got
+                .stderr
+                .contains("has no peers to ask\nhint: 'kad-node status'")
     });
     let none = run(&["get", &"ab".repeat(32), "--data", path(dir.path())]).failure(1);
     assert!(none.contains("no node is running in"), "{none}");
@@ -153,16 +154,13 @@ async fn many_files_stored_through_a_running_node_reach_the_nodes_closest_to_the
         node.joined().await.unwrap();
         nodes.push(node);
     }
-    let mut put = kad_node();
-    put.args(["put", "--quiet", "--data", path(&data)]);
-    for number in 0..40 {
-        let file = dir.path().join(number.to_string());
-        fs::write(&file, noise(number, 100)).unwrap();
-        put.arg(file);
-    }
-    let listed = finish(&mut put).text();
-    let keys: Vec<Key> = listed.lines().map(|line| line[..64].parse().unwrap()).collect();
-    assert_eq!(keys.len(), 40);
+    let keys: Vec<Key> = (0..40)
+        .map(|number| {
+            text(&daemon.put(&noise(number, 100), &[])["key"])
+                .parse()
+                .unwrap()
+        })
+        .collect();
     // A busy machine may replace a few late holders.
     let (mut wanted, mut missing) = (0, 0);
     for node in &nodes {
@@ -201,7 +199,7 @@ fn a_command_opens_no_port_and_fails_when_its_running_node_is_killed() {
     let failure = outcome(put);
     assert_eq!(failure.status.code(), Some(1));
     assert!(
-        failure.stderr.contains("has stopped; start it"),
+        failure.stderr.contains("has stopped\nhint: start it"),
         "{}",
         failure.stderr
     );
@@ -230,31 +228,27 @@ fn metrics(text: &str) -> BTreeSet<&str> {
 #[test]
 fn prometheus_finds_every_metric_of_the_alerts_and_of_the_dashboard() {
     let dir = tempfile::tempdir().unwrap();
-    let mut node = Daemon::start(&["--metrics", "127.0.0.1:0", "--data", path(dir.path())]);
+    let node = Daemon::start(&["--metrics", "127.0.0.1:0", "--data", path(dir.path())]);
     let _peer = Daemon::start(&["--bootstrap", node.address.as_str()]);
-    node.wait_for_log("metrics are served");
-    let logged = node.logged("metrics are served")[0].to_owned();
-    let at = logged
-        .split_once("http://")
-        .unwrap()
-        .1
-        .split_once("/metrics")
-        .unwrap()
-        .0;
     let get = |path: &str| {
-        let mut stream = TcpStream::connect(at).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: {at}\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer
+        http(
+            &text(&node.started["metrics"]),
+            &format!("GET {path}"),
+            "Host: localhost",
+        )
     };
+    // A histogram appears with its first sample.
+    node.put(b"sample", &[]);
+    until("a query has ended", || {
+        get("/metrics").contains("kad_query_duration_seconds_bucket")
+    });
     let answer = get("/metrics");
     assert!(
-        answer.starts_with("HTTP/1.1 200") && answer.contains("text/plain; version=0.0.4"),
+        answer.starts_with("HTTP/1.1 200") && answer.contains("application/openmetrics-text"),
         "{answer}"
     );
     assert!(
-        answer.contains("\n# TYPE kad_sent_bytes_total counter\nkad_sent_bytes_total "),
+        answer.contains("\n# TYPE kad_sent_bytes counter\nkad_sent_bytes_total "),
         "{answer}"
     );
     assert!(

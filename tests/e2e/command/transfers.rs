@@ -22,7 +22,7 @@ fn a_file_is_received_once_and_not_at_all_by_a_machine_that_holds_it() {
     let before = figure(path(&machines.all[0].data), "bytes_sent");
     let stored = machines.put(0, SIZE).json();
     let sent = figure(path(&machines.all[0].data), "bytes_sent") - before;
-    let records = stored["record_bytes"].as_u64().unwrap() as usize;
+    let records = stored["stored_bytes"].as_u64().unwrap() as usize / 3;
     assert!(sent < records * 16 / 10, "{sent} bytes were sent for {records}");
 
     let directory = machines.directory().join("laptop");
@@ -45,7 +45,7 @@ fn a_file_is_received_once_and_not_at_all_by_a_machine_that_holds_it() {
 /// The duration of a put and a get of 1 MB with these arguments.
 fn put_and_get(through: &[&str], seed: u64) -> (Duration, Duration) {
     let (content, began) = (noise(seed, 1_000_000), Instant::now());
-    let put = [&["put", "--json", "--parity=none", "-"], through].concat();
+    let put = [&["put", "--json", "--parity=none", "--ttl=1h", "-"], through].concat();
     let key = text(&run_with_input(&put, &content).json()["key"]);
     let stored = Instant::now();
     let got = run(&[&["get", &key], through].concat());
@@ -90,7 +90,11 @@ fn copies_and_parity_are_settings_of_the_network_and_only_parity_changes_a_key()
         others.iter().for_each(|other| first.wait_for_contact(&other.id));
         let conflict = run_with_input(&[&["put", "--copies=7", "-"], &data[..]].concat(), b"").failure(2);
         assert!(conflict.contains("leave out --copies"), "{conflict}");
-        run_with_input(&[&["put", "--json", "-"], &data[..], options].concat(), &content).json()
+        run_with_input(
+            &[&["put", "--json", "--ttl=24h", "-"], &data[..], options].concat(),
+            &content,
+        )
+        .json()
     };
     let figures =
         |stored: &Value| [&stored["wanted"], &stored["parity"]].map(|figure| figure.as_u64().unwrap());
@@ -100,7 +104,6 @@ fn copies_and_parity_are_settings_of_the_network_and_only_parity_changes_a_key()
         [&two, &default, &without_parity].map(figures),
         [[2, 0], [4, 5], [4, 0]]
     );
-    // These are the copies with the full lifetime. Each node has the index.
-    assert!(two["copies_mean"].as_f64().unwrap() < 3.0, "{two}");
+    assert_eq!([&two["copies"], &default["copies"]], [2, 4]);
     assert!(two["key"] == without_parity["key"] && two["key"] != default["key"]);
 }

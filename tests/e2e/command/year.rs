@@ -320,7 +320,8 @@ fn a_replacement_node_fetches_gigabytes_in_one_repair_and_is_healthy_only_then()
     let mut machines = Machines::start(&[Some(2 * bytes); 2]);
     // Parity adds a quarter.
     let (stored, hash) = put_large(&machines, bytes / 5 * 4);
-    let chunks = ["chunks", "parity", "indexes"]
+    // The file has at least one index.
+    let chunks = 1 + ["chunks", "parity"]
         .map(|kind| stored[kind].as_u64().unwrap())
         .iter()
         .sum::<u64>();

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kad_core::{Config, Key, Keypair, Kind, Parameters, UnixTime};
 use kad_net::memory::{Conditions, Network};
-use kad_node::files::{GetFileOptions, PutFileOptions};
+use kad_node::files::PutFileOptions;
 use kad_node::{DenyList, Node, PutOptions};
 use kad_store::{
     Backend, Limits, MemoryBackend, RedbBackend, RedbConfig, SCRUB_PERIOD, Store, StoreError, Table,
@@ -227,15 +227,11 @@ async fn republishing_repairing_checking_listing_and_removing_a_pin_touch_no_chu
         .await
         .unwrap();
     let pin = async || {
-        let pinned = last
-            .files()
-            .pin(file.key, GetFileOptions::default(), |_| ())
-            .await;
-        assert_eq!(pinned.unwrap().repair.failed, 0);
+        last.pins().add(file.key, None, |_| ()).await.unwrap();
     };
     pin().await;
     assert!(touched.swap(0, Ordering::Relaxed) > 0);
-    let records = last.files().pinned(Vec::new()).await.unwrap().pins[0].records;
+    let records = last.stats().await.unwrap().storage.records;
     let republished = async {
         while last.stats().await.unwrap().core.records_republished < records {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -243,11 +239,9 @@ async fn republishing_repairing_checking_listing_and_removing_a_pin_touch_no_chu
     };
     tokio::time::timeout(TIMEOUT, republished).await.unwrap();
     pin().await;
-    let unpinned = last.files().unpin(file.key, Vec::new()).await.unwrap();
-    assert_eq!(
-        (unpinned.unwrap().records, touched.load(Ordering::Relaxed)),
-        (records, 0)
-    );
+    last.pins().remove(file.key, None).await.unwrap();
+    let pinned = last.stats().await.unwrap().storage.pinned_bytes;
+    assert_eq!((pinned, touched.load(Ordering::Relaxed)), (0, 0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -341,12 +335,8 @@ async fn the_database_is_never_called_on_a_thread_of_the_runtime() {
     assert!(holds(&nodes[0], &last, key).await);
     let (options, content) = (PutFileOptions::default(), vec![7; 400_000]);
     let file = last.files().put(&content[..], options, |_| ()).await.unwrap();
-    let pinned = last
-        .files()
-        .pin(file.key, GetFileOptions::default(), |_| ())
-        .await;
-    assert_eq!(pinned.unwrap().repair.failed, 0);
-    last.files().pinned(Vec::new()).await.unwrap();
+    last.pins().add(file.key, None, |_| ()).await.unwrap();
+    last.pins().remove(file.key, None).await.unwrap();
     last.shutdown().await.unwrap();
 }
 

@@ -84,7 +84,7 @@ fn every_flag_has_the_default_that_the_table_says() {
         let about = about.split_whitespace().collect::<Vec<_>>().join(" ");
         let default = about
             .split_once("[default: ")
-            .and_then(|(_, rest)| rest.split_once(']'));
+            .and_then(|(_, rest)| rest.split_once("] ").or_else(|| rest.rsplit_once(']')));
         assert_eq!(
             default.map(|(value, _)| value),
             Some(documented.as_str()),
@@ -126,6 +126,7 @@ fn every_guarantee_names_a_test_that_exists() {
         "kad-net",
         "kad-store",
         "kad-node",
+        "tests/api",
         "tests/e2e",
         "tests/netns",
         "tests/sim",

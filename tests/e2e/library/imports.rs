@@ -10,13 +10,16 @@ type Module = Vec<String>;
 #[test]
 fn no_source_files_import_each_other_in_a_cycle() {
     let mut cycles = Vec::new();
-    for krate in ["kad-core", "kad-net", "kad-store", "kad-node"] {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("..")
-            .join(krate)
-            .join("src");
+    for root in [
+        "kad-core/src",
+        "kad-net/src",
+        "kad-store/src",
+        "kad-node/src",
+        "kad-node/src/bin/kad-node",
+    ] {
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(root);
         let files = in_cycles(&source).into_iter();
-        cycles.extend(files.map(|module| format!("{krate}/src/{}", module.join("/"))));
+        cycles.extend(files.map(|module| format!("{root}/{}", module.join("/"))));
     }
     assert!(
         cycles.is_empty(),
@@ -63,12 +66,12 @@ fn in_cycles(source: &Path) -> Vec<Module> {
     graph.keys().filter(reaches_itself).cloned().collect()
 }
 
-/// All modules with their files, except tests.
+/// All modules with their files, except tests and programs, in which `crate` is another root.
 fn find_files(root: &Path, folder: &Path, files: &mut BTreeMap<Module, PathBuf>) {
     for entry in fs::read_dir(folder).expect("the crates are beside each other") {
         let path = entry.expect("the sources can be listed").path();
         let name = path.file_stem().and_then(|name| name.to_str()).expect("a name");
-        if name == "tests" {
+        if name == "tests" || name == "bin" {
             continue;
         }
         if path.is_dir() {

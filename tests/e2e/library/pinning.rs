@@ -129,8 +129,10 @@ async fn pinned_records_are_republished_after_a_long_outage_or_a_wrong_clock() {
     tokio::time::timeout(Duration::from_secs(60), published)
         .await
         .expect("pinned records are republished");
-    let pinned = pinner.files().pinned(Vec::new()).await.unwrap();
-    assert_eq!((pinned.pins.len(), pinned.damaged), (3, 0));
+    assert_eq!(
+        pinner.stats().await.unwrap().storage.pinned_bytes,
+        3 * MIN_COUNTED_BYTES
+    );
     pinner.shutdown().await.unwrap();
     for value in values {
         let key = kad_core::record::immutable_key(kad_core::record::Content::PLAIN, value.as_bytes());

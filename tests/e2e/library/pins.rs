@@ -1,158 +1,460 @@
-//! A node and its data directory list the same pins, and pins can be removed.
+//! A pinned file stays until its last pin is removed, and nothing else stays pinned.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use kad_core::{Key, Keypair, Parameters, ReplicaClass, UnixTime};
-use kad_node::files::pins::{OfflinePins, OfflinePinsError, PinKind};
-use kad_node::files::{ErasureCode, PutFileOptions};
-use kad_node::{DEFAULT_NETWORK, MutableOptions, Node, PutOptions};
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
+use kad_core::{Content, Key, Parameters};
+use kad_node::files::{GetFileError, PutFileOptions};
+use kad_node::pins::{Pin, PinError, PinFilter, PinKind, PinState};
+use kad_node::{Builder, ModePolicy, MutableOptions, Node, Peer, Problem, PutOptions};
+use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
+use tokio::io::AsyncWriteExt as _;
 
-fn now() -> UnixTime {
-    let since = std::time::UNIX_EPOCH.elapsed().unwrap();
-    UnixTime::from_secs(since.as_secs())
-}
+/// Small chunks give small files several stripes and two levels of index nodes.
+pub(super) const CHUNK: usize = 2048;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_its_key() {
-    let dir = tempfile::tempdir().unwrap();
-    let open = || OfflinePins::open(dir.path(), DEFAULT_NETWORK, &Parameters::default());
-    assert!(matches!(open(), Err(OfflinePinsError::NoRecords { .. })));
-    let node = Node::builder()
-        .listen("127.0.0.1:0".parse().unwrap())
-        .data(dir.path());
-    let node = node.spawn().await.unwrap();
-    let (pin, owner) = (PutOptions::default().pin(true), Keypair::from_secret(&[3; 32]));
-    let mut bytes = vec![0; 1_700_000];
-    blake3::Hasher::new().finalize_xof().fill(&mut bytes);
-    let options = PutFileOptions::default()
-        .put(pin)
-        .parity(ErasureCode::new(4, 2).unwrap());
-    let file = node.files().put(&bytes[..], options, |_| ()).await.unwrap();
-    let value = node.put("a value", pin).await.unwrap().key;
-    let other = node.put("of others", PutOptions::default()).await.unwrap().key;
-    let brief = node
-        .put("brief", pin.ttl(Duration::from_secs(10)))
-        .await
-        .unwrap()
-        .key;
-    let mut version = MutableOptions::default();
-    version.put = pin;
-    // No peer can be asked which is the newest.
-    version.seq = Some(1);
-    let mutable = node.put_mutable(&owner, b"a", "one", version).await.unwrap().key;
-    node.put_mutable(&owner, b"b", "one", version).await.unwrap();
-    version.seq = Some(2);
-    let deleted = node.delete_mutable(&owner, b"b", version).await.unwrap().key;
-    node.provide(&owner, value, b"here", pin).await.unwrap();
-    let pending = Key::from_limbs([7; 4]);
-
-    let listing = node.files().pinned(vec![file.key, pending]).await.unwrap();
-    assert!(matches!(open(), Err(OfflinePinsError::Running { .. })));
-    node.shutdown().await.unwrap();
-    let mut pins = open().unwrap();
-    let later = now() + Duration::from_secs(11);
-    let mut on_disk = pins.list(later).unwrap();
-    assert_eq!((on_disk.omitted, on_disk.damaged), (0, 0));
-    // Leave out the expired value, and the root that only the caller named.
-    let remains = |key: &Key| *key != brief && *key != pending;
-    let remaining: Vec<_> = listing
-        .pins
-        .iter()
-        .filter(|pin| remains(&pin.key))
-        .cloned()
-        .collect();
-    on_disk.pins.retain(|pin| pin.key != brief);
-    assert_eq!(on_disk.pins, remaining);
-
-    let kind = |key: Key| {
-        let found = listing.pins.iter().find(|pin| pin.key == key);
-        found.map(|pin| pin.kind)
+pub(super) fn builder() -> Builder {
+    let parameters = Parameters {
+        max_value: CHUNK as u32,
+        ..Parameters::default()
     };
-    let erasure_coded = on_disk.pins[0].clone();
-    assert_eq!(
-        (erasure_coded.key, erasure_coded.bytes, erasure_coded.missing),
-        (file.key, 1_700_000, 0)
-    );
-    assert_eq!(erasure_coded.records, file.chunks + file.parity + file.indexes);
+    Node::builder()
+        .listen("127.0.0.1:0".parse().unwrap())
+        .parameters(parameters)
+}
+
+/// A node in client mode, which has only what it pins.
+pub(super) async fn client_of(server: &Node, builder: Builder) -> Node {
+    let peer: Peer = server.local().address.to_string().parse().unwrap();
+    let node = builder
+        .mode(ModePolicy::Client)
+        .bootstrap(peer)
+        .spawn()
+        .await
+        .unwrap();
+    node.joined().await.unwrap();
+    node
+}
+
+pub(super) fn noise(seed: u8, length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    blake3::Hasher::new()
+        .update(&[seed])
+        .finalize_xof()
+        .fill(&mut bytes);
+    bytes
+}
+
+pub(super) async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
+    let polling = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), polling)
+        .await
+        .expect(what);
+}
+
+pub(super) async fn put_expiring(node: &Node, bytes: &[u8]) -> Key {
+    node.files()
+        .put(bytes, PutFileOptions::default(), |_| ())
+        .await
+        .unwrap()
+        .key
+}
+
+async fn put_pinned(node: &Node, label: &str, bytes: &[u8]) -> Key {
+    node.pins()
+        .put(label, bytes, PutFileOptions::default(), |_| ())
+        .await
+        .unwrap()
+        .key
+}
+
+pub(super) async fn read(node: &Node, key: Key) -> Result<Vec<u8>, GetFileError> {
+    node.files()
+        .open(key)
+        .await?
+        .read(0..u64::MAX)
+        .map_ok(Vec::from)
+        .try_concat()
+        .await
+}
+
+/// All pins, read in pages of three.
+pub(super) async fn pins(node: &Node) -> Vec<Pin> {
+    let (mut pins, mut after) = (Vec::new(), None);
+    loop {
+        let page = node.pins().list(PinFilter::All, after, 3).await.unwrap();
+        pins.extend(page.pins);
+        match page.next {
+            Some(next) => after = Some(next.to_string().parse().unwrap()),
+            None => return pins,
+        }
+    }
+}
+
+async fn pinned_bytes(node: &Node) -> u64 {
+    node.stats().await.unwrap().storage.pinned_bytes
+}
+
+/// A backend that counts its work.
+#[derive(Default)]
+pub(super) struct Counting {
+    backend: MemoryBackend,
+    pub(super) bodies_read: AtomicUsize,
+    /// Rows of the tables of pins that were read or written.
+    rows: AtomicUsize,
+}
+
+impl Counting {
+    /// Loses the body of a chunk, as a failing disk does.
+    pub(super) fn lose(&self, chunk: &[u8]) {
+        let key = kad_core::record::immutable_key(Content::CHUNK, chunk).to_bytes();
+        let (key, _) = self
+            .backend
+            .range(Table::Entries, &key[..]..&[u8::MAX; 66], 1)
+            .unwrap()
+            .remove(0);
+        let changes = &[Change {
+            table: Table::Bodies,
+            key,
+            value: None,
+        }];
+        // The node may commit between the two calls.
+        while self
+            .version()
+            .and_then(|next| {
+                self.backend.commit(Commit {
+                    expected: next,
+                    next,
+                    changes,
+                })
+            })
+            .is_err()
+        {}
+    }
+
+    fn count(&self, table: Table, items: usize) {
+        match table {
+            Table::Bodies => self.bodies_read.fetch_add(items, Relaxed),
+            Table::Meta => self.rows.fetch_add(items, Relaxed),
+            _ => 0,
+        };
+    }
+}
+
+impl Backend for Counting {
+    fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
+        self.count(table, keys.len());
+        self.backend.get(table, keys)
+    }
+
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+        self.backend
+            .range(table, range, limit)
+            .inspect(|pairs| self.count(table, pairs.len()))
+    }
+
+    fn version(&self) -> Result<u64, StoreError> {
+        self.backend.version()
+    }
+
+    fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+        self.count(
+            Table::Meta,
+            commit
+                .changes
+                .iter()
+                .filter(|change| change.table == Table::Meta)
+                .count(),
+        );
+        self.backend.commit(commit)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_restarts() {
+    let (backend, bytes) = (Arc::new(MemoryBackend::default()), noise(0, 45 * CHUNK));
+    let start = async || {
+        builder()
+            .peer_record(false)
+            .store(backend.clone())
+            .spawn()
+            .await
+            .unwrap()
+    };
+    let mut node = start().await;
+    let mut expected: BTreeSet<(&str, Key, usize)> = BTreeSet::new();
+    for &[action, file, label] in noise(1, 3 * 80).as_chunks().0 {
+        let (length, label) = (
+            [0, 9, 3 * CHUNK, 21 * CHUNK, 45 * CHUNK][file as usize % 5],
+            ["", "a", "b"][label as usize % 3],
+        );
+        let old = expected.iter().find(|pin| pin.2 != length).copied();
+        match (action % 8, old) {
+            (0, _) => {
+                node.shutdown().await.unwrap();
+                node = start().await;
+            }
+            (1, Some((_, key, length))) => {
+                node.pins().add(key, Some(label), |_| ()).await.unwrap();
+                expected.insert((label, key, length));
+            }
+            (2, Some((_, key, _))) => {
+                node.pins().remove(key, None).await.unwrap();
+                expected.retain(|pin| pin.1 != key);
+            }
+            (3..=5, Some(old)) => {
+                let (key, removed) = tokio::join!(
+                    put_pinned(&node, label, &bytes[..length]),
+                    node.pins().remove(old.1, Some(old.0))
+                );
+                assert_eq!(removed.unwrap().pins, 1);
+                expected.remove(&old);
+                expected.insert((label, key, length));
+            }
+            _ => drop(expected.insert((label, put_pinned(&node, label, &bytes[..length]).await, length))),
+        }
+        let listed = pins(&node).await;
+        let listed = listed
+            .iter()
+            .map(|pin| (&*pin.label, pin.key, pin.bytes.unwrap() as usize));
+        assert_eq!(Vec::from_iter(listed), Vec::from_iter(expected.clone()));
+        for &(_, key, length) in &expected {
+            assert!(read(&node, key).await.unwrap() == bytes[..length]);
+        }
+    }
+    for (label, key, _) in expected {
+        node.pins().remove(key, Some(label)).await.unwrap();
+    }
+    let rows = || backend.range(Table::Meta, &b"a"[..]..b"z", 9).unwrap();
+    eventually("no row is left", async || {
+        rows().iter().all(|(key, _)| key == "scrub")
+    })
+    .await;
+    eventually("no chunk is left", async || {
+        node.stats().await.unwrap().storage.records == 0
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn removing_a_pin_does_not_delete_what_was_acknowledged_with_a_lifetime() {
+    let node = builder().spawn().await.unwrap();
+    let peer = client_of(&node, builder()).await;
+    for (seed, writer, is_pinned_first) in [
+        (0, &node, true),
+        (1, &node, false),
+        (2, &peer, true),
+        (3, &peer, false),
+    ] {
+        let bytes = noise(seed, 5 * CHUNK);
+        if is_pinned_first {
+            put_pinned(&node, "", &bytes).await;
+        }
+        let key = put_expiring(writer, &bytes).await;
+        node.pins().add(key, None, |_| ()).await.unwrap();
+        assert_eq!(node.pins().remove(key, None).await.unwrap().freed_bytes, 0);
+        assert!(read(&node, key).await.unwrap() == bytes);
+    }
+    assert_eq!(pinned_bytes(&node).await, 0);
+}
+
+#[tokio::test]
+async fn an_upload_that_is_cancelled_or_cut_off_by_a_stop_leaves_nothing_pinned() {
+    let backend = Arc::new(MemoryBackend::default());
+    let start = async || builder().store(backend.clone()).spawn().await.unwrap();
+    for stops in [false, true] {
+        let mut node = start().await;
+        let (mut input, reader) = tokio::io::duplex(99 * CHUNK);
+        input.write_all(&noise(0, 30 * CHUNK)).await.unwrap();
+        let interruption = async {
+            eventually("chunks are pinned", async || {
+                pinned_bytes(&node).await > 30 * CHUNK as u64
+            })
+            .await;
+            if stops {
+                node.shutdown().await.unwrap();
+            }
+        };
+        let upload = async {
+            node.pins()
+                .put("", reader, PutFileOptions::default(), |_| ())
+                .await
+                .unwrap_err();
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = upload => {}
+            () = interruption => {}
+        }
+        if stops {
+            node = start().await;
+        }
+        eventually("the chunks are released", async || pinned_bytes(&node).await == 0).await;
+        assert_eq!(pins(&node).await, []);
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_pin_that_cannot_be_completed_fails_or_in_the_background_degrades_the_health() {
+    let server = builder().spawn().await.unwrap();
+    let node = client_of(&server, builder().max_storage(44 * CHUNK as u64)).await;
+    // It is too large only with its parity.
+    let large = put_expiring(&server, &noise(0, 40 * CHUNK)).await;
+    let error = node.pins().add(large, None, |_| ()).await.unwrap_err();
     assert!(
-        erasure_coded.sample.len() as u64 == erasure_coded.records && erasure_coded.sample[0] == file.key
+        matches!(error, PinError::Get(GetFileError::PinLimit { .. })),
+        "{error}"
     );
-    let code = ErasureCode::new(4, 2).ok();
-    assert_eq!(
-        erasure_coded.kind,
-        PinKind::File {
-            is_encrypted: false,
-            code,
-            replicas: ReplicaClass::Chunk
-        }
+    let absent = kad_node::topic_key("later");
+    let error = node.pins().add(absent, None, |_| ()).await.unwrap_err();
+    assert!(
+        matches!(error, PinError::Get(GetFileError::NotFound { .. })),
+        "{error}"
     );
-    assert_eq!((kind(pending), kind(other)), (Some(PinKind::Pending), None));
+    assert_eq!((pins(&node).await, pinned_bytes(&node).await), (Vec::new(), 0));
+
+    node.pins().add_in_background(large, None).await.unwrap();
+    eventually("it is refused", async || {
+        matches!(pins(&node).await[0].state, PinState::Failed(_))
+    })
+    .await;
     assert_eq!(
-        kind(mutable),
-        Some(PinKind::Mutable {
-            seq: 1,
-            is_deleted: false
-        })
-    );
-    assert_eq!(
-        kind(deleted),
-        Some(PinKind::Mutable {
-            seq: 2,
-            is_deleted: true
-        })
-    );
-    let announced = on_disk.pins.last().unwrap();
-    let provider = owner.node_id();
-    assert_eq!(announced.key, value);
-    assert_eq!(
-        announced.kind,
-        PinKind::Provider {
-            provider,
-            is_withdrawn: false
-        }
+        node.pins().remove(large, None).await.unwrap().freed_bytes,
+        0,
+        "it has taken no space"
     );
 
-    let unpinned = pins.unpin(file.key, later).unwrap().unwrap();
-    assert_eq!((unpinned.records, unpinned.shared), (erasure_coded.records, 0));
-    assert_eq!(pins.unpin(mutable, later).unwrap().unwrap().records, 1);
-    assert_eq!(pins.unpin(value, later).unwrap().unwrap().records, 1);
-    for key in [file.key, other, pending] {
-        assert_eq!(pins.unpin(key, later).unwrap(), None, "it is not the node's own");
+    node.pins().add_in_background(absent, None).await.unwrap();
+    eventually("it fails", async || {
+        matches!(pins(&node).await[0].state, PinState::Failed(_))
+    })
+    .await;
+    let problems = node.health().await.unwrap().problems;
+    assert!(
+        matches!(
+            problems[..],
+            [Problem::IncompletePins {
+                files: 1,
+                error: Some(_)
+            }]
+        ),
+        "{problems:?}"
+    );
+    put_expiring(&server, b"later").await;
+    eventually("it is retried", async || {
+        pins(&node).await[0].state == PinState::Pinned
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_read_without_peers() {
+    let (disks, bytes) = (
+        [(); 2].map(|()| Arc::new(Counting::default())),
+        noise(0, 5 * CHUNK),
+    );
+    let server = builder().store(disks[0].clone()).spawn().await.unwrap();
+    let node = client_of(&server, builder().store(disks[1].clone())).await;
+    let key = put_pinned(&node, "", &bytes).await;
+    let chunk = kad_core::record::immutable_key(Content::CHUNK, &bytes[..CHUNK]);
+    for disk in &disks {
+        disk.lose(&bytes[..CHUNK]);
+        let holders = async || {
+            node.holders(chunk, kad_core::Kind::Immutable)
+                .await
+                .unwrap()
+                .len()
+        };
+        assert_eq!(holders().await, 1);
+        eventually("the copy returns", async || holders().await == 2).await;
     }
-    let remaining: Vec<_> = pins
-        .list(later)
-        .unwrap()
-        .pins
-        .into_iter()
-        .map(|remaining| remaining.key)
-        .collect();
+    server.shutdown().await.unwrap();
+    assert!(read(&node, key).await.unwrap() == bytes);
+}
+
+#[tokio::test]
+async fn pinned_values_records_and_announcements_are_listed_until_they_are_removed() {
+    let node = builder().spawn().await.unwrap();
+    let (mut options, owner) = (MutableOptions::default(), node.keypair());
+    options.put = PutOptions::default().pin(true);
+    let value = node.put("value", options.put).await.unwrap().key;
+    node.provide(owner, value, b"", options.put).await.unwrap();
+    let record = node.put_mutable(owner, b"kept", "", options).await.unwrap().key;
+    node.put_mutable(owner, b"deleted", "", options).await.unwrap();
+    node.delete_mutable(owner, b"deleted", options).await.unwrap();
+
+    let listed = Vec::from_iter(pins(&node).await.into_iter().map(|pin| (pin.kind, pin.key)));
     assert_eq!(
-        remaining,
-        [brief, deleted, value],
-        "pinned values do not expire; the deletion, and the announcement of the value"
+        listed,
+        [
+            (PinKind::File, value),
+            (PinKind::Announcement, value),
+            (PinKind::Record, record)
+        ]
+    );
+    assert_eq!(node.pins().remove(value, None).await.unwrap().pins, 2);
+    assert_eq!(node.pins().remove(record, None).await.unwrap().pins, 1);
+    assert!(matches!(
+        node.pins().remove(record, None).await,
+        Err(PinError::NotPinned)
+    ));
+    assert_eq!(
+        pinned_bytes(&node).await,
+        kad_store::MIN_COUNTED_BYTES,
+        "only the deletion"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_node_unpins_a_file_without_damage_to_another_with_the_same_chunks() {
-    let node = Node::builder().listen("127.0.0.1:0".parse().unwrap());
-    let node = node.spawn().await.unwrap();
-    let pin = PutFileOptions::default().put(PutOptions::default().pin(true));
-    let bytes: Vec<u8> = (0..1_700_000_u32)
-        .map(|n| (n ^ (n >> 8) ^ (n >> 16)) as u8)
-        .collect();
-    let whole = node.files().put(&bytes[..], pin, |_| ()).await.unwrap().key;
-    let beginning = node
-        .files()
-        .put(&bytes[..1_300_000], pin, |_| ())
+async fn adding_listing_and_removing_cost_the_same_among_5000_pins_as_among_100_and_read_no_body() {
+    let disk = Arc::new(Counting::default());
+    let node = &builder()
+        .peer_record(false)
+        .store(disk.clone())
+        .spawn()
         .await
-        .unwrap()
-        .key;
+        .unwrap();
+    let mut costs = Vec::new();
+    for numbers in [0..100_u32, 100..5000] {
+        let put =
+            |number: u32| async move { put_pinned(node, &number.to_string(), &number.to_be_bytes()).await };
+        futures::stream::iter(numbers)
+            .map(put)
+            .buffer_unordered(32)
+            .count()
+            .await;
+        disk.rows.store(0, Relaxed);
+        let key = put_pinned(node, "one more", b"content").await;
+        node.pins().list(PinFilter::All, None, 50).await.unwrap();
+        node.pins().remove(key, None).await.unwrap();
+        costs.push(disk.rows.load(Relaxed));
+    }
+    assert!(costs[1] < 2 * costs[0], "{costs:?}");
+    assert_eq!(disk.bodies_read.load(Relaxed), 0);
+}
 
-    let unpinned = node.files().unpin(whole, Vec::new()).await.unwrap().unwrap();
-    assert!(unpinned.records > 0 && unpinned.shared > 0, "{unpinned:?}");
-    let remaining = node.files().pinned(Vec::new()).await.unwrap().pins;
-    assert_eq!(remaining.len(), 1);
-    assert_eq!((remaining[0].key, remaining[0].missing), (beginning, 0));
-    assert_eq!(node.files().unpin(whole, Vec::new()).await.unwrap(), None);
+#[tokio::test]
+async fn denying_a_file_removes_its_chunks_but_not_those_of_another_file() {
+    let (node, bytes) = (
+        builder().peer_record(false).spawn().await.unwrap(),
+        noise(0, 90 * CHUNK),
+    );
+    let other = put_expiring(&node, &bytes[..50 * CHUNK]).await;
+    let before = node.stats().await.unwrap().storage.records;
+    let denied = put_expiring(&node, &bytes).await;
+    node.set_deny_list(format!("key {denied}").parse().unwrap())
+        .await
+        .unwrap();
+    assert_eq!(node.stats().await.unwrap().storage.records, before);
+    assert!(read(&node, other).await.unwrap() == bytes[..50 * CHUNK]);
 }

@@ -95,7 +95,7 @@ class Internet(Lab):
                 peers = self.bootstrap if known is None else known
                 return ask(home.client.namespace, peers, *options, stdin=stdin, seconds=seconds)
             except AssertionError as error:
-                return {"status": None, "error": str(error)}
+                return {"status": None, "detail": str(error)}
 
         return await asyncio.to_thread(run)
 

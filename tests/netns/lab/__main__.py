@@ -89,6 +89,8 @@ def main() -> None:
         case "down":
             Lab(given.lab).remove()
         case "exec":
+            # The places share one file system, and would share the default data directory.
+            os.environ.setdefault("KAD_DATA", "")
             if not given.words:
                 raise LabError("the command is missing; write it after the place")
             os.execvp("ip", ["ip", "netns", "exec", place(given.lab, given.place), *given.words])

@@ -90,10 +90,12 @@ class Process:
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
     ) -> None:
-        self.command = command
+        self.where, self.command = where, command
         # The settings of the user do not apply to tests.
         foreign = ("KAD_", "XDG_", "RUST_")
         environment = {name: value for name, value in os.environ.items() if not name.startswith(foreign)}
+        # Nodes without --data would share the default data directory.
+        environment["KAD_DATA"] = ""
         if log:
             environment["RUST_LOG"] = log
         pipes = {"stdin": stdin, "stdout": stdout, "stderr": subprocess.PIPE}
@@ -205,10 +207,10 @@ class Daemon(Process):
                     modes.append((at - self.began, mode))
         return modes
 
-    def reports(self) -> list[dict]:
-        """The output of --report so far."""
-        said = [json.loads(text) for _, text in self.out.all()]
-        return [line["report"] for line in said if "report" in line]
+    def metric(self, name: str) -> float:
+        """A metric of a daemon that was started with --metrics."""
+        lines = self.where.output("curl", "-fsS", f"http://{self.first_line()['metrics']}/metrics").splitlines()
+        return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
 
 
 @contextmanager

@@ -129,7 +129,7 @@ class Outcome:
     @property
     def reason(self) -> str:
         """Why it failed."""
-        return self.report.get("error") or f"no reason was given; the report is {self.report}"
+        return self.report.get("detail") or f"no reason was given; the report is {self.report}"
 
 
 class Connector(Process):

@@ -25,7 +25,6 @@ fn placement(seed: u64, nodes: usize, holder_id: bool) -> RegionPlacement<u32> {
     let mut id = || NodeId::from_limbs([(); 4].map(|()| rng.next_u64()));
     let policy = PlacementPolicy {
         chunk_replicas: 5,
-        proxy: None,
         k: K,
         kind: NetworkKind::Open,
         holder_id: holder_id.then(&mut id),
@@ -200,7 +199,6 @@ proptest! {
 fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is_known() {
     let policy = PlacementPolicy {
         chunk_replicas: 5,
-        proxy: None,
         k: K,
         kind: NetworkKind::Open,
         holder_id: None,

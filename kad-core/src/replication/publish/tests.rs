@@ -26,7 +26,6 @@ fn region(record: &Record) -> Prefix {
 fn task(records: Vec<Record>, pin: bool) -> Publish<u32> {
     let policy = PlacementPolicy {
         chunk_replicas: 5,
-        proxy: None,
         k: K,
         kind: crate::NetworkKind::Open,
         holder_id: None,

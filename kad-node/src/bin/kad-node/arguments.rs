@@ -1,28 +1,33 @@
 //! Arguments that several commands share. Flags override the environment, which overrides the config file.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
-use kad_core::{Contact, Keypair, NodeId};
-use kad_net::WireAddress as _;
-use kad_net::quic::QuicAddress;
-use kad_node::{Node, NodeError, Peer, PutOptions};
-use serde::{Deserialize, Serialize};
+use kad_node::Peer;
+use kad_node::api::types::Code;
+use kad_node::files::Parity;
 
-use super::bootstrap::Bootstrap;
-use super::config::{KindSetting, Settings, given_or};
-use super::control::{self, ControlClient, Request};
-use super::key::read_key;
-use super::output::{Failure, notice};
-use super::parse::{parse_count, parse_duration, parse_parity};
+use crate::bootstrap::Bootstrap;
+use crate::config::{KindSetting, Settings, given_or};
+use crate::data_directory::DataDirectory;
+use crate::failure::{EXIT_USAGE, Failure};
+use crate::key::read_secret;
+use crate::parse::{parse_count, parse_parity};
 
-/// Contacts of a running node through which a command joins, besides that node.
-const MAX_CONTACTS: usize = 8;
+/// Selects a data directory.
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = "Node")]
+pub(crate) struct NodeArgs {
+    /// Data directory of the node [default: KAD_DATA, or ~/.local/share/kad-node]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: Option<PathBuf>,
+    /// Config file (TOML); flags and environment variables override it
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+}
 
 /// Selects a network.
-#[derive(Debug, Clone, Default, PartialEq, Args, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Network")]
 pub(crate) struct NetworkArgs {
     /// Name of the network [default: nautilus]
@@ -41,18 +46,14 @@ pub(crate) struct NetworkArgs {
     copies: Option<usize>,
     /// Parity of new files: 20+5 adds 5 parity chunks to every 20, and any 20 of the 25 restore the data; or none
     /// [default: 20+5, or that of the running node]
-    #[arg(long, value_name = "DATA+PARITY", value_parser = |text: &str| parse_parity(text).map(|_| text.to_owned()))]
-    pub(crate) parity: Option<String>,
+    #[arg(long, value_name = "DATA+PARITY", value_parser = parse_parity)]
+    pub(crate) parity: Option<Parity>,
     /// Use private addresses that peers at public addresses return; such peers can then direct packets at your local
     /// network
     #[arg(long)]
     allow_private_addresses: bool,
-    /// The secret with which a standalone node admits its commands.
-    #[arg(skip)]
-    standalone_secret: Option<[u8; 32]>,
-    /// Config file (TOML); flags and environment variables override it
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
 }
 
 /// Selects a network, and the nodes through which to join it.
@@ -78,186 +79,77 @@ pub(crate) struct JoinArgs {
     pub(crate) network: NetworkArgs,
 }
 
-/// Selects a network for a client.
-#[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "Network")]
-pub(crate) struct ClientArgs {
-    #[command(flatten)]
-    pub(crate) join: JoinArgs,
-    /// Use the node running in this data directory [default: KAD_DATA, or this user's only running node,
-    /// unless bootstrap nodes are given]
-    #[arg(long, value_name = "DIR", conflicts_with = "bootstrap")]
-    data: Option<PathBuf>,
-}
-
 /// Selects a network, and the identity of a client that exchanges data with peers.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Network")]
 pub(crate) struct PeerArgs {
     #[command(flatten)]
-    pub(crate) client: ClientArgs,
+    pub(crate) join: JoinArgs,
     /// Key file to use as this node's identity; no other running node may use it [default: a new key]
     #[arg(long, value_name = "FILE")]
     pub(crate) identity: Option<PathBuf>,
 }
 
-/// Selects the key that signs a record.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct SignerArgs {
-    /// Key file of the owner, which signs the record; make one with 'kad-node key new'
-    #[arg(long, value_name = "FILE")]
-    sign_with: Option<PathBuf>,
+pub(crate) struct CopiesArgs {
+    /// Nodes that must acknowledge [default: more than half of the wanted copies]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
+    pub(crate) min_copies: Option<u8>,
 }
 
-impl SignerArgs {
-    pub(crate) fn keypair(&self) -> Result<Keypair, Failure> {
-        let missing = "the record must be signed; give a key file with --sign-with FILE (make one with 'kad-node key new')";
-        read_key(self.sign_with.as_ref().ok_or_else(|| Failure::usage(missing))?)
+impl NodeArgs {
+    /// The config file, or the defaults.
+    fn settings(&self) -> Result<Settings, Failure> {
+        Ok(self
+            .config
+            .as_deref()
+            .map(Settings::read)
+            .transpose()?
+            .unwrap_or_default())
     }
-}
 
-/// What a command needs to join the network of a running node.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Membership {
-    /// The options with which the node was started.
-    pub(crate) network: NetworkArgs,
-    /// Whether the first of the contacts is the node itself. A node in client mode answers no requests.
-    pub(crate) is_server: bool,
-    contacts: Vec<([u8; 32], SocketAddr)>,
-}
+    pub(crate) fn directory(&self, settings: &Settings) -> Option<DataDirectory> {
+        DataDirectory::choose(self.data.as_deref(), settings.data.as_deref())
+    }
 
-impl Membership {
-    pub(crate) async fn of(node: &Node, network: NetworkArgs) -> Result<Self, NodeError> {
-        let is_server = !node.is_client();
-        let own = is_server.then(|| node.local().clone());
-        let contacts = node.contacts().await?.into_iter().take(MAX_CONTACTS);
-        let peers = own.into_iter().chain(contacts.map(|(_, contact)| contact));
-        let contacts = peers.map(|peer| (peer.id.to_bytes(), peer.address.sockets()[0]));
-        Ok(Self {
-            network,
-            is_server,
-            contacts: contacts.collect(),
+    pub(crate) fn required_directory(&self) -> Result<DataDirectory, Failure> {
+        self.directory(&self.settings()?).ok_or_else(|| {
+            Failure::new(Code::NotRunning, "this command needs a running node")
+                .with_hint("give its data directory with --data DIR")
+                .with_status(EXIT_USAGE)
         })
-    }
-
-    pub(crate) fn contacts(&self) -> impl Iterator<Item = Contact<QuicAddress>> {
-        let contacts = self.contacts.iter();
-        contacts.map(|&(id, address)| Contact::new(NodeId::from_bytes(id), address.into()))
-    }
-}
-
-impl ClientArgs {
-    /// The data directory of the running node to use; `None` if there is none, or bootstrap nodes are given.
-    pub(crate) fn running_node(&self) -> Result<Option<PathBuf>, Failure> {
-        if self.data.is_none() && (self.join.mainline || self.join.has_bootstrap()?) {
-            return Ok(None);
-        }
-        let named = control::given_directory(self.data.as_ref());
-        let network = NetworkArgs {
-            copies: None,
-            parity: None,
-            ..self.join.network.clone()
-        };
-        Ok(match (named, &control::running_nodes()[..]) {
-            (None, [data]) if network == NetworkArgs::default() => Some(data.clone()),
-            (named, _) => named,
-        })
-    }
-
-    /// Sends a `Join` or `Proxy` request to a running node, which must belong to the network that the command names.
-    pub(crate) async fn membership(
-        &self,
-        node: &mut ControlClient<'_>,
-        request: Request,
-    ) -> Result<Membership, Failure> {
-        let mut membership: Membership = node.query(request).await?;
-        let (named, joined) = (&self.join.network.network, &membership.network.network);
-        if named.is_some() && named != joined {
-            return Err(Failure::usage(format!(
-                "the node running in {} belongs to the network {}; leave out --network, or give --bootstrap",
-                node.data.display(),
-                joined.as_deref().unwrap_or_default()
-            )));
-        }
-        let (given, running) = (&self.join.network, &mut membership.network);
-        if given.copies.is_some() && given.copies != running.copies {
-            return Err(Failure::usage(format!(
-                "the node running in {} keeps {} copies; leave out --copies, or give it to 'kad-node run' on all nodes",
-                node.data.display(),
-                running.copies.unwrap_or_default()
-            )));
-        }
-        running.parity = given.parity.clone().or_else(|| running.parity.take());
-        Ok(membership)
-    }
-
-    /// The settings of the command's own node. It joins through the given bootstrap nodes, or else through a running
-    /// node, or else through mDNS.
-    pub(crate) async fn settings(&self) -> Result<Settings, Failure> {
-        let Some(data) = self.running_node()? else {
-            return self.join.settings();
-        };
-        let mut node = ControlClient::connect(&data).await?;
-        let membership = self.membership(&mut node, Request::Join).await?;
-        let data = data.display();
-        notice(&format!("joining through the node running in {data}"));
-        let peers = membership
-            .contacts()
-            .map(|peer| format!("{}@{}", peer.id, peer.address).parse());
-        let join = JoinArgs {
-            bootstrap: peers.collect::<Result<_, _>>().map_err(Failure::usage)?,
-            no_mdns: self.join.no_mdns,
-            network: membership.network,
-            ..JoinArgs::default()
-        };
-        join.settings()
     }
 }
 
 impl NetworkArgs {
     /// The config file, or the defaults, overridden by these flags.
     pub(crate) fn settings(&self) -> Result<Settings, Failure> {
-        let file = self.config.as_deref().map(Settings::read).transpose()?;
-        let mut settings = file.unwrap_or_default();
-        settings.network = self.network.clone().unwrap_or(settings.network);
-        settings.network_secret_file = self.network_secret_file.clone().or(settings.network_secret_file);
+        let mut settings = self.node.settings()?;
+        settings.network = self.network.clone().or(settings.network);
         settings.network_kind = self.network_kind.or(settings.network_kind);
         settings.allow_private_addresses |= self.allow_private_addresses;
-        settings.standalone_secret = self.standalone_secret;
         settings.copies = self.copies.or(settings.copies);
-        let k = usize::from(settings.parameters.k);
-        if let Some(copies) = settings.copies.filter(|copies| !(1..=k).contains(copies)) {
-            return Err(Failure::usage(format!(
-                "a chunk cannot have {copies} copies; give 1 to {k} with --copies"
-            )));
-        }
-        if let Some(parity) = &self.parity {
-            settings.parity = parse_parity(parity).map_err(Failure::usage)?;
+        settings.parity = self.parity.or(settings.parity);
+        if let Some(path) = self
+            .network_secret_file
+            .as_ref()
+            .or(settings.network_secret_file.as_ref())
+        {
+            let keypair = read_secret(path).map_err(|error| {
+                Failure::new(Code::LocalFile, error)
+                    .with_hint("give the file that all nodes of the network have with --network-secret-file")
+                    .with_hint("for a new network, make the file with 'kad-node key new --out FILE'")
+            })?;
+            settings.secret = Some(keypair.secret());
         }
         Ok(settings)
-    }
-
-    /// The arguments that select the network of `node` in another process on this machine.
-    pub(crate) fn resolved(&self, settings: &Settings, node: &Node, standalone_secret: [u8; 32]) -> Self {
-        let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
-        Self {
-            network: Some(settings.network.clone()),
-            network_secret_file: settings.network_secret_file.as_ref().map(absolute),
-            network_kind: Some(node.network_kind().into()),
-            copies: Some(settings.core().chunk_replicas),
-            parity: Some(settings.parity.to_string()),
-            allow_private_addresses: settings.allow_private_addresses,
-            standalone_secret: node.is_standalone().then_some(standalone_secret),
-            config: self.config.as_ref().map(absolute),
-        }
     }
 }
 
 impl JoinArgs {
-    /// Whether the flag, the environment or the config file names a bootstrap node.
-    pub(crate) fn has_bootstrap(&self) -> Result<bool, Failure> {
-        let configured = self.network.settings()?.bootstrap;
-        Ok(!self.bootstrap()?.is_empty() || !configured.is_empty())
+    /// Whether the command line says how to find the first peer.
+    pub(crate) fn has_bootstrap_flag(&self) -> bool {
+        self.mainline || !self.bootstrap.is_empty()
     }
 
     /// The bootstrap nodes of the flag, or else of `KAD_BOOTSTRAP`.
@@ -283,24 +175,6 @@ impl JoinArgs {
             ));
         }
         Ok(settings)
-    }
-}
-
-#[derive(Debug, Clone, Args)]
-pub(crate) struct StoreArgs {
-    /// Lifetime, such as 90s, 10m, 24h or 7d
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "24h")]
-    ttl: Duration,
-    /// Nodes that must acknowledge [default: more than half of the wanted copies]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=32))]
-    min_copies: Option<u16>,
-}
-
-impl StoreArgs {
-    pub(crate) fn options(&self) -> PutOptions {
-        // The node stops with the command, so nothing can be left to do in the background.
-        let options = PutOptions::default().wait_for_all(true);
-        options.ttl(self.ttl).min_copies(self.min_copies.map(usize::from))
     }
 }
 

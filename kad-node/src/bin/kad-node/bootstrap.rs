@@ -1,11 +1,12 @@
 //! The values of `--bootstrap`: `[ID@]HOST:PORT` or `mainline:PUBLIC_KEY`.
 
+use std::fmt;
 use std::str::FromStr;
 
 use kad_node::{Peer, PublicKey};
 
 /// The prefix of the public key of a node whose addresses are read from the Mainline DHT.
-pub(crate) const MAINLINE_PREFIX: &str = "mainline:";
+const MAINLINE_PREFIX: &str = "mainline:";
 
 /// A bootstrap node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +25,15 @@ impl FromStr for Bootstrap {
                 format!("'{text}' is not mainline:PUBLIC_KEY; give the 64 hexadecimal digits that 'kad-node run --mainline' prints")
             }),
             None => text.parse().map(Self::Address),
+        }
+    }
+}
+
+impl fmt::Display for Bootstrap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Address(peer) => peer.fmt(f),
+            Self::Mainline(key) => write!(f, "{MAINLINE_PREFIX}{key}"),
         }
     }
 }

@@ -2,11 +2,12 @@
 //!
 //! `docs/kad-node.toml` shows every key with its default.
 
+pub(crate) mod values;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -15,13 +16,12 @@ use kad_net::quic::{NetworkSecret, QuicLimits};
 use kad_node::files::Parity;
 use kad_node::{Builder, DEFAULT_NETWORK, Mdns, ModePolicy, NetworkKind, Node, Peer, Scope};
 use kad_store::Limits;
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::{Deserialize, Serialize};
 
-use super::bootstrap::Bootstrap;
-use super::forward::spec::{AllowedPeer, Target};
-use super::key::read_secret;
-use super::output::Failure;
-use super::parse::{parse_duration, parse_external_address, parse_max_storage, parse_parity, parse_rate};
+use crate::bootstrap::Bootstrap;
+use crate::failure::Failure;
+use crate::forward::spec::{AllowedPeer, Target};
+use crate::log::LogFormat;
 
 /// Limit on the size of the file. The example with all its comments has 6 KB.
 const MAX_BYTES: u64 = 1 << 20;
@@ -37,47 +37,53 @@ const REMOVED_LIMITS: [&str; 6] = [
 ];
 
 /// The keys of the config file. The `settings` methods of the arguments apply the flags to them.
-#[derive(Debug, Deserialize)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(Debug))]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Settings {
     pub(crate) listen: Vec<SocketAddr>,
-    #[serde(deserialize_with = "external_address")]
+    #[serde(deserialize_with = "values::external_address")]
     pub(crate) external_address: Option<SocketAddr>,
     pub(crate) allow_private_addresses: bool,
-    #[serde(deserialize_with = "parsed_list")]
+    #[serde(deserialize_with = "values::parsed_list")]
     pub(crate) bootstrap: Vec<Bootstrap>,
     pub(crate) mainline: bool,
-    #[serde(deserialize_with = "parsed_list")]
+    #[serde(deserialize_with = "values::parsed_list")]
     pub(crate) mainline_entry: Vec<Peer>,
     pub(crate) data: Option<PathBuf>,
-    pub(crate) key: Option<PathBuf>,
-    pub(crate) network: String,
+    pub(crate) identity: Option<PathBuf>,
+    pub(crate) network: Option<String>,
     pub(crate) network_secret_file: Option<PathBuf>,
     pub(crate) network_kind: Option<KindSetting>,
     pub(crate) copies: Option<usize>,
-    #[serde(deserialize_with = "parity")]
-    pub(crate) parity: Parity,
-    /// The secret of the standalone node that a command joins.
+    #[serde(deserialize_with = "values::parity")]
+    pub(crate) parity: Option<Parity>,
+    /// The content of the secret file, or the secret that the data directory has saved.
     #[serde(skip)]
-    pub(crate) standalone_secret: Option<[u8; 32]>,
-    #[serde(deserialize_with = "max_storage")]
+    pub(crate) secret: Option<[u8; 32]>,
+    #[serde(deserialize_with = "values::max_storage")]
     pub(crate) max_storage: Option<u64>,
-    #[serde(deserialize_with = "rate")]
+    #[serde(deserialize_with = "values::rate")]
     pub(crate) max_upload: Option<NonZeroU64>,
-    #[serde(deserialize_with = "rate")]
+    #[serde(deserialize_with = "values::rate")]
     pub(crate) max_download: Option<NonZeroU64>,
     pub(crate) mode: ModeSetting,
     pub(crate) peer_record: bool,
-    pub(crate) stores: bool,
+    pub(crate) store: bool,
     pub(crate) relay: bool,
     pub(crate) port_mapping: bool,
     pub(crate) mdns: bool,
     pub(crate) deny: Option<PathBuf>,
     pub(crate) log: String,
+    pub(crate) log_format: LogFormat,
+    pub(crate) api: Option<SocketAddr>,
+    pub(crate) gateway: Option<SocketAddr>,
+    pub(crate) gateway_content: Option<ContentSetting>,
+    pub(crate) http_host: Vec<String>,
     pub(crate) metrics: Option<SocketAddr>,
-    #[serde(deserialize_with = "parsed_list")]
+    #[serde(deserialize_with = "values::parsed_list")]
     pub(crate) allow_forward: Vec<Target>,
-    #[serde(deserialize_with = "parsed_list")]
+    #[serde(deserialize_with = "values::parsed_list")]
     pub(crate) from: Vec<AllowedPeer>,
     #[serde(with = "ParametersTable")]
     pub(crate) parameters: Parameters,
@@ -95,24 +101,29 @@ impl Default for Settings {
             mainline: false,
             mainline_entry: Vec::new(),
             data: None,
-            key: None,
-            network: DEFAULT_NETWORK.to_owned(),
+            identity: None,
+            network: None,
             network_secret_file: None,
             network_kind: None,
             copies: None,
-            parity: Parity::default(),
-            standalone_secret: None,
+            parity: None,
+            secret: None,
             max_storage: None,
             max_upload: None,
             max_download: None,
             mode: ModeSetting::Auto,
             peer_record: true,
-            stores: true,
+            store: true,
             relay: true,
             port_mapping: true,
             mdns: true,
             deny: None,
             log: "info".to_owned(),
+            log_format: LogFormat::Text,
+            api: None,
+            gateway: None,
+            gateway_content: None,
+            http_host: Vec::new(),
             metrics: None,
             allow_forward: Vec::new(),
             from: Vec::new(),
@@ -171,12 +182,24 @@ impl From<NetworkKind> for KindSetting {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ContentSetting {
+    /// Any file or name of the network
+    All,
+    /// Only what this node has pinned
+    Pinned,
+}
+
 /// The fields of [`Parameters`], which all nodes of a network share.
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(remote = "Parameters", deny_unknown_fields, default = "Parameters::default")]
-struct ParametersTable {
+pub(crate) struct ParametersTable {
     k: u16,
-    #[serde(deserialize_with = "duration")]
+    #[serde(
+        serialize_with = "values::duration_text",
+        deserialize_with = "values::duration"
+    )]
     max_lifetime: Duration,
     max_value: u32,
 }
@@ -203,11 +226,11 @@ impl Default for LimitsTable {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct IntervalsTable {
-    #[serde(deserialize_with = "duration")]
+    #[serde(deserialize_with = "values::duration")]
     refresh: Duration,
-    #[serde(deserialize_with = "duration")]
+    #[serde(deserialize_with = "values::duration")]
     repair: Duration,
-    #[serde(deserialize_with = "duration")]
+    #[serde(deserialize_with = "values::duration")]
     republish: Duration,
 }
 
@@ -217,53 +240,9 @@ impl Default for IntervalsTable {
         Self {
             refresh: core.refresh_interval,
             repair: core.repair_interval,
-            // Service managers wait longer than this before they kill a process.
             republish: core.republish_interval,
         }
     }
-}
-
-fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    parse_duration(&String::deserialize(deserializer)?).map_err(de::Error::custom)
-}
-
-fn external_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<SocketAddr>, D::Error> {
-    let address = parse_external_address(&String::deserialize(deserializer)?);
-    address
-        .map(Some)
-        .map_err(|error| de::Error::custom(format!("external_address: {error}")))
-}
-
-/// A text with a unit, or a number of bytes.
-fn max_storage<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
-    let text = match toml::Value::deserialize(deserializer)? {
-        toml::Value::String(text) => text,
-        toml::Value::Integer(bytes) => bytes.to_string(),
-        _ => String::new(),
-    };
-    let bytes = parse_max_storage(&text);
-    bytes
-        .map(Some)
-        .map_err(|error| de::Error::custom(format!("max_storage: {error}")))
-}
-
-fn parity<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Parity, D::Error> {
-    parse_parity(&String::deserialize(deserializer)?).map_err(de::Error::custom)
-}
-
-fn rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<NonZeroU64>, D::Error> {
-    let rate = parse_rate(&String::deserialize(deserializer)?);
-    rate.map(Some).map_err(de::Error::custom)
-}
-
-fn parsed_list<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
-where
-    D: Deserializer<'de>,
-    T: FromStr<Err = String>,
-{
-    let texts = Vec::<String>::deserialize(deserializer)?;
-    let items = texts.iter().map(|text| text.parse());
-    items.collect::<Result<_, _>>().map_err(de::Error::custom)
 }
 
 /// The values of a repeatable flag, or else those of the config file.
@@ -308,13 +287,31 @@ impl Settings {
         Ok(())
     }
 
+    pub(crate) fn network(&self) -> &str {
+        self.network.as_deref().unwrap_or(DEFAULT_NETWORK)
+    }
+
+    pub(crate) fn has_parameters(&self) -> bool {
+        self.parameters != Parameters::default()
+    }
+
+    /// Whether the settings say how to find the first peer.
+    pub(crate) fn has_bootstrap(&self) -> bool {
+        self.mainline || !self.bootstrap.is_empty()
+    }
+
     /// A node of this network with these limits, without bootstrap nodes.
     pub(crate) fn network_builder(&self) -> Result<Builder, Failure> {
+        let k = usize::from(self.parameters.k);
+        if let Some(copies) = self.copies.filter(|copies| !(1..=k).contains(copies)) {
+            return Err(Failure::usage(format!("a chunk cannot have {copies} copies"))
+                .with_hint(format!("give 1 to {k} with --copies")));
+        }
         let mut builder = Node::builder()
-            .network(&self.network)
+            .network(self.network())
             .parameters(self.parameters)
             .config(self.core())
-            .parity(self.parity)
+            .parity(self.parity.unwrap_or_default())
             .quic_limits(self.quic())
             .max_providers_per_key(self.limits.providers_per_key);
         if let Some(kind) = self.network_kind {
@@ -323,16 +320,10 @@ impl Settings {
         if self.allow_private_addresses {
             builder = builder.scope(Scope::Any);
         }
-        if let Some(secret) = self.standalone_secret {
+        if let Some(secret) = self.secret {
             builder = builder.network_secret(NetworkSecret::new(secret));
         }
-        let Some(path) = &self.network_secret_file else {
-            return Ok(builder);
-        };
-        let hint = "give the file that all nodes of the network have with --network-secret-file, or make the first one \
-                    with 'kad-node key new --out FILE'";
-        let keypair = read_secret(path).map_err(|error| Failure::usage(error).with_hint(hint))?;
-        Ok(builder.network_secret(NetworkSecret::new(keypair.secret())))
+        Ok(builder)
     }
 
     /// A node that joins this network. It uses mDNS in the given mode, unless the settings disable that.
@@ -369,7 +360,7 @@ impl Settings {
         core.repair_interval = intervals.repair;
         core.republish_interval = intervals.republish;
         core.max_queries = limits.queries;
-        core.stores = self.stores;
+        core.stores = self.store;
         core.chunk_replicas = self.copies.unwrap_or(core.chunk_replicas);
         core
     }
@@ -440,14 +431,14 @@ mod tests {
             (
                 format!(
                     "{:?}",
-                    (file.mode, file.peer_record, file.stores, file.relay, &file.log)
+                    (file.mode, file.peer_record, file.store, file.relay, &file.log)
                 ),
                 format!(
                     "{:?}",
                     (
                         default.mode,
                         default.peer_record,
-                        default.stores,
+                        default.store,
                         default.relay,
                         &default.log
                     )
@@ -455,7 +446,10 @@ mod tests {
             ),
             (
                 format!("{:?}", (file.port_mapping, file.mdns, file.parity)),
-                format!("{:?}", (default.port_mapping, default.mdns, default.parity)),
+                format!(
+                    "{:?}",
+                    (default.port_mapping, default.mdns, Some(Parity::default()))
+                ),
             ),
         ] {
             assert_eq!(shown, default);

@@ -7,26 +7,29 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures::FutureExt as _;
-use kad_core::{Keypair, NodeId};
+use kad_core::{Keypair, NodeId, PublicKey};
 use kad_net::quic::{self, Connection, ConnectionError, Protocol};
+use kad_node::api::types::Code;
 use kad_node::{Builder, ConnectError, Mdns, ModePolicy, Node, NodeError};
 use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::arguments::PeerArgs;
-use super::client::{DigitsKind, client, with_kind_hint, with_own_node};
-use super::config::Settings;
-use super::forward::serve::{ForwardPolicy, refusal_reason};
-use super::forward::{request, spec::Target};
-use super::invitation;
-use super::key::client_key;
-use super::output::{self, CommandResult, Failure, Output, eprint_json, eprint_line, notice};
-use super::parse::{parse_listen, parse_protocol};
-use super::path_log::PathLog;
-use super::pipe::{Pipe, confirmed};
-use super::progress::Progress;
-use super::signals::Signals;
+use crate::arguments::PeerArgs;
+use crate::config::Settings;
+use crate::failure::Failure;
+use crate::forward::serve::{ForwardPolicy, refusal_reason};
+use crate::forward::{request, spec::Target};
+use crate::invitation;
+use crate::key::client_key;
+use crate::output::{self, CommandResult, Output, eprint_line, notice};
+use crate::own_node::{client, with_own_node};
+use crate::parse::{parse_listen, parse_protocol};
+use crate::path_log::PathLog;
+use crate::pipe::{Pipe, confirmed};
+use crate::progress::Progress;
+use crate::session::join_settings;
+use crate::signals::Signals;
 
 /// The default protocol, with acknowledgements of both outputs (`pipe/confirmed.rs`). Other protocols transfer only the
 /// data, so that the peer may be any application.
@@ -103,20 +106,33 @@ pub(super) async fn dial(
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(error @ ConnectError::NotFound { .. }) => {
-                return Err(with_kind_hint(node, id.to_bytes(), DigitsKind::NodeId, error.into()).await);
+                return Err(with_kind_hint(node, id, error.into()).await);
             }
             Err(error @ ConnectError::Transport(quic::ConnectError::Lost(ConnectionError::ClosedByPeer))) => {
-                return Err(Failure::from(error).with_hint(&admission_hint(node.id())));
+                return Err(Failure::from(error).with_hint(admission_hint(node.id())));
             }
             reached => return Ok(reached?),
         }
     }
 }
 
+/// Node ids, public keys and keys of files look alike. For an id that was not found, this says what it is.
+async fn with_kind_hint(node: &Node, id: NodeId, failure: Failure) -> Failure {
+    let hashed = NodeId::from_public_key(&PublicKey::from_bytes(id.to_bytes()));
+    match tokio::join!(node.find_node(hashed), node.get(id.to_key())) {
+        (Ok(Some(_)), _) => {
+            failure.with_hint(format!("this is the public key of a node, whose id is {hashed}"))
+        }
+        (_, Ok(Some(_))) => failure.with_hint("this is the key of a file, which 'kad-node get' takes"),
+        _ => failure,
+    }
+}
+
 pub(crate) async fn connect(args: ConnectArgs) -> CommandResult {
     let (id, keypair) = invitation::peer_and_key(&args.peer, args.own.identity.as_deref())?;
     let mut signals = Signals::new()?;
-    let builder = dialer(&args.own.client.settings().await?, keypair)?;
+    let settings = signals.interruptible(join_settings(&args.own.join)).await?;
+    let builder = dialer(&settings, keypair)?;
     // After a signal, the node still shuts down, which notifies the peer at once.
     with_own_node(builder, async |node| {
         signals.interruptible(pipe_to(node, id, args)).await
@@ -132,14 +148,16 @@ async fn pipe_to(node: &Node, id: NodeId, args: ConnectArgs) -> CommandResult {
     let (connection, found) = dial(node, id, protocol).await?;
     let path_log = PathLog::follow(&connection, started_at, Some(found));
     let piping = async {
-        let pipe = open(&connection, args.to.as_ref()).await.map_err(Failure::new)?;
+        let pipe = open(&connection, args.to.as_ref())
+            .await
+            .map_err(|error| Failure::new(Code::ConnectionFailed, error))?;
         pipe.run(connection.clone(), &mut tokio::io::stdin(), &path_log)
             .await
     };
     match piping.await {
         Ok(()) => Ok(Output::json_only(path_log.json(id))),
         Err(failure) if is_foreign && !path_log.has_received() && was_refused(&connection) => {
-            Err(failure.with_hint(&admission_hint(node.id())))
+            Err(failure.with_hint(admission_hint(node.id())))
         }
         Err(failure) => Err(failure),
     }
@@ -196,9 +214,9 @@ pub(crate) struct ListenArgs {
 }
 
 pub(crate) async fn listen(mut args: ListenArgs) -> CommandResult {
-    args.forward = args.forward.or(&args.own.client.join.network.settings()?);
     let mut signals = Signals::new()?;
-    let settings = args.own.client.settings().await?;
+    let settings = signals.interruptible(join_settings(&args.own.join)).await?;
+    args.forward = args.forward.or(&settings);
     let builder = settings.builder(Mdns::Auto)?;
     let mut builder = client(builder, client_key(args.own.identity.as_deref())?)
         .nat(true)
@@ -227,7 +245,10 @@ async fn serve(node: &Node, args: ListenArgs) -> CommandResult {
         let _ = timeout(PUBLISH_TIMEOUT, node.published()).await;
     }
     if output::is_json() {
-        eprint_json(&json!({ "id": node.id().to_string(), "protocol": protocol, "invitation": invitation }));
+        Output::json_only(
+            json!({ "id": node.id().to_string(), "protocol": protocol, "invitation": invitation }),
+        )
+        .eprint();
     } else if let Some(invitation) = invitation {
         match protocol {
             PIPE_PROTOCOL => eprint_line(&format!("at the peer: kad-node connect {invitation}")),
@@ -264,9 +285,8 @@ async fn serve(node: &Node, args: ListenArgs) -> CommandResult {
         let result = pipe.run(connection, &mut stdin, &path_log).await;
         match result.map(|()| path_log.json(peer)) {
             result if !args.keep => return result.map(Output::json_only),
-            Ok(report) if output::is_json() => eprint_json(&report),
-            Ok(_) => {}
-            Err(failure) => eprint_line(&format!("{peer}: {}", failure.message)),
+            Ok(report) => Output::json_only(report).eprint(),
+            Err(failure) => eprint_line(&format!("{peer}: {failure}")),
         }
     }
 }

@@ -7,13 +7,15 @@ use kad_node::crawl::{CrawlProgress, DEFAULT_MAX_NODES, DEFAULT_PARALLEL, GroupS
 use kad_node::{CrawlOptions, CrawlReport};
 use serde_json::{Value, json};
 
-use super::arguments::ClientArgs;
-use super::client::{dht_client, with_own_node};
-use super::format::{millis, round, table};
-use super::output::{CommandResult, Output};
-use super::parse::parse_count;
-use super::progress::Progress;
-use super::signals::Signals;
+use crate::arguments::JoinArgs;
+use crate::failure::Failure;
+use crate::format::{Columns, millis, round};
+use crate::output::{CommandResult, Output};
+use crate::own_node::{dht_client, with_own_node};
+use crate::parse::parse_count;
+use crate::progress::Progress;
+use crate::session::join_settings;
+use crate::signals::Signals;
 
 /// Address groups in the table; the JSON has all that the crawl reports.
 const SHOWN_GROUPS: usize = 5;
@@ -37,7 +39,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = DEFAULT_MAX_NODES, value_parser = parse_count)]
     max_nodes: usize,
     #[command(flatten)]
-    client: ClientArgs,
+    join: JoinArgs,
 }
 
 fn parse_parallel(text: &str) -> Result<usize, String> {
@@ -51,7 +53,8 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         .max_nodes(args.max_nodes);
     // A signal before the crawl begins ends the command; a later one ends only the crawl.
     let mut signals = Signals::new()?;
-    with_own_node(dht_client(&args.client.settings().await?)?, async |node| {
+    let settings = signals.interruptible(join_settings(&args.join)).await?;
+    with_own_node(dht_client(&settings)?, async |node| {
         let mut signal = None;
         let stopped = async { signal = Some(signals.recv().await) };
         let bar = Progress::nodes("crawling");
@@ -60,7 +63,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         drop(bar);
         let output = Output::new(report_json(&crawl), report_text(&crawl));
         Ok(match signal {
-            Some(signal) => output.interrupted_by(signal),
+            Some(signal) => output.with_status(Failure::interrupted_by(signal).status),
             None => output,
         })
     })
@@ -126,9 +129,9 @@ fn report_text(crawl: &CrawlReport) -> String {
 }
 
 fn summary(crawl: &CrawlReport) -> String {
-    let mut table = table(&[]);
+    let mut table = Columns::new();
     let each = crawl.requests as f64 / crawl.discovered.max(1) as f64;
-    let mut row = |name: &str, value: String| _ = table.add_row([name, &value]);
+    let mut row = |name: &str, value: String| table.field(name, value);
     row("size of the network", crawl.size.to_string());
     row("nodes found", crawl.discovered.to_string());
     row("  reachable", crawl.reachable.to_string());
@@ -142,7 +145,7 @@ fn summary(crawl: &CrawlReport) -> String {
     row("requests", format!("{}, {each:.1} for each node", crawl.requests));
     row("  unanswered", crawl.unanswered.to_string());
     row("duration", format!("{:.2} s", crawl.elapsed.as_secs_f64()));
-    table.trim_fmt()
+    table.to_string()
 }
 
 fn latency(crawl: &CrawlReport) -> String {
@@ -161,9 +164,9 @@ fn latency(crawl: &CrawlReport) -> String {
 }
 
 fn buckets(crawl: &CrawlReport) -> String {
-    let mut table = table(&["bucket", "contacts per node", "checked", "dead", "share"]);
+    let mut table = Columns::with_head(&["bucket", "contacts per node", "checked", "dead", "share"]);
     for bucket in &crawl.buckets {
-        table.add_row([
+        table.row([
             bucket.bucket.to_string(),
             format!("{:.1}", bucket.contacts),
             bucket.known.to_string(),
@@ -171,7 +174,7 @@ fn buckets(crawl: &CrawlReport) -> String {
             format!("{:.1} %", 100.0 * bucket.dead_share()),
         ]);
     }
-    table.trim_fmt()
+    table.to_string()
 }
 
 /// The address groups with the most nodes; `None` if no node has a public address.
@@ -180,17 +183,17 @@ fn groups(crawl: &CrawlReport) -> Option<String> {
     if groups.wide.distinct == 0 {
         return None;
     }
-    let mut table = table(&["networks", "nodes"]);
+    let mut table = Columns::with_head(&["networks", "nodes"]);
     if groups.private > 0 {
-        table.add_row(["private".to_owned(), groups.private.to_string()]);
+        table.row(["private".to_owned(), groups.private.to_string()]);
     }
     for (width, sizes) in [("/16 and /32", &groups.wide), ("/24 and /48", &groups.narrow)] {
-        table.add_row([format!("{} {width}", sizes.distinct), String::new()]);
+        table.row([format!("{} {width}", sizes.distinct), String::new()]);
         for (prefix, nodes) in sizes.largest.iter().take(SHOWN_GROUPS) {
-            table.add_row([format!("  {prefix}"), nodes.to_string()]);
+            table.row([format!("  {prefix}"), nodes.to_string()]);
         }
     }
-    Some(table.trim_fmt())
+    Some(table.to_string())
 }
 
 /// Why the results may not cover the whole network.

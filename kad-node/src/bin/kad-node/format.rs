@@ -1,31 +1,79 @@
-//! Formats times, contacts and stored records, as JSON and as text.
+//! Formats times, numbers and tables as text.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::fmt::{self, Display};
+use std::time::Duration;
 
 use comfy_table::{Table, presets};
-use kad_core::{Contact, UnixTime};
-use kad_net::WireAddress as _;
-use kad_net::quic::QuicAddress;
-use kad_node::Stored;
-use serde_json::{Value, json};
+use kad_core::UnixTime;
+use kad_node::api::types::{Copies, Mode, Timestamp};
+use kad_node::directory::Totals;
 
-/// A date in UTC as in RFC 3339, or seconds after the year 9999, which humantime cannot format.
-pub(crate) fn date(time: UnixTime) -> String {
-    /// The last second of the year 9999.
-    const LAST: u64 = 253_402_300_799;
-    match time.as_secs() {
-        secs @ ..=LAST => {
-            humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(secs)).to_string()
+use crate::untrusted::Untrusted;
+
+/// Aligned columns without borders. Control characters in cells are escaped.
+pub(crate) struct Columns(Table);
+
+impl Columns {
+    pub(crate) fn new() -> Self {
+        let mut table = Table::new();
+        table.load_style(presets::NOTHING);
+        Self(table)
+    }
+
+    pub(crate) fn with_head(head: &[&str]) -> Self {
+        let mut columns = Self::new();
+        columns.row(head);
+        columns
+    }
+
+    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item: AsRef<str>>) {
+        self.0.add_row(
+            cells
+                .into_iter()
+                .map(|cell| Untrusted(cell.as_ref().as_bytes()).to_string()),
+        );
+        for column in self.0.column_iter_mut() {
+            column.set_padding((0, 2));
         }
-        secs => format!("{secs} seconds after 1970"),
+    }
+
+    /// Adds a row with a name and its value.
+    pub(crate) fn field(&mut self, name: &str, value: impl Display) {
+        self.row([name, &value.to_string()]);
+    }
+
+    /// Adds a field for each value.
+    pub(crate) fn fields(&mut self, name: &str, values: impl IntoIterator<Item: Display>) {
+        values.into_iter().for_each(|value| self.field(name, value));
     }
 }
 
-/// A date in UTC, and the time until then.
-pub(crate) fn until(time: UnixTime) -> String {
-    let left = Duration::from_secs(time.secs_since(UnixTime::system()));
-    let date = date(time).replace('T', " ").replace('Z', " UTC");
-    format!("{date} (in {})", humantime::format_duration(left))
+impl Display for Columns {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.trim_fmt())
+    }
+}
+
+pub(crate) fn date(time: Timestamp) -> String {
+    time.to_string().replace('T', " ").replace('Z', " UTC")
+}
+
+/// A date, and the time until then.
+pub(crate) fn until(time: Timestamp) -> String {
+    format!("{} (in {})", date(time), time_left(time))
+}
+
+pub(crate) fn time_left(time: Timestamp) -> String {
+    duration(time.0.secs_since(UnixTime::system()))
+}
+
+/// Seconds, rounded to the largest unit of which they make about two.
+pub(crate) fn duration(seconds: u64) -> String {
+    let mut units = [(86_400, "day"), (3600, "hour"), (60, "minute")].into_iter();
+    let (length, unit) = units
+        .find(|(length, _)| seconds >= length * 19 / 10)
+        .unwrap_or((1, "second"));
+    counted(seconds.saturating_add(length / 2) / length, unit)
 }
 
 /// Milliseconds, rounded to microseconds.
@@ -38,72 +86,38 @@ pub(crate) fn round(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }
 
-/// A count with a noun whose plural ends in s: "1 file", "2 files".
+/// A count with a regular noun: "1 file", "2 files", "2 copies".
 pub(crate) fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// A table without borders.
-pub(crate) fn table(head: &[&str]) -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    if !head.is_empty() {
-        table.set_header(head);
+    match noun.strip_suffix('y') {
+        _ if count == 1 => format!("1 {noun}"),
+        Some(stem) if !stem.ends_with(['a', 'e', 'o', 'u']) => format!("{count} {stem}ies"),
+        _ => format!("{count} {noun}s"),
     }
-    table
 }
 
-/// Adds the fields `expires` and `expires_unix`.
-pub(crate) fn with_expiry(mut fields: Value, expires: UnixTime) -> Value {
-    fields["expires"] = date(expires).into();
-    fields["expires_unix"] = expires.as_secs().into();
-    fields
-}
-
-pub(crate) fn contact_json(contact: &Contact<QuicAddress>) -> Value {
-    json!({ "id": contact.id.to_string(), "addresses": addresses(&contact.address) })
-}
-
-/// Contacts with the length in bits of the prefix that they share with a key, as JSON objects and as a table.
-pub(crate) fn contact_list(
-    contacts: impl IntoIterator<Item = (u32, Contact<QuicAddress>)>,
-) -> (Vec<Value>, String) {
-    let mut table = table(&["common prefix, bits", "node id", "addresses"]);
-    let mut objects = Vec::new();
-    for (bits, contact) in contacts {
-        let (id, address) = (contact.id.to_string(), &contact.address);
-        objects.push(json!({ "id": id, "addresses": addresses(address), "prefix_bits": bits }));
-        table.add_row([bits.to_string(), id, address.to_string()]);
+pub(crate) fn copies(copies: &Copies) -> String {
+    match (copies.subnets, &copies.missing) {
+        (Some(subnets), _) => format!("{}, in {}", copies.copies, counted(subnets as u64, "subnet")),
+        (None, Some(_)) => format!("{} of {}", copies.copies, copies.wanted),
+        (None, None) => copies.copies.to_string(),
     }
-    (objects, table.trim_fmt())
 }
 
-pub(crate) fn addresses(address: &QuicAddress) -> Vec<String> {
-    address.sockets().iter().map(ToString::to_string).collect()
+/// The entries of a tree by their kind.
+pub(crate) fn contents(totals: Totals) -> String {
+    let others = [(totals.directories, "directory"), (totals.links, "link")]
+        .into_iter()
+        .filter(|(count, _)| *count > 0);
+    others.fold(counted(totals.files, "file"), |text, (count, noun)| {
+        format!("{text}, {}", counted(count, noun))
+    })
 }
 
-pub(crate) fn stored_json(stored: &Stored<QuicAddress>) -> Value {
-    let fields = json!({
-        "key": stored.key.to_string(),
-        "stored_at": stored.holders.iter().map(contact_json).collect::<Vec<_>>(),
-        "refused": stored.refused,
-    });
-    with_expiry(fields, stored.expires)
-}
-
-pub(crate) fn stored_text(stored: &Stored<QuicAddress>) -> String {
-    replicas(stored.expires, &stored.replicas().to_string(), &stored.holders)
-}
-
-/// When a record expires, how many replicas it has, and where.
-pub(crate) fn replicas(expires: UnixTime, copies: &str, holders: &[Contact<QuicAddress>]) -> String {
-    let line = |holder: &Contact<QuicAddress>| format!("\n         {} at {}", holder.id, holder.address);
-    let holders: String = holders.iter().map(line).collect();
-    format!("expires  {}\ncopies   {copies}{holders}", until(expires))
+pub(crate) const fn mode(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Server => "server",
+        Mode::Client => "client",
+    }
 }
 
 #[cfg(test)]
@@ -111,8 +125,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn durations_and_counts_are_english() {
+        assert_eq!(
+            [1, 90, 599, 86_399, 604_799].map(duration),
+            ["1 second", "90 seconds", "10 minutes", "24 hours", "7 days"]
+        );
+        assert_eq!([1, 2].map(|count| counted(count, "copy")), ["1 copy", "2 copies"]);
+    }
+
+    #[test]
     fn dates_are_in_utc_and_never_panic() {
-        assert_eq!(date(UnixTime::from_secs(1_000_000_000)), "2001-09-09T01:46:40Z");
-        assert!(date(UnixTime::from_secs(u64::MAX)).contains("seconds"));
+        assert_eq!(
+            date(Timestamp(UnixTime::from_secs(1_000_000_000))),
+            "2001-09-09 01:46:40 UTC"
+        );
+        assert!(until(Timestamp(UnixTime::from_secs(u64::MAX))).starts_with("9999"));
     }
 }

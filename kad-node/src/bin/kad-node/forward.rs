@@ -24,14 +24,16 @@ use tokio::time::timeout;
 
 use self::shared_connection::SharedConnection;
 use self::spec::{ForwardSpec, Target};
-use super::arguments::PeerArgs;
-use super::client::with_own_node;
-use super::connect::{dial, dialer};
-use super::invitation;
-use super::output::{self, CommandResult, Failure, Output, eprint_line};
-use super::path_log::PathLog;
-use super::pipe::{LocalSocket, splice};
-use super::signals::Signals;
+use crate::arguments::PeerArgs;
+use crate::connect::{dial, dialer};
+use crate::failure::Failure;
+use crate::invitation;
+use crate::output::{CommandResult, Output, eprint_line};
+use crate::own_node::with_own_node;
+use crate::path_log::PathLog;
+use crate::pipe::{LocalSocket, splice};
+use crate::session::join_settings;
+use crate::signals::Signals;
 
 /// TCP connections that are forwarded at a time: the limit on streams of a connection. The next one waits.
 const MAX_FORWARDED: usize = 64;
@@ -81,11 +83,14 @@ pub(crate) async fn forward(args: ForwardArgs) -> CommandResult {
         spec.local = listener.local_addr().map_err(failed)?;
         listening.push((listener, spec));
     }
-    let builder = dialer(&args.own.client.settings().await?, keypair)?;
+    let settings = signals.interruptible(join_settings(&args.own.join)).await?;
+    let builder = dialer(&settings, keypair)?;
     with_own_node(builder, async move |node| {
         let started_at = Instant::now();
         let (connection, found) = signals.interruptible(dial(node, id, request::protocol())).await?;
-        announce(id, listening.iter().map(|(_, spec)| spec));
+        signals
+            .interruptible(announce(id, listening.iter().map(|(_, spec)| spec)).print())
+            .await?;
         let forwarder = Arc::new(Forwarder {
             node: node.clone(),
             id,
@@ -117,14 +122,14 @@ pub(crate) async fn forward(args: ForwardArgs) -> CommandResult {
     .await
 }
 
-fn announce<'a>(id: NodeId, specs: impl Iterator<Item = &'a ForwardSpec>) {
+fn announce<'a>(id: NodeId, specs: impl Iterator<Item = &'a ForwardSpec>) -> Output {
     let (mut forwards, mut lines) = (Vec::new(), Vec::new());
     for ForwardSpec { local, target } in specs {
         forwards.push(json!({ "listen": local.to_string(), "target": target.to_string() }));
         lines.push(format!("{local} is forwarded to {target} at {id}"));
     }
     let fields = json!({ "peer": id.to_string(), "forwards": forwards });
-    output::print_item(&fields, lines.join("\n"));
+    Output::new(fields, lines.join("\n"))
 }
 
 struct Forwarder {
@@ -205,7 +210,7 @@ impl Forwarder {
         let reconnect = async |reason: String| {
             eprint_line(&format!("{reason}; connecting again"));
             let reached = dial(&self.node, self.id, request::protocol()).await;
-            let (connection, _) = reached.map_err(|failure| failure.message)?;
+            let (connection, _) = reached.map_err(|failure| failure.to_string())?;
             self.path_log.switch_to(&connection);
             Ok(connection)
         };

@@ -9,9 +9,9 @@ use std::path::Path;
 use kad_core::{Key, Keypair, NodeId};
 use zeroize::Zeroizing;
 
-use super::key::client_key;
-use super::output::Failure;
-use super::parse::parse_node_id;
+use crate::failure::Failure;
+use crate::key::client_key;
+use crate::parse::parse_node_id;
 
 /// The id of a peer to connect to, and the key that it admits, if the id came in an invitation.
 #[derive(Debug, Clone)]

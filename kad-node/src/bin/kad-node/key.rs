@@ -7,7 +7,8 @@ use kad_core::Keypair;
 use kad_node::identity;
 use serde_json::json;
 
-use super::output::{CommandResult, Failure, Output, eprint_line};
+use crate::failure::Failure;
+use crate::output::{CommandResult, Output, eprint_line};
 
 const DEFAULT_FILE: &str = "kad.key";
 
@@ -63,6 +64,10 @@ pub(crate) fn client_key(file: Option<&Path>) -> Result<Keypair, Failure> {
         Some(path) => read_key(path),
         None => identity::generate().map_err(Failure::usage),
     }
+}
+
+pub(crate) fn random_secret() -> Result<[u8; 32], Failure> {
+    Ok(client_key(None)?.secret())
 }
 
 pub(crate) fn read_key(path: &Path) -> Result<Keypair, Failure> {

@@ -3,16 +3,19 @@
 use std::io::{self, IsTerminal as _};
 
 use clap::ValueEnum;
+use serde::Deserialize;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
-use super::output::{Failure, GlobalFlags, flags};
+use crate::failure::Failure;
+use crate::output::{GlobalFlags, flags};
 
 /// Lines in the queue of the log, some 16 MiB. Further ones are lost.
 const MAX_LOG_LINES: usize = 65_536;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum LogFormat {
     /// Plain lines
     Text,

@@ -1,53 +1,60 @@
-//! The command line. Each command uses the library as other applications do, and returns an [`Output`] or a
-//! [`Failure`].
+//! The command line. `run` starts a node with its HTTP API, and most other commands are clients of that API.
+//!
+//! A command parses its [`arguments`], chooses a node in a [`session`], sends requests with the [`client`], and returns
+//! an [`Output`] or a [`Failure`].
 
 mod arguments;
 mod bootstrap;
 mod client;
 mod config;
 mod connect;
-mod control;
-mod copies;
 mod crawl;
-mod file_io;
+mod data_directory;
+mod failure;
 mod format;
 mod forward;
 mod get;
-mod inspect;
+mod input;
 mod invitation;
 mod key;
 mod leave;
-mod lists;
+mod location;
 mod log;
-mod mutable;
+mod lookup;
+mod ls;
 mod output;
+mod own_node;
 mod parse;
 mod path_log;
 mod pin;
-mod pinner;
+mod ping;
 mod pipe;
 mod progress;
 mod provide;
-mod proxy;
 mod put;
-mod repair;
+mod record;
+mod resolve;
 mod run;
+mod saved_network;
+mod session;
 mod signals;
+mod signed;
 mod status;
 mod testnet;
+mod token;
 mod untrusted;
-mod watch;
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use futures::future::LocalBoxFuture;
+use futures::future::{FutureExt as _, LocalBoxFuture};
 use serde_json::json;
 
-use self::control::Request;
+use self::arguments::NodeArgs;
+use self::failure::Failure;
 use self::log::Log;
-use self::output::{CommandResult, Failure, Output};
+use self::output::{CommandResult, GlobalFlags, Output};
 use self::signals::Signals;
 
 /// Run a Kademlia node, store and fetch data, and connect to other nodes
@@ -55,37 +62,29 @@ use self::signals::Signals;
 #[command(name = "kad-node", version, propagate_version = true)]
 struct Cli {
     #[command(flatten)]
-    flags: output::GlobalFlags,
+    flags: GlobalFlags,
     #[command(subcommand)]
     command: Command,
 }
 
 /// The commands in the order of the help, which clap cannot group.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Node", &["run", "status", "peers", "pin", "leave", "forget"]),
-    ("Files", &["put", "get", "repair"]),
-    (
-        "Records",
-        &[
-            "put-mutable",
-            "get-mutable",
-            "watch",
-            "delete-mutable",
-            "provide",
-            "providers",
-        ],
-    ),
+    ("Node", &["run", "status", "peers", "token", "leave", "forget"]),
+    ("Files", &["put", "get", "ls", "pin"]),
+    ("Records", &["record", "provide", "providers"]),
     ("Connections", &["listen", "connect", "forward"]),
-    ("Network", &["ping", "find-node", "closest", "crawl", "testnet"]),
+    ("Network", &["ping", "lookup", "crawl", "testnet"]),
     ("Other", &["key", "completions", "help"]),
 ];
 
 const AFTER_HELP: &str = "\
 Examples:
   kad-node testnet
-  kad-node run --listen 0.0.0.0:4000 --data /var/lib/kad-node
-  kad-node put --bootstrap 192.0.2.7:4000 notes.txt
-  kad-node get --bootstrap 192.0.2.7:4000 KEY -o notes.txt
+  kad-node run &
+  kad-node put notes.txt
+  kad-node get KEY -o copy.txt
+
+Commands use the node that is running in the data directory. With --bootstrap or --mainline, they start a temporary node.
 
 Exit status:
   0    success
@@ -93,10 +92,11 @@ Exit status:
   2    wrong usage or input: an unreachable bootstrap node, an unreadable file, a port in use
   3    status: unhealthy, or not running
   129, 130, 143  ended by SIGHUP, SIGINT (Ctrl-C) or SIGTERM
+  141  the reader of standard output has closed it
 
 Environment:
   KAD_BOOTSTRAP  bootstrap nodes, separated by commas
-  KAD_DATA       data directory of the node to run or to use; if it is empty, commands look for no running node
+  KAD_DATA       data directory of the node to run or to use; if it is empty, there is no default directory
   KAD_NETWORK    name of the network
   RUST_LOG       log filter, such as info or kad_node=debug";
 
@@ -108,44 +108,40 @@ enum Command {
     /// Run a node until a signal stops it
     Run(Box<run::Args>),
     /// Show whether the data of a running node is safe, and what to do if it is not
-    Status(status::StatusArgs),
+    Status(status::Args),
     /// List the peers in the routing table of a running node
     #[command(after_help = status::PEERS_HELP)]
-    Peers(control::NodeArgs),
-    /// Pin files: store a full copy, and renew it in the network
+    Peers(NodeArgs),
+    /// Add, list or remove pins, which keep files from expiring
     #[command(subcommand)]
     Pin(pin::Command),
     /// Hand all chunks of a running node over to the other nodes, and stop it for good
     #[command(after_help = leave::LEAVE_HELP)]
-    Leave(control::NodeArgs),
+    Leave(NodeArgs),
     /// Stop counting a machine that is gone for good
     Forget(leave::ForgetArgs),
     /// Test a network on this machine: store a file, kill a quarter of the nodes, and read the file back
     Testnet(testnet::Args),
-    /// Store files; prints the key of each
-    Put(put::PutArgs),
-    /// Fetch a file by its key
-    Get(get::GetArgs),
-    /// Restore missing copies of a file
-    Repair(repair::RepairArgs),
-    /// Publish a new version of a signed, mutable record
-    PutMutable(mutable::PutArgs),
-    /// Read the latest version of a mutable record
-    GetMutable(mutable::GetArgs),
-    /// Print each new version of a mutable record as it appears
-    Watch(watch::WatchArgs),
-    /// Delete a mutable record
-    DeleteMutable(mutable::DeleteArgs),
-    /// Announce that you can provide the content of a key
+    /// Print the token for the HTTP API on TCP
+    Token(token::Args),
+    /// Store a file or a directory, and print its key
+    Put(put::Args),
+    /// Fetch a file or a directory by its key or name
+    Get(get::Args),
+    /// List a stored directory
+    #[command(after_help = ls::HELP)]
+    Ls(resolve::LocationArgs),
+    /// Write, read, watch or delete a signed record
+    #[command(subcommand)]
+    Record(record::Command),
+    /// Announce that this node provides a topic or a key
     Provide(provide::ProvideArgs),
-    /// List the providers of a key
+    /// List the providers of a topic or a key
     Providers(provide::ProvidersArgs),
-    /// Find the addresses of a node by its id
-    FindNode(inspect::FindNodeArgs),
-    /// List the nodes closest to a key
-    Closest(inspect::ClosestArgs),
+    /// Find a node by its id, or the holders and the closest nodes of a key
+    Lookup(lookup::Args),
     /// Check that a node answers, and measure the round trip
-    Ping(inspect::PingArgs),
+    Ping(ping::Args),
     /// Wait for one peer to connect, then exchange standard input and output
     Listen(connect::ListenArgs),
     /// Connect to a peer by its id, also through NATs, and exchange standard input and output
@@ -165,15 +161,25 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let matches = command().try_get_matches();
-    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
-        Ok(cli) => cli,
-        Err(error) => return print_clap_error(&error),
+    let runtime = match tokio::runtime::Runtime::new() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            output::eprint_line(&format!(
+                "error: the operating system refuses to start threads: {error}"
+            ));
+            return ExitCode::FAILURE;
+        }
     };
-    output::set_flags(cli.flags);
-    // These commands write the peer's data to standard output.
-    let is_pipe = matches!(cli.command, Command::Listen(_) | Command::Connect(_));
-    output::finish(cli.command.execute(), is_pipe)
+    let status = match command()
+        .try_get_matches()
+        .and_then(|matches| Cli::from_arg_matches(&matches))
+    {
+        Ok(cli) => runtime.block_on(cli.run()),
+        Err(error) => runtime.block_on(print_clap_error(&error)),
+    };
+    // A thread may be blocked on standard input or output until the process ends.
+    runtime.shutdown_background();
+    ExitCode::from(status)
 }
 
 /// The command line, with the commands in groups.
@@ -186,7 +192,7 @@ fn command() -> clap::Command {
             let about = command.find_subcommand(name).and_then(clap::Command::get_about);
             // clap adds the `help` command later.
             let about = about.map_or_else(|| "Print the help of a command".to_owned(), ToString::to_string);
-            let _ = write!(template, "\n  {name:<15} {about}");
+            let _ = write!(template, "\n  {name:<12} {about}");
         }
         template.push('\n');
     }
@@ -194,79 +200,98 @@ fn command() -> clap::Command {
     command.help_template(template + AFTER_HELP)
 }
 
+impl Cli {
+    /// Runs the command, prints its outcome, and returns its exit status.
+    async fn run(self) -> u8 {
+        output::set_flags(self.flags);
+        // These commands write the peer's data to standard output.
+        let is_pipe = matches!(self.command, Command::Listen(_) | Command::Connect(_));
+        let print = async |output: Output| {
+            match is_pipe {
+                true => output.eprint(),
+                false => interruptible(output.print()).await?,
+            }
+            Ok::<_, Failure>(output.status)
+        };
+        let failure = match async { print(self.command.execute().await?).await }.await {
+            Ok(status) => return status,
+            Err(failure) => failure,
+        };
+        failure.lines().iter().for_each(|line| output::eprint_line(line));
+        if let Some(problem) = failure.problem() {
+            // Standard error and the exit status report the failure in any case.
+            let _ = print(Output::json_only(problem)).await;
+        }
+        failure.status
+    }
+}
+
 impl Command {
-    fn execute(self) -> CommandResult {
-        // Daemons start their own log.
+    async fn execute(self) -> CommandResult {
+        // A daemon starts its own log.
         let _log = match &self {
-            Self::Run(_) | Self::Pin(pin::Command::Add(_)) => None,
+            Self::Run(_) => None,
             _ => Log::for_client()?,
         };
-        match self {
-            Self::Key(command) => key::execute(command),
-            Self::Completions { shell } => Ok(completions(shell)),
-            Self::Run(args) => block_on(run::execute(*args, Vec::new())),
-            Self::Status(args) => interruptible(status::status(args)),
+        let running = match self {
+            Self::Key(command) => return key::execute(command),
+            Self::Token(args) => return token::execute(&args),
+            Self::Completions { shell } => return Ok(completions(shell)),
+            Self::Status(args) => interruptible(status::execute(args)),
+            Self::Peers(args) => interruptible(status::peers(args)),
             Self::Leave(args) => interruptible(leave::leave(args)),
             Self::Forget(args) => interruptible(leave::forget(args)),
-            Self::Peers(args) => interruptible(args.request(Request::Peers)),
-            Self::Pin(pin::Command::Add(args)) => block_on(pin::add(*args)),
-            Self::Pin(pin::Command::Ls(args)) => interruptible(pin::list::list(args)),
-            Self::Pin(pin::Command::Rm(args)) => interruptible(pin::remove(args)),
-            Self::Testnet(args) => block_on(testnet::execute(args)),
-            Self::Put(args) => interruptible(put::put(args)),
-            Self::Get(args) => interruptible(get::get(args)),
-            Self::Repair(args) => interruptible(repair::repair(args)),
-            Self::PutMutable(args) => interruptible(mutable::put(args)),
-            Self::GetMutable(args) => interruptible(mutable::get(args)),
-            Self::Watch(args) => interruptible(watch::watch(args)),
-            Self::DeleteMutable(args) => interruptible(mutable::delete(args)),
-            Self::Provide(args) if args.stay => block_on(provide::stay(args)),
+            Self::Put(args) => interruptible(put::execute(args)),
+            Self::Get(args) => interruptible(get::execute(args)),
+            Self::Ls(args) => interruptible(ls::execute(args)),
+            Self::Pin(command) => interruptible(pin::execute(command)),
+            Self::Record(command) => interruptible(record::execute(command)),
             Self::Provide(args) => interruptible(provide::provide(args)),
             Self::Providers(args) => interruptible(provide::providers(args)),
-            Self::FindNode(args) => interruptible(inspect::find_node(args)),
-            Self::Closest(args) => interruptible(inspect::closest(args)),
-            Self::Ping(args) => interruptible(inspect::ping(args)),
-            Self::Listen(args) => block_on(connect::listen(args)),
-            Self::Connect(args) => block_on(connect::connect(args)),
-            Self::Forward(args) => block_on(forward::forward(args)),
-            Self::Crawl(args) => block_on(crawl::execute(args)),
-        }
+            Self::Lookup(args) => interruptible(lookup::execute(args)),
+            Self::Ping(args) => interruptible(ping::execute(args)),
+            // These commands handle signals themselves.
+            Self::Run(args) => run::execute(*args).boxed_local(),
+            Self::Testnet(args) => testnet::execute(args).boxed_local(),
+            Self::Listen(args) => connect::listen(args).boxed_local(),
+            Self::Connect(args) => connect::connect(args).boxed_local(),
+            Self::Forward(args) => forward::forward(args).boxed_local(),
+            Self::Crawl(args) => crawl::execute(args).boxed_local(),
+        };
+        running.await
     }
 }
 
-/// Runs a command until it ends, or until SIGINT, SIGTERM or SIGHUP cancels it.
-fn interruptible(command: impl Future<Output = CommandResult>) -> CommandResult {
-    block_on(async { Signals::new()?.interruptible(command).await })
+/// Runs `work` until it ends, or until SIGINT, SIGTERM or SIGHUP cancels it.
+fn interruptible<'a, T: 'a>(
+    work: impl Future<Output = Result<T, Failure>> + 'a,
+) -> LocalBoxFuture<'a, Result<T, Failure>> {
+    // The box keeps large futures off the stack.
+    let work = work.boxed_local();
+    async { Signals::new()?.interruptible(work).await }.boxed_local()
 }
 
-fn block_on(command: impl Future<Output = CommandResult>) -> CommandResult {
-    block_on_boxed(Box::pin(command))
-}
-
-/// Not generic, so that the runtime is compiled once instead of once for each command.
-fn block_on_boxed(command: LocalBoxFuture<'_, CommandResult>) -> CommandResult {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::usage(format!("the operating system refuses to start threads: {error}")))?;
-    let done = runtime.block_on(command);
-    // A thread may be blocked on standard input until the process ends.
-    runtime.shutdown_background();
-    done
-}
-
-/// Prints a usage error, the help or the version. With `--json`, an error is also printed as JSON.
-fn print_clap_error(error: &clap::Error) -> ExitCode {
-    if error.use_stderr() && std::env::args_os().any(|arg| arg == "--json") {
-        let text = error.to_string();
-        let first = text.split("\n\n").next().unwrap_or(&text);
-        let message = first.strip_prefix("error: ").unwrap_or(first);
-        let words: Vec<&str> = message.split_whitespace().collect();
-        output::print_line(json!({ "error": words.join(" ") }).to_string());
+/// Prints a usage error, the help or the version, and returns the exit status. With `--json`, an error is also printed
+/// as JSON.
+async fn print_clap_error(error: &clap::Error) -> u8 {
+    if error.print().is_ok() && !error.use_stderr() {
+        return 0;
     }
-    // A failure could be reported nowhere else.
-    let _ = error.print();
-    ExitCode::from(if error.use_stderr() { output::EXIT_USAGE } else { 0 })
+    let json = std::env::args_os().any(|argument| argument == "--json");
+    output::set_flags(GlobalFlags {
+        json,
+        ..GlobalFlags::default()
+    });
+    let text = error.to_string();
+    let message = text
+        .trim_start_matches("error: ")
+        .split("\n\n")
+        .next()
+        .unwrap_or_default();
+    let failure = Failure::usage(message.split_whitespace().collect::<Vec<_>>().join(" "));
+    // The exit status reports the failure in any case.
+    let _ = Output::json_only(failure.problem()).print().await;
+    failure.status
 }
 
 fn completions(shell: clap_complete::Shell) -> Output {

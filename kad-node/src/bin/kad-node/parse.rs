@@ -5,8 +5,9 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use kad_core::{Key, NodeId, PublicKey};
+use kad_core::{Key, NodeId};
 use kad_node::files::Parity;
+use kad_node::pins::MAX_KEEP;
 use kad_node::{Protocol, Scope};
 
 pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
@@ -102,8 +103,9 @@ pub(crate) fn parse_short(text: &str, max_bytes: usize) -> Result<String, String
 
 /// The key of a record or file. The secret of an encrypted file, after a #, is ignored.
 pub(crate) fn parse_key(text: &str) -> Result<Key, String> {
-    let key = text.split_once('#').map_or(text, |(key, _)| key);
-    key.parse().map_err(|e| format!("{e}, as 'kad-node put' prints"))
+    without_secret(text)
+        .parse()
+        .map_err(|e| format!("{e}, as 'kad-node put' prints"))
 }
 
 pub(crate) fn parse_node_id(text: &str) -> Result<NodeId, String> {
@@ -111,9 +113,18 @@ pub(crate) fn parse_node_id(text: &str) -> Result<NodeId, String> {
         .map_err(|e| format!("{e}, as 'kad-node key show' prints for an id"))
 }
 
-pub(crate) fn parse_public_key(text: &str) -> Result<PublicKey, String> {
-    text.parse()
-        .map_err(|e| format!("{e}, as 'kad-node key show' prints for a public key"))
+/// The key of `KEY#SECRET`. Any other text stays as it is.
+pub(crate) fn without_secret(text: &str) -> &str {
+    match text.split_once('#') {
+        Some((key, _)) if key.parse::<Key>().is_ok() => key,
+        _ => text,
+    }
+}
+
+/// The number of versions that a name keeps.
+pub(crate) fn parse_keep(text: &str) -> Result<u16, String> {
+    let number = text.parse().ok().filter(|number| (1..=MAX_KEEP).contains(number));
+    number.ok_or_else(|| format!("it must be a number from 1 to {MAX_KEEP}"))
 }
 
 #[cfg(test)]

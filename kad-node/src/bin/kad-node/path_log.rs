@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::format::millis;
-use super::output::notice;
+use crate::format::millis;
+use crate::output::notice;
 
 /// Paths in the report; further ones are only counted.
 const MAX_LISTED: usize = 256;

@@ -8,14 +8,15 @@ use std::io::{self, IsTerminal as _};
 use std::pin::pin;
 
 use kad_net::quic::{Connection, Stream};
+use kad_node::api::types::Code;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Stdin};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use self::confirmed::{REASON_TIMEOUT, Streams};
-use super::output::Failure;
-use super::path_log::PathLog;
+use crate::failure::{EXIT_FAILURE, Failure};
+use crate::path_log::PathLog;
 
 /// Size of a read in bytes.
 const BUFFER_SIZE: usize = 64 * 1024;
@@ -107,17 +108,18 @@ async fn copy_both(
                     peer_ended.notify_one();
                 }
                 Err(CopyError::Write(error)) => return Err(PipeError::Local {
-                    failure: Failure::new(format!("standard output cannot be written: {error}")),
+                    failure: Failure::unwritable("standard output", &error).with_status(EXIT_FAILURE),
                     peer_message: format!("the peer cannot write its output: {error}"),
                 }),
                 Err(CopyError::Read(error)) => {
-                    return Err(PipeError::Remote(Failure::new(format!("the connection ended early: {error}"))));
+                    let message = format!("the connection ended early: {error}");
+                    return Err(PipeError::Remote(Failure::new(Code::ConnectionFailed, message)));
                 }
             },
             ended = &mut outbound, if sent.is_none() => match ended {
                 Ok(()) => sent = Some(Ok(())),
                 Err(CopyError::Read(error)) => return Err(PipeError::Local {
-                    failure: Failure::usage(format!("standard input cannot be read: {error}")),
+                    failure: Failure::unreadable("standard input", &error),
                     peer_message: format!("the peer cannot read its input: {error}"),
                 }),
                 // The peer may still send.
@@ -134,7 +136,10 @@ async fn copy_both(
 }
 
 fn incomplete(reason: &dyn std::fmt::Display) -> Failure {
-    Failure::new(format!("the peer has not received all data: {reason}"))
+    Failure::new(
+        Code::ConnectionFailed,
+        format!("the peer has not received all data: {reason}"),
+    )
 }
 
 /// A pipe to a peer, in one of two protocols.

@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::output::is_quiet;
+use crate::output::is_quiet;
+
+/// The shortest interval between two lines that report progress without a bar.
+pub(crate) const NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval of the animation of a spinner.
 const TICK: Duration = Duration::from_millis(120);
 
-const BYTES: &str = "{msg} {wide_bar} {bytes} of {total_bytes} ({bytes_per_sec}, {eta} left)";
-const BYTES_SO_FAR: &str = "{spinner} {msg}: {bytes} ({bytes_per_sec})";
+const BYTES: &str =
+    "{msg} {wide_bar} {decimal_bytes} of {decimal_total_bytes} ({decimal_bytes_per_sec}, {eta} left)";
+const BYTES_SO_FAR: &str = "{spinner} {msg}: {decimal_bytes} ({decimal_bytes_per_sec})";
 
 /// A progress bar, or a spinner if the total is unknown. Disappears when dropped.
 #[derive(Debug)]
@@ -72,9 +76,10 @@ impl Progress {
         self.0.is_hidden()
     }
 
-    /// Hides the bar while `write` prints to the terminal.
-    pub(crate) fn suspend(&self, write: impl FnOnce()) {
-        self.0.suspend(write);
+    /// A function with which another task adds bytes.
+    pub(crate) fn counter(&self) -> impl Fn(usize) + use<> {
+        let bar = self.0.clone();
+        move |bytes| bar.inc(bytes as u64)
     }
 
     pub(crate) fn set_count(&self, done: usize, total: usize) {
@@ -95,5 +100,14 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         self.0.finish_and_clear();
+    }
+}
+
+/// Runs `work` to its end, and meanwhile `display`, which may end earlier.
+pub(crate) async fn alongside<T>(work: impl Future<Output = T>, display: impl Future<Output = ()>) -> T {
+    let mut work = std::pin::pin!(work);
+    tokio::select! {
+        result = &mut work => result,
+        () = display => work.await,
     }
 }

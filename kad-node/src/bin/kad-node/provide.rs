@@ -1,247 +1,137 @@
-//! `provide` and `providers`: announces and finds the nodes that can provide the content of a key.
+//! `provide` and `providers`: announces and finds the nodes that provide a topic or a key.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
-
-use clap::Args;
 use kad_core::record::MAX_PROVIDER_PAYLOAD;
-use kad_core::{Key, Keypair};
-use kad_net::quic::QuicAddress;
-use kad_node::{KeyOutcome, Node, PutOptions, Stored};
-use serde_json::json;
-use tokio::time::{Instant, sleep_until};
+use kad_node::api::types::{Code, Providers};
 
-use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
-use super::client::{dht_client, with_node, with_own_node, with_writer};
-use super::format::{addresses, hex, stored_json, stored_text, table, until, with_expiry};
-use super::lists::{ItemReporter, KeysArgs};
-use super::output::{CommandResult, Failure, Output};
-use super::parse::{parse_key, parse_short};
-use super::signals::Signals;
-use super::untrusted::Untrusted;
+use crate::arguments::JoinArgs;
+use crate::client::events::Watch;
+use crate::client::{Client, PAGE_SIZE, segment};
+use crate::failure::Failure;
+use crate::format::{Columns, time_left};
+use crate::output::{CommandResult, Output};
+use crate::parse::{parse_short, without_secret};
+use crate::session::Session;
+use crate::signed::{self, LifetimeArgs, SignerArgs};
+use crate::untrusted::Untrusted;
 
-/// Delay until failed announcements are repeated.
-const RETRY_DELAY: Duration = Duration::from_secs(60);
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  kad-node provide my-service --payload http://192.0.2.7:8080
+  kad-node provide my-service --ttl 30s --renew
+  kad-node provide my-service --withdraw
 
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  kad-node provide KEY --sign-with mine.key --payload https://example.org/it --bootstrap 192.0.2.7:4000\n  \
-                  kad-node provide KEY --sign-with mine.key --withdraw --bootstrap 192.0.2.7:4000\n  \
-                  kad-node provide --list keys --sign-with mine.key --stay --bootstrap 192.0.2.7:4000\n\n\
-                  For several keys, the output has one line for each. With --stay, SIGINT or SIGTERM withdraws the \
-                  announcements, and a second signal ends the command at once."
-)]
+A node has one announcement for each topic, and renews it until it is withdrawn. By default, a topic outlasts its node \
+by at most 10 minutes, and a key by 24 hours.")]
 pub(crate) struct ProvideArgs {
+    /// Any text as a topic, or the key of a file
+    #[arg(value_name = "TOPIC|KEY", value_parser = parse_topic)]
+    topic: String,
+    /// Text for readers, such as a URL: at most 1024 bytes
+    #[arg(long, value_name = "TEXT", value_parser = |text: &str| parse_short(text, MAX_PROVIDER_PAYLOAD))]
+    payload: Option<String>,
+    /// Withdraw the announcement
+    #[arg(long, conflicts_with_all = ["payload", "ttl", "renew", "min_copies"])]
+    withdraw: bool,
     #[command(flatten)]
-    keys: KeysArgs,
+    lifetime: LifetimeArgs,
     #[command(flatten)]
     signer: SignerArgs,
-    /// Text for readers, such as a URL: at most 1024 bytes
-    #[arg(long, value_name = "TEXT", default_value = "", value_parser = parse_payload)]
-    payload: String,
-    /// Withdraw the announcement
-    #[arg(long, conflicts_with_all = ["payload", "stay"])]
-    withdraw: bool,
-    /// Keep running, renew the announcement, and withdraw it at the end
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  kad-node providers my-service\n  kad-node providers my-service --watch --json"
+)]
+pub(crate) struct ProvidersArgs {
+    /// Any text as a topic, or the key of a file
+    #[arg(value_name = "TOPIC|KEY", value_parser = parse_topic)]
+    topic: String,
+    /// Stop after N providers
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=i64::from(PAGE_SIZE)))]
+    count: u16,
+    /// Print the list again whenever it changes
     #[arg(long)]
-    pub(crate) stay: bool,
+    watch: bool,
     #[command(flatten)]
-    store: StoreArgs,
-    #[command(flatten)]
-    client: ClientArgs,
+    join: JoinArgs,
 }
 
-fn parse_payload(text: &str) -> Result<String, String> {
-    parse_short(text, MAX_PROVIDER_PAYLOAD)
-}
-
-/// The announcement of one or more keys.
-struct Announcement {
-    provider: Keypair,
-    keys: Vec<Key>,
-    payload: String,
-    options: PutOptions,
-}
-
-impl ProvideArgs {
-    /// Reads the files that the arguments name.
-    async fn read(self) -> Result<(Announcement, ClientArgs), Failure> {
-        let announcement = Announcement {
-            provider: self.signer.keypair()?,
-            keys: self.keys.read().await?,
-            payload: self.payload,
-            options: self.store.options(),
-        };
-        Ok((announcement, self.client))
+fn parse_topic(text: &str) -> Result<String, &'static str> {
+    match text {
+        "" => Err("a topic cannot be empty"),
+        _ => Ok(without_secret(text).to_owned()),
     }
+}
+
+fn url(topic: &str) -> String {
+    format!("/v1/providers/{}", segment(topic))
 }
 
 pub(crate) async fn provide(args: ProvideArgs) -> CommandResult {
-    let withdraw = args.withdraw;
-    let (announcement, client) = args.read().await?;
-    with_writer(&client, async |node| {
-        if let [key] = announcement.keys[..] {
-            return announcement.store_one(node, key, withdraw).await;
-        }
-        let (what, verb) = match withdraw {
-            true => ("withdrawing", "withdrawn"),
-            false => ("announcing", "announced"),
-        };
-        let mut reporter = ItemReporter::new(what, announcement.keys.len());
-        let report = |result| report(&mut reporter, result);
-        let keys = announcement.keys.clone();
-        match withdraw {
-            true => announcement.withdraw(node, report).await,
-            false => announcement.announce(node, keys, report).await,
-        }?;
-        reporter.finish(json!({ "withdrawn": withdraw }), "keys", verb)
-    })
+    let (session, url) = (args.signer.open().await?, url(&args.topic));
+    if args.withdraw {
+        let text = format!(
+            "withdrew the announcement of {}",
+            Untrusted(args.topic.as_bytes())
+        );
+        return signed::write(session, |client| client.delete(url), |_| text).await;
+    }
+    signed::write(
+        session,
+        |client| {
+            client
+                .put(url)
+                .query(&args.lifetime.query())
+                .body(args.payload.unwrap_or_default())
+        },
+        |written| signed::describe(written, "kad-node provide --withdraw"),
+    )
     .await
-}
-
-impl Announcement {
-    async fn store_one(&self, node: &Node, key: Key, withdraw: bool) -> CommandResult {
-        let (provider, payload) = (&self.provider, self.payload.as_bytes());
-        let stored = match withdraw {
-            true => node.stop_providing(provider, key).await?,
-            false => node.provide(provider, key, payload, self.options).await?,
-        };
-        let mut fields = stored_json(&stored);
-        fields["provider"] = json!(provider.node_id().to_string());
-        fields["public_key"] = json!(provider.public().to_string());
-        fields["withdrawn"] = json!(withdraw);
-        let verb = if withdraw { "withdrew" } else { "provides" };
-        let text = format!("{verb} {}\n{}", stored.key, stored_text(&stored));
-        Ok(Output::of_write(fields, text, &stored.copies))
-    }
-
-    async fn announce(
-        &self,
-        node: &Node,
-        keys: Vec<Key>,
-        report: impl FnMut(KeyOutcome<Stored<QuicAddress>>) + Send,
-    ) -> Result<(), Failure> {
-        let payload = self.payload.as_bytes();
-        let announcing = node.provide_many(&self.provider, keys, payload, self.options, report);
-        Ok(announcing.await.map(drop)?)
-    }
-
-    async fn withdraw(
-        &self,
-        node: &Node,
-        report: impl FnMut(KeyOutcome<Stored<QuicAddress>>) + Send,
-    ) -> Result<(), Failure> {
-        let withdrawing = node.stop_providing_many(&self.provider, self.keys.iter().copied(), report);
-        Ok(withdrawing.await.map(drop)?)
-    }
-}
-
-fn report(reporter: &mut ItemReporter, result: KeyOutcome<Stored<QuicAddress>>) {
-    let key = result.key.to_string();
-    let fields = json!({ "key": key });
-    match result.outcome {
-        Ok(stored) => reporter.stored(with_expiry(fields, stored.expires), &key, &stored.copies),
-        Err(error) => reporter.failure(fields, &key, &error.into()),
-    }
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = "Example:\n  kad-node providers KEY --count 5 --bootstrap 192.0.2.7:4000")]
-pub(crate) struct ProvidersArgs {
-    /// Key of the content
-    #[arg(value_name = "KEY", value_parser = parse_key)]
-    key: Key,
-    /// Stop after N providers
-    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
-    count: u16,
-    #[command(flatten)]
-    client: ClientArgs,
 }
 
 pub(crate) async fn providers(args: ProvidersArgs) -> CommandResult {
-    let (key, client) = (args.key, &args.client);
-    with_node(client, async |node| {
-        let found = node.providers(key, usize::from(args.count)).await?;
-        if found.is_empty() {
-            let failure = Failure::new(format!("no provider of {key} was found"));
-            return Err(failure.with_hint("a node becomes one with 'kad-node provide KEY'"));
-        }
-        let mut table = table(&["node id", "public key", "address", "expires", "payload"]);
-        let mut all = Vec::new();
-        for provider in &found {
-            let text = std::str::from_utf8(&provider.payload).ok();
-            let (id, public_key) = (provider.id.to_string(), provider.public_key.to_string());
-            let sockets = provider.address.as_ref().map_or_else(Vec::new, addresses);
-            let shown = text.map_or_else(
-                || hex(&provider.payload),
-                |text| Untrusted(text.as_bytes()).to_string(),
-            );
-            let expires = until(provider.expires);
-            table.add_row([&id, &public_key, &sockets.join(", "), &expires, &shown]);
-            let fields = json!({
-                "id": id,
-                "public_key": public_key,
-                "addresses": sockets,
-                "payload": text,
-                "payload_hex": hex(&provider.payload),
-            });
-            all.push(with_expiry(fields, provider.expires));
-        }
-        let fields = json!({ "key": key.to_string(), "providers": all });
-        Ok(Output::new(fields, table.trim_fmt()))
-    })
-    .await
+    let session = Session::open(&args.join).await?;
+    session
+        .run(async |client| match args.watch {
+            true => watch(client, &args).await,
+            false => list(client, &args).await,
+        })
+        .await
 }
 
-/// `provide --stay`: renews the announcements until a signal, and then withdraws them.
-pub(crate) async fn stay(args: ProvideArgs) -> CommandResult {
-    let mut signals = Signals::new()?;
-    let (announcement, client) = args.read().await?;
-    with_own_node(dht_client(&client.settings().await?)?, async |node| {
-        tokio::select! {
-            failed = renew(node, &announcement) => return Err(failed),
-            _ = signals.recv() => {}
-        }
-        let mut reporter = ItemReporter::new("withdrawing", announcement.keys.len());
-        reporter.only_failures = true;
-        let withdrawing = announcement.withdraw(node, |result| report(&mut reporter, result));
-        signals.interruptible(withdrawing).await?;
-        reporter.finish(json!({ "withdrawn": true }), "keys", "withdrawn")
-    })
-    .await
-}
-
-/// Announces all keys twice per lifetime, and failed ones more often. Returns only if the node stops.
-async fn renew(node: &Node, announcement: &Announcement) -> Failure {
-    let interval = announcement.options.ttl / 2;
-    let mut next = Instant::now();
-    let mut failed: BTreeSet<Key> = BTreeSet::new();
-    let mut is_first = true;
-    loop {
-        if let Err(error) = node.count_storing_nodes().await {
-            return error.into();
-        }
-        let now = Instant::now();
-        let mut keys = Vec::from_iter(std::mem::take(&mut failed));
-        if now >= next {
-            next = now + interval;
-            keys.clone_from(&announcement.keys);
-        }
-        let mut reporter = ItemReporter::new("announcing", keys.len());
-        reporter.only_failures = !is_first;
-        is_first = false;
-        let announcing = announcement.announce(node, keys, |result| {
-            if result.outcome.is_err() {
-                failed.insert(result.key);
-            }
-            report(&mut reporter, result);
-        });
-        if let Err(failure) = announcing.await {
-            return failure;
-        }
-        tracing::info!(keys = announcement.keys.len(), failed = failed.len(), "announced");
-        drop(reporter);
-        let retry = (!failed.is_empty()).then(|| Instant::now() + RETRY_DELAY);
-        sleep_until(retry.map_or(next, |retry| retry.min(next))).await;
+async fn list(client: &Client, ProvidersArgs { topic, count, .. }: &ProvidersArgs) -> CommandResult {
+    let found: Providers = client.get(format!("{}?limit={count}", url(topic))).json().await?;
+    if found.providers.is_empty() {
+        return Err(
+            Failure::new(Code::NotFound, format!("no provider of {topic} was found"))
+                .with_hint("a node announces itself with 'kad-node provide'"),
+        );
     }
+    Ok(Output::new(&found, table(&found)))
+}
+
+async fn watch(client: &Client, ProvidersArgs { topic, count, .. }: &ProvidersArgs) -> CommandResult {
+    let mut watch = Watch::open(client, format!("{}/watch?limit={count}", url(topic))).await?;
+    loop {
+        let found: Providers = watch.next("providers").await?;
+        Output::new(&found, table(&found) + "\n").print().await?;
+    }
+}
+
+fn table(found: &Providers) -> String {
+    if found.providers.is_empty() {
+        return "no providers".to_owned();
+    }
+    let mut table = Columns::with_head(&["node id", "addresses", "expires in", "payload"]);
+    for provider in &found.providers {
+        let addresses = if provider.addresses.is_empty() {
+            "-".to_owned()
+        } else {
+            provider.addresses.join(", ")
+        };
+        let payload = Untrusted(&provider.payload.to_bytes().unwrap_or_default()).to_string();
+        table.row([&provider.id, &addresses, &time_left(provider.expires), &payload]);
+    }
+    table.to_string()
 }

@@ -1,282 +1,278 @@
-//! `put`: stores files. Of several files, the small ones share requests, and the others are stored one after another.
+//! `put`: stores a file, a directory or standard input.
 
-use std::io::IsTerminal as _;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use clap::Args;
+use axum::body::Body;
+use futures::TryStreamExt as _;
 use indicatif::DecimalBytes;
-use kad_core::{ReplicaClass, UnixTime};
-use kad_net::quic::QuicAddress;
-use kad_node::files::{PutFileError, PutFileOptions, StoredFile, tree::MAX_CHUNK};
-use kad_node::{Node, NodeError, RecordError};
-use serde_json::{Value, json};
+use kad_node::Name;
+use kad_node::api::types::{
+    Alive, Lifetime, NameVersion, PublishQuery, PutFileQuery, RemovePinQuery, SIZE_HEADER, StoredFile,
+};
+use kad_node::directory::{PackOptions, Totals};
+use kad_node::files::tree::MAX_CHUNK;
+use tokio::sync::mpsc;
+use tokio_util::io::ReaderStream;
 
-use super::arguments::{ClientArgs, StoreArgs};
-use super::client::with_writer;
-use super::file_io::Source;
-use super::format::{contact_json, replicas, until, with_expiry};
-use super::lists::{self, ItemReporter, Line};
-use super::output::{self, CommandResult, Failure, Output};
-use super::progress::Progress;
+use crate::arguments::{CopiesArgs, JoinArgs};
+use crate::client::{Client, invalid_response};
+use crate::failure::Failure;
+use crate::format::{self, Columns, counted, until};
+use crate::input::Input;
+use crate::output::{CommandResult, Output, notice, stdout, stdout_failure, warn};
+use crate::parse::{parse_duration, parse_keep};
+use crate::progress::Progress;
+use crate::session::Session;
 
-/// Small files that are held in memory and stored together.
-const MAX_SMALL: usize = 4096;
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  kad-node put notes.txt
+  kad-node put --encrypt photos
+  kad-node put site --name docs
+  date | kad-node put --bootstrap 192.0.2.7:4000 --ttl 1h -
 
-/// Limit on their total size in bytes: 64 files of the largest size.
-const MAX_SMALL_BYTES: usize = 16 << 20;
+A running node pins the file until 'kad-node pin rm' removes it. With --ttl, or without a running node, the file expires.
 
-const UNENCRYPTED_NOTICE: &str = "not encrypted, any node can read it; 'put --encrypt' keeps it secret";
+Exit status 0 needs more than half of the wanted copies of every chunk; fewer than all is a warning. A put that fails or \
+is interrupted gives its space back after about an hour.
 
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  kad-node put --bootstrap 192.0.2.7:4000 notes.txt\n  \
-                  date | kad-node put --bootstrap 192.0.2.7:4000 --ttl 1h --json -\n  \
-                  kad-node put --bootstrap 192.0.2.7:4000 --encrypt film.mkv\n  \
-                  kad-node put --bootstrap 192.0.2.7:4000 *.jpg > keys\n  \
-                  find photos -type f | kad-node put --bootstrap 192.0.2.7:4000 --list - > keys\n\n\
-                  For several files, the output has one line with key and name for each, which 'get --list' and \
-                  'pin add --list' read.\n\n\
-                  Exit status 0 needs more than half of the wanted copies of every chunk; fewer than all is a warning. \
-                  A put that fails or is interrupted gives its space back after about an hour.\n\n\
-                  The key of an encrypted file is KEY#SECRET. Any user with the secret can read the file; without it, the \
-                  file is lost. Nodes that store the file can see its approximate size."
-)]
-pub(crate) struct PutArgs {
-    /// Files to store; - is standard input
-    #[arg(value_name = "FILE|-", required_unless_present = "list")]
-    files: Vec<PathBuf>,
-    /// Store the files that this list names, one on each line; - is standard input
-    #[arg(long, value_name = "FILE|-", conflicts_with = "files")]
-    list: Option<PathBuf>,
+The key of an encrypted file is KEY#SECRET. Any user with the secret can read the file; without it, the file is lost. \
+Nodes that store the file can see its approximate size.")]
+pub(crate) struct Args {
+    /// File or directory to store; - is standard input
+    #[arg(value_name = "FILE|DIR|-")]
+    path: PathBuf,
+    /// Label of the pin [default: the name of the file]
+    #[arg(long, value_name = "TEXT", conflicts_with_all = ["name", "ttl"])]
+    label: Option<String>,
+    /// Point this name to the new version; other nodes write NAME@OWNER_ID
+    #[arg(long, conflicts_with = "ttl")]
+    name: Option<Name>,
+    /// Versions of the name that stay pinned [default: as before, or 3]
+    #[arg(long, value_name = "N", requires = "name", conflicts_with_all = ["label", "ttl"], value_parser = parse_keep)]
+    keep: Option<u16>,
     /// Encrypt the file; the printed key then contains the secret
     #[arg(long)]
     encrypt: bool,
+    /// Let the file expire after a time such as 90s, 10m, 24h or 7d [default: pinned, or 24h without a running node]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    ttl: Option<Duration>,
     #[command(flatten)]
-    store: StoreArgs,
+    copies: CopiesArgs,
     #[command(flatten)]
-    client: ClientArgs,
+    join: JoinArgs,
 }
 
-pub(crate) async fn put(args: PutArgs) -> CommandResult {
-    let options = PutFileOptions::default()
-        .put(args.store.options().wanted(ReplicaClass::Chunk))
-        .encrypt(args.encrypt);
-    if let ([file], None) = (&args.files[..], &args.list) {
-        let source = Source::open(file).await?;
-        return with_writer(&args.client, async |node| {
-            let progress = Progress::bytes("storing", source.size());
-            Ok(stored_output(&upload(node, source, options, &progress).await?))
-        })
-        .await;
-    }
-    let files = files_to_store(args.files, args.list.as_deref()).await?;
-    with_writer(&args.client, async |node| {
-        let mut reporter = ItemReporter::new("storing", files.len());
-        let expires = until(UnixTime::system() + options.put.ttl);
-        put_files(node, files, options, &mut reporter).await?;
-        let summary = reporter.finish(json!({}), "files", "stored")?;
-        // Standard output is a list for other commands.
-        if std::io::stderr().is_terminal() {
-            if !options.encrypt {
-                output::notice(UNENCRYPTED_NOTICE);
+pub(crate) async fn execute(args: Args) -> CommandResult {
+    args.check().await?;
+    let input = match !args.is_stdin() && args.path.is_dir() {
+        true => {
+            Input::pack(
+                &args.path,
+                PackOptions {
+                    align: !args.encrypt,
+                    skip: is_data_directory,
+                },
+            )
+            .await?
+        }
+        false => Input::open(&args.path).await?,
+    };
+    let (totals, session) = (input.origin.totals, Session::open(&args.join).await?);
+    session
+        .run(async |client| {
+            let mut query = args.query(client);
+            // A new version unpins older versions, so the secret of an encrypted version is printed first.
+            let deferred = args.name.as_ref().filter(|_| args.encrypt);
+            if let Some(name) = deferred {
+                (query.label, query.name, query.keep) = (Some(format!("{name} (not published)")), None, None);
             }
-            output::notice(&format!(
-                "the files expire {expires}; pin them with 'kad-node pin add --list' to keep them"
-            ));
+            let mut stored = upload(client, input, &query).await?;
+            if let Some(name) = deferred {
+                let alive: Alive = client.get("/v1/alive").json().await?;
+                let id = alive.node.id.parse().map_err(invalid_response)?;
+                (stored.label, stored.name) = (None, Some(name.qualified(id).to_string()));
+            }
+            if let Some(warning) = &stored.copies.warning {
+                warn(warning);
+            }
+            match Output::new(&stored, describe(&stored, totals)).write().await {
+                Ok(()) => {
+                    if let Some(name) = deferred {
+                        publish(client, name, stored.key, args.keep, query.label).await?;
+                    }
+                    Ok(Output::default())
+                }
+                Err(error) if args.encrypt => Err(discard(client, &stored, error).await),
+                Err(error) => Err(stdout_failure(error)
+                    .with_hint(format!("the file was stored with the key {}", stored.key))),
+            }
+        })
+        .await
+}
+
+impl Args {
+    async fn check(&self) -> Result<(), Failure> {
+        if self.encrypt && is_output_discarded().await.unwrap_or(false) {
+            return Err(
+                Failure::usage("standard output is discarded, so the secret would be lost")
+                    .with_hint("save the output in a file"),
+            );
         }
-        Ok(summary)
-    })
-    .await
+        if !self.encrypt && is_data_directory(&self.path) {
+            return Err(
+                Failure::usage("the data directory of a node contains its private key")
+                    .with_hint("stop that node, and store the directory with --encrypt"),
+            );
+        }
+        Ok(())
+    }
+
+    fn is_stdin(&self) -> bool {
+        self.path == Path::new("-")
+    }
+
+    fn query(&self, client: &Client) -> PutFileQuery {
+        let is_labelled =
+            self.name.is_none() && self.ttl.is_none() && !self.is_stdin() && !client.is_temporary();
+        PutFileQuery {
+            label: self
+                .label
+                .clone()
+                .or_else(|| file_name(&self.path).filter(|_| is_labelled)),
+            name: self.name.as_ref().map(Name::to_string),
+            keep: self.keep,
+            encrypt: self.encrypt,
+            parity: self.join.network.parity.map(|parity| parity.to_string()),
+            ttl: self.ttl.map(Lifetime),
+            min_copies: self.copies.min_copies,
+        }
+    }
 }
 
-fn stored_output(stored: &StoredFile<QuicAddress>) -> Output {
-    let reference = stored.reference().reveal();
-    let fields = json!({
-        "key": stored.key.to_string(),
-        "reference": reference.as_str(),
-        "encrypted": stored.secret.is_some(),
-        "bytes": stored.bytes,
-        "chunks": stored.chunks,
-        "parity": stored.parity,
-        "indexes": stored.indexes,
-        "copies_mean": stored.mean_replicas,
-        "record_bytes": stored.record_bytes,
-        "stored_bytes": stored.stored_bytes,
-        "stored_at": stored.root_holders.iter().map(contact_json).collect::<Vec<_>>(),
-        "requests": stored.requests,
-    });
-    let mut lines = vec![format!("key      {}", reference.as_str())];
-    if stored.secret.is_none() {
-        lines.push(format!("public   {UNENCRYPTED_NOTICE}"));
-    }
-    lines.push(format!("bytes    {}\nchunks   {}", stored.bytes, stored.chunks));
-    if stored.parity > 0 {
-        lines.push(format!("parity   {}", stored.parity));
-    }
-    lines.push(format!(
-        "cost     {} sent, {} stored across the network",
-        DecimalBytes(stored.record_bytes),
-        DecimalBytes(stored.stored_bytes)
-    ));
-    let holders = &stored.root_holders;
-    let copies = match (stored.indexes, stored.copies.copies) {
-        (0, copies) => copies.to_string(),
-        (_, copies) => format!("{copies} of each chunk, {} of the index", holders.len()),
-    };
-    lines.push(replicas(stored.expires, &copies, holders));
-    Output::of_write(
-        with_expiry(fields, stored.expires),
-        lines.join("\n"),
-        &stored.copies,
-    )
+/// The last component of a path, also of `.` and `..`.
+fn file_name(path: &Path) -> Option<String> {
+    let name = |path: &Path| Some(path.file_name()?.to_string_lossy().into_owned());
+    name(path).or_else(|| name(&path.canonicalize().ok()?))
 }
 
-/// Stores the content of a source.
+/// The request has no `Content-Length`, so only the end of the input completes it. A read error aborts it.
 async fn upload(
-    node: &Node,
-    mut source: Source,
-    options: PutFileOptions,
-    progress: &Progress,
-) -> Result<StoredFile<QuicAddress>, Failure> {
-    let report = |done: kad_node::files::Progress| progress.set_bytes(done.bytes, None);
-    let options = options.size(source.size());
-    let stored = node.files().put(source.reader(), options, report).await;
-    let stored = stored.inspect(|stored| source.warn_if_changed(stored.bytes));
-    stored.map_err(|error| match error {
-        PutFileError::Read(error) => source.failed(&error),
-        PutFileError::LifetimeTooLong => NodeError::Record(RecordError::BadLifetime).into(),
-        PutFileError::NoSpace { needed, available } => Failure::new(format!(
-            "not enough space: {} takes {} with its parity, and the nodes have space for {}, so nothing was stored; \
-             raise --max-storage on the nodes, make space on their disks, add a node, or wait until other files expire",
-            source.name,
-            DecimalBytes(needed),
-            DecimalBytes(available)
-        )).with_hint_lines(),
-        PutFileError::Lost { .. } => Failure::new(error).with_hint("store the file again"),
-        PutFileError::Chunk { ref source, .. }
-        | PutFileError::Parity { ref source, .. }
-        | PutFileError::Renewal { ref source, .. }
-        | PutFileError::Index { ref source, .. } => Failure::from(source.clone()).with_description(&error).with_hint_lines(),
-        other => Failure::usage(other),
-    })
+    client: &Client,
+    Input { reader, origin }: Input,
+    query: &PutFileQuery,
+) -> Result<StoredFile, Failure> {
+    let progress = Progress::bytes("storing", origin.size);
+    let (count, (sender, mut read_errors)) = (progress.counter(), mpsc::channel(1));
+    let pieces = ReaderStream::with_capacity(reader, MAX_CHUNK as usize)
+        .inspect_ok(move |piece| count(piece.len()))
+        .map_err(move |error| {
+            // The stream ends after its first error, so the channel has space.
+            let _ = sender.try_send(error);
+            "the input cannot be read"
+        });
+    let request = client
+        .post("/v1/files")
+        .query(query)
+        .header(SIZE_HEADER, origin.size);
+    let stored = request.body(Body::from_stream(pieces)).json::<StoredFile>().await;
+    drop(progress);
+    let stored = stored.map_err(|failure| {
+        read_errors
+            .try_recv()
+            .map_or(failure, |error| origin.failure(error))
+    })?;
+    origin.warn_if_changed(stored.bytes).await;
+    Ok(stored)
 }
 
-/// The files to store: the arguments, or the lines of a list. Fails if one of them cannot be read.
-async fn files_to_store(names: Vec<PathBuf>, list: Option<&Path>) -> Result<Vec<PathBuf>, Failure> {
-    let Some(list) = list else {
-        for name in &names {
-            check(name).await?;
-        }
-        return Ok(names);
-    };
-    let lines = lists::read(list, |line| Ok(lists::name(line))).await?;
-    for Line { number, item } in &lines {
-        let located = |reason| Failure::usage(format!("line {number} of {}: {reason}", list.display()));
-        check(item).await.map_err(|failure| located(failure.message))?;
-    }
-    Ok(lines.into_iter().map(|line| line.item).collect())
+/// Points a name to a file, in place of the pin with this label.
+async fn publish(
+    client: &Client,
+    name: &Name,
+    key: String,
+    keep: Option<u16>,
+    label: Option<String>,
+) -> Result<(), Failure> {
+    let unpin = client
+        .delete(format!("/v1/pins/{key}"))
+        .query(&RemovePinQuery { label });
+    let request = client
+        .post(format!("/v1/names/{name}"))
+        .query(&PublishQuery { key, keep });
+    let published = request.json::<NameVersion>().await;
+    let NameVersion { version, .. } =
+        published.map_err(|failure| failure.with_hint("the file stays pinned under the printed key"))?;
+    notice(&format!("{name} now has version {version}"));
+    unpin.send().await.map(drop)
 }
 
-/// Checks that a file can be opened. Pipes are not opened, because their writers would lose data.
-async fn check(name: &Path) -> Result<(), Failure> {
-    if name == Path::new("-") {
-        return Err(Failure::usage(
-            "standard input (-) can only be stored alone; give names of files",
+fn is_data_directory(path: &Path) -> bool {
+    ["node.json", "lock"].iter().all(|name| path.join(name).is_file())
+}
+
+/// Rust also opens `/dev/null` in place of a standard output that is closed.
+async fn is_output_discarded() -> io::Result<bool> {
+    let (output, null) = (stdout()?.metadata().await?, Path::new("/dev/null").metadata()?);
+    Ok(output.file_type() == null.file_type() && output.rdev() == null.rdev())
+}
+
+/// Removes the pin of an encrypted file whose secret could not be printed.
+async fn discard(client: &Client, stored: &StoredFile, error: io::Error) -> Failure {
+    let failure = Failure::unwritable("standard output", error)
+        .with_hint("the secret is lost, so store the file again");
+    if stored.pinned
+        && client
+            .delete(format!("/v1/pins/{}", stored.key))
+            .send()
+            .await
+            .is_err()
+    {
+        return failure.with_hint(format!(
+            "remove the unreadable file with 'kad-node pin rm {}'",
+            stored.key
         ));
     }
-    match tokio::fs::metadata(name).await {
-        Ok(metadata) if !metadata.is_file() && !metadata.is_dir() => Ok(()),
-        _ => Source::open(name).await.map(drop),
+    failure
+}
+
+fn describe(stored: &StoredFile, totals: Option<Totals>) -> String {
+    let mut text = Columns::new();
+    text.field("key", &stored.reference);
+    text.fields("name", &stored.name);
+    text.fields("version", stored.version);
+    text.fields("content", totals.map(format::contents));
+    let [size, total] = [stored.bytes, stored.stored_bytes].map(DecimalBytes);
+    text.field(
+        "size",
+        format!(
+            "{size} in {}, {total} across the network",
+            counted(stored.chunks, "chunk")
+        ),
+    );
+    text.field("copies", format::copies(&stored.copies));
+    text.field(
+        "privacy",
+        match stored.secret {
+            Some(_) => "encrypted; keep the whole key, as the secret after the # is saved nowhere else",
+            None => "not encrypted, so any node can read it; --encrypt keeps it secret",
+        },
+    );
+    match (stored.expires, &stored.name, &stored.label) {
+        (Some(time), ..) => text.field("expires", format!("{}; 'kad-node pin add' keeps it", until(time))),
+        (None, Some(_), _) => text.field(
+            "pinned",
+            "until newer versions replace it, or 'kad-node pin rm' removes the name",
+        ),
+        (None, None, Some(label)) => text.field(
+            "pinned",
+            format!("as \"{label}\", until 'kad-node pin rm' removes it"),
+        ),
+        (None, None, None) => text.field("pinned", "until 'kad-node pin rm' removes it"),
     }
-}
-
-/// Stores files, and reports each. Sizes are known only after reading: pipes and files in `/proc` have none, and others
-/// may grow.
-async fn put_files(
-    node: &Node,
-    files: Vec<PathBuf>,
-    options: PutFileOptions,
-    reporter: &mut ItemReporter,
-) -> Result<(), Failure> {
-    // An encrypted file has an index node, so that it is never a single record.
-    let limit = match options.encrypt {
-        true => 0,
-        false => (MAX_CHUNK as usize).min(node.rules().max_value),
-    };
-    let (mut small, mut bytes) = (Vec::new(), 0);
-    for name in files {
-        let read = match Source::open(&name).await {
-            Ok(mut source) => source.read_small(limit).await.map(|value| (source, value)),
-            Err(failure) => Err(failure),
-        };
-        match read {
-            Ok((source, Some(value))) if !options.encrypt => {
-                source.warn_if_changed(value.len() as u64);
-                bytes += value.len();
-                small.push((name, value));
-            }
-            Ok((source, _)) => match upload(node, source, options, &Progress::hidden()).await {
-                Ok(stored) => {
-                    let reference = stored.reference().reveal();
-                    let fields = fields(&name, &reference, stored.bytes, stored.chunks);
-                    reporter.stored(
-                        with_expiry(fields, stored.expires),
-                        lists::line(&reference, &name),
-                        &stored.copies,
-                    );
-                }
-                Err(failure) => failed(reporter, &name, &failure),
-            },
-            Err(failure) => failed(reporter, &name, &failure),
-        }
-        if small.len() == MAX_SMALL || bytes > MAX_SMALL_BYTES {
-            put_small(node, std::mem::take(&mut small), options, reporter).await?;
-            bytes = 0;
-        }
-    }
-    put_small(node, small, options, reporter).await
-}
-
-/// Stores files of one record each.
-async fn put_small(
-    node: &Node,
-    small: Vec<(PathBuf, Vec<u8>)>,
-    options: PutFileOptions,
-    reporter: &mut ItemReporter,
-) -> Result<(), Failure> {
-    let (names, values): (Vec<_>, Vec<_>) = small.into_iter().unzip();
-    let sizes: Vec<usize> = values.iter().map(Vec::len).collect();
-    let putting = node.put_many(values, options.put, |result| {
-        let (name, size) = (&names[result.position as usize], sizes[result.position as usize]);
-        match result.outcome {
-            Ok(stored) => {
-                let key = stored.key.to_string();
-                let fields = fields(name, &key, size as u64, 1);
-                reporter.stored(
-                    with_expiry(fields, stored.expires),
-                    lists::line(&key, name),
-                    &stored.copies,
-                );
-            }
-            Err(error) => failed(reporter, name, &error.into()),
-        }
-    });
-    putting.await?;
-    Ok(())
-}
-
-fn failed(reporter: &mut ItemReporter, name: &Path, failure: &Failure) {
-    let name = name.display().to_string();
-    reporter.failure(json!({ "file": name }), &name, failure);
-}
-
-fn fields(name: &Path, reference: &str, bytes: u64, chunks: u64) -> Value {
-    json!({
-        "file": name.display().to_string(),
-        "key": reference.split('#').next(),
-        "reference": reference,
-        "encrypted": reference.contains('#'),
-        "bytes": bytes,
-        "chunks": chunks,
-    })
+    text.to_string()
 }

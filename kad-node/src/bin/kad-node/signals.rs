@@ -3,7 +3,7 @@
 use futures::future::OptionFuture;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::output::Failure;
+use crate::failure::Failure;
 
 /// Catches a signal from now on, so that it no longer ends the process.
 pub(crate) fn catch_signal(kind: SignalKind) -> Result<Signal, Failure> {

@@ -10,15 +10,17 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use indicatif::DecimalBytes;
 use kad_core::Key;
 use kad_net::WireAddress as _;
+use kad_node::api::types::Code;
 use kad_node::files::{self, GetFileOptions, PutFileOptions};
 use kad_node::{Builder, Node, PutOptions, QuicLimits};
 use kad_store::{RedbBackend, RedbConfig};
 use serde_json::json;
 
-use super::format::counted;
-use super::output::{self, CommandResult, Failure, Output};
-use super::progress::Progress;
-use super::signals::Signals;
+use crate::failure::Failure;
+use crate::format::counted;
+use crate::output::{self, CommandResult, Output};
+use crate::progress::Progress;
+use crate::signals::Signals;
 
 /// Each node needs a socket, an open file, some tasks and up to 20 MB of memory.
 const MAX_NODES: u64 = 1_000;
@@ -65,7 +67,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     })?;
     let (mut output, nodes, key) = signals.interruptible(run(&args, directory.path())).await?;
     if args.keep {
-        output.print();
+        signals.interruptible(std::mem::take(&mut output).print()).await?;
         // After `cargo run`, the program is not in the PATH.
         let program = std::env::args_os().next().unwrap_or_else(|| "kad-node".into());
         let (program, network, peer) = (program.display(), network_name(), first_address(&nodes));
@@ -95,11 +97,12 @@ async fn run(args: &Args, directory: &Path) -> Result<(Output, Vec<Node>, Key), 
     };
     let started_at = Instant::now();
     let mut nodes = start(args.nodes as usize, directory).await?;
-    print_step(&format!(
+    print_step(format!(
         "started {} nodes on this machine in {:.1} s",
         args.nodes,
         started_at.elapsed().as_secs_f64()
-    ));
+    ))
+    .await?;
 
     let (started_at, total) = (Instant::now(), Some(content.len() as u64));
     let bar = Progress::bytes("storing the file", total);
@@ -108,15 +111,17 @@ async fn run(args: &Args, directory: &Path) -> Result<(Output, Vec<Node>, Key), 
     // No copy may still be on its way when the writer is killed.
     let options = PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
     let put = writer.put(&content[..], options, report).await;
-    let put = put.map_err(|error| Failure::new(format!("the file could not be stored: {error}")))?;
+    let put =
+        put.map_err(|error| Failure::new(Code::Internal, format!("the file could not be stored: {error}")))?;
     drop(bar);
-    print_step(&format!(
+    print_step(format!(
         "stored a file of {} in {:.1} s: {}, each on at least {}",
         DecimalBytes(put.bytes),
         started_at.elapsed().as_secs_f64(),
         counted(put.chunks, "chunk"),
         counted(put.min_replicas as u64, "node")
-    ));
+    ))
+    .await?;
 
     // The writer is the last node. The first node survives: it is the reader, and the bootstrap node for `--keep`.
     let killed = (nodes.len() as f64 * args.kill).round() as usize;
@@ -126,10 +131,11 @@ async fn run(args: &Args, directory: &Path) -> Result<(Output, Vec<Node>, Key), 
         let _ = node.blackhole();
     }
     if killed > 0 {
-        print_step(&format!(
+        print_step(format!(
             "killed {killed} of the {} nodes without warning, including the node that uploaded the file",
             args.nodes
-        ));
+        ))
+        .await?;
     }
 
     let started_at = Instant::now();
@@ -139,10 +145,16 @@ async fn run(args: &Args, directory: &Path) -> Result<(Output, Vec<Node>, Key), 
     let get = reader
         .get(put.key, &mut copy, GetFileOptions::default(), report)
         .await;
-    get.map_err(|error| Failure::new(format!("the file could not be read back: {error}")))?;
+    get.map_err(|error| {
+        Failure::new(
+            Code::Internal,
+            format!("the file could not be read back: {error}"),
+        )
+    })?;
     drop(bar);
     if copy != content {
         return Err(Failure::new(
+            Code::Internal,
             "the file that was read back differs from the original",
         ));
     }
@@ -162,9 +174,10 @@ async fn run(args: &Args, directory: &Path) -> Result<(Output, Vec<Node>, Key), 
 }
 
 /// Prints a step of the demo.
-fn print_step(text: &str) {
-    if !output::is_quiet() {
-        output::print_line(text);
+async fn print_step(text: String) -> Result<(), Failure> {
+    match output::is_quiet() {
+        true => Ok(()),
+        false => Output::new((), text).print().await,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Escapes text from peers, and file names, for terminals and lists.
+//! Escapes text from peers, and file names, for terminals.
 
 use std::fmt::{self, Write as _};
 
@@ -11,12 +11,12 @@ pub(crate) struct Untrusted<'a>(pub(crate) &'a [u8]);
 
 impl Untrusted<'_> {
     /// Whether the text needs no escapes.
-    pub(crate) fn is_printable(self) -> bool {
+    fn is_printable(self) -> bool {
         std::str::from_utf8(self.0).is_ok_and(|text| text.chars().all(is_printable))
     }
 
-    /// The text with escapes, even if it is printable. [`unescape`] reverses this.
-    pub(crate) fn escaped(self) -> String {
+    /// The text with escapes, even if it is printable.
+    fn escaped(self) -> String {
         let mut text = String::with_capacity(self.0.len());
         for chunk in self.0.utf8_chunks() {
             for character in chunk.valid().chars() {
@@ -57,34 +57,12 @@ fn push_bytes(text: &mut String, bytes: &[u8]) {
     }
 }
 
-/// Reverses [`Untrusted::escaped`]. `None` if the text has an unknown escape.
-pub(crate) fn unescape(text: &[u8]) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.iter().copied();
-    while let Some(byte) = rest.next() {
-        bytes.push(match byte {
-            b'\\' => match rest.next()? {
-                b'n' => b'\n',
-                b'r' => b'\r',
-                b'\\' => b'\\',
-                b'x' => {
-                    let mut digit = || char::from(rest.next()?).to_digit(16);
-                    u8::try_from(digit()? * 16 + digit()?).ok()?
-                }
-                _ => return None,
-            },
-            byte => byte,
-        });
-    }
-    Some(bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn control_characters_are_escaped_and_restored() {
+    fn control_characters_are_escaped() {
         for (text, shown) in [
             ("Möller \\ Söhne", "Möller \\ Söhne"),
             ("\u{1b}[2Jdone", "\\x1b[2Jdone"),
@@ -94,9 +72,7 @@ mod tests {
         ] {
             let untrusted = Untrusted(text.as_bytes());
             assert_eq!(untrusted.to_string(), shown);
-            assert_eq!(unescape(untrusted.escaped().as_bytes()).unwrap(), text.as_bytes());
         }
         assert_eq!(Untrusted(b"M\xfcller").to_string(), "M\\xfcller");
-        assert!(unescape(b"\\xg0").is_none() && unescape(b"\\x1").is_none() && unescape(b"\\t").is_none());
     }
 }

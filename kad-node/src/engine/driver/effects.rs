@@ -14,7 +14,7 @@ use kad_store::answer::{self, Damage};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::{Completion, Driver, Requester};
+use super::{Completion, Driver};
 use crate::engine::membership::TableState;
 use crate::peer::identify_at;
 
@@ -71,19 +71,14 @@ impl<T: Transport> Driver<T> {
         for contact in response.contacts_mut().into_iter().flatten() {
             self.parts.rpc.transport.add_confirmed_addresses(contact);
         }
-        match self.replies.remove(&reply_to) {
-            Some(Requester::Peer(reply)) => {
-                let codec = self.parts.rpc.codec.clone();
-                tokio::spawn(async move {
-                    match codec.encode_response(UnixTime::system(), &response) {
-                        Ok(frame) => reply.send(frame).await,
-                        Err(error) => tracing::error!(%error, "a response could not be encoded"),
-                    }
-                });
-            }
-            // The client may have cancelled its request.
-            Some(Requester::Local(answer)) => drop(answer.send(response)),
-            None => {}
+        if let Some(reply) = self.replies.remove(&reply_to) {
+            let codec = self.parts.rpc.codec.clone();
+            tokio::spawn(async move {
+                match codec.encode_response(UnixTime::system(), &response) {
+                    Ok(frame) => reply.send(frame).await,
+                    Err(error) => tracing::error!(%error, "a response could not be encoded"),
+                }
+            });
         }
     }
 

@@ -127,10 +127,7 @@ async fn wrong_missing_and_unexpected_secrets_are_reported_after_only_the_root_i
         file
     };
     for (file, expected) in [
-        (
-            with(stored.key, None),
-            "this file is encrypted; give its whole key",
-        ),
+        (with(stored.key, None), "its secret is missing"),
         (with(stored.key, Some(secret(2))), "does not belong to this file"),
         (with(plain, Some(secret(1))), "this file is not encrypted"),
     ] {

@@ -157,14 +157,14 @@ async fn a_file_that_has_grown_takes_space_only_if_its_new_part_fits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pinned_file_gets_its_lifetime_at_once() {
+async fn a_pinned_put_that_fails_leaves_no_copy_with_the_full_lifetime() {
     let (map, bytes) = (Map::default(), contents(9 * CHUNK));
-    map.renewal_failures
+    map.put_failures
         .lock()
         .unwrap()
-        .insert(chunk_key(&bytes, 3), CHUNK_ATTEMPTS);
+        .insert(chunk_key(&bytes, 8), CHUNK_ATTEMPTS);
     put::store(&map, plan(4), plain().pin(true), None, Pipe(&bytes), |_| ())
         .await
-        .unwrap();
-    assert_eq!(lifetimes(&map), (DAY, DAY));
+        .unwrap_err();
+    assert!(lifetimes(&map).1 < DAY / 12);
 }

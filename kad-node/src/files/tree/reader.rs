@@ -9,7 +9,7 @@ use super::{Index, IndexError, Shape, SizeLimits};
 ///
 /// Index nodes are untrusted: their level and total must match their position. At most [`MAX_LEVEL`](super::MAX_LEVEL)
 /// nodes are held, about 240 KiB.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct TreeReader {
     limits: SizeLimits,
     pub(crate) shape: Shape,
@@ -24,7 +24,7 @@ pub(crate) struct TreeReader {
     stripes: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct OpenNode {
     index: Index,
     /// Position of the next key.

@@ -167,7 +167,10 @@ async fn nodes_of_other_networks_and_false_identities_fail_the_handshake() {
     );
 
     for unknown in [
-        Plain::new(None, &format!("nkad/7/{}", daemon.network)),
+        Plain::new(
+            None,
+            &format!("nkad/7/{}", daemon.started["network"].as_str().unwrap()),
+        ),
         Plain::new(Some(&key(3)), "h3"),
     ] {
         let address = kad_net::WireAddress::sockets(&to.address)[0];

@@ -1,5 +1,6 @@
 //! What the command `kad-node` reads from peers: forwarding requests, their responses (which are also the outcomes of a
-//! confirmed pipe), and invitations. No text of a peer reaches the terminal with control characters.
+//! confirmed pipe), invitations, and locations of files.
+//! No text of a peer reaches the terminal with control characters.
 #![no_main]
 
 /// These parsers are part of the program, not of the library, so the target includes their files.
@@ -7,6 +8,7 @@
 #[path = "../../../../kad-node/src/bin/kad-node"]
 mod cli {
     pub(crate) mod invitation;
+    pub(crate) mod location;
     pub(crate) mod parse;
     pub(crate) mod untrusted;
 
@@ -20,20 +22,20 @@ mod cli {
     }
 
     /// Replaces the module that reads key files, on which invitations depend.
-    mod key {
-        pub(super) fn client_key(
+    pub(crate) mod key {
+        pub(crate) fn client_key(
             _: Option<&std::path::Path>,
-        ) -> Result<kad_core::Keypair, super::output::Failure> {
+        ) -> Result<kad_core::Keypair, super::failure::Failure> {
             Ok(kad_core::Keypair::from_secret(&[0; 32]))
         }
     }
 
     /// Replaces the module that prints errors.
-    pub(crate) mod output {
+    pub(crate) mod failure {
         pub(crate) struct Failure(pub(crate) String);
 
         impl Failure {
-            pub(super) fn usage(message: impl Into<String>) -> Self {
+            pub(crate) fn usage(message: impl Into<String>) -> Self {
                 Self(message.into())
             }
         }
@@ -45,10 +47,13 @@ use std::task::{Context, Poll, Waker};
 
 use kad_core::Key;
 
+use self::cli::failure::Failure;
 use self::cli::forward::{read_request, request};
 use self::cli::invitation::peer_and_key;
-use self::cli::output::Failure;
-use self::cli::untrusted::{Untrusted, unescape};
+use self::cli::location::Location;
+use self::cli::untrusted::Untrusted;
+// The included files import these modules from the root.
+use self::cli::{failure, key, parse, untrusted};
 
 kad_fuzz::target!(seeds, check);
 
@@ -63,15 +68,33 @@ fn seeds() -> Vec<Vec<u8>> {
         "\x01\x07refused",
         &id,
         &invitation,
+        &format!("docs@{invitation}/a/./b/"),
     ];
     seeds.map(Vec::from).into()
 }
 
 fn check(input: &[u8]) -> bool {
-    let escaped = Untrusted(input).escaped();
-    assert_printable(&escaped);
-    assert_eq!(unescape(escaped.as_bytes()).as_deref(), Some(input));
-    check_request(input) | check_response(input) | str::from_utf8(input).is_ok_and(check_invitation)
+    assert_printable(&Untrusted(input).to_string());
+    check_location(input)
+        | check_request(input)
+        | check_response(input)
+        | str::from_utf8(input).is_ok_and(check_invitation)
+}
+
+fn check_location(text: &[u8]) -> bool {
+    let Ok(Location { target, path, .. }) = Location::parse(text) else {
+        return false;
+    };
+    // The target becomes a segment of a URL as it is.
+    let segment = target.to_string();
+    assert!(
+        segment
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte))
+    );
+    assert_eq!(segment.parse(), Ok(target));
+    assert!(!path.starts_with(b"/") && !path.ends_with(b"/"));
+    true
 }
 
 fn check_request(bytes: &[u8]) -> bool {

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use super::request::{self, CONNECT_TIMEOUT, REQUEST_TIMEOUT};
 use super::spec::{AllowedPeer, Target};
 use crate::config::{Settings, given_or};
+use crate::failure::Failure;
 use crate::invitation::Invitation;
-use crate::output::Failure;
 use crate::pipe::{LocalSocket, splice};
 
 /// TCP connections of all peers at a time. Further ones are refused.
@@ -43,10 +43,6 @@ pub(crate) struct ForwardPolicy {
 }
 
 impl ForwardPolicy {
-    pub(crate) fn is_given(&self) -> bool {
-        !self.allow_forward.is_empty() || !self.from.is_empty()
-    }
-
     /// Takes the lists that no flag gives from the config file.
     pub(crate) fn or(&self, settings: &Settings) -> Self {
         Self {
@@ -140,7 +136,7 @@ impl Server {
         while let Some(connection) = listener.accept().await {
             let peer = connection.peer();
             if self.policy.admits(peer) {
-                tracing::info!(%peer, "a peer forwards to this node");
+                tracing::info!(%peer, "a peer has connected to use the allowed ports");
                 tokio::spawn(self.clone().serve_connection(connection, self.requests.clone()));
                 continue;
             }

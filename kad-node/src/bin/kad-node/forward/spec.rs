@@ -55,6 +55,7 @@ impl FromStr for Target {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let invalid = |reason: &str| format!("'{text}' is not [HOST:]PORT: {reason}");
+        check_tcp(text).map_err(invalid)?;
         if text.len() > MAX_TARGET {
             return Err(invalid("it is too long"));
         }
@@ -65,6 +66,14 @@ impl FromStr for Target {
         let port = parse_port(port, 1).ok_or_else(|| invalid("the port must be a number from 1 to 65535"))?;
         let host = host.map(|host| parse_host(host).map_err(invalid)).transpose()?;
         Ok(Self { host, port })
+    }
+}
+
+/// Refuses Docker's notation for a UDP port.
+fn check_tcp(text: &str) -> Result<(), &'static str> {
+    match text.ends_with("/udp") {
+        true => Err("UDP is not supported, only TCP"),
+        false => Ok(()),
     }
 }
 
@@ -95,6 +104,7 @@ impl FromStr for ForwardSpec {
                 "'{text}' is not LOCAL_PORT:REMOTE_PORT or LOCAL_ADDRESS:LOCAL_PORT:HOST:REMOTE_PORT: {reason}"
             )
         };
+        check_tcp(text).map_err(invalid)?;
         let fields = fields(text).ok_or_else(|| invalid("a bracket is not closed"))?;
         // Of three fields, the first one is an address or a port.
         let (address, port, host, remote) = match fields.as_slice() {

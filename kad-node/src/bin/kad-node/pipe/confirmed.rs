@@ -15,13 +15,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use kad_net::quic::{Connection, Stream};
+use kad_node::api::types::Code;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::{LocalIo, PipeError, copy_both};
+use crate::failure::Failure;
 use crate::forward::request::{self, read_response, respond};
-use crate::output::Failure;
 use crate::path_log::PathLog;
 
 /// First bytes of the two streams.
@@ -154,15 +155,16 @@ pub(super) async fn exchange<S: AsyncRead + AsyncWrite>(
 fn check_outcome(outcome: io::Result<Result<(), String>>) -> Result<io::Result<()>, Failure> {
     match outcome {
         Ok(Ok(())) => Ok(Ok(())),
-        Ok(Err(reason)) => Err(Failure::new(reason)),
+        Ok(Err(reason)) => Err(Failure::new(Code::ConnectionFailed, reason)),
         Err(error) => Ok(Err(error)),
     }
 }
 
 fn unconfirmed(error: io::Error) -> Failure {
-    Failure::new(format!(
-        "the connection ended before the peer had confirmed that all data arrived: {error}"
-    ))
+    Failure::new(
+        Code::ConnectionFailed,
+        format!("the connection ended before the peer had confirmed that all data arrived: {error}"),
+    )
 }
 
 #[cfg(test)]

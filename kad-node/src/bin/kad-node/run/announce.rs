@@ -4,16 +4,40 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use kad_net::WireAddress as _;
 use kad_node::Node;
-use serde_json::json;
+use kad_node::api::types::Mode;
+use serde::Serialize;
 
-use crate::bootstrap::MAINLINE_PREFIX;
+use super::listeners::HttpAddresses;
+use crate::bootstrap::Bootstrap;
 use crate::config::{ModeSetting, Settings, given_or};
-use crate::output;
-use crate::status::mode_name;
+use crate::data_directory::DataDirectory;
+use crate::format::Columns;
+use crate::output::Output;
 
-pub(super) fn announce(node: &Node, settings: &Settings) {
-    let network = &settings.network;
-    let (id, network_id) = (node.id(), node.network());
+/// The first line with `--json`.
+#[derive(Serialize)]
+struct Started {
+    id: String,
+    addresses: Vec<String>,
+    listen: Vec<String>,
+    network: String,
+    network_id: String,
+    mode: Mode,
+    external_address: Option<SocketAddr>,
+    /// The value of `--bootstrap` that finds this node in the Mainline DHT.
+    bootstrap: Option<String>,
+    data: Option<String>,
+    socket: Option<String>,
+    #[serde(flatten)]
+    http: HttpAddresses,
+}
+
+pub(super) fn announce(
+    node: &Node,
+    settings: &Settings,
+    data: Option<&DataDirectory>,
+    http: HttpAddresses,
+) -> Output {
     let sockets = node.local().address.sockets();
     // The default of the builder.
     let everywhere = [
@@ -29,32 +53,60 @@ pub(super) fn announce(node: &Node, settings: &Settings) {
         },
     );
     let texts = |addresses: Vec<SocketAddr>| addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
-    let listen = texts(bound(requested, sockets));
-    let addresses = texts(reachable(requested, sockets, &own_addresses()));
-    let mut text = format!(
-        "node id  {id}\naddress  {}\nlistens  {}\nnetwork  {network} ({network_id})",
-        addresses.join(", "),
-        listen.join(", "),
+    let is_in_mainline = settings.mainline && settings.peer_record && settings.mode != ModeSetting::Client;
+    let started = Started {
+        id: node.id().to_string(),
+        addresses: texts(reachable(requested, sockets, &own_addresses())),
+        listen: texts(bound(requested, sockets)),
+        network: settings.network().to_owned(),
+        network_id: node.network().to_string(),
+        mode: if node.is_client() {
+            Mode::Client
+        } else {
+            Mode::Server
+        },
+        external_address: settings.external_address,
+        bootstrap: is_in_mainline.then(|| Bootstrap::Mainline(node.keypair().public()).to_string()),
+        data: data.map(ToString::to_string),
+        socket: data.map(|data| data.socket().display().to_string()),
+        http,
+    };
+    Output::new(&started, describe(&started))
+}
+
+fn describe(started: &Started) -> String {
+    let mut text = Columns::new();
+    text.field("node id", &started.id);
+    text.field("address", started.addresses.join(", "));
+    text.field("listens", started.listen.join(", "));
+    text.field("network", format!("{} ({})", started.network, started.network_id));
+    text.fields("external", started.external_address);
+    text.fields(
+        "join it",
+        started
+            .bootstrap
+            .iter()
+            .map(|value| format!("--bootstrap {value}")),
     );
-    let mut fields = json!({
-        "id": id.to_string(),
-        "addresses": addresses,
-        "listen": listen,
-        "network": network,
-        "network_id": network_id.to_string(),
-        "mode": mode_name(node),
-    });
-    if let Some(address) = settings.external_address {
-        text += &format!("\nexternal {address}");
-        fields["external_address"] = address.to_string().into();
-    }
-    // In server mode, such a node stores its peer record in the Mainline DHT.
-    if settings.mainline && settings.peer_record && settings.mode != ModeSetting::Client {
-        let bootstrap = format!("{MAINLINE_PREFIX}{}", node.keypair().public());
-        text += &format!("\njoin it  --bootstrap {bootstrap}");
-        fields["bootstrap"] = bootstrap.into();
-    }
-    output::print_item(&fields, text);
+    text.fields("data", &started.data);
+    let HttpAddresses {
+        api,
+        gateway,
+        metrics,
+    } = started.http;
+    text.fields(
+        "API",
+        api.map(|address| format!("http://{address}/v1 ('kad-node token' prints its token)")),
+    );
+    text.fields(
+        "gateway",
+        gateway.map(|address| format!("http://{address}/files/KEY")),
+    );
+    text.fields(
+        "metrics",
+        metrics.map(|address| format!("http://{address}/metrics")),
+    );
+    text.to_string()
 }
 
 /// The addresses of this machine at which other machines may reach it.

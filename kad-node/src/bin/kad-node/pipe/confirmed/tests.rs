@@ -72,7 +72,7 @@ fn local_io<I>(input: I, output: &Disk, is_terminal: bool) -> LocalIo<I, Disk> {
 }
 
 fn error(outcome: Result<(), Failure>) -> String {
-    outcome.unwrap_err().message
+    outcome.unwrap_err().to_string()
 }
 
 #[tokio::test(start_paused = true)]

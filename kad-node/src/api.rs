@@ -1,0 +1,160 @@
+//! The HTTP API of a node, its read-only gateway, and its metrics. Needs the feature `api`, and Unix.
+//!
+//! Each route calls public methods of [`Node`]. [`types`] has the parameters and bodies, [`OPENAPI`] describes them, and
+//! `docs/api.md` is the guide.
+//!
+//! ```no_run
+//! # async fn example(node: kad_node::Node) -> std::io::Result<()> {
+//! use kad_node::api::{Api, ApiOptions, serve};
+//!
+//! let api = Api::new(node, ApiOptions::default());
+//! // Each process that can open the socket controls the node.
+//! let socket = tokio::net::UnixListener::bind("/run/user/1000/app.sock")?;
+//! tokio::spawn(serve(socket, api.router()));
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! | router | serves | for |
+//! |---|---|---|
+//! | [`Api::router`] | `/v1` and `/metrics` | a Unix socket, or calls in memory |
+//! | [`Api::authenticated_router`] | the same routes, with a token | TCP |
+//! | [`Api::gateway_router`] | files, directories and names by path | browsers and download tools, on another port |
+//! | [`Api::metrics_router`] | `/metrics` and `/health` | monitoring |
+
+mod access;
+mod content;
+mod directories;
+mod error;
+mod extract;
+mod gateway;
+mod metrics;
+#[cfg(test)]
+mod openapi;
+mod routes;
+mod server;
+mod status;
+mod turns;
+pub mod types;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+use kad_core::Keypair;
+use tokio::sync::{Mutex, watch};
+
+pub use self::access::{Access, Hosts};
+use self::directories::Directories;
+pub use self::gateway::GatewayContent;
+use self::metrics::Latencies;
+pub use self::server::{Listener, serve};
+use self::status::HealthCache;
+pub use self::status::STANDALONE_HINT;
+use self::turns::Queues;
+use self::types::Leaving;
+use crate::{ModePolicy, Node};
+
+/// The OpenAPI 3.1 document of the API, in JSON. A test generates it from [`types`].
+pub const OPENAPI: &str = include_str!("../openapi.json");
+
+/// What the API cannot learn from its [`Node`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct ApiOptions {
+    /// Whether the node stops after a few requests. It then pins nothing, and what it stores expires. Default false.
+    pub is_temporary: bool,
+    /// The key that signs records and announcements. Default: the key of the node, whose records alone are renewed.
+    pub signer: Option<Keypair>,
+    /// The data directory, whose free space the status reports.
+    pub data: Option<PathBuf>,
+    /// The configured mode, which the status explains. Default automatic.
+    pub mode: ModePolicy,
+    /// The configured external address, which the status explains.
+    pub external_address: Option<SocketAddr>,
+    /// Whether the network has a secret. Without a secret, the status warns of trusted peers at public addresses.
+    pub has_secret: bool,
+}
+
+/// The routers of one node. Clones share the limits on transfers, and keep the node running.
+#[derive(Clone)]
+pub struct Api {
+    node: Node,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    options: ApiOptions,
+    started: Instant,
+    health: HealthCache,
+    directories: Directories,
+    queues: Queues,
+    latencies: Latencies,
+    /// Held while the node leaves, so that a second request waits.
+    leave_turn: Mutex<()>,
+    leaving: watch::Sender<Leaving>,
+    has_left: watch::Sender<bool>,
+}
+
+impl Api {
+    /// The API of a node. It opens no socket; see [`serve`].
+    #[must_use]
+    pub fn new(node: Node, options: ApiOptions) -> Self {
+        let shared = Arc::new(Shared {
+            options,
+            started: Instant::now(),
+            health: HealthCache::default(),
+            directories: Directories::default(),
+            queues: Queues::default(),
+            latencies: Latencies::new(&node),
+            leave_turn: Mutex::default(),
+            leaving: watch::Sender::default(),
+            has_left: watch::Sender::default(),
+        });
+        Self { node, shared }
+    }
+
+    /// The API without authentication.
+    pub fn router(&self) -> Router {
+        self.finish(routes::all())
+    }
+
+    /// The API for clients with a bearer token. It refuses other host names and requests from other web origins.
+    pub fn authenticated_router(&self, access: Access) -> Router {
+        self.router()
+            .layer(from_fn_with_state(Arc::new(access), access::authorize))
+    }
+
+    /// `/files/KEY/path` and `/names/NAME/path` without authentication. Browsers show the content in a sandbox.
+    pub fn gateway_router(&self, hosts: Hosts, content: GatewayContent) -> Router {
+        self.finish(gateway::routes(content))
+            .layer(from_fn_with_state(hosts, access::check_host))
+    }
+
+    /// `/metrics` and `/health` without authentication.
+    pub fn metrics_router(&self) -> Router {
+        self.finish(routes::monitoring())
+    }
+
+    /// Waits until a request has made the node [leave](Node::leave). The owner of the node then shuts it down.
+    pub async fn left(&self) {
+        // This value has the sender.
+        let _ = self
+            .shared
+            .has_left
+            .subscribe()
+            .wait_for(|has_left| *has_left)
+            .await;
+    }
+
+    fn finish(&self, routes: Router<Self>) -> Router {
+        routes
+            .route_layer(from_fn_with_state(self.clone(), metrics::measure))
+            .fallback(error::unknown_route)
+            .method_not_allowed_fallback(error::unknown_method)
+            .with_state(self.clone())
+    }
+}

@@ -1,0 +1,122 @@
+//! Admits requests over TCP, which other local users and the pages in a browser can send too.
+//!
+//! There are no cookies, which browsers share between the ports of a host, and the API sends no CORS headers.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::HeaderMap;
+use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
+use axum::http::uri::Authority;
+use axum::middleware::Next;
+use axum::response::Response;
+
+use super::extract::header;
+use super::types::{Code, Problem};
+
+/// The values of the `Host` header that a listener accepts. A page whose own DNS name resolves to this machine would
+/// otherwise share an origin with the listener (DNS rebinding).
+#[derive(Debug, Clone)]
+pub struct Hosts {
+    is_loopback: bool,
+    names: Arc<[String]>,
+}
+
+/// The tokens and hosts of [`Api::authenticated_router`](super::Api::authenticated_router).
+#[derive(Clone)]
+pub struct Access {
+    hosts: Hosts,
+    /// Hashes are compared in constant time.
+    token: blake3::Hash,
+    read_token: Option<blake3::Hash>,
+}
+
+impl Hosts {
+    /// Accepts `localhost`, loopback addresses and these DNS names. A listener at another address than loopback accepts
+    /// all IP addresses too.
+    #[must_use]
+    pub fn new(listening: IpAddr, names: impl IntoIterator<Item = String>) -> Self {
+        Self {
+            is_loopback: listening.is_loopback(),
+            names: names.into_iter().chain(["localhost".to_owned()]).collect(),
+        }
+    }
+
+    fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
+        let authority = header(headers, HOST).and_then(|host| host.parse::<Authority>().ok());
+        let host = authority.as_ref().map_or("", Authority::host);
+        let is_accepted = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(address) => address.is_loopback() || !self.is_loopback,
+            Err(_) => self.names.iter().any(|name| name.eq_ignore_ascii_case(host)),
+        };
+        is_accepted.then_some(()).ok_or_else(|| {
+            Problem::new(Code::Forbidden, "the Host header does not name this node")
+                .with_hint("use its IP address, or start it with --http-host NAME")
+        })
+    }
+}
+
+impl Access {
+    /// Admits requests with `Authorization: Bearer TOKEN`. The token should have at least 128 random bits.
+    #[must_use]
+    pub fn new(hosts: Hosts, token: &str) -> Self {
+        Self {
+            hosts,
+            token: blake3::hash(token.as_bytes()),
+            read_token: None,
+        }
+    }
+
+    /// Adds a token that allows only GET and HEAD.
+    #[must_use]
+    pub fn read_token(self, token: &str) -> Self {
+        Self {
+            read_token: Some(blake3::hash(token.as_bytes())),
+            ..self
+        }
+    }
+
+    fn check(&self, request: &Request) -> Result<(), Problem> {
+        let headers = request.headers();
+        self.hosts.check(headers)?;
+        if let Some(origin) = header(headers, ORIGIN)
+            && origin.split_once("://").map(|(_, authority)| authority) != header(headers, HOST)
+        {
+            return Err(Problem::new(
+                Code::Forbidden,
+                "pages of other origins cannot use the API",
+            ));
+        }
+        let credentials = header(headers, AUTHORIZATION).and_then(|value| value.split_once(' '));
+        let bearer =
+            credentials.filter(|(scheme, token)| scheme.eq_ignore_ascii_case("bearer") && !token.is_empty());
+        match bearer.map(|(_, token)| blake3::hash(token.as_bytes())) {
+            Some(token) if token == self.token => Ok(()),
+            Some(token) if Some(token) == self.read_token => match request.method().is_safe() {
+                true => Ok(()),
+                false => Err(Problem::new(Code::Forbidden, "this token allows only reading")),
+            },
+            _ => Err(Problem::new(Code::Unauthorized, "the token is missing or wrong")
+                .with_hint("send 'Authorization: Bearer TOKEN'; 'kad-node token' prints the token")),
+        }
+    }
+}
+
+pub(super) async fn authorize(
+    State(access): State<Arc<Access>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    access.check(&request)?;
+    Ok(next.run(request).await)
+}
+
+pub(super) async fn check_host(
+    State(hosts): State<Hosts>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    hosts.check(request.headers())?;
+    Ok(next.run(request).await)
+}

@@ -1,0 +1,302 @@
+//! Turns the errors of the library into problem documents (RFC 9457), each with its remedy.
+
+use std::fmt;
+
+use axum::Json;
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use kad_core::{QueryError, RecordError};
+
+use super::types::{Code, Copies, MissingCopies, Problem};
+use crate::directory::DirectoryError;
+use crate::files::{GetFileError, PutFileError};
+use crate::pins::PinError;
+use crate::{CopyCount, NodeError};
+
+pub(super) const STORE_REMEDY: &str = "make space on its disk, or replace the disk";
+
+const LOCAL_SPACE_REMEDY: &str =
+    "remove a pin with 'kad-node pin rm', raise --max-storage, or make space on the disk";
+
+const LIFETIME_REMEDY: &str = "give a shorter lifetime with --ttl: at most 7 days by default";
+
+impl Problem {
+    /// A problem without a hint.
+    #[must_use]
+    pub fn new(code: Code, detail: impl fmt::Display) -> Self {
+        Self {
+            title: http_status(code)
+                .canonical_reason()
+                .unwrap_or_default()
+                .to_owned(),
+            status: code.status(),
+            code,
+            detail: detail.to_string(),
+            hint: None,
+            copies: None,
+            reference: None,
+        }
+    }
+
+    /// Sets the hint.
+    #[must_use]
+    pub fn with_hint(self, hint: impl Into<String>) -> Self {
+        Self {
+            hint: Some(hint.into()),
+            ..self
+        }
+    }
+
+    pub(super) fn invalid(detail: impl fmt::Display) -> Self {
+        Self::new(Code::InvalidRequest, detail)
+    }
+
+    /// The code and the hint of a cause, with the text of the error that contains the cause.
+    fn caused_by(cause: NodeError, detail: String) -> Self {
+        Self {
+            detail,
+            ..cause.into()
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.detail)
+    }
+}
+
+impl std::error::Error for Problem {}
+
+fn http_status(code: Code) -> StatusCode {
+    StatusCode::from_u16(code.status()).expect("each code has a status of three digits")
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let status = http_status(self.code);
+        let mut response = (status, [(CONTENT_TYPE, "application/problem+json")], Json(self)).into_response();
+        response.headers_mut().extend(match status {
+            StatusCode::UNAUTHORIZED => Some((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => Some((RETRY_AFTER, 5.into())),
+            _ => None,
+        });
+        response
+    }
+}
+
+pub(super) async fn unknown_route() -> Problem {
+    Problem::new(Code::UnknownRoute, "no route has this path").with_hint(
+        "the API lists its routes at /v1/openapi.json; a gateway serves /files/KEY/ and /names/NAME/",
+    )
+}
+
+pub(super) async fn unknown_method() -> Problem {
+    Problem::new(Code::UnknownMethod, "the route does not have this method")
+}
+
+impl From<NodeError> for Problem {
+    fn from(error: NodeError) -> Self {
+        let problem = |code| Self::new(code, &error);
+        match error {
+            NodeError::Query(QueryError::NoContacts) => {
+                problem(Code::NoPeers).with_hint("'kad-node status' says how to get peers")
+            }
+            NodeError::Query(QueryError::TooMany) | NodeError::NotPinned | NodeError::Stopped => {
+                problem(Code::Unavailable)
+            }
+            NodeError::Query(_) | NodeError::Peer(_) => problem(Code::NoAnswer)
+                .with_hint("check this machine's connection, and that other nodes are running"),
+            NodeError::Record(RecordError::TooLarge) => problem(Code::TooLarge),
+            NodeError::Record(RecordError::BadLifetime) => {
+                problem(Code::NetworkLimit).with_hint(LIFETIME_REMEDY)
+            }
+            NodeError::LifetimeTooShort { .. } => problem(Code::NetworkLimit),
+            NodeError::Denied(_) | NodeError::Record(RecordError::Denied) => problem(Code::Denied),
+            NodeError::Record(_) => problem(Code::InvalidRecord),
+            NodeError::TooFewCopies { copies, .. } => {
+                let code = match copies {
+                    _ if copies.copies > 0 && copies.is_complete() => Code::NetworkLimit,
+                    CopyCount {
+                        full: 1..,
+                        failing: 0,
+                        unreachable: 0,
+                        ..
+                    } => Code::NoSpace,
+                    _ => Code::TooFewCopies,
+                };
+                let made = Some(Box::new(Copies {
+                    warning: None,
+                    ..copies.into()
+                }));
+                Self {
+                    copies: made,
+                    ..problem(code).with_hint(remedy(&copies))
+                }
+            }
+            NodeError::StoreFull => problem(Code::NoSpace).with_hint(LOCAL_SPACE_REMEDY),
+            NodeError::Conflict { .. } => problem(Code::VersionConflict),
+            NodeError::RateLimited { .. } => problem(Code::RateLimited),
+            NodeError::Store(_) => problem(Code::StoreFailed).with_hint(STORE_REMEDY),
+        }
+    }
+}
+
+impl From<PutFileError> for Problem {
+    fn from(error: PutFileError) -> Self {
+        let detail = error.to_string();
+        match error {
+            PutFileError::Read(error) => error.downcast().unwrap_or_else(Self::invalid),
+            PutFileError::Chunk { source, .. }
+            | PutFileError::Parity { source, .. }
+            | PutFileError::Index { source, .. }
+            | PutFileError::Renewal { source, .. }
+            | PutFileError::Pin(source) => Self::caused_by(source, detail),
+            PutFileError::NoSpace { .. } => Self::new(Code::NoSpace, detail).with_hint(
+                "raise --max-storage on the full nodes, or make space on their disks; a pin needs a full copy on this \
+                 node, and the space of removed pins returns within 24 hours",
+            ),
+            PutFileError::LifetimeTooLong => Self::new(Code::NetworkLimit, detail).with_hint(LIFETIME_REMEDY),
+            PutFileError::MaxValueTooSmall { .. } => Self::new(Code::NetworkLimit, detail),
+            PutFileError::Lost { .. } => Self::new(Code::TooFewCopies, detail),
+            PutFileError::TooLarge => Self::new(Code::TooLarge, detail),
+            PutFileError::Entropy(_) => Self::new(Code::Internal, detail),
+        }
+    }
+}
+
+impl From<GetFileError> for Problem {
+    fn from(error: GetFileError) -> Self {
+        use GetFileError as Error;
+        let detail = error.to_string();
+        match error {
+            Error::NotFound { .. } => Self::new(Code::NotFound, detail),
+            Error::Lookup {
+                source: source @ NodeError::Query(QueryError::NoContacts),
+                key,
+                ..
+            } => Self::caused_by(
+                source,
+                format!("this node does not have {key}, and has no peers to ask"),
+            ),
+            Error::Lookup { source, .. } => Self::caused_by(source, detail),
+            Error::MissingChunk { .. } | Error::MissingIndex { .. } | Error::LostStripe { .. } => {
+                Self::new(Code::Incomplete, detail).with_hint("start the nodes that hold or pin the file")
+            }
+            Error::Encrypted | Error::WrongSecret | Error::NotEncrypted => {
+                Self::new(Code::WrongSecret, detail)
+            }
+            Error::NotPinned { .. } => Self::new(Code::Incomplete, detail),
+            Error::PinLimit { .. } => Self::new(Code::NoSpace, detail).with_hint(LOCAL_SPACE_REMEDY),
+            Error::BadParity { .. }
+            | Error::Forged { .. }
+            | Error::WrongChunk { .. }
+            | Error::NoIndex { .. }
+            | Error::BadIndex { .. }
+            | Error::MaxValueTooSmall => Self::new(Code::Malformed, detail),
+            Error::TooLarge { .. } => Self::new(Code::TooLarge, detail),
+            Error::DiskFull { .. } => Self::new(Code::NoSpace, detail),
+            Error::Write(_) | Error::Target { .. } => Self::new(Code::Internal, detail),
+        }
+    }
+}
+
+impl From<DirectoryError> for Problem {
+    fn from(error: DirectoryError) -> Self {
+        match error {
+            DirectoryError::Read(error) => match error.downcast::<GetFileError>() {
+                Ok(error) => error.into(),
+                Err(error) => error
+                    .downcast()
+                    .unwrap_or_else(|error| Self::new(Code::Incomplete, error)),
+            },
+            DirectoryError::NotADirectory => Self::new(Code::WrongKind, error),
+            _ => Self::new(Code::Malformed, error),
+        }
+    }
+}
+
+impl From<PinError> for Problem {
+    fn from(error: PinError) -> Self {
+        match error {
+            PinError::LabelTooLong | PinError::Keep => Self::invalid(error),
+            PinError::NotPinned => {
+                Self::new(Code::NotPinned, error).with_hint("'kad-node pin ls' lists the pins")
+            }
+            PinError::CurrentVersion(ref name) => Self::new(Code::Conflict, &error)
+                .with_hint(format!("'kad-node pin rm {name}' removes all versions")),
+            PinError::UnknownName(ref name) if name.owner().is_none() => Self::new(Code::NotFound, &error)
+                .with_hint(format!("a name of another node is {name}@OWNER_ID")),
+            PinError::UnknownName(_) => Self::new(Code::NotFound, error),
+            PinError::NotAName(_) => Self::new(Code::WrongKind, error),
+            PinError::NotOwner(_) => Self::new(Code::NotOwner, error),
+            PinError::Unconfirmed { ref file, ref source } => Self {
+                reference: Some(file.reveal().as_str().into()),
+                ..Self::caused_by(source.clone(), error.to_string())
+            },
+            PinError::Put(error) => error.into(),
+            PinError::Get(error) => error.into(),
+            PinError::Incomplete(error) => Self::from(error).with_hint(
+                "the node keeps trying; start the nodes that hold the file, or run 'kad-node pin rm KEY'",
+            ),
+            PinError::Node(error) => error.into(),
+        }
+    }
+}
+
+impl From<CopyCount> for Copies {
+    fn from(count: CopyCount) -> Self {
+        let CopyCount {
+            copies,
+            wanted,
+            subnets,
+            full,
+            failing,
+            refusing,
+            unreachable,
+            ..
+        } = count;
+        let missing = (!count.is_complete()).then_some(MissingCopies {
+            full,
+            failing,
+            refusing,
+            unreachable,
+        });
+        let warning = missing
+            .is_some()
+            .then(|| format!("stored with only {count}; {}", remedy(&count)));
+        Self {
+            copies,
+            wanted,
+            subnets,
+            missing,
+            warning,
+        }
+    }
+}
+
+/// What to do about the nodes that took no copy.
+fn remedy(count: &CopyCount) -> String {
+    let remedies = match count.subnets {
+        None => [
+            "raise --max-storage on the full nodes, make space on their disks, or add a node",
+            "see 'kad-node status' on the failing nodes",
+            "check the deny lists and clocks of the nodes",
+            "start the unreachable nodes, or run 'kad-node forget ID' for one that is gone for good",
+        ],
+        Some(_) => [
+            "try again later, or add nodes with more --max-storage",
+            "try again later",
+            "check this machine's clock",
+            "check this machine's connection",
+        ],
+    };
+    let nodes = [count.full, count.failing, count.refusing, count.unreachable];
+    let fitting = nodes.into_iter().zip(remedies).filter(|(nodes, _)| *nodes > 0);
+    let fitting: Vec<&str> = fitting.map(|(_, remedy)| remedy).collect();
+    match fitting.is_empty() {
+        true => "add nodes".to_owned(),
+        false => fitting.join("; "),
+    }
+}

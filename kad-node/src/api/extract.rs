@@ -1,0 +1,120 @@
+//! Reads the parts of a request. Each failure is a problem document.
+
+use std::fmt::Display;
+use std::str::FromStr;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{self, FromRequestParts};
+use axum::http::HeaderMap;
+use axum::http::header::AsHeaderName;
+use axum::http::request::Parts;
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use kad_core::{ID_BYTES, Key};
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::types::{Code, Problem};
+use crate::Name;
+
+/// The time for the body of a record or an announcement.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The items of a page by default, and at most.
+const DEFAULT_LIMIT: usize = 100;
+const MAX_LIMIT: usize = 1000;
+
+/// The query parameters.
+pub(super) struct Query<T>(pub(super) T);
+
+/// The only parameter of a path.
+pub(super) struct Path<T>(pub(super) T);
+
+/// A file or record, by its key or its name.
+pub(super) enum Target {
+    Key(Key),
+    Name(Name),
+}
+
+impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Query<T> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        Ok(Self(
+            extract::Query::try_from_uri(&parts.uri)
+                .map_err(Problem::invalid)?
+                .0,
+        ))
+    }
+}
+
+impl<T: FromStr<Err: Display>, S: Send + Sync> FromRequestParts<S> for Path<T> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        let text = extract::Path::<String>::from_request_parts(parts, state).await;
+        parse("path", &text.map_err(Problem::invalid)?).map(Self)
+    }
+}
+
+impl FromStr for Target {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.len() >= 2 * ID_BYTES && !text.contains('@') {
+            true => Key::from_str(text)
+                .map(Self::Key)
+                .map_err(|error| error.to_string()),
+            false => Name::from_str(text)
+                .map(Self::Name)
+                .map_err(|error| error.to_string()),
+        }
+    }
+}
+
+/// Parses the part of a request that is called `what`.
+pub(super) fn parse<T: FromStr<Err: Display>>(what: &str, text: &str) -> Result<T, Problem> {
+    text.parse()
+        .map_err(|error| Problem::invalid(format!("invalid {what}: {error}")))
+}
+
+/// Checks that an optional number is between 1 and `max`.
+pub(super) fn count(
+    what: &str,
+    number: Option<impl Into<usize>>,
+    max: usize,
+) -> Result<Option<usize>, Problem> {
+    match number.map(Into::into) {
+        Some(number) if !(1..=max).contains(&number) => {
+            Err(Problem::invalid(format!("{what} must be 1 to {max}")))
+        }
+        number => Ok(number),
+    }
+}
+
+/// The size of a page.
+pub(super) fn limit(limit: Option<u16>) -> Result<usize, Problem> {
+    Ok(count("limit", limit, MAX_LIMIT)?.unwrap_or(DEFAULT_LIMIT))
+}
+
+/// The text of a header. A value that is not ASCII is empty, and so is never mistaken for a missing header.
+pub(super) fn header(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+/// Reads a body of at most `limit` bytes.
+pub(super) async fn small_body(body: Body, limit: usize) -> Result<Bytes, Problem> {
+    match timeout(BODY_TIMEOUT, Limited::new(body, limit).collect()).await {
+        Ok(Ok(body)) => Ok(body.to_bytes()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Problem::new(
+            Code::TooLarge,
+            format!("the value is larger than {limit} bytes"),
+        )),
+        Ok(Err(error)) => Err(Problem::invalid(error)),
+        Err(_) => Err(Problem::new(
+            Code::ClientTooSlow,
+            "the body did not arrive in time",
+        )),
+    }
+}

@@ -1,0 +1,277 @@
+//! Generates the OpenAPI document from the types. `KAD_UPDATE_OPENAPI=1 cargo test --workspace openapi` saves it.
+
+use serde_json::{Value, json};
+use utoipa::openapi::path::ParameterIn;
+use utoipa::{IntoParams, OpenApi, ToSchema};
+
+use super::types::*;
+
+const KEY: &str = "^[0-9a-fA-F]{64}$";
+const NAME: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$";
+
+#[derive(OpenApi)]
+#[openapi(components(schemas(
+    Alive,
+    Forgotten,
+    Health,
+    Leaving,
+    Left,
+    Lifetime,
+    Listing,
+    Lookup,
+    NameVersion,
+    Peers,
+    Pin,
+    PinChange,
+    PinCopies,
+    Pins,
+    Problem,
+    Providers,
+    Record,
+    Status,
+    StoredFile,
+    Unpinned,
+    Written,
+)))]
+struct Schemas;
+
+#[rustfmt::skip]
+fn operations() -> Vec<Operation> {
+    let op = Operation::new;
+    let upload = |route, id| op(route, id, "Store the body as a file; a ZIP file is also a directory")
+        .parameter("header", "Kad-Size", "The expected bytes of a chunked body, for an early check of space.", None)
+        .query::<PutFileQuery>().body().json::<StoredFile>(201);
+    vec![
+        op("get /v1/status", "getStatus", "Compare the data with the peers now, and report the state of the node")
+            .json::<Status>(200),
+        op("get /v1/health", "getHealth", "Report a recent health check; 503 unless it is healthy")
+            .json::<Health>(200).json::<Health>(503).content(503, "application/problem+json", schema::<Problem>()),
+        op("get /v1/alive", "getAlive", "Check that the node runs and its store works, without asking peers")
+            .json::<Alive>(200),
+        op("get /v1/peers", "listPeers", "List the routing table").json::<Peers>(200),
+        op("delete /v1/peers/{id}", "forgetPeer", "Stop counting a machine that is gone for good").json::<Forgotten>(200),
+        op("post /v1/leave", "leave", "Hand all chunks over to the other nodes, and stop")
+            .query::<LeaveQuery>().json::<Left>(200),
+        op("get /v1/events", "watchNode", "Events: status (Status), peers (Peers), pin (PinChange), leaving (Leaving)")
+            .events(),
+        upload("post /v1/files", "postFile"),
+        upload("put /v1/files", "putFile"),
+        op("get /v1/files/{file}", "getFile", "Read a file").download(),
+        op("get /v1/files/{file}/{path}", "getEntry", "Read a file of a directory").download(),
+        op("get /v1/files/{file}/", "listRoot", "List a directory").secret().query::<ListingQuery>().json::<Listing>(200),
+        op("get /v1/files/{file}/{path}/", "listEntries", "List a subdirectory")
+            .secret().query::<ListingQuery>().json::<Listing>(200),
+        op("get /v1/pins", "listPins", "List pins").query::<PinsQuery>().json::<Pins>(200),
+        op("get /v1/pins/{key}", "getPin", "Show the first pin of a key").json::<Pin>(200),
+        op("put /v1/pins/{key}", "addPin", "Pin a stored file").query::<AddPinQuery>().json::<Pin>(200).json::<Pin>(202),
+        op("delete /v1/pins/{key}", "removePin", "Remove pins").query::<RemovePinQuery>().json::<Unpinned>(200),
+        op("get /v1/pins/{key}/copies", "countCopies", "Count the copies of a pinned file").json::<PinCopies>(200),
+        op("get /v1/names/{name}", "resolveName", "Show the version that a name points to").json::<NameVersion>(200),
+        op("post /v1/names/{name}", "publishName", "Point a name of this node to a pinned file")
+            .query::<PublishQuery>().json::<NameVersion>(200),
+        op("put /v1/names/{name}", "followName", "Pin the current version of a name, and each later version")
+            .query::<FollowQuery>().json::<NameVersion>(200).json::<NameVersion>(202),
+        op("delete /v1/names/{name}", "removeName", "Unpin all versions of a name, and delete a name of this node")
+            .json::<Unpinned>(200),
+        op("post /v1/records", "postSignedRecord", "Store a record that the client has signed; it is not renewed")
+            .body().json::<Written>(200),
+        op("get /v1/records/{record}", "getRecord", "Read the value of a signed record; its ETag is its version")
+            .bytes(200).cached(),
+        op("put /v1/records/{record}", "putRecord", "Sign and store the body, of up to 64 KiB, as the next version")
+            .query::<WriteQuery>().conditional().body().json::<Written>(200),
+        op("delete /v1/records/{record}", "deleteRecord", "Delete a signed record").conditional().json::<Written>(200),
+        op("get /v1/records/{record}/watch", "watchRecord", "Events: record (Record), problem (Problem)")
+            .parameter("header", "Last-Event-ID", "Reports only later versions.", Some("^[0-9]+$")).events(),
+        op("get /v1/providers/{topic}", "listProviders", "List providers").query::<ProvidersQuery>().json::<Providers>(200),
+        op("put /v1/providers/{topic}", "provide", "Announce this node, with the body as a payload of up to 1 KiB")
+            .query::<WriteQuery>().body().json::<Written>(200),
+        op("delete /v1/providers/{topic}", "stopProviding", "Withdraw the announcement").json::<Written>(200),
+        op("get /v1/providers/{topic}/watch", "watchProviders", "Events: providers (Providers), problem (Problem)")
+            .query::<ProvidersQuery>().events(),
+        op("get /v1/lookups/{key}", "lookup", "Look up a key or a node id, and trace the requests").json::<Lookup>(200),
+        op("get /metrics", "getMetrics", "Metrics for Prometheus")
+            .content(200, "application/openmetrics-text", json!({ "type": "string" })),
+    ]
+}
+
+struct Operation {
+    method: &'static str,
+    path: &'static str,
+    parameters: Vec<Value>,
+    fields: Value,
+}
+
+fn schema<T: ToSchema>() -> Value {
+    json!({ "$ref": format!("#/components/schemas/{}", T::name()) })
+}
+
+fn binary() -> Value {
+    json!({ "type": "string", "format": "binary" })
+}
+
+impl Operation {
+    fn new(route: &'static str, id: &str, summary: &str) -> Self {
+        let (method, path) = route.split_once(' ').unwrap();
+        let responses = json!({ "default": { "$ref": "#/components/responses/Problem" } });
+        let fields = json!({ "operationId": id, "summary": summary, "responses": responses });
+        let key_or_name = format!(
+            "^({}|{})$",
+            KEY.trim_matches(['^', '$']),
+            NAME.trim_matches(['^', '$'])
+        );
+        let names = path
+            .split('/')
+            .filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
+        names.fold(
+            Self {
+                method,
+                path,
+                parameters: Vec::new(),
+                fields,
+            },
+            |operation, name| {
+                let (description, pattern) = match (name, method) {
+                    ("id", _) => ("A node id.", Some(KEY)),
+                    ("key", _) => ("A key.", Some(KEY)),
+                    ("file" | "record", "get") => ("A key, `NAME` or `NAME@OWNER_ID`.", Some(&*key_or_name)),
+                    ("name" | "record", _) => ("`NAME` or `NAME@OWNER_ID`.", Some(NAME)),
+                    ("path", _) => ("A path in the directory. Its slashes need not be encoded.", None),
+                    ("topic", _) => ("A key, or any other text as a topic.", None),
+                    _ => panic!("{name} has no description"),
+                };
+                operation.parameter("path", name, description, pattern)
+            },
+        )
+    }
+
+    fn parameter(mut self, location: &str, name: &str, description: &str, pattern: Option<&str>) -> Self {
+        let mut schema = json!({ "type": "string" });
+        if let Some(pattern) = pattern {
+            schema["pattern"] = pattern.into();
+        }
+        self.parameters.push(json!({
+            "in": location, "name": name, "description": description, "required": location == "path", "schema": schema,
+        }));
+        self
+    }
+
+    fn query<T: IntoParams>(mut self) -> Self {
+        let parameters = T::into_params(|| Some(ParameterIn::Query));
+        self.parameters
+            .extend(parameters.iter().map(|parameter| json!(parameter)));
+        self
+    }
+
+    fn body(mut self) -> Self {
+        self.fields["requestBody"] =
+            json!({ "content": { "application/octet-stream": { "schema": binary() } } });
+        self
+    }
+
+    fn response(&mut self, status: u16) -> &mut Value {
+        let response = &mut self.fields["responses"][status.to_string()];
+        response["description"] = hyper::StatusCode::from_u16(status)
+            .unwrap()
+            .canonical_reason()
+            .into();
+        response
+    }
+
+    fn content(mut self, status: u16, media_type: &str, schema: Value) -> Self {
+        self.response(status)["content"][media_type]["schema"] = schema;
+        self
+    }
+
+    fn json<T: ToSchema>(self, status: u16) -> Self {
+        self.content(status, "application/json", schema::<T>())
+    }
+
+    fn bytes(self, status: u16) -> Self {
+        self.content(status, "application/octet-stream", binary())
+    }
+
+    /// The tag lets tools skip responses that never end.
+    fn events(mut self) -> Self {
+        self.fields["tags"] = json!(["events"]);
+        self.content(200, "text/event-stream", json!({}))
+    }
+
+    fn secret(self) -> Self {
+        self.parameter(
+            "header",
+            "Kad-Secret",
+            "The secret of an encrypted file.",
+            Some(KEY),
+        )
+    }
+
+    fn cached(mut self) -> Self {
+        self.response(304);
+        self.parameter(
+            "header",
+            "If-None-Match",
+            "The ETag of an earlier response.",
+            None,
+        )
+    }
+
+    fn download(self) -> Self {
+        (self.secret().cached().bytes(200).bytes(206))
+            .parameter("header", "Range", "One range, such as `bytes=0-999`.", None)
+            .parameter(
+                "header",
+                "If-Range",
+                "Applies the range only to the file with this ETag.",
+                None,
+            )
+    }
+
+    fn conditional(self) -> Self {
+        self.parameter(
+            "header",
+            "If-Match",
+            "Writes only after this version; else 412.",
+            Some("^(\"[0-9]{1,19}\")?$"),
+        )
+        .parameter(
+            "header",
+            "If-None-Match",
+            "Writes only the first version; else 412.",
+            Some("^\\*$"),
+        )
+    }
+}
+
+fn document() -> Value {
+    let mut paths = json!({});
+    for mut operation in operations() {
+        operation.fields["parameters"] = operation.parameters.into();
+        paths[operation.path][operation.method] = operation.fields;
+    }
+    let problem = json!({ "application/problem+json": { "schema": schema::<Problem>() } });
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Nautilus KAD",
+            "version": env!("CARGO_PKG_VERSION"),
+            "description": "The API of a node. Over TCP it needs the token that `kad-node token` prints.",
+        },
+        "security": [{ "token": [] }],
+        "paths": paths,
+        "components": {
+            "schemas": Schemas::openapi().components.unwrap().schemas,
+            "responses": { "Problem": { "description": "An error (RFC 9457)", "content": problem } },
+            "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
+        },
+    })
+}
+
+#[test]
+fn the_saved_document_matches_the_types() {
+    let text = format!("{:#}\n", document());
+    if std::env::var_os("KAD_UPDATE_OPENAPI").is_some() {
+        std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json"), text).unwrap();
+    } else {
+        assert!(text == super::OPENAPI, "run this test with KAD_UPDATE_OPENAPI=1");
+    }
+}

@@ -1,0 +1,125 @@
+//! The routes of the API.
+
+mod events;
+mod files;
+mod lookups;
+mod node;
+mod pins;
+mod providers;
+mod records;
+
+use std::time::Duration;
+
+use axum::http::HeaderName;
+use axum::http::header::{
+    CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
+};
+use axum::routing::{delete, get, post};
+use axum::{Json, Router};
+use kad_core::{Keypair, NodeId};
+
+use super::types::{Code, Problem, Timestamp, WriteQuery, Written};
+use super::{Api, OPENAPI, extract, metrics};
+use crate::{PutOptions, QuicAddress, Stored};
+
+/// The largest k of any network.
+const MAX_COPIES: usize = 32;
+
+/// Stored content must never run with the origin of the API.
+const ATTACHMENT: [(HeaderName, &str); 4] = [
+    (CONTENT_TYPE, "application/octet-stream"),
+    (CONTENT_DISPOSITION, "attachment"),
+    (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (CONTENT_SECURITY_POLICY, "sandbox"),
+];
+
+type Reply<T> = Result<Json<T>, Problem>;
+
+#[rustfmt::skip]
+pub(super) fn all() -> Router<Api> {
+    Router::new()
+        .route("/v1/status", get(node::status))
+        .route("/v1/health", get(node::health))
+        .route("/v1/alive", get(node::alive))
+        .route("/v1/peers", get(node::peers))
+        .route("/v1/peers/{id}", delete(node::forget))
+        .route("/v1/leave", post(node::leave))
+        .route("/v1/events", get(node::events))
+        .route("/v1/files", post(files::put).put(files::put))
+        .route("/v1/files/{*path}", get(files::get))
+        .route("/v1/pins", get(pins::list))
+        .route("/v1/pins/{key}", get(pins::get).put(pins::add).delete(pins::remove))
+        .route("/v1/pins/{key}/copies", get(pins::copies))
+        .route("/v1/names/{name}", get(pins::resolve).post(pins::publish).put(pins::follow).delete(pins::remove_name))
+        .route("/v1/records", post(records::put_signed))
+        .route("/v1/records/{record}", get(records::get).put(records::put).delete(records::delete))
+        .route("/v1/records/{record}/watch", get(records::watch))
+        .route("/v1/providers/{topic}", get(providers::list).put(providers::add).delete(providers::remove))
+        .route("/v1/providers/{topic}/watch", get(providers::watch))
+        .route("/v1/lookups/{key}", get(lookups::lookup))
+        .route("/v1/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI)))
+        .route("/metrics", get(metrics::respond))
+}
+
+pub(super) fn monitoring() -> Router<Api> {
+    Router::new()
+        .route("/metrics", get(metrics::respond))
+        .route("/health", get(node::health))
+}
+
+impl Api {
+    fn signer(&self) -> &Keypair {
+        self.shared
+            .options
+            .signer
+            .as_ref()
+            .unwrap_or_else(|| self.node.keypair())
+    }
+
+    /// Fails if the node would not keep a pin.
+    fn check_lasting(&self) -> Result<(), Problem> {
+        match self.shared.options.is_temporary {
+            true => Err(
+                Problem::new(Code::Conflict, "pins, names and renewals need a running node")
+                    .with_hint("start a node with 'kad-node run'"),
+            ),
+            false => Ok(()),
+        }
+    }
+
+    /// The options of a write, which is pinned unless it has a lifetime. `renewed_ttl` is the default lifetime of a
+    /// pinned write.
+    async fn write_options(&self, query: &WriteQuery, renewed_ttl: Duration) -> Result<PutOptions, Problem> {
+        let min_copies = extract::count("min_copies", query.min_copies, MAX_COPIES)?;
+        if query.renew {
+            self.check_lasting()?;
+        }
+        // A node that is still joining would count too few storing nodes. If joining fails, the write decides.
+        let _ = self.node.joined().await;
+        if self.node.is_client() {
+            self.node.count_storing_nodes().await?;
+        }
+        // The response counts the copies, so all holders are awaited.
+        let options = PutOptions::default().wait_for_all(true).min_copies(min_copies);
+        let pin = query.renew || query.ttl.is_none() && !self.shared.options.is_temporary;
+        let default = if pin { renewed_ttl } else { options.ttl }.min(self.node.rules().max_lifetime);
+        Ok(options.pin(pin).ttl(query.ttl.map_or(default, |ttl| ttl.0)))
+    }
+
+    fn written(&self, stored: &Stored<QuicAddress>, owner: NodeId, is_pinned: bool) -> Written {
+        Written {
+            key: stored.key.to_string(),
+            owner: owner.to_string(),
+            name: None,
+            version: stored.seq,
+            copies: stored.copies.into(),
+            renewed: is_pinned && owner == self.node.id(),
+            expires: Timestamp(stored.expires),
+        }
+    }
+}
+
+/// Milliseconds, rounded to microseconds.
+fn millis(duration: Duration) -> f64 {
+    duration.as_micros() as f64 / 1e3
+}

@@ -1,0 +1,36 @@
+//! Responses with server-sent events.
+
+use std::convert::Infallible;
+
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse as _, Response};
+use futures::stream::{BoxStream, StreamExt as _};
+use serde::Serialize;
+
+use crate::NodeError;
+use crate::api::Api;
+use crate::api::server::Connection;
+use crate::api::types::{Code, Problem};
+
+/// An event with a name and JSON data.
+pub(super) fn event(name: &str, data: &impl Serialize) -> Event {
+    Event::default()
+        .event(name)
+        .json_data(data)
+        .expect("the types of the API have only text as keys")
+}
+
+/// Sends events, and a comment after 15 s without an event. An error becomes the event `problem`, and the stream continues.
+pub(super) fn respond(
+    api: &Api,
+    connection: Connection,
+    events: BoxStream<'static, Result<Event, NodeError>>,
+) -> Result<Response, Problem> {
+    let permit = api.shared.queues.event_streams.clone().try_acquire_owned();
+    let permit = permit.map_err(|_| Problem::new(Code::Unavailable, "too many event streams are open"))?;
+    let events = events.map(move |result| {
+        let _held = (&permit, &connection);
+        Ok::<_, Infallible>(result.unwrap_or_else(|error| event("problem", &Problem::from(error))))
+    });
+    Ok(Sse::new(events).keep_alive(KeepAlive::default()).into_response())
+}

@@ -1,0 +1,221 @@
+//! `/v1/files`: uploads, downloads, and lists of directories.
+
+use std::io;
+
+use axum::Json;
+use axum::body::{Body, BodyDataStream};
+use axum::extract::State;
+use axum::http::header::{CONTENT_LENGTH, LOCATION};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use bytes::{Bytes, BytesMut};
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use kad_core::Key;
+use percent_encoding::percent_decode_str;
+use tokio_util::io::StreamReader;
+
+use super::ATTACHMENT;
+use crate::api::Api;
+use crate::api::content::{Location, encode, find};
+use crate::api::extract::{self, Query, header, parse};
+use crate::api::server::Connection;
+use crate::api::turns::{Turn, within_pause};
+use crate::api::types::{
+    self, Code, Listing, ListingQuery, Problem, PutFileQuery, StoredFile, Timestamp, WriteQuery,
+};
+use crate::directory::{Directory, Entry, EntryKind};
+use crate::files::{DEFAULT_PARALLEL, PutFileOptions};
+use crate::{DEFAULT_LIFETIME, Name};
+
+/// An upload asks for its turn after this many bytes. So small files do not wait for large files, and a client that
+/// sends next to nothing holds no turn.
+const SMALL_UPLOAD: usize = 16 * 1024;
+
+pub(super) async fn put(
+    State(api): State<Api>,
+    Query(query): Query<PutFileQuery>,
+    connection: Connection,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let name: Option<Name> = query
+        .name
+        .as_deref()
+        .map(|name| parse("name", name))
+        .transpose()?;
+    let parity = query
+        .parity
+        .as_deref()
+        .map(|parity| parse("parity", parity))
+        .transpose()?;
+    check_combination(&query)?;
+    let write = WriteQuery {
+        ttl: query.ttl,
+        renew: name.is_some() || query.label.is_some(),
+        min_copies: query.min_copies,
+    };
+    let put = api.write_options(&write, DEFAULT_LIFETIME).await?;
+
+    let (mut body, queues) = (body.into_data_stream(), &api.shared.queues);
+    let head = read_head(&mut body, &connection).await?;
+    let rest = (head.len() > SMALL_UPLOAD).then_some(body);
+    let queue = if rest.is_some() {
+        &queues.uploads
+    } else {
+        &queues.small_uploads
+    };
+    let mut turn = queue.turn(connection).await;
+    let reader = StreamReader::new(pieces(head, rest, &mut turn));
+
+    let options = PutFileOptions {
+        parity,
+        ..PutFileOptions::default()
+    }
+    .put(put)
+    .encrypt(query.encrypt)
+    .size(
+        header(&headers, CONTENT_LENGTH)
+            .or_else(|| header(&headers, types::SIZE_HEADER))
+            .and_then(|length| length.parse().ok()),
+    )
+    .parallel(DEFAULT_PARALLEL / queue.running());
+    let (node, label) = (&api.node, query.label.as_deref().unwrap_or_default());
+    let (stored, version) = match name {
+        Some(name) => {
+            let (stored, version) = node
+                .names()
+                .put(&name, query.keep, reader, options, |_| ())
+                .await?;
+            (stored, Some(version))
+        }
+        None if put.pin => (node.pins().put(label, reader, options, |_| ()).await?, None),
+        None => (node.files().put(reader, options, |_| ()).await?, None),
+    };
+
+    let reference = stored.reference().reveal();
+    let file = StoredFile {
+        key: stored.key.to_string(),
+        secret: reference.split_once('#').map(|(_, secret)| secret.to_owned()),
+        reference: reference.to_string(),
+        bytes: stored.bytes,
+        chunks: stored.chunks,
+        parity: stored.parity,
+        stored_bytes: stored.stored_bytes,
+        copies: stored.copies.into(),
+        pinned: put.pin,
+        label: query.label,
+        expires: (!put.pin).then_some(Timestamp(stored.expires)),
+        name: version.as_ref().map(|version| version.name.to_string()),
+        version: version.map(|version| version.seq),
+    };
+    Ok((
+        StatusCode::CREATED,
+        [(LOCATION, format!("/v1/files/{}", stored.key))],
+        Json(file),
+    )
+        .into_response())
+}
+
+fn check_combination(query: &PutFileQuery) -> Result<(), Problem> {
+    let conflict = match (&query.name, &query.label, query.ttl) {
+        (Some(_), Some(_), _) => "a version of a name has no label",
+        (Some(_), _, Some(_)) | (_, Some(_), Some(_)) => {
+            "a file with a ttl is not pinned, so it has no name or label"
+        }
+        (None, ..) if query.keep.is_some() => "keep applies only to a name",
+        _ => return Ok(()),
+    };
+    Err(Problem::new(Code::Conflict, conflict))
+}
+
+/// Reads the whole body, or more than [`SMALL_UPLOAD`] bytes of it.
+async fn read_head(body: &mut BodyDataStream, connection: &Connection) -> Result<Bytes, Problem> {
+    let mut head = BytesMut::new();
+    while head.len() <= SMALL_UPLOAD
+        && let Some(piece) = within_pause(connection, body.next()).await?
+    {
+        head.extend_from_slice(&piece.map_err(broken_off)?);
+    }
+    Ok(head.freeze())
+}
+
+/// The whole body. An error contains a [`Problem`].
+fn pieces(head: Bytes, rest: Option<BodyDataStream>, turn: &mut Turn) -> BoxStream<'_, io::Result<Bytes>> {
+    let rest = rest.map(|rest| {
+        stream::try_unfold((rest, turn), |(mut rest, turn)| async move {
+            let piece = turn.wait(rest.try_next()).await?.map_err(broken_off)?;
+            turn.count(piece.as_ref().map_or(0, Bytes::len));
+            Ok::<_, Problem>(piece.map(|piece| (piece, (rest, turn))))
+        })
+    });
+    stream::iter([Ok(head)])
+        .chain(stream::iter(rest).flatten())
+        .map_err(io::Error::other)
+        .boxed()
+}
+
+fn broken_off(error: axum::Error) -> Problem {
+    Problem::invalid(format!("the upload has broken off: {error}"))
+}
+
+pub(super) async fn get(
+    State(api): State<Api>,
+    Query(query): Query<ListingQuery>,
+    connection: Connection,
+    request: Parts,
+) -> Result<Response, Problem> {
+    let location = Location::of(&request, 2)?;
+    let turn = api.shared.queues.downloads.turn(connection).await;
+    let key = location.key(&api).await?;
+    let mut content = location.open(&api, key, &request.headers).await?;
+    if let Some(path) = &location.path {
+        let directory = api.shared.directories.read(&content.file).await?;
+        if location.is_listing {
+            return Ok(Json(list(key, &directory, path, &query)?).into_response());
+        }
+        content.entry = Some(find(&directory, path, EntryKind::File)?);
+    }
+    let response = content.respond(&request, turn).await?;
+    Ok((response.status().is_success().then_some(ATTACHMENT), response).into_response())
+}
+
+fn list(key: Key, directory: &Directory, path: &[u8], query: &ListingQuery) -> Result<Listing, Problem> {
+    find(directory, path, EntryKind::Directory)?;
+    let after: Option<Vec<u8>> = query
+        .after
+        .as_deref()
+        .map(|after| percent_decode_str(after).collect());
+    let mut children = directory.children(path, after.as_deref());
+    let entries: Vec<_> = children
+        .by_ref()
+        .take(extract::limit(query.limit)?)
+        .map(types::Entry::from)
+        .collect();
+    let next = entries
+        .last()
+        .filter(|_| children.next().is_some())
+        .map(|last| last.encoded_name.clone());
+    Ok(Listing {
+        key: key.to_string(),
+        entries,
+        next,
+    })
+}
+
+impl From<Entry> for types::Entry {
+    fn from(entry: Entry) -> Self {
+        Self {
+            name: String::from_utf8_lossy(entry.name()).into(),
+            encoded_name: encode(entry.name()),
+            kind: match entry.kind {
+                EntryKind::File => types::EntryKind::File,
+                EntryKind::Directory => types::EntryKind::Directory,
+                EntryKind::Link => types::EntryKind::Link,
+            },
+            bytes: entry.size,
+            mode: entry.mode,
+            modified_unix: entry.modified,
+        }
+    }
+}

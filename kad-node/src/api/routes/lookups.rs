@@ -1,0 +1,110 @@
+//! `/v1/lookups`: the nodes closest to a key, what they have, and the requests that found them.
+
+use axum::Json;
+use axum::extract::State;
+use kad_core::{Failure, Key, Kind, NodeId, outcome};
+use kad_net::nat::candidates::CandidateKind;
+use kad_net::nat::observation::NatMapping;
+
+use super::{Reply, millis};
+use crate::api::Api;
+use crate::api::extract::Path;
+use crate::api::status::addresses;
+use crate::api::types::{
+    Candidate, Contact, FoundNode, Lookup, Mode, RequestOutcome, Timestamp, TracedRequest,
+};
+use crate::{NodeAddresses, QuicAddress};
+
+pub(super) async fn lookup(State(api): State<Api>, Path(key): Path<Key>) -> Reply<Lookup> {
+    let node = &api.node;
+    let (traced, stats) = node.trace(key).await?;
+    // If no peer has answered, the trace is the result.
+    let (found, files, records) = match traced.closest.is_empty() {
+        true => Default::default(),
+        false => tokio::try_join!(
+            node.find_node(NodeId::from_bytes(key.to_bytes())),
+            node.holders(key, Kind::Immutable),
+            node.holders(key, Kind::Mutable),
+        )?,
+    };
+    // The record under the id of a node is its peer record.
+    let records = records.into_iter().filter(|_| found.is_none());
+    let holders = files
+        .into_iter()
+        .chain(records)
+        .map(|holder| holder.contact.map_or_else(|| node.id(), |contact| contact.id));
+    Ok(Json(Lookup {
+        key: key.to_string(),
+        closest: traced.closest.iter().map(Contact::from).collect(),
+        holders: holders.map(|id| id.to_string()).collect(),
+        node: found.as_ref().and_then(describe_node),
+        trace: traced
+            .requests
+            .iter()
+            .map(|request| describe_request(key, request))
+            .collect(),
+        elapsed_ms: millis(stats.elapsed),
+    }))
+}
+
+fn describe_request(key: Key, request: &outcome::TracedRequest<QuicAddress>) -> TracedRequest {
+    use outcome::RequestOutcome::{Abandoned, Answered, Failed};
+    let (outcome, contacts) = match request.outcome {
+        Answered { contacts } => (RequestOutcome::Answered, contacts),
+        Failed(Failure::Busy | Failure::Malformed) => (RequestOutcome::Refused, 0),
+        Failed(_) => (RequestOutcome::Unreachable, 0),
+        Abandoned => (RequestOutcome::Abandoned, 0),
+    };
+    TracedRequest {
+        peer: Contact::from(&request.peer),
+        prefix_bits: request.peer.id.distance(key).leading_zeros(),
+        named_by: request.referrer.map(|id| id.to_string()),
+        sent_ms: millis(request.sent),
+        ended_ms: request.ended.map(millis),
+        outcome,
+        contacts,
+    }
+}
+
+/// `None` for a node that has shut down, and has published an empty peer record.
+fn describe_node(found: &NodeAddresses<QuicAddress>) -> Option<FoundNode> {
+    let (contact, record) = (found.contact.as_ref(), found.peer_record.as_ref());
+    if contact.is_none() && record?.is_unreachable() {
+        return None;
+    }
+    // Only servers answer, even if an older record says otherwise.
+    let is_server = contact.is_some() || record?.is_server;
+    let kind = |kind| match kind {
+        CandidateKind::Lan => "lan",
+        CandidateKind::Verified => "verified",
+        CandidateKind::Mapped => "mapped",
+        CandidateKind::Observed => "observed",
+        CandidateKind::Relayed => "relayed",
+    };
+    let nat = record.map(|record| match record.mapping {
+        NatMapping::Unknown => "unknown",
+        NatMapping::EndpointIndependent => "endpoint-independent",
+        NatMapping::EndpointDependent => "endpoint-dependent",
+    });
+    let candidates = record
+        .iter()
+        .flat_map(|record| &record.candidates)
+        .map(|candidate| Candidate {
+            address: candidate.address.to_string(),
+            kind: kind(candidate.kind).to_owned(),
+        });
+    Some(FoundNode {
+        mode: if is_server { Mode::Server } else { Mode::Client },
+        addresses: contact
+            .map(|contact| addresses(&contact.address))
+            .unwrap_or_default(),
+        candidates: candidates.collect(),
+        relays: record
+            .iter()
+            .flat_map(|record| &record.relays)
+            .map(Contact::from)
+            .collect(),
+        nat: nat.map(str::to_owned),
+        expires: found.expires.map(Timestamp),
+    })
+}

@@ -1,0 +1,202 @@
+//! The routes about the node itself: its status, its peers, its events, and leaving.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use bytesize::ByteSize;
+use futures::stream::{self, StreamExt as _};
+use kad_core::{Event, NetworkKind, NodeId};
+use tokio::time::sleep;
+
+use super::events::{self, event};
+use super::{Reply, millis};
+use crate::api::Api;
+use crate::api::extract::{Path, Query};
+use crate::api::server::Connection;
+use crate::api::status::{mode_of, short_of_space_warning};
+use crate::api::types::{
+    Alive, Code, Forgotten, Health, HealthState, LeaveQuery, Leaving, Left, Peer, Peers, PinChange, Problem,
+    Status,
+};
+use crate::pins::PinFilter;
+use crate::{ForgetError, LeaveError, Node, NodeError};
+
+/// The interval of the event `status`.
+const STATUS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The delay of the event `peers`, so that many changes cause one event.
+const PEERS_DELAY: Duration = Duration::from_millis(500);
+
+pub(super) async fn status(State(api): State<Api>) -> Reply<Status> {
+    Ok(Json(api.status(api.check_health().await?).await?))
+}
+
+pub(super) async fn health(State(api): State<Api>) -> Result<(StatusCode, Json<Health>), Problem> {
+    let unknown = || Problem::new(Code::Unavailable, "the first health check has not ended yet");
+    let health = api.recent_health().await.ok_or_else(unknown)?;
+    let is_healthy = health.health == HealthState::Healthy;
+    Ok((
+        if is_healthy {
+            StatusCode::OK
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        },
+        Json(health),
+    ))
+}
+
+pub(super) async fn alive(State(Api { node, .. }): State<Api>) -> Reply<Alive> {
+    if let Some(error) = node.store_error() {
+        return Err(NodeError::Store(error).into());
+    }
+    Ok(Json(Alive {
+        node: node.local().into(),
+        mode: mode_of(&node),
+        storage: node.stats().await?.storage.into(),
+    }))
+}
+
+pub(super) async fn peers(State(api): State<Api>) -> Reply<Peers> {
+    Ok(Json(peers_of(&api.node).await?))
+}
+
+async fn peers_of(node: &Node) -> Result<Peers, NodeError> {
+    let peers = node.peers().await?.into_iter().map(|peer| Peer {
+        contact: (&peer.contact).into(),
+        prefix_bits: peer.contact.id.distance(node.id().to_key()).leading_zeros(),
+        round_trip_ms: peer.rtt.map(millis),
+        failures: peer.failures,
+    });
+    Ok(Peers {
+        peers: peers.collect(),
+    })
+}
+
+/// `status` and `peers` are snapshots, so a slow client misses no state.
+pub(super) async fn events(State(api): State<Api>, connection: Connection) -> Result<Response, Problem> {
+    let statuses = stream::unfold((api.clone(), Duration::ZERO), |(api, delay)| async move {
+        sleep(delay).await;
+        loop {
+            if let Some(health) = api.recent_health().await {
+                return Some((
+                    event("status", &api.status(health).await.ok()?),
+                    (api, STATUS_INTERVAL),
+                ));
+            }
+        }
+    });
+    let peers = stream::unfold(
+        (api.node.clone(), api.node.events(), true),
+        |(node, mut changes, is_first)| async move {
+            if !is_first {
+                while !matches!(
+                    changes.recv().await,
+                    Ok(Event::ContactAdded(_) | Event::ContactRemoved(_)) | Err(_)
+                ) {}
+                sleep(PEERS_DELAY).await;
+            }
+            let changes = node.events();
+            Some((
+                event("peers", &peers_of(&node).await.ok()?),
+                (node, changes, false),
+            ))
+        },
+    );
+    let pins = stream::unfold(api.node.pins().changes(), |mut changes| async move {
+        let key = changes.recv().await.ok().map(|key| key.to_string());
+        Some((event("pin", &PinChange { key }), changes))
+    });
+    let leaving = stream::unfold(api.shared.leaving.subscribe(), |mut progress| async move {
+        progress.changed().await.ok()?;
+        let latest = *progress.borrow_and_update();
+        Some((event("leaving", &latest), progress))
+    });
+    let (all, node) = (
+        stream::select_all([statuses.boxed(), peers.boxed(), pins.boxed(), leaving.boxed()]),
+        api.node.clone(),
+    );
+    events::respond(
+        &api,
+        connection,
+        all.map(Ok)
+            .take_until(async move { node.stopped().await })
+            .boxed(),
+    )
+}
+
+pub(super) async fn forget(State(api): State<Api>, Path(id): Path<NodeId>) -> Reply<Forgotten> {
+    let notified = api.node.forget(id).await.map_err(|error| match error {
+        ForgetError::Unknown(_) => {
+            Problem::new(Code::UnknownPeer, error).with_hint(match api.node.network_kind() {
+                NetworkKind::Open => {
+                    "an open network counts only nodes that answer, so there is nothing to forget"
+                }
+                NetworkKind::Own => "'kad-node status' lists the nodes that do not answer",
+            })
+        }
+        ForgetError::Answers(_) => {
+            Problem::new(Code::Conflict, error).with_hint("to retire it, run 'kad-node leave' on its machine")
+        }
+        ForgetError::Node(error) => error.into(),
+    })?;
+    Ok(Json(Forgotten {
+        forgotten: id.to_string(),
+        notified,
+    }))
+}
+
+/// A client that disconnects cancels the request, and the node stays.
+pub(super) async fn leave(
+    State(Api { node, shared }): State<Api>,
+    Query(query): Query<LeaveQuery>,
+) -> Reply<Left> {
+    if query.confirm.parse() != Ok(node.id()) {
+        return Err(Problem::new(
+            Code::Conflict,
+            "the parameter confirm is not the id of this node",
+        ));
+    }
+    let _turn = shared.leave_turn.lock().await;
+    let has_pins = !node.pins().list(PinFilter::All, None, 1).await?.pins.is_empty();
+    let leaving = node.leave(|done| {
+        shared.leaving.send_replace(Leaving {
+            sent: done.sent,
+            total: done.total,
+        });
+    });
+    let copies = leaving.await?;
+    shared.has_left.send_replace(true);
+
+    let unpinned =
+        "this node no longer renews its pins; run 'kad-node pin add KEY' on another node within 12 hours";
+    let warnings = short_of_space_warning(copies.short_of_space)
+        .into_iter()
+        .chain(has_pins.then(|| unpinned.to_owned()));
+    Ok(Json(Left {
+        sent: copies.sent,
+        warning: warnings.reduce(|first, second| format!("{first}; {second}")),
+    }))
+}
+
+impl From<LeaveError> for Problem {
+    fn from(error: LeaveError) -> Self {
+        let problem = |code| Self::new(code, format!("the node stays, because {error}"));
+        match error {
+            LeaveError::NoOtherNode { .. } => problem(Code::NoPeers).with_hint(
+                "if other nodes do not answer, start them, as they may hold copies; otherwise start another server with \
+                 --bootstrap and an address of this one",
+            ),
+            LeaveError::NoSpace { needed, free, .. } => problem(Code::NoSpace).with_hint(format!(
+                "about {} are needed, and {} are free; raise --max-storage on the other nodes, make space on their disks, \
+                 or add a node",
+                ByteSize(needed).display().si(),
+                ByteSize(free).display().si(),
+            )),
+            LeaveError::NotTaken(_) => problem(Code::TooFewCopies).with_hint("'kad-node status' on each node says what to do"),
+            LeaveError::Node(error) => error.into(),
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! `/v1/providers`: announcements of keys and topics.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::Response;
+use futures::{StreamExt as _, TryStreamExt as _};
+use kad_core::Key;
+use kad_core::record::MAX_PROVIDER_PAYLOAD;
+
+use super::Reply;
+use super::events::{self, event};
+use crate::api::Api;
+use crate::api::extract::{self, Path, Query, small_body};
+use crate::api::server::Connection;
+use crate::api::status::addresses;
+use crate::api::types::{
+    Problem, Provider, Providers, ProvidersQuery, Timestamp, Value, WriteQuery, Written,
+};
+use crate::{DEFAULT_LIFETIME, topic_key};
+
+/// A topic names a service, whose provider should leave the list soon after its node has died.
+const TOPIC_LIFETIME: Duration = Duration::from_secs(600);
+
+/// The key and the default lifetime for 64 hexadecimal digits, or for any other text as a topic.
+fn parse(topic: &str) -> (Key, Duration) {
+    topic.parse().map_or_else(
+        |_| (topic_key(topic), TOPIC_LIFETIME),
+        |key| (key, DEFAULT_LIFETIME),
+    )
+}
+
+pub(super) async fn list(
+    State(api): State<Api>,
+    Path(topic): Path<String>,
+    Query(query): Query<ProvidersQuery>,
+) -> Reply<Providers> {
+    let ((key, _), limit) = (parse(&topic), extract::limit(query.limit)?);
+    Ok(Json(describe(key, api.node.providers(key, limit).await?, limit)))
+}
+
+pub(super) async fn watch(
+    State(api): State<Api>,
+    Path(topic): Path<String>,
+    Query(query): Query<ProvidersQuery>,
+    connection: Connection,
+) -> Result<Response, Problem> {
+    let ((key, _), limit) = (parse(&topic), extract::limit(query.limit)?);
+    let lists = api.node.watch_providers(key, limit);
+    events::respond(
+        &api,
+        connection,
+        lists
+            .map_ok(move |list| event("providers", &describe(key, list, limit)))
+            .boxed(),
+    )
+}
+
+pub(super) async fn add(
+    State(api): State<Api>,
+    Path(topic): Path<String>,
+    Query(query): Query<WriteQuery>,
+    body: Body,
+) -> Reply<Written> {
+    let ((key, lifetime), signer) = (parse(&topic), api.signer());
+    let payload = small_body(body, MAX_PROVIDER_PAYLOAD).await?;
+    let options = api.write_options(&query, lifetime).await?;
+    let stored = api.node.provide(signer, key, &payload, options).await?;
+    if !options.pin {
+        api.node
+            .pins()
+            .stop_renewing_announcement(signer.node_id(), key)
+            .await?;
+    }
+    Ok(Json(api.written(&stored, signer.node_id(), options.pin)))
+}
+
+pub(super) async fn remove(State(api): State<Api>, Path(topic): Path<String>) -> Reply<Written> {
+    let stored = api.node.stop_providing(api.signer(), parse(&topic).0).await?;
+    Ok(Json(api.written(&stored, api.signer().node_id(), false)))
+}
+
+fn describe(key: Key, providers: Vec<crate::Provider>, limit: usize) -> Providers {
+    let providers = providers.into_iter().take(limit).map(|provider| Provider {
+        id: provider.id.to_string(),
+        addresses: provider.address.as_ref().map(addresses).unwrap_or_default(),
+        payload: Value::new(&provider.payload),
+        expires: Timestamp(provider.expires),
+    });
+    Providers {
+        key: key.to_string(),
+        providers: providers.collect(),
+    }
+}

@@ -1,0 +1,209 @@
+//! `/v1/records`: signed records. The entity tag of a record is its version.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::header::{CACHE_CONTROL, ETAG, IF_MATCH, IF_NONE_MATCH};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use futures::{StreamExt as _, TryStreamExt as _};
+use kad_core::record::MAX_MUTABLE_VALUE;
+use kad_core::{Key, MAX_RECORD, NodeId, RawRecord, RecordError, UnixTime};
+
+use super::events::{self, event};
+use super::{ATTACHMENT, Reply};
+use crate::api::Api;
+use crate::api::content::is_unmodified;
+use crate::api::extract::{Path, Query, Target, header, parse, small_body};
+use crate::api::server::Connection;
+use crate::api::types::{
+    Code, EXPIRES_HEADER, KEY_HEADER, Problem, Record, Timestamp, Value, WriteQuery, Written,
+};
+use crate::pins::PinError;
+use crate::{Change, DEFAULT_LIFETIME, MutableOptions, Name, NodeError, WatchOptions};
+
+/// The longest wait between two reads of a watched record, as for watched providers.
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) async fn get(
+    State(api): State<Api>,
+    Path(target): Path<Target>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let key = key_of(&api, &target);
+    let record = match api.node.read_mutable(key).await? {
+        Some(Change::Written(record)) => record,
+        Some(Change::Deleted { seq }) => {
+            let problem = Problem::new(Code::Deleted, format!("the record was deleted in version {seq}"));
+            return Ok(([(ETAG, etag(seq))], problem).into_response());
+        }
+        None => {
+            return Err(Problem::new(
+                Code::NotFound,
+                "the record was not found: it was never written, or has expired",
+            ));
+        }
+    };
+    let version = [(ETAG, etag(record.seq)), (CACHE_CONTROL, "no-cache".to_owned())];
+    if is_unmodified(&headers, &etag(record.seq)) {
+        return Ok((StatusCode::NOT_MODIFIED, version).into_response());
+    }
+    let details = [
+        (KEY_HEADER, key.to_string()),
+        (EXPIRES_HEADER, Timestamp(record.expires).to_string()),
+    ];
+    Ok((version, details, ATTACHMENT, record.value).into_response())
+}
+
+pub(super) async fn watch(
+    State(api): State<Api>,
+    Path(target): Path<Target>,
+    connection: Connection,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let key = key_of(&api, &target);
+    let after = parse("Last-Event-ID", header(&headers, "last-event-id").unwrap_or("0"))?;
+    let changes = api
+        .node
+        .watch(
+            key,
+            WatchOptions {
+                after,
+                max_interval: WATCH_INTERVAL,
+                ..WatchOptions::default()
+            },
+        )
+        .map_ok(move |change| {
+            let (value, expires) = match &change {
+                Change::Written(record) => (Value::new(&record.value), Some(Timestamp(record.expires))),
+                Change::Deleted { .. } => (Value::new(&[]), None),
+            };
+            let record = Record {
+                key: key.to_string(),
+                version: change.seq(),
+                deleted: expires.is_none(),
+                value,
+                expires,
+            };
+            event("record", &record).id(change.seq().to_string())
+        });
+    events::respond(&api, connection, changes.boxed())
+}
+
+pub(super) async fn put(
+    State(api): State<Api>,
+    Path(name): Path<Name>,
+    Query(query): Query<WriteQuery>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let value = small_body(body, MAX_MUTABLE_VALUE.min(api.node.rules().max_value)).await?;
+    write(&api, &name, Some(&value), &query, &headers).await
+}
+
+pub(super) async fn delete(
+    State(api): State<Api>,
+    Path(name): Path<Name>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    write(&api, &name, None, &WriteQuery::default(), &headers).await
+}
+
+async fn write(
+    api: &Api,
+    name: &Name,
+    value: Option<&[u8]>,
+    query: &WriteQuery,
+    headers: &HeaderMap,
+) -> Result<Response, Problem> {
+    let (node, signer) = (&api.node, api.signer());
+    let (name, expected) = (name.qualified(signer.node_id()), expected_version(headers)?);
+    if !name.belongs_to(signer.node_id()) {
+        return Err(PinError::NotOwner(name).into());
+    }
+    if node.names().is_pinned(&name).await? {
+        let problem = Problem::new(Code::WrongKind, format!("{} is the name of a file", name.salt()));
+        return Err(problem.with_hint("'kad-node put --name' changes it, and 'kad-node pin rm' removes it"));
+    }
+    let put = api.write_options(query, node.rules().max_lifetime).await?;
+    let (salt, options) = (
+        name.salt().as_bytes(),
+        MutableOptions {
+            put,
+            seq: None,
+            expected,
+        },
+    );
+    let stored = match value {
+        Some(value) => node.put_mutable(signer, salt, value, options).await,
+        None => node.delete_mutable(signer, salt, options).await,
+    };
+    let stored = stored.map_err(|error| match error {
+        NodeError::Conflict { .. } if expected.is_some() => Problem::new(Code::PreconditionFailed, error),
+        _ => error.into(),
+    })?;
+    if !put.pin {
+        node.pins().stop_renewing_record(&name).await?;
+    }
+    let written = Written {
+        name: Some(name.to_string()),
+        ..api.written(&stored, signer.node_id(), put.pin && value.is_some())
+    };
+    Ok(([(ETAG, etag(stored.seq))], Json(written)).into_response())
+}
+
+pub(super) async fn put_signed(State(api): State<Api>, body: Body) -> Reply<Written> {
+    let (bytes, now) = (small_body(body, MAX_RECORD).await?, UnixTime::system());
+    let record =
+        RawRecord::parse(bytes, now).and_then(|raw| kad_core::Record::verify(raw, api.node.rules(), now));
+    let record = record.map_err(NodeError::Record)?;
+    let signer = record
+        .author()
+        .ok_or(NodeError::Record(RecordError::BadSignature))?;
+    let options = api
+        .write_options(&WriteQuery::default(), DEFAULT_LIFETIME)
+        .await?;
+    let stored = api.node.store(record, options.pin(false)).await?;
+    Ok(Json(api.written(
+        &stored,
+        NodeId::from_public_key(&signer),
+        false,
+    )))
+}
+
+fn key_of(api: &Api, target: &Target) -> Key {
+    match target {
+        Target::Key(key) => *key,
+        Target::Name(name) => name.key(api.signer().node_id()),
+    }
+}
+
+fn etag(seq: u64) -> String {
+    format!("\"{seq}\"")
+}
+
+/// The version that a compare-and-swap expects; 0 for none.
+fn expected_version(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
+    match (header(headers, IF_MATCH), header(headers, IF_NONE_MATCH)) {
+        (None, None) => Ok(None),
+        (None, Some("*")) => Ok(Some(0)),
+        // An empty list is well-formed, and matches no version (RFC 9110, section 13.1.1).
+        (Some(_), None) if headers[IF_MATCH].is_empty() => Err(Problem::new(
+            Code::PreconditionFailed,
+            "If-Match lists no version",
+        )),
+        (Some(tag), None) => {
+            let seq = tag
+                .strip_prefix('"')
+                .and_then(|tag| tag.strip_suffix('"')?.parse().ok());
+            seq.map(Some)
+                .ok_or_else(|| Problem::invalid("If-Match takes one version in quotes, such as \"7\""))
+        }
+        (_, Some(_)) => Err(Problem::new(
+            Code::Conflict,
+            "a write takes either If-Match or 'If-None-Match: *'",
+        )),
+    }
+}

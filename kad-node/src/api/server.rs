@@ -1,0 +1,175 @@
+//! Accepts HTTP connections. Unlike `axum::serve`, it limits their number and closes silent connections.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::sync::Notify;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+use tokio_util::either::Either;
+
+/// Connections of one listener. A further connection replaces the oldest idle connection, or waits.
+const MAX_CONNECTIONS: usize = 2048;
+
+/// The time for the headers of a request, and between two requests.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The buffer of a connection in bytes, which also limits the headers.
+const MAX_BUFFER: usize = 64 * 1024;
+
+/// How long the rest of a refused upload is discarded. Closing at once could reset the connection before the client has
+/// read the error (RFC 9112, section 9.6).
+const LINGER: Duration = Duration::from_secs(2);
+
+/// The pause while no further connection fits.
+const FULL_DELAY: Duration = Duration::from_millis(10);
+
+/// A socket for [`serve`].
+#[derive(Debug)]
+pub enum Listener {
+    /// A TCP port.
+    Tcp(TcpListener),
+    /// A Unix socket.
+    Unix(UnixListener),
+}
+
+type Stream = Either<TcpStream, UnixStream>;
+
+/// The connection of a request. While a handler or a transfer has a clone, the connection is not idle. A request in
+/// memory gets a connection without a socket.
+#[derive(Clone, Default)]
+pub(super) struct Connection {
+    closing: Arc<Notify>,
+    pub(super) is_tcp: bool,
+}
+
+impl Connection {
+    /// The clones that an idle connection has: in the list of its listener, and in its task.
+    const IDLE_CLONES: usize = 2;
+
+    pub(super) fn close(&self) {
+        self.closing.notify_one();
+    }
+
+    fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.closing) <= Self::IDLE_CLONES
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Connection {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(parts.extensions.get().cloned().unwrap_or_default())
+    }
+}
+
+/// Serves HTTP/1.1 until the future is dropped, which closes all connections.
+///
+/// A client has 8 s for its headers. With 2,048 connections, or without a free file descriptor, the oldest idle
+/// connection is closed for a new connection.
+pub async fn serve(listener: impl Into<Listener>, router: Router) {
+    let (listener, mut tasks) = (listener.into(), JoinSet::new());
+    let mut open: VecDeque<(Connection, AbortHandle)> = VecDeque::new();
+    loop {
+        let accepted = if open.len() < MAX_CONNECTIONS {
+            Some(listener.accept().await)
+        } else {
+            None
+        };
+        while tasks.try_join_next().is_some() {}
+        open.retain(|(_, task)| !task.is_finished());
+        match accepted {
+            Some(Ok(stream)) => {
+                let connection = Connection {
+                    closing: Arc::default(),
+                    is_tcp: matches!(stream, Either::Left(_)),
+                };
+                open.push_back((
+                    connection.clone(),
+                    tasks.spawn(serve_connection(stream, connection, router.clone())),
+                ));
+                continue;
+            }
+            Some(Err(error)) => tracing::debug!(%error, "an HTTP connection could not be accepted"),
+            None if open.len() < MAX_CONNECTIONS => continue,
+            None => tracing::debug!("a listener has its {MAX_CONNECTIONS} HTTP connections"),
+        }
+        match open.iter().find(|(connection, _)| connection.is_idle()) {
+            Some((_, task)) => {
+                task.abort();
+                tasks.join_next().await;
+            }
+            None => sleep(FULL_DELAY).await,
+        }
+    }
+}
+
+async fn serve_connection(mut stream: Stream, connection: Connection, router: Router) {
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(|mut request: Request<Incoming>| {
+        request.extensions_mut().insert(connection.clone());
+        let (in_use, response) = (connection.clone(), router.call(request));
+        async move {
+            let _in_use = in_use;
+            response.await
+        }
+    });
+    let serving = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(MAX_BUFFER)
+        .serve_connection(TokioIo::new(&mut stream), service);
+    let served = tokio::select! {
+        served = serving => served,
+        () = connection.closing.notified() => return,
+    };
+    match served {
+        Ok(()) => {
+            // The client may have closed its end already.
+            let _ = stream.shutdown().await;
+            let _ = timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+        }
+        Err(error) => tracing::debug!(%error, "an HTTP connection has failed"),
+    }
+}
+
+impl Listener {
+    async fn accept(&self) -> io::Result<Stream> {
+        match self {
+            Self::Tcp(listener) => {
+                let (stream, _) = listener.accept().await?;
+                // This fails only for a connection that has ended.
+                let _ = stream.set_nodelay(true);
+                Ok(Either::Left(stream))
+            }
+            Self::Unix(listener) => Ok(Either::Right(listener.accept().await?.0)),
+        }
+    }
+}
+
+impl From<TcpListener> for Listener {
+    fn from(listener: TcpListener) -> Self {
+        Self::Tcp(listener)
+    }
+}
+
+impl From<UnixListener> for Listener {
+    fn from(listener: UnixListener) -> Self {
+        Self::Unix(listener)
+    }
+}

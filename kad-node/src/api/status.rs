@@ -1,0 +1,173 @@
+//! The status of a node: its health, and what its operator should know or do.
+
+mod health;
+mod network;
+
+use kad_core::MAX_RECORD;
+use kad_net::WireAddress as _;
+
+pub(super) use self::health::HealthCache;
+use super::Api;
+use super::types::{Contact, Health, HealthState, IgnoredAddress, Mode, NetworkKind, Status, Storage};
+use crate::{DiskSpace, Node, NodeError, NodeStats, QuicAddress, StorageStats};
+
+/// What the status says about a node that belongs to no network.
+pub const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, restart \
+    this node with --listen 0.0.0.0:4000, and start the other one with --bootstrap and an address of this machine";
+
+/// Clocks that differ by more seconds get a warning. Records of a clock ten minutes ahead are refused.
+const CLOCK_WARNING_SECS: u64 = 60;
+
+impl Api {
+    pub(super) async fn status(&self, health: Health) -> Result<Status, NodeError> {
+        let (node, options) = (&self.node, &self.shared.options);
+        let (stats, reachability) = (node.stats().await?, node.reachability().unwrap_or_default());
+        let mut addresses = addresses(&node.local().address);
+        addresses.extend(
+            reachability
+                .candidates
+                .iter()
+                .map(|candidate| candidate.address.to_string()),
+        );
+        addresses.sort_unstable();
+        addresses.dedup();
+        let ignored = node
+            .ignored_addresses()
+            .into_iter()
+            .map(|ignored| IgnoredAddress {
+                address: ignored.address.to_string(),
+                returned_by: ignored.returned_by.to_string(),
+            });
+        Ok(Status {
+            warnings: [
+                self.warnings(&health, &stats),
+                options.network_warnings(node).await?,
+            ]
+            .concat(),
+            health,
+            id: node.id().to_string(),
+            mode: mode_of(node),
+            mode_reason: options.mode_reason(node),
+            network_kind: match node.network_kind() {
+                crate::NetworkKind::Own => NetworkKind::Own,
+                crate::NetworkKind::Open => NetworkKind::Open,
+            },
+            standalone: node.is_standalone(),
+            addresses,
+            ignored_addresses: ignored.collect(),
+            relays: reachability
+                .relays
+                .iter()
+                .map(|relay| relay.id.to_string())
+                .collect(),
+            contacts: stats.core.contacts,
+            connections: stats.transport.connections,
+            network_size: stats.core.network_size.map(|size| size.nodes),
+            storage: stats.storage.into(),
+            free_bytes: options
+                .data
+                .as_deref()
+                .and_then(DiskSpace::of)
+                .map(|disk| disk.free),
+            bytes_sent: stats.transport.bytes_sent,
+            bytes_received: stats.transport.bytes_received,
+            repaired_chunks: stats.core.records_pulled + stats.core.records_pushed,
+            repair_bytes: stats.repair_bytes,
+            clock_offset: stats.core.clock_offset,
+            uptime_s: self.shared.started.elapsed().as_secs(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+        })
+    }
+
+    fn warnings(&self, health: &Health, stats: &NodeStats) -> Vec<String> {
+        let mut warnings = Vec::from_iter(space_warning(&stats.storage));
+        warnings.extend(short_of_space_warning(health.short_of_space));
+        if stats.core.contacts == 0 && health.health == HealthState::Healthy {
+            warnings.push(format!("the node has no peers; {}", self.second_node_hint()));
+        }
+        if let Some(offset) = stats
+            .core
+            .clock_offset
+            .filter(|offset| offset.unsigned_abs() > CLOCK_WARNING_SECS)
+        {
+            warnings.push(format!(
+                "the peers' clocks differ from the local clock by {offset:+} s; set the clock, for instance with NTP"
+            ));
+        }
+        if stats.transport.has_duplicate_key {
+            warnings.push(
+                "another node has used this node's key; stop the copy, then restart the original".to_owned(),
+            );
+        }
+        warnings
+    }
+
+    /// How a node without peers gets one.
+    fn second_node_hint(&self) -> &'static str {
+        match self.node.is_standalone() {
+            true => STANDALONE_HINT,
+            false => {
+                "start a second node with --bootstrap and an address of this one; it must be a server, which this \
+                      node can reach"
+            }
+        }
+    }
+}
+
+/// A full store is not a problem of health, because other nodes take its copies.
+fn space_warning(storage: &StorageStats) -> Option<String> {
+    let warning = if storage.is_disk_full {
+        "the disk is nearly full, so the node refuses new data; make space on it"
+    } else if storage.free_bytes < MAX_RECORD as u64 {
+        "the store is full, so the node refuses new data; restart it with a larger --max-storage, or add a node"
+    } else if storage.counted_bytes > storage.max_bytes / 10 * 9 {
+        "over 90 % of the space is used; restart the node with a larger --max-storage, or add a node"
+    } else {
+        return None;
+    };
+    Some(warning.to_owned())
+}
+
+/// The warning for chunks whose missing copies no node has space for.
+pub(super) fn short_of_space_warning(chunks: u64) -> Option<String> {
+    let noun = if chunks == 1 { "chunk" } else { "chunks" };
+    let remedy = "raise --max-storage on those nodes, or add a node";
+    (chunks > 0).then(|| {
+        format!("nodes are full, so there are fewer copies than wanted of {chunks} {noun}; {remedy}")
+    })
+}
+
+pub(super) fn mode_of(node: &Node) -> Mode {
+    if node.is_client() {
+        Mode::Client
+    } else {
+        Mode::Server
+    }
+}
+
+pub(super) fn addresses(address: &QuicAddress) -> Vec<String> {
+    address.sockets().iter().map(ToString::to_string).collect()
+}
+
+impl From<&crate::Contact<QuicAddress>> for Contact {
+    fn from(contact: &crate::Contact<QuicAddress>) -> Self {
+        Self {
+            id: contact.id.to_string(),
+            addresses: addresses(&contact.address),
+        }
+    }
+}
+
+impl From<StorageStats> for Storage {
+    fn from(storage: StorageStats) -> Self {
+        Self {
+            records: storage.records,
+            record_bytes: storage.bytes,
+            storage_used_bytes: storage.counted_bytes,
+            storage_limit_bytes: storage.max_bytes,
+            storage_free_bytes: storage.free_bytes,
+            storage_pinned_bytes: storage.pinned_bytes,
+            storage_disk_bytes: storage.disk_bytes,
+        }
+    }
+}

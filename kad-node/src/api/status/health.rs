@@ -1,0 +1,137 @@
+//! The health of a running node, with a remedy for each problem.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
+
+use crate::api::Api;
+use crate::api::error::STORE_REMEDY;
+use crate::api::types::{Health, HealthState, Timestamp};
+use crate::{JoinError, NetworkKind, NodeError, Problem, QuicAddress};
+
+/// How long metrics and events reuse a health check among one's own machines.
+const MAX_AGE: Duration = Duration::from_secs(60);
+
+/// The limit in an open network, where a comparison takes many lookups.
+const MAX_AGE_IN_OPEN_NETWORK: Duration = Duration::from_secs(600);
+
+/// How long metrics and events wait for a new health check before they use the last one.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The latest health check of a node.
+#[derive(Default)]
+pub(crate) struct HealthCache {
+    /// Its result, and the time until which it is reused.
+    latest: watch::Sender<Option<(Health, Instant)>>,
+    refreshing: Arc<Mutex<()>>,
+}
+
+impl Api {
+    /// Compares the records of the node with those of its peers now.
+    pub(crate) async fn check_health(&self) -> Result<Health, NodeError> {
+        // A node changes quickly after its start.
+        let max_age = self.shared.started.elapsed().min(match self.node.network_kind() {
+            NetworkKind::Own => MAX_AGE,
+            NetworkKind::Open => MAX_AGE_IN_OPEN_NETWORK,
+        });
+        let health = self.node.health().await?;
+        let unreachable = health.problems.iter().filter_map(|problem| match problem {
+            Problem::Unreachable(node) => Some(node.contact.id.to_string()),
+            _ => None,
+        });
+        let unreachable: Vec<String> = unreachable.collect();
+        let is_alone = unreachable.is_empty() && self.node.contacts().await?.is_empty();
+        let describe = |problem| {
+            format!(
+                "{problem}; {}",
+                self.remedy(problem, is_alone, !unreachable.is_empty())
+            )
+        };
+        let incomplete_pins = health.problems.iter().map(|problem| match problem {
+            Problem::IncompletePins { files, .. } => *files,
+            _ => 0,
+        });
+        let health = Health {
+            health: match health.state() {
+                crate::HealthState::Healthy => HealthState::Healthy,
+                crate::HealthState::Degraded => HealthState::Degraded,
+                crate::HealthState::Unhealthy => HealthState::Unhealthy,
+            },
+            problems: health.problems.iter().map(describe).collect(),
+            under_replicated: health.copies.under_replicated,
+            only_here: health.copies.only_here,
+            short_of_space: health.copies.short_of_space,
+            left_to_fetch: health.left_to_fetch,
+            incomplete_pins: incomplete_pins.sum(),
+            unreachable,
+        };
+        self.shared
+            .health
+            .latest
+            .send_replace(Some((health.clone(), Instant::now() + max_age)));
+        Ok(health)
+    }
+
+    /// The latest health check, after a short wait for a new one if it is too old. `None` until the first one has ended.
+    pub(crate) async fn recent_health(&self) -> Option<Health> {
+        let mut latest = self.shared.health.latest.subscribe();
+        let is_recent = latest
+            .borrow()
+            .as_ref()
+            .is_some_and(|(_, reuse_until)| *reuse_until > Instant::now());
+        if !is_recent {
+            if let Ok(refreshing) = self.shared.health.refreshing.clone().try_lock_owned() {
+                let api = self.clone();
+                tokio::spawn(async move {
+                    // It fails only if the node stops.
+                    let _ = api.check_health().await;
+                    drop(refreshing);
+                });
+            }
+            let _ = timeout(REFRESH_TIMEOUT, latest.changed()).await;
+        }
+        latest.borrow().clone().map(|(health, _)| health)
+    }
+
+    fn remedy(&self, problem: &Problem<QuicAddress>, is_alone: bool, has_unreachable: bool) -> String {
+        let remedy = match problem {
+            Problem::StoreFails(_) => STORE_REMEDY,
+            Problem::NotJoined(JoinError::Unreachable(_)) => {
+                "check that its bootstrap nodes run, and that no firewall blocks UDP"
+            }
+            Problem::NotJoined(_) => "the node keeps trying",
+            Problem::Leaving => "wait for 'kad-node leave' to end, or interrupt it",
+            Problem::IncompletePins { error: None, .. } => {
+                "wait for the download, which 'kad-node pin ls' shows"
+            }
+            Problem::IncompletePins { .. } => {
+                "the node keeps trying; 'kad-node pin ls' lists the errors; start the nodes that hold the file, raise \
+                 --max-storage if space is short, or run 'kad-node pin rm KEY'"
+            }
+            Problem::Alone => self.second_node_hint(),
+            Problem::Fetching(_) if self.node.network_kind() == NetworkKind::Open => {
+                "wait with 'kad-node status --wait'; if the number stays, the peers have used up their shares of this node's \
+                 space, so raise --max-storage, or use --network-kind own if all machines are yours"
+            }
+            Problem::OneCopy(_) if is_alone => self.second_node_hint(),
+            Problem::OneCopy(_) | Problem::UnderReplicated(_) if has_unreachable => {
+                "start the nodes that do not answer, or run 'kad-node forget ID' for one that is gone for good"
+            }
+            Problem::OneCopy(_) | Problem::UnderReplicated(_) => {
+                "repair copies them to nodes that answer and have space; if this lasts, add a node, raise --max-storage \
+                 on the others, or make space on their disks"
+            }
+            Problem::Unreachable(node) => {
+                let (since, id) = (Timestamp(node.last_seen), node.contact.id);
+                return format!(
+                    "it last did at {since}, and is down or is in client mode; start it as a server, or run \
+                     'kad-node forget {id}' if it is gone for good"
+                );
+            }
+            _ => "keep all nodes running, and wait with 'kad-node status --wait'",
+        };
+        remedy.to_owned()
+    }
+}

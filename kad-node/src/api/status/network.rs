@@ -1,0 +1,111 @@
+//! What `status` says about the kind of network, the mode, and the addresses of peers.
+
+use std::net::{IpAddr, SocketAddr};
+
+use kad_net::WireAddress as _;
+use kad_net::nat::candidates::CandidateKind;
+
+use crate::api::ApiOptions;
+use crate::{IgnoredAddress, Mode, ModePolicy, NetworkKind, Node, NodeError, Scope};
+
+impl ApiOptions {
+    pub(super) async fn network_warnings(&self, node: &Node) -> Result<Vec<String>, NodeError> {
+        let mut warnings = Vec::new();
+        if node.network_kind() == NetworkKind::Own && !self.has_secret {
+            let contacts = node.contacts().await?;
+            let mut sockets = contacts.iter().flat_map(|(_, contact)| contact.address.sockets());
+            warnings.extend(sockets.find(|socket| is_public(socket.ip())).map(|public| {
+                format!(
+                    "the network has no secret, and peers at public addresses such as {public} may use all the space; \
+                     give all nodes --network-secret-file, or restart with --network-kind open"
+                )
+            }));
+        }
+        warnings.extend(ignored_warning(&node.ignored_addresses()));
+        Ok(warnings)
+    }
+
+    /// Why the node is in its mode, and how to change that.
+    pub(super) fn mode_reason(&self, node: &Node) -> String {
+        let candidates = node.reachability().unwrap_or_default().candidates;
+        let verified = candidates
+            .iter()
+            .find(|candidate| candidate.kind == CandidateKind::Verified);
+        let mode = *node.mode().borrow();
+        match (self.mode, mode, verified, self.external_address) {
+            (ModePolicy::Server | ModePolicy::Client, ..) => "by configuration".to_owned(),
+            (_, Mode::Server, Some(verified), _) => format!("peers have reached it at {}", verified.address),
+            (_, Mode::Server, None, Some(address)) => {
+                format!("it is presumed reachable at its external address {address}")
+            }
+            (_, Mode::Server, None, None) if node.is_standalone() => "it is the only node".to_owned(),
+            (_, Mode::Server, None, None) if node.scope() == Scope::Any => {
+                "it has no peer outside private networks".to_owned()
+            }
+            (_, Mode::Server, None, None) => "no NAT or firewall was detected".to_owned(),
+            (_, Mode::Client, ..) => {
+                let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+                let interfaces: Vec<_> = interfaces.iter().map(if_addrs::Interface::ip).collect();
+                client_advice(node.local().address.sockets()[0], &interfaces)
+            }
+        }
+    }
+}
+
+fn is_public(ip: IpAddr) -> bool {
+    Scope::Global.admits_host(ip)
+}
+
+/// How to make a server of a client that listens at `local`, on a machine with these addresses.
+fn client_advice(local: SocketAddr, interfaces: &[IpAddr]) -> String {
+    let port = local.port();
+    match interfaces
+        .iter()
+        .any(|ip| ip.is_ipv4() == local.is_ipv4() && is_public(*ip))
+    {
+        true => format!(
+            "no peer has reached it yet; to make it a server, allow incoming UDP packets to port {port} in the firewall"
+        ),
+        false => format!(
+            "it is behind a NAT; to make it a server, forward a UDP port to port {port} of this machine, and restart it \
+             with --listen 0.0.0.0:{port} --external-address PUBLIC_IP:FORWARDED_PORT"
+        ),
+    }
+}
+
+fn ignored_warning(ignored: &[IgnoredAddress]) -> Option<String> {
+    let describe = |ignored: &IgnoredAddress| format!("{} (from {})", ignored.address, ignored.returned_by);
+    let list: Vec<_> = ignored.iter().map(describe).collect();
+    (!list.is_empty()).then(|| {
+        format!(
+            "peers at public addresses have returned private addresses or ports below 1024, which this node ignores: {}; \
+             if this node can reach them and you trust all peers, restart it with --allow-private-addresses",
+            list.join(", ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_client_behind_a_nat_is_advised_to_forward_a_port() {
+        let advice = |interfaces: [&str; 2]| {
+            client_advice(
+                "127.0.0.1:4000".parse().unwrap(),
+                &interfaces.map(|ip| ip.parse().unwrap()),
+            )
+        };
+        let public = advice(["127.0.0.1", "8.8.8.8"]);
+        assert!(
+            public.contains("firewall") && !public.contains("forward"),
+            "{public}"
+        );
+        let home = advice(["192.168.1.7", "2001:db8::7"]);
+        assert!(
+            home.contains("forward") && home.contains("--external-address"),
+            "{home}"
+        );
+    }
+}

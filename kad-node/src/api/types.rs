@@ -1,0 +1,27 @@
+//! The query parameters and the JSON bodies of the API. `kad-node --json` prints the same bodies.
+//!
+//! Keys and node ids are 64 hexadecimal digits, and sizes are bytes. Later versions may add fields.
+
+mod files;
+mod node;
+mod problem;
+mod records;
+mod time;
+
+pub use self::files::*;
+pub use self::node::*;
+pub use self::problem::*;
+pub use self::records::*;
+pub use self::time::*;
+
+/// The request header with the secret of an encrypted file: the 64 digits after the `#` of its reference.
+pub const SECRET_HEADER: &str = "kad-secret";
+
+/// The request header with the expected bytes of an upload without `Content-Length`, for the early check of space.
+pub const SIZE_HEADER: &str = "kad-size";
+
+/// The response header with the key of the file or record that a request has named.
+pub const KEY_HEADER: &str = "kad-key";
+
+/// The response header with the time at which a signed record expires, as in RFC 3339.
+pub const EXPIRES_HEADER: &str = "kad-expires";

@@ -1,0 +1,286 @@
+//! Files, directories, pins and names.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Copies, Lifetime, Timestamp};
+
+/// The parameters for storing a file.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct PutFileQuery {
+    /// The label of the pin, at most 255 characters. Default: empty.
+    #[cfg_attr(test, param(max_length = 255))]
+    pub label: Option<String>,
+    /// A name of this node that points to the file once the file has its copies.
+    #[cfg_attr(test, param(pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$"))]
+    pub name: Option<String>,
+    /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number, or 3.
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
+    pub keep: Option<u16>,
+    /// Whether to encrypt the file with a new secret. Default false.
+    pub encrypt: bool,
+    /// `DATA+PARITY` chunks, or `none`. Other parity gives the file another key. Default: the parity of the node.
+    #[cfg_attr(
+        test,
+        param(pattern = "^(none|([1-9][0-9]?|1[01][0-9]|12[0-8])[+]([1-9][0-9]?|1[01][0-9]|12[0-8]))$")
+    )]
+    pub parity: Option<String>,
+    /// Makes the file expire after this time. Default: the file is pinned until it is removed.
+    pub ttl: Option<Lifetime>,
+    /// The nodes that must acknowledge, 1 to 32. Default: more than half of the wanted copies.
+    #[cfg_attr(test, param(minimum = 1, maximum = 32))]
+    pub min_copies: Option<u8>,
+}
+
+/// A file that has its copies.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct StoredFile {
+    /// The key.
+    pub key: String,
+    /// The secret of an encrypted file. The node does not keep it.
+    pub secret: Option<String>,
+    /// `KEY`, or `KEY#SECRET` for an encrypted file.
+    pub reference: String,
+    /// The size.
+    pub bytes: u64,
+    /// The number of data chunks.
+    pub chunks: u64,
+    /// The number of parity chunks.
+    pub parity: u64,
+    /// The bytes of all copies across the network.
+    pub stored_bytes: u64,
+    /// Its copies.
+    #[serde(flatten)]
+    pub copies: Copies,
+    /// Whether it stays until its pin is removed.
+    pub pinned: bool,
+    /// The label of its pin.
+    pub label: Option<String>,
+    /// When it expires, unless it is pinned.
+    pub expires: Option<Timestamp>,
+    /// The name that now points to it, with its owner.
+    pub name: Option<String>,
+    /// The version of that name.
+    pub version: Option<u64>,
+}
+
+/// The parameters for listing a directory.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct ListingQuery {
+    /// `next` of the previous page.
+    pub after: Option<String>,
+    /// The most items of the page, 1 to 1000. Default 100.
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
+    pub limit: Option<u16>,
+}
+
+/// A page of the entries of a directory.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Listing {
+    /// The key of the tree. Request further pages by this key, as a name may change.
+    pub key: String,
+    /// The entries, sorted by name.
+    pub entries: Vec<Entry>,
+    /// The position of the next page; null after the last page.
+    pub next: Option<String>,
+}
+
+/// An entry of a directory.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Entry {
+    /// The name. Bytes that are not UTF-8 are replaced.
+    pub name: String,
+    /// The exact name, percent-encoded for a URL.
+    pub encoded_name: String,
+    /// What it is.
+    pub kind: EntryKind,
+    /// The size of a file, or of the target of a link.
+    pub bytes: u64,
+    /// The Unix permission bits.
+    pub mode: u32,
+    /// The time of its last modification, in seconds since 1970.
+    pub modified_unix: i64,
+}
+
+/// What an entry of a directory is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum EntryKind {
+    /// A regular file.
+    File,
+    /// A directory.
+    Directory,
+    /// A symbolic link, which the node never follows.
+    Link,
+}
+
+/// The parameters for listing pins, with at most one of `key`, `label` and `name`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct PinsQuery {
+    /// Only the pins of this key.
+    #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
+    pub key: Option<String>,
+    /// Only the files with this label.
+    pub label: Option<String>,
+    /// Only the versions of this name.
+    #[cfg_attr(test, param(pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$"))]
+    pub name: Option<String>,
+    /// `next` of the previous page.
+    #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{128}$"))]
+    pub after: Option<String>,
+    /// The most items of the page, 1 to 1000. Default 100.
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
+    pub limit: Option<u16>,
+}
+
+/// The parameters for pinning a file.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct AddPinQuery {
+    /// The label, at most 255 characters. Default: a label that the file has, or empty.
+    #[cfg_attr(test, param(max_length = 255))]
+    pub label: Option<String>,
+    /// Whether to answer with 202 before the download, instead of 200 after it. Default false.
+    pub background: bool,
+}
+
+/// The parameters for removing pins.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct RemovePinQuery {
+    /// Removes only the pin with this label. Default: all pins of the key.
+    #[cfg_attr(test, param(max_length = 255))]
+    pub label: Option<String>,
+}
+
+/// The parameters for following a name.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct FollowQuery {
+    /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number, or 3.
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
+    pub keep: Option<u16>,
+    /// Whether to answer with 202 before the download, instead of 200 after it. Default false.
+    pub background: bool,
+}
+
+/// The parameters for pointing a name to a pinned file.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+pub struct PublishQuery {
+    /// The key of the file.
+    #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
+    pub key: String,
+    /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number, or 3.
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
+    pub keep: Option<u16>,
+}
+
+/// A page of pins.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Pins {
+    /// The pins, sorted by the first 20 bytes of their labels.
+    pub pins: Vec<Pin>,
+    /// The position of the next page; null after the last page.
+    pub next: Option<String>,
+}
+
+/// Something that the node keeps until it is removed. A file has one pin for each of its labels and names.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Pin {
+    /// The key.
+    pub key: String,
+    /// What is pinned.
+    pub kind: PinKind,
+    /// The label of a file, or the name of a version or of a record. May be empty.
+    pub label: String,
+    /// The version of a name or record.
+    pub version: Option<u64>,
+    /// When the pin was added.
+    pub since: Timestamp,
+    /// Whether the node has all of it.
+    pub state: PinState,
+    /// The size of a file, once it is known.
+    pub bytes: Option<u64>,
+    /// The progress of a running download.
+    pub pinned_bytes: Option<u64>,
+    /// Why the last download failed.
+    pub error: Option<String>,
+}
+
+/// What a pin keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum PinKind {
+    /// A file or a directory.
+    File,
+    /// A version of a name.
+    Version,
+    /// A signed record.
+    Record,
+    /// An announcement of a provider.
+    Announcement,
+}
+
+/// The progress of a pin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum PinState {
+    /// The download has not begun.
+    Queued,
+    /// The download is running.
+    Pinning,
+    /// The node has all of it.
+    Pinned,
+    /// The last download has failed, and the node will retry.
+    Failed,
+}
+
+/// The copies of a pinned file, by a sample of its chunks.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct PinCopies {
+    /// The fewest copies of a sampled chunk, with the copy on this node.
+    pub copies: usize,
+    /// The number of sampled chunks, at most 8.
+    pub sampled: usize,
+}
+
+/// The result of removing pins.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Unpinned {
+    /// The number of removed pins.
+    pub pins: u64,
+    /// The space that this node has freed at once. Copies that nodes hold for the network stay until they expire.
+    pub freed_bytes: u64,
+}
+
+/// A version of a name.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct NameVersion {
+    /// The name with its owner: `docs@OWNER_ID`.
+    pub name: String,
+    /// The version, from 1.
+    pub version: u64,
+    /// The key of its file.
+    pub key: String,
+}

@@ -1,0 +1,167 @@
+//! Errors, and the copies of a write.
+
+use serde::{Deserialize, Serialize};
+
+/// An error, as `application/problem+json` (RFC 9457).
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Problem {
+    /// The reason phrase of the status.
+    pub title: String,
+    /// The HTTP status.
+    pub status: u16,
+    /// The kind of error. Programs should match this field, as the texts may change.
+    pub code: Code,
+    /// What was wrong.
+    pub detail: String,
+    /// What to do.
+    pub hint: Option<String>,
+    /// The copies that a failed write has made.
+    pub copies: Option<Box<Copies>>,
+    /// `KEY` or `KEY#SECRET` of a stored file, if only the write of its name has failed.
+    pub reference: Option<Box<str>>,
+}
+
+/// The stable kinds of error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Code {
+    /// 400: a parameter, a header or the body is malformed.
+    InvalidRequest,
+    /// 401: the token is missing or wrong.
+    Unauthorized,
+    /// 403: the host, the origin or the token does not allow this request.
+    Forbidden,
+    /// 403: the record or name belongs to another node.
+    NotOwner,
+    /// 403: the secret is missing or wrong, or the file is not encrypted.
+    WrongSecret,
+    /// 404: the closest nodes have answered, and have nothing under this key.
+    NotFound,
+    /// 404: the directory has no entry with this path.
+    NoSuchEntry,
+    /// 404: this node has no such pin.
+    NotPinned,
+    /// 404: this node does not count a storing node with this id.
+    UnknownPeer,
+    /// 404: no route has this path.
+    UnknownRoute,
+    /// 405: the route has other methods.
+    UnknownMethod,
+    /// 408: the body did not arrive in time.
+    ClientTooSlow,
+    /// 409: another version of the record has won.
+    VersionConflict,
+    /// 409: the target is of another kind, such as a link instead of a file.
+    WrongKind,
+    /// 409: the path names a directory; a trailing slash lists it.
+    IsADirectory,
+    /// 409: the state of the node does not allow this request.
+    Conflict,
+    /// 409: the network does not allow this lifetime or number of copies.
+    NetworkLimit,
+    /// 409: the network does not accept this signed record.
+    InvalidRecord,
+    /// 410: the owner has deleted the record.
+    Deleted,
+    /// 412: the record has another version than the request expects.
+    PreconditionFailed,
+    /// 413: the body is too large.
+    TooLarge,
+    /// 416: the range begins after the end of the file.
+    RangeNotSatisfiable,
+    /// 429: the record is rewritten too often.
+    RateLimited,
+    /// 451: the deny list or the validator of this node refuses it.
+    Denied,
+    /// 500: the operating system has failed.
+    Internal,
+    /// 500, only from the command: a local file cannot be read or written.
+    LocalFile,
+    /// 502, only from the command: a connection to a peer has failed.
+    ConnectionFailed,
+    /// 502: chunks of the file were not found.
+    Incomplete,
+    /// 502: the stored file or archive is invalid.
+    Malformed,
+    /// 502: too few nodes have acknowledged a write. Their copies stay until they expire.
+    TooFewCopies,
+    /// 503: this node has no peers, so it cannot know what the network has.
+    NoPeers,
+    /// 503: this node is busy or stopping.
+    Unavailable,
+    /// 503, only from the command: no node is running in the data directory.
+    NotRunning,
+    /// 503: the store of this node fails.
+    StoreFailed,
+    /// 504: no peer has answered. A write may have taken effect.
+    NoAnswer,
+    /// 507: this node or the network has too little space.
+    NoSpace,
+}
+
+impl Code {
+    /// The HTTP status of this kind of error.
+    #[must_use]
+    pub const fn status(self) -> u16 {
+        match self {
+            Self::InvalidRequest => 400,
+            Self::Unauthorized => 401,
+            Self::Forbidden | Self::NotOwner | Self::WrongSecret => 403,
+            Self::NotFound | Self::NoSuchEntry | Self::NotPinned | Self::UnknownPeer | Self::UnknownRoute => {
+                404
+            }
+            Self::UnknownMethod => 405,
+            Self::ClientTooSlow => 408,
+            Self::VersionConflict
+            | Self::WrongKind
+            | Self::IsADirectory
+            | Self::Conflict
+            | Self::NetworkLimit
+            | Self::InvalidRecord => 409,
+            Self::Deleted => 410,
+            Self::PreconditionFailed => 412,
+            Self::TooLarge => 413,
+            Self::RangeNotSatisfiable => 416,
+            Self::RateLimited => 429,
+            Self::Denied => 451,
+            Self::Internal | Self::LocalFile => 500,
+            Self::Incomplete | Self::Malformed | Self::TooFewCopies | Self::ConnectionFailed => 502,
+            Self::NoPeers | Self::Unavailable | Self::StoreFailed | Self::NotRunning => 503,
+            Self::NoAnswer => 504,
+            Self::NoSpace => 507,
+        }
+    }
+}
+
+/// The copies that a write has made; for a file, of the chunk with the fewest.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Copies {
+    /// Nodes that acknowledged it.
+    pub copies: usize,
+    /// The copies that it should have in this network; in an open network, the subnets.
+    pub wanted: usize,
+    /// The subnets with a copy, in an open network.
+    pub subnets: Option<usize>,
+    /// Why copies are missing, if any are.
+    pub missing: Option<MissingCopies>,
+    /// The missing copies and their remedy, as a sentence.
+    pub warning: Option<String>,
+}
+
+/// The nodes that took no copy, by reason.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct MissingCopies {
+    /// Nodes without space.
+    pub full: u16,
+    /// Nodes that fail or are overloaded.
+    pub failing: u16,
+    /// Nodes that refuse it, for example by their deny list.
+    pub refusing: u16,
+    /// Nodes that did not answer.
+    pub unreachable: u16,
+}

@@ -1,0 +1,120 @@
+//! Signed records and providers.
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde::{Deserialize, Serialize};
+
+use super::{Copies, Lifetime, Timestamp};
+
+/// The parameters for writing a record or an announcement.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct WriteQuery {
+    /// Makes it expire after this time. Default: the node renews it until it is removed.
+    pub ttl: Option<Lifetime>,
+    /// Renews it despite `ttl`, which then is the time for which it outlasts the node. Default false.
+    pub renew: bool,
+    /// The nodes that must acknowledge, 1 to 32. Default: more than half of the wanted copies.
+    #[cfg_attr(test, param(minimum = 1, maximum = 32))]
+    pub min_copies: Option<u8>,
+}
+
+/// A record, an announcement, or the deletion of either, that has its copies.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Written {
+    /// The key.
+    pub key: String,
+    /// The id of its signer.
+    pub owner: String,
+    /// The name of a record with its owner, as other nodes write it.
+    pub name: Option<String>,
+    /// The version.
+    pub version: u64,
+    /// Its copies.
+    #[serde(flatten)]
+    pub copies: Copies,
+    /// Whether the node renews it until it is removed.
+    pub renewed: bool,
+    /// When it expires without a renewal.
+    pub expires: Timestamp,
+}
+
+/// A version of a signed record.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Record {
+    /// The key.
+    pub key: String,
+    /// The version.
+    pub version: u64,
+    /// Whether this version deletes the record.
+    pub deleted: bool,
+    /// The value; empty for a deletion.
+    #[serde(flatten)]
+    pub value: Value,
+    /// When it expires without a renewal; null for a deletion.
+    pub expires: Option<Timestamp>,
+}
+
+/// Bytes in JSON.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Value {
+    /// The bytes as text; null if they are not UTF-8.
+    pub value: Option<String>,
+    /// The bytes in base64 with padding (RFC 4648).
+    pub value_base64: String,
+}
+
+impl Value {
+    /// Encodes bytes.
+    #[must_use]
+    pub fn new(bytes: &[u8]) -> Self {
+        Self {
+            value: str::from_utf8(bytes).ok().map(str::to_owned),
+            value_base64: BASE64_STANDARD.encode(bytes),
+        }
+    }
+
+    /// The bytes; `None` if `value_base64` is invalid.
+    #[must_use]
+    pub fn to_bytes(&self) -> Option<Vec<u8>> {
+        BASE64_STANDARD.decode(&self.value_base64).ok()
+    }
+}
+
+/// The parameters for finding providers.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct ProvidersQuery {
+    /// The most providers, 1 to 1000; of more providers, a random choice. Default 100.
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
+    pub limit: Option<u16>,
+}
+
+/// The providers of a key or a topic.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Providers {
+    /// The key.
+    pub key: String,
+    /// The providers.
+    pub providers: Vec<Provider>,
+}
+
+/// A node that has announced a key or a topic.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Provider {
+    /// Its id.
+    pub id: String,
+    /// Its UDP addresses, if it is a server.
+    pub addresses: Vec<String>,
+    /// The payload of its announcement.
+    #[serde(flatten)]
+    pub payload: Value,
+    /// When the announcement expires without a renewal.
+    pub expires: Timestamp,
+}

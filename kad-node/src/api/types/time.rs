@@ -1,0 +1,70 @@
+//! Times and durations as text.
+
+use std::fmt;
+use std::time::{Duration, UNIX_EPOCH};
+
+use kad_core::UnixTime;
+use serde::{Deserialize, Serialize};
+
+/// The last second of the year 9999, where RFC 3339 ends.
+const LAST_SECOND: u64 = 253_402_300_799;
+
+/// A time in UTC as in RFC 3339, in whole seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(value_type = String, format = DateTime))]
+#[serde(into = "String", try_from = "String")]
+pub struct Timestamp(pub UnixTime);
+
+/// A lifetime: a number of seconds, or a number with one of the units `s`, `m`, `h` and `d`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(value_type = String, pattern = "^[1-9][0-9]{0,8}[smhd]?$"))]
+#[serde(into = "String", try_from = "String")]
+pub struct Lifetime(pub Duration);
+
+impl fmt::Display for Timestamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let since_epoch = Duration::from_secs(self.0.as_secs().min(LAST_SECOND));
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + since_epoch).fmt(f)
+    }
+}
+
+impl From<Timestamp> for String {
+    fn from(time: Timestamp) -> Self {
+        time.to_string()
+    }
+}
+
+impl TryFrom<String> for Timestamp {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let time = humantime::parse_rfc3339(&text).ok();
+        let since_epoch = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Ok(Self(UnixTime::from_secs(
+            since_epoch.ok_or("expected a time as in RFC 3339")?.as_secs(),
+        )))
+    }
+}
+
+impl From<Lifetime> for String {
+    fn from(lifetime: Lifetime) -> Self {
+        lifetime.0.as_secs().to_string()
+    }
+}
+
+impl TryFrom<String> for Lifetime {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let (digits, unit) = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)]
+            .into_iter()
+            .find_map(|(suffix, unit)| Some((text.strip_suffix(suffix)?, unit)))
+            .unwrap_or((&text, 1));
+        match digits.parse::<u64>() {
+            Ok(number) if digits.len() <= 9 && !digits.starts_with(['0', '+']) => {
+                Ok(Self(Duration::from_secs(number * unit)))
+            }
+            _ => Err("expected a lifetime such as 90s, 10m, 24h or 7d"),
+        }
+    }
+}

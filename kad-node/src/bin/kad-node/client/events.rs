@@ -1,0 +1,98 @@
+//! Reads server-sent events.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
+use kad_node::api::types::{Code, Problem};
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
+use tokio::time::sleep;
+use tokio_util::io::StreamReader;
+
+use super::{Client, MAX_RESPONSE, decode};
+use crate::failure::Failure;
+use crate::output::warn;
+
+/// The pause before each attempt to reach a node that has stopped.
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+
+/// One response with events.
+pub(crate) struct Events {
+    reader: StreamReader<BoxStream<'static, io::Result<Bytes>>, Bytes>,
+}
+
+/// Events that continue after a restart of the node, which then repeats its current state.
+pub(crate) struct Watch<'a> {
+    client: &'a Client,
+    url: String,
+    events: Events,
+}
+
+impl Events {
+    pub(crate) async fn open(client: &Client, url: &str) -> Result<Self, Failure> {
+        let body = client.get(url).send().await?.into_body().into_data_stream();
+        Ok(Self {
+            reader: StreamReader::new(body.map_err(io::Error::other).boxed()),
+        })
+    }
+
+    /// The next event with this name; `None` once the node has stopped. Warns of the first problem until then.
+    pub(crate) async fn next<T: DeserializeOwned>(&mut self, wanted: &str) -> Result<Option<T>, Failure> {
+        let (mut name, mut has_warned) = (String::new(), false);
+        while let Some(line) = self.line().await {
+            match line.split_once(": ") {
+                Some(("event", value)) => value.clone_into(&mut name),
+                Some(("data", json)) if name == wanted => return decode(json.as_bytes()).map(Some),
+                Some(("data", json)) if name == "problem" && !has_warned => {
+                    warn(&format!("{}; trying again", decode::<Problem>(json.as_bytes())?));
+                    has_warned = true;
+                }
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// The next complete line.
+    async fn line(&mut self) -> Option<String> {
+        let mut line = String::new();
+        (&mut self.reader)
+            .take(MAX_RESPONSE as u64)
+            .read_line(&mut line)
+            .await
+            .ok()?;
+        (line.pop()? == '\n').then_some(line)
+    }
+}
+
+impl<'a> Watch<'a> {
+    pub(crate) async fn open(client: &'a Client, url: String) -> Result<Self, Failure> {
+        Ok(Self {
+            events: Events::open(client, &url).await?,
+            client,
+            url,
+        })
+    }
+
+    pub(crate) async fn next<T: DeserializeOwned>(&mut self, wanted: &str) -> Result<T, Failure> {
+        loop {
+            if let Some(event) = self.events.next(wanted).await? {
+                return Ok(event);
+            }
+            warn("the node has stopped; waiting for it to start again");
+            self.events = self.reconnect().await?;
+        }
+    }
+
+    async fn reconnect(&self) -> Result<Events, Failure> {
+        loop {
+            sleep(RECONNECT_DELAY).await;
+            match Events::open(self.client, &self.url).await {
+                Err(failure) if matches!(failure.code(), Some(Code::NotRunning | Code::Unavailable)) => {}
+                opened => return opened,
+            }
+        }
+    }
+}

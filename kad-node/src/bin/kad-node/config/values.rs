@@ -1,0 +1,74 @@
+//! Reads and writes settings in the notation of their flags.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::str::FromStr;
+use std::time::Duration;
+
+use kad_node::files::Parity;
+use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer, de};
+
+use crate::parse::{parse_duration, parse_external_address, parse_max_storage, parse_parity, parse_rate};
+
+pub(crate) fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    parse_duration(&String::deserialize(deserializer)?).map_err(de::Error::custom)
+}
+
+pub(crate) fn external_address<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<SocketAddr>, D::Error> {
+    let address = parse_external_address(&String::deserialize(deserializer)?);
+    address
+        .map(Some)
+        .map_err(|error| de::Error::custom(format!("external_address: {error}")))
+}
+
+/// A text with a unit, or a number of bytes.
+pub(crate) fn max_storage<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    let text = match toml::Value::deserialize(deserializer)? {
+        toml::Value::String(text) => text,
+        toml::Value::Integer(bytes) => bytes.to_string(),
+        _ => String::new(),
+    };
+    let bytes = parse_max_storage(&text);
+    bytes
+        .map(Some)
+        .map_err(|error| de::Error::custom(format!("max_storage: {error}")))
+}
+
+pub(crate) fn parity<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Parity>, D::Error> {
+    parse_parity(&String::deserialize(deserializer)?)
+        .map(Some)
+        .map_err(de::Error::custom)
+}
+
+pub(crate) fn rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<NonZeroU64>, D::Error> {
+    let rate = parse_rate(&String::deserialize(deserializer)?);
+    rate.map(Some).map_err(de::Error::custom)
+}
+
+pub(crate) fn parsed_list<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: FromStr<Err = String>,
+{
+    let texts = Vec::<String>::deserialize(deserializer)?;
+    let items = texts.iter().map(|text| text.parse());
+    items.collect::<Result<_, _>>().map_err(de::Error::custom)
+}
+
+pub(crate) fn duration_text<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&humantime::format_duration(*duration))
+}
+
+pub(crate) fn optional_text<S: Serializer>(
+    value: &Option<impl Display>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    value.as_ref().map(ToString::to_string).serialize(serializer)
+}
+
+pub(crate) fn texts<S: Serializer>(values: &[impl Display], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(values.iter().map(ToString::to_string))
+}

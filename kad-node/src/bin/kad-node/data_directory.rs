@@ -1,0 +1,230 @@
+//! The data directory of a node, and the Unix socket of its API.
+
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{env, fmt};
+
+use etcetera::BaseStrategy as _;
+use kad_node::SpawnError;
+use kad_node::api::types::Code;
+use nix::unistd::Uid;
+use tokio::net::{UnixListener, UnixSocket, UnixStream};
+use tokio::time::sleep;
+
+use crate::failure::Failure;
+
+const SOCKET: &str = "api.sock";
+
+/// The daemon locks this file while it owns the socket.
+const SOCKET_LOCK: &str = "api.lock";
+
+/// The longest path of a socket on Linux, in bytes (unix(7)).
+const MAX_SOCKET_PATH: usize = 107;
+
+/// Connections that wait to be accepted. Further connections are refused.
+pub(crate) const BACKLOG: u32 = 4096;
+
+/// How long a command waits for a daemon that was started just before it. A daemon opens its socket before its store, so
+/// this time does not depend on the amount of data.
+const START_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause between two attempts to connect.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Clone)]
+pub(crate) struct DataDirectory {
+    pub(crate) path: PathBuf,
+    /// Whether no flag, variable or config key names the directory.
+    pub(crate) is_default: bool,
+}
+
+/// Removes the socket of a daemon when it is dropped.
+pub(crate) struct SocketGuard {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl DataDirectory {
+    /// The directory of the flag, of `KAD_DATA`, of the config file, or else the default. An empty `KAD_DATA`, or a user
+    /// without a home, has no default.
+    pub(crate) fn choose(flag: Option<&Path>, configured: Option<&Path>) -> Option<Self> {
+        let variable = env::var_os("KAD_DATA");
+        let named = flag
+            .or_else(|| variable.as_ref().filter(|path| !path.is_empty()).map(Path::new))
+            .or(configured);
+        let path = match named {
+            Some(path) => path.to_owned(),
+            None if variable.is_some() => return None,
+            None => etcetera::choose_base_strategy().ok()?.data_dir().join("kad-node"),
+        };
+        Some(Self {
+            path,
+            is_default: named.is_none(),
+        })
+    }
+
+    pub(crate) fn socket(&self) -> PathBuf {
+        self.path.join(SOCKET)
+    }
+
+    /// The command that starts a node in this directory.
+    pub(crate) fn run_command(&self) -> String {
+        match self.is_default {
+            true => "kad-node run".to_owned(),
+            false => format!("kad-node run --data {self}"),
+        }
+    }
+
+    /// Creates the directory, and opens a socket that only this user can connect to.
+    pub(crate) fn listen(&self) -> Result<(UnixListener, SocketGuard), SpawnError> {
+        let failed = |source| SpawnError::Data {
+            path: self.path.clone(),
+            source,
+        };
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.path)
+            .map_err(failed)?;
+        let lock = File::options()
+            .create(true)
+            .append(true)
+            .mode(0o600)
+            .open(self.path.join(SOCKET_LOCK))
+            .map_err(failed)?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => SpawnError::InUse {
+                path: self.path.clone(),
+            },
+            TryLockError::Error(error) => failed(error),
+        })?;
+        let guard = SocketGuard {
+            path: self.socket(),
+            _lock: lock,
+        };
+        Ok((self.bind().map_err(failed)?, guard))
+    }
+
+    fn bind(&self) -> io::Result<UnixListener> {
+        let (socket, (path, _directory)) = (UnixSocket::new_stream()?, self.short_socket_path()?);
+        // A killed node leaves its socket. If the removal fails, so does the next step.
+        let _ = fs::remove_file(&path);
+        socket.bind(&path)?;
+        fs::set_permissions(&path, Permissions::from_mode(0o600))?;
+        socket.listen(BACKLOG)
+    }
+
+    /// Connects to the running node, and checks which user runs it.
+    pub(crate) async fn connect(&self) -> Result<UnixStream, Failure> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        let stream = loop {
+            match self.try_connect().await {
+                Err(error) if is_stopped(&error) && Instant::now() < deadline => sleep(RETRY_DELAY).await,
+                connected => break connected.map_err(|error| self.unreachable(&error))?,
+            }
+        };
+        let daemon = Uid::from_raw(
+            stream
+                .peer_cred()
+                .map_err(|error| self.unreachable(&error))?
+                .uid(),
+        );
+        if !self.is_trusted(daemon, Uid::effective()) {
+            let message = format!("the socket in {self} belongs to another user (uid {daemon})");
+            return Err(Failure::new(Code::Forbidden, message)
+                .with_hint("run the command as that user, or give your own directory with --data"));
+        }
+        Ok(stream)
+    }
+
+    /// Waits until the socket accepts no connection.
+    pub(crate) async fn released(&self) {
+        while self.try_connect().await.is_ok() {
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn try_connect(&self) -> io::Result<UnixStream> {
+        let (path, _directory) = self.short_socket_path()?;
+        UnixStream::connect(path).await
+    }
+
+    /// A daemon sees all data and secrets of a command. Root may name the directory of a service user.
+    fn is_trusted(&self, daemon: Uid, user: Uid) -> bool {
+        let owns_directory =
+            || fs::metadata(&self.path).is_ok_and(|directory| directory.uid() == daemon.as_raw());
+        daemon == user || user.is_root() && !self.is_default && owns_directory()
+    }
+
+    /// A path that fits into the address of a socket. It is valid while the returned directory is open.
+    fn short_socket_path(&self) -> io::Result<(PathBuf, Option<File>)> {
+        if self.socket().as_os_str().len() <= MAX_SOCKET_PATH || !cfg!(target_os = "linux") {
+            return Ok((self.socket(), None));
+        }
+        let directory = File::open(&self.path)?;
+        Ok((
+            format!("/proc/self/fd/{}/{SOCKET}", directory.as_raw_fd()).into(),
+            Some(directory),
+        ))
+    }
+
+    fn unreachable(&self, error: &io::Error) -> Failure {
+        if is_stopped(error) {
+            let failure = Failure::new(Code::NotRunning, format!("no node is running in {self}"));
+            return failure.with_hint(format!("start it with '{}'", self.run_command()));
+        }
+        let (code, hint) = match error.kind() {
+            ErrorKind::PermissionDenied => (Code::Forbidden, "run the command as the user of the node"),
+            ErrorKind::WouldBlock => (Code::Unavailable, "try again, or restart the node"),
+            _ => (Code::LocalFile, "give the data directory of a node with --data"),
+        };
+        Failure::new(
+            code,
+            format!("cannot connect to {}: {error}", self.socket().display()),
+        )
+        .with_hint(hint)
+    }
+}
+
+fn is_stopped(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
+}
+
+impl fmt::Display for DataDirectory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.path.display().fmt(f)
+    }
+}
+
+impl Drop for SocketGuard {
+    fn drop(&mut self) {
+        // The next start replaces a socket that stays.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_root_trusts_another_user_and_only_the_owner_of_a_named_directory() {
+        let path = tempfile::tempdir().unwrap();
+        if Uid::effective().is_root() {
+            std::os::unix::fs::chown(&path, Some(1000), None).unwrap();
+        }
+        let owner = fs::metadata(&path).unwrap().uid();
+        let [root, owner, other] = [0, owner, owner + 1].map(Uid::from_raw);
+        let [named, default] = [false, true].map(|is_default| DataDirectory {
+            path: path.path().to_owned(),
+            is_default,
+        });
+        assert!(default.is_trusted(owner, owner) && named.is_trusted(owner, root));
+        assert!(!default.is_trusted(owner, root) && !named.is_trusted(other, root));
+        assert!(!named.is_trusted(owner, other) && !named.is_trusted(other, owner));
+    }
+}

@@ -1,0 +1,224 @@
+//! Turns the errors of the library into failures, with the flags and commands that help.
+
+use std::error::Error;
+use std::io;
+
+use kad_net::quic;
+use kad_node::api::types::{Code, Problem};
+use kad_node::directory::{DirectoryError, ExtractError, PackError};
+use kad_node::files::GetFileError;
+use kad_node::identity::KeyFileError;
+use kad_node::{ConnectError, DenyFileError, JoinError, NodeError, SpawnError};
+
+use super::{EXIT_USAGE, Failure};
+
+impl From<NodeError> for Failure {
+    fn from(error: NodeError) -> Self {
+        Problem::from(error).into()
+    }
+}
+
+impl From<ConnectError> for Failure {
+    fn from(error: ConnectError) -> Self {
+        match error {
+            ConnectError::Node(error) => error.into(),
+            ConnectError::Listen(_) => Self::usage(error),
+            ConnectError::Transport(quic::ConnectError::SelfDial) => Self::usage(
+                "this is the node's own id; give the peer's id, which 'kad-node listen' prints there",
+            ),
+            error @ ConnectError::Transport(quic::ConnectError::NotListening { .. }) => {
+                let hint = "run 'kad-node listen' there, or 'kad-node run --allow-forward PORT --from ID' for its ports";
+                Self::new(Code::ConnectionFailed, error).with_hint(hint)
+            }
+            other => Self::new(Code::ConnectionFailed, other),
+        }
+    }
+}
+
+impl From<JoinError> for Failure {
+    fn from(error: JoinError) -> Self {
+        let failure = match error {
+            JoinError::NoBootstrapNodes => Self::new(
+                Code::NoPeers,
+                "no node is running, and no bootstrap node is known",
+            )
+            .with_hint(
+                "start a node with 'kad-node run', or name the directory of a running node with --data DIR",
+            )
+            .with_hint("or join a network with --bootstrap HOST:PORT, KAD_BOOTSTRAP or --mainline"),
+            JoinError::Unreachable(_) => Self::new(
+                Code::NoPeers,
+                format!("no bootstrap node can be used: {error}"),
+            )
+            .with_hint(
+                "if it belongs to another network, give its --network, --network-secret-file and parameters",
+            )
+            .with_hint("if it does not answer, check that it is running, and that no firewall blocks UDP"),
+            _ => Self::new(Code::NoPeers, error),
+        };
+        failure.with_status(EXIT_USAGE)
+    }
+}
+
+impl From<SpawnError> for Failure {
+    fn from(error: SpawnError) -> Self {
+        let hint = match &error {
+            SpawnError::Bind(_) => "; give another address with --listen (port 0 is any free port)",
+            SpawnError::Store(_) => "; move it away, or give another directory with --data",
+            SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => io_hint(source),
+            SpawnError::Key(
+                KeyFileError::Unwritable { source, .. } | KeyFileError::Unreadable { source, .. },
+            ) => io_hint(source),
+            // The error has its own hint.
+            SpawnError::Key(KeyFileError::Empty { .. }) => "",
+            SpawnError::Key(_) => "; make a key file with 'kad-node key new'",
+            _ => "",
+        };
+        Self::usage(format!("{}{hint}", error_chain(&error)))
+    }
+}
+
+/// The hint for an I/O error in the data directory.
+fn io_hint(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            "; let this user read and write it, run the node as its owner, or give another directory with --data"
+        }
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => {
+            "; make space there, or give another directory with --data"
+        }
+        _ => "; give another directory with --data",
+    }
+}
+
+impl From<GetFileError> for Failure {
+    fn from(error: GetFileError) -> Self {
+        match error {
+            GetFileError::TooLarge { .. } => {
+                Self::new(Code::TooLarge, error).with_hint("raise the limit with --max-bytes")
+            }
+            GetFileError::DiskFull { .. } => {
+                Self::new(Code::LocalFile, error).with_hint("make space there, or give another file with -o")
+            }
+            GetFileError::Target { .. } | GetFileError::Write(_) => {
+                Self::new(Code::LocalFile, error).with_hint("give another file with -o")
+            }
+            _ => Problem::from(error).into(),
+        }
+    }
+}
+
+impl From<PackError> for Failure {
+    fn from(error: PackError) -> Self {
+        match error {
+            PackError::Changed(_) => Self::new(Code::LocalFile, error)
+                .with_hint("run the command again, or store a snapshot of the directory"),
+            PackError::Limit(_) | PackError::TooLarge => {
+                Self::new(Code::TooLarge, error).with_hint("store its subdirectories one by one")
+            }
+            _ => Self::new(Code::LocalFile, error),
+        }
+    }
+}
+
+impl From<DirectoryError> for Failure {
+    fn from(error: DirectoryError) -> Self {
+        match error {
+            DirectoryError::Read(error) => error
+                .downcast()
+                .unwrap_or_else(|error| Self::new(Code::Incomplete, error)),
+            DirectoryError::NotADirectory => {
+                Self::new(Code::WrongKind, error).with_hint("fetch a file with -o FILE")
+            }
+            _ => Problem::from(error).into(),
+        }
+    }
+}
+
+impl From<ExtractError> for Failure {
+    fn from(error: ExtractError) -> Self {
+        match error {
+            ExtractError::Directory(error) => error.into(),
+            ExtractError::NotFound(_) => {
+                Self::new(Code::NoSuchEntry, error).with_hint("'kad-node ls' lists the entries")
+            }
+            _ => Self::new(Code::LocalFile, error).with_hint("give another directory with --extract"),
+        }
+    }
+}
+
+impl From<DenyFileError> for Failure {
+    fn from(error: DenyFileError) -> Self {
+        Self::new(Code::LocalFile, error_chain(&error))
+    }
+}
+
+/// Formats an error and its causes in one line. Causes that the text already contains are left out.
+pub(crate) fn error_chain(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        let more = error.to_string();
+        if !text.contains(&more) {
+            text = format!("{text}: {more}");
+        }
+        cause = error.source();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use kad_node::CopyCount;
+
+    use super::*;
+    use crate::failure::EXIT_FAILURE;
+
+    #[test]
+    fn each_cause_is_named_once() {
+        let io = io::Error::other("the cable is out");
+        let error = SpawnError::Data {
+            path: "/data".into(),
+            source: io,
+        };
+        assert_eq!(
+            error_chain(&error),
+            "the data directory /data cannot be used: the cable is out"
+        );
+    }
+
+    #[test]
+    fn an_unusable_file_is_named_with_advice_that_fits_the_reason() {
+        let records = Failure::from(SpawnError::Records {
+            path: "/data/records.redb".into(),
+            source: io::ErrorKind::PermissionDenied.into(),
+        });
+        assert!(records.to_string().contains("/data/records.redb"), "{records:?}");
+        assert!(
+            records.to_string().contains("run the node as its owner"),
+            "{records:?}"
+        );
+        let key = Failure::from(SpawnError::Key(KeyFileError::Unwritable {
+            path: "/data/key".into(),
+            source: io::ErrorKind::StorageFull.into(),
+        }));
+        assert!(key.to_string().contains("make space there"), "{key:?}");
+    }
+
+    #[test]
+    fn errors_name_the_flag_that_helps() {
+        let lost = Failure::from(JoinError::NoBootstrapNodes);
+        assert_eq!(lost.status, EXIT_USAGE);
+        assert!(lost.to_string().contains("--bootstrap"));
+        let mut copies = CopyCount::default();
+        (copies.copies, copies.wanted, copies.full, copies.unreachable) = (1, 3, 1, 1);
+        let few = Failure::from(NodeError::TooFewCopies { copies, needed: 2 });
+        assert_eq!(few.status, EXIT_FAILURE);
+        for remedy in ["--max-storage", "kad-node forget ID", "--min-copies 1"] {
+            assert!(few.to_string().contains(remedy), "{few:?}");
+        }
+        let lines: Vec<String> = few.lines();
+        assert!(lines[0].starts_with("error: too few copies"), "{lines:?}");
+        assert_eq!(lines[3..], ["hint: or accept fewer copies with --min-copies 1"]);
+    }
+}

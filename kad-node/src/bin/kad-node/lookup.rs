@@ -1,0 +1,141 @@
+//! `lookup`: the node with an id, the nodes closest to a key, and the requests that found them.
+
+use kad_core::{Key, NodeId};
+use kad_node::api::types::{Code, FoundNode, Lookup, RequestOutcome, TracedRequest};
+
+use crate::arguments::JoinArgs;
+use crate::failure::Failure;
+use crate::format::{self, Columns, counted};
+use crate::output::{CommandResult, Output};
+use crate::parse::parse_key;
+use crate::session::Session;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  kad-node lookup ID
+  kad-node lookup KEY --trace --bootstrap 192.0.2.7:4000
+
+The closer a node is, the more leading bits its id shares with the key. Exit status 0: a peer has answered, even if \
+nothing was found.")]
+pub(crate) struct Args {
+    /// Key of a file or a record, or id of a node
+    #[arg(value_name = "KEY|ID", value_parser = parse_key)]
+    key: Key,
+    /// Show each request of the lookup
+    #[arg(long)]
+    trace: bool,
+    #[command(flatten)]
+    join: JoinArgs,
+}
+
+pub(crate) async fn execute(args: Args) -> CommandResult {
+    let session = Session::open(&args.join).await?;
+    session
+        .run(async |client| {
+            let lookup: Lookup = client.get(format!("/v1/lookups/{}", args.key)).json().await?;
+            let trace = args.trace.then(|| trace(&lookup.trace));
+            if lookup.closest.is_empty() {
+                if let Some(trace) = trace {
+                    Output::new(&lookup, trace).print().await?;
+                }
+                return Err(Failure::new(Code::NoAnswer, "no peer has answered")
+                    .with_hint("check this machine's connection, and that other nodes are running"));
+            }
+            let parts: Vec<String> = [summary(&lookup), closest(args.key, &lookup)]
+                .into_iter()
+                .chain(trace)
+                .collect();
+            Ok(Output::new(lookup, parts.join("\n\n")))
+        })
+        .await
+}
+
+fn summary(lookup: &Lookup) -> String {
+    let mut text = Columns::new();
+    match (&lookup.node, lookup.holders.len() as u64) {
+        (Some(node), _) => describe_node(&mut text, node),
+        (None, 0) => text.field("found", "no running node, file or record"),
+        (None, holders) => text.field(
+            "found",
+            format!("a file or a record, on {}", counted(holders, "node")),
+        ),
+    }
+    text.field(
+        "requests",
+        format!("{} in {:.1} ms", lookup.trace.len(), lookup.elapsed_ms),
+    );
+    text.to_string()
+}
+
+fn describe_node(text: &mut Columns, node: &FoundNode) {
+    text.field("found", format!("a node in {} mode", format::mode(node.mode)));
+    text.fields("address", &node.addresses);
+    text.fields(
+        "published",
+        node.candidates
+            .iter()
+            .map(|candidate| format!("{} ({})", candidate.address, candidate.kind)),
+    );
+    text.fields(
+        "relay",
+        node.relays
+            .iter()
+            .map(|relay| format!("{} at {}", relay.id, relay.addresses.join(", "))),
+    );
+    text.fields("NAT", &node.nat);
+}
+
+fn closest(key: Key, lookup: &Lookup) -> String {
+    let mut table = Columns::with_head(&["closest peers", "shared bits", "copy", "addresses"]);
+    for peer in &lookup.closest {
+        let bits = peer
+            .id
+            .parse()
+            .map_or(0, |id: NodeId| id.distance(key).leading_zeros());
+        let copy = if lookup.holders.contains(&peer.id) {
+            "yes"
+        } else {
+            "-"
+        };
+        table.row([
+            peer.id.as_str(),
+            &bits.to_string(),
+            copy,
+            &peer.addresses.join(", "),
+        ]);
+    }
+    table.to_string()
+}
+
+fn trace(requests: &[TracedRequest]) -> String {
+    let mut table = Columns::with_head(&[
+        "sent at",
+        "took",
+        "peer",
+        "shared bits",
+        "named by",
+        "result",
+        "addresses",
+    ]);
+    for request in requests {
+        table.row([
+            format!("{:.1} ms", request.sent_ms),
+            request.ended_ms.map_or_else(
+                || "-".to_owned(),
+                |ended| format!("{:.1} ms", ended - request.sent_ms),
+            ),
+            format!("{:.8}", request.peer.id),
+            request.prefix_bits.to_string(),
+            format!("{:.8}", request.named_by.as_deref().unwrap_or("-")),
+            match request.outcome {
+                RequestOutcome::Answered => counted(request.contacts as u64, "contact"),
+                RequestOutcome::Unreachable => "no answer".to_owned(),
+                RequestOutcome::Refused => "refused".to_owned(),
+                RequestOutcome::Abandoned => "not awaited".to_owned(),
+            },
+            request.peer.addresses.join(", "),
+        ]);
+    }
+    table.to_string()
+}

@@ -1,0 +1,121 @@
+//! `pin add`: pins a stored file, or mirrors a name.
+
+use std::time::Duration;
+
+use indicatif::DecimalBytes;
+use kad_node::Name;
+use kad_node::api::types::{AddPinQuery, FollowQuery, NameVersion, Pin, PinState};
+use tokio::time::sleep;
+
+use super::list::{Filter, pins};
+use crate::arguments::NodeArgs;
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::location::{Location, Target};
+use crate::output::{CommandResult, Output};
+use crate::parse::parse_keep;
+use crate::progress::{Progress, alongside};
+use crate::resolve::{check_not_a_record, explain, key_of};
+use crate::session::running_node;
+
+/// The interval at which the progress bar is updated.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+const IN_BACKGROUND: &str = "in the background; 'kad-node pin ls' shows the progress";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  kad-node pin add KEY --label photos
+  kad-node pin add --follow docs@OWNER_ID
+
+Exit status 0 without --background: the node has the whole file. After Ctrl-C, the node continues the download. An \
+encrypted file is pinned without its secret.")]
+pub(crate) struct Args {
+    /// Key of the file, or a name for its current version
+    #[arg(value_name = "KEY|NAME")]
+    target: String,
+    /// Label of the pin [default: the name, or none]
+    #[arg(long, value_name = "TEXT", conflicts_with_all = ["follow", "keep"])]
+    label: Option<String>,
+    /// Pin each new version of the name too
+    #[arg(long)]
+    follow: bool,
+    /// Versions of the name that stay pinned [default: as before, or 3]
+    #[arg(long, value_name = "N", requires = "follow", value_parser = parse_keep)]
+    keep: Option<u16>,
+    /// Do not wait for the download; the node retries until it has the file
+    #[arg(long)]
+    background: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+pub(super) async fn execute(args: Args) -> CommandResult {
+    let Location { target, path, .. } = Location::parse(args.target.as_bytes()).map_err(Failure::usage)?;
+    if !path.is_empty() {
+        return Err(Failure::usage("a pin keeps a whole directory").with_hint("leave out the path"));
+    }
+    let client = running_node(&args.node)?;
+    match (target, args.follow) {
+        (Target::Key(_), true) => Err(Failure::usage("the file of a key never changes")
+            .with_hint("give NAME@OWNER_ID, or leave out --follow")),
+        (Target::Name(name), true) => follow(&client, name, &args).await,
+        (target, false) => add(&client, &target, args).await,
+    }
+}
+
+async fn add(
+    client: &Client,
+    target: &Target,
+    Args {
+        label, background, ..
+    }: Args,
+) -> CommandResult {
+    let key = key_of(client, target).await?;
+    if background {
+        check_not_a_record(client, key).await?;
+    }
+    let label = label.or_else(|| matches!(target, Target::Name(_)).then(|| target.to_string()));
+    let request = client
+        .put(format!("/v1/pins/{key}"))
+        .query(&AddPinQuery { label, background });
+    let pin: Pin = match with_progress(client, &Filter::Key(key), request.json()).await {
+        Ok(pin) => pin,
+        Err(failure) => return Err(explain(client, key, failure).await),
+    };
+    let text = match (pin.state, pin.bytes) {
+        (PinState::Pinned, Some(bytes)) => format!("pinned {key} ({})", DecimalBytes(bytes)),
+        _ => format!("fetching {key} {IN_BACKGROUND}"),
+    };
+    Ok(Output::new(pin, text))
+}
+
+async fn follow(client: &Client, name: Name, &Args { keep, background, .. }: &Args) -> CommandResult {
+    let request = client
+        .put(format!("/v1/names/{name}"))
+        .query(&FollowQuery { keep, background });
+    let current: NameVersion = with_progress(client, &Filter::Name(name), request.json()).await?;
+    let NameVersion { name, version, key } = &current;
+    let text = match background {
+        true => format!("following {name}\nfetching version {version} {IN_BACKGROUND}"),
+        false => format!("following {name}\npinned version {version}: {key}"),
+    };
+    Ok(Output::new(current, text))
+}
+
+/// Shows the download of the selected pin until the request ends.
+async fn with_progress<T>(client: &Client, filter: &Filter, request: impl Future<Output = T>) -> T {
+    let progress = Progress::bytes("pinning", None);
+    let polling = async {
+        while !progress.is_hidden() {
+            sleep(POLL_INTERVAL).await;
+            // The request reports any failure.
+            let pins = pins(client, filter).await.unwrap_or_default();
+            if let Some((done, total)) = pins.iter().find_map(|pin| Some((pin.pinned_bytes?, pin.bytes))) {
+                progress.set_bytes(done, total);
+            }
+        }
+    };
+    alongside(request, polling).await
+}

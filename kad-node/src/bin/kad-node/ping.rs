@@ -1,0 +1,100 @@
+//! `ping`: checks one node, without joining its network.
+
+use indicatif::DecimalBytes;
+use kad_core::{QueryError, UnixTime};
+use kad_node::api::types::{Code, Contact};
+use kad_node::{Mdns, Node, NodeError, Peer, WireAddress as _};
+use serde::Serialize;
+
+use crate::arguments::NetworkArgs;
+use crate::failure::Failure;
+use crate::format::{Columns, millis};
+use crate::key::client_key;
+use crate::output::{CommandResult, Output};
+use crate::own_node::{self, client};
+use crate::saved_network::SavedNetwork;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  kad-node ping 192.0.2.7:4000")]
+pub(crate) struct Args {
+    /// Address of the node
+    #[arg(value_name = "[ID@]HOST:PORT")]
+    peer: Peer,
+    #[command(flatten)]
+    network: NetworkArgs,
+}
+
+/// The result for `--json`.
+#[derive(Serialize)]
+struct Pinged {
+    #[serde(flatten)]
+    contact: Contact,
+    round_trip_ms: f64,
+    observed: Vec<std::net::SocketAddr>,
+    clock_difference_s: i64,
+    stores: bool,
+    storage_free_bytes: Option<u64>,
+}
+
+pub(crate) async fn execute(Args { peer, network }: Args) -> CommandResult {
+    let resolved = peer.resolve().await;
+    resolved.map_err(|reason| Failure::usage(reason).with_hint("check the name, or give an IP address"))?;
+    let mut settings = network.settings()?;
+    if let Some(data) = network.node.directory(&settings)
+        && let Some(saved) =
+            SavedNetwork::read(&data)?.filter(|saved| !saved.standalone && saved.matches(&settings))
+    {
+        saved.apply_to_command(&mut settings, &data)?;
+    }
+    let node = client(settings.network_builder()?, client_key(None)?)
+        .mdns(Mdns::Off)
+        .spawn()
+        .await?;
+    own_node::run(&node, async |node| ping(node, &peer).await).await
+}
+
+async fn ping(node: &Node, peer: &Peer) -> CommandResult {
+    // The handshake comes first, so that the ping takes one round trip.
+    let hint = "check the address, that the node is running, and that --network and its secret are the same";
+    let contact = node
+        .identify(peer)
+        .await
+        .map_err(|error| Failure::new(Code::NoAnswer, error).with_hint(hint))?;
+    let pong = node.ping(contact.clone()).await.map_err(|error| match error {
+        NodeError::Query(QueryError::Refused) => Failure::new(
+            Code::NoAnswer,
+            format!("the node {} is running, but refuses requests", contact.id),
+        )
+        .with_hint("it is in client mode or overloaded, and 'kad-node status' on its machine says why"),
+        _ => error.into(),
+    })?;
+    let free = match node.space(contact.clone()).await {
+        Ok(space) => Some(space.free),
+        Err(NodeError::Query(QueryError::Refused)) => None,
+        Err(error) => return Err(error.into()),
+    };
+    let pinged = Pinged {
+        contact: Contact::from(&contact),
+        round_trip_ms: millis(pong.rtt),
+        observed: pong.observed.sockets().to_vec(),
+        clock_difference_s: pong
+            .unix
+            .as_secs()
+            .checked_signed_diff(UnixTime::system().as_secs())
+            .unwrap_or(i64::MAX),
+        stores: free > Some(0),
+        storage_free_bytes: free,
+    };
+    let mut text = Columns::new();
+    text.field("node id", contact.id);
+    text.field("address", contact.address);
+    text.field("round trip", format!("{} ms", pinged.round_trip_ms));
+    text.field("observed", pong.observed);
+    text.field("clock", format!("offset {:+} s", pinged.clock_difference_s));
+    match free {
+        None => text.field("stores", "no: by its configuration, or because its store fails"),
+        Some(0) => text.field("stores", "no: it is full"),
+        Some(free) => text.field("stores", format!("yes, {} more", DecimalBytes(free))),
+    }
+    Ok(Output::new(pinged, text.to_string()))
+}

@@ -1,0 +1,228 @@
+//! `record`: small signed values that their owner can update (BEP 44).
+
+use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
+
+use axum::http::header::{ETAG, IF_MATCH};
+use kad_core::MAX_MUTABLE_VALUE;
+use kad_node::Name;
+use kad_node::api::types::{Code, EXPIRES_HEADER, KEY_HEADER, Record, Value, Written};
+
+use crate::arguments::JoinArgs;
+use crate::client::events::Watch;
+use crate::client::{Client, read_body, read_header};
+use crate::format::{counted, until};
+use crate::input::Input;
+use crate::location::Target;
+use crate::output::{CommandResult, Output, is_json, stdout_failure, warn, write_stdout};
+use crate::parse::parse_count;
+use crate::resolve::check_owner;
+use crate::session::Session;
+use crate::signed::{self, LifetimeArgs, SignerArgs};
+use crate::untrusted::Untrusted;
+
+/// Characters of a value that `watch` prints without `--json`.
+const SHOWN_CHARS: usize = 120;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Write a new version of a record, which the running node renews
+    #[command(
+        after_help = "Examples:\n  kad-node record put profile profile.json\n  echo idle | kad-node record put state --expected 3"
+    )]
+    Put {
+        #[command(flatten)]
+        lifetime: LifetimeArgs,
+        #[command(flatten)]
+        record: WriteArgs,
+        /// File with the new value; - is standard input
+        #[arg(value_name = "FILE|-", default_value = "-", help_heading = None)]
+        file: PathBuf,
+    },
+    /// Print the latest value of a record
+    #[command(
+        after_help = "Examples:\n  kad-node record get profile\n  kad-node record get profile@OWNER_ID --json"
+    )]
+    Get(ReadArgs),
+    /// Print each new version of a record as it appears
+    #[command(after_help = "Example:\n  kad-node record watch state@OWNER_ID --after 7 --count 1 --json")]
+    Watch {
+        /// Print only versions after version N
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        after: u64,
+        /// Stop after N changes [default: run until interrupted]
+        #[arg(long, value_name = "N", value_parser = parse_count)]
+        count: Option<usize>,
+        #[command(flatten)]
+        record: ReadArgs,
+    },
+    /// Delete a record
+    #[command(after_help = "Example:\n  kad-node record rm profile")]
+    Rm(WriteArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct WriteArgs {
+    /// Name of the record
+    name: Name,
+    /// Write only if N is the current version; 0 if there is none
+    #[arg(long, value_name = "N")]
+    expected: Option<u64>,
+    #[command(flatten)]
+    signer: SignerArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReadArgs {
+    /// Name or key of the record; a record of another node is NAME@OWNER_ID
+    #[arg(value_name = "NAME|KEY")]
+    target: Target,
+    #[command(flatten)]
+    join: JoinArgs,
+}
+
+pub(crate) async fn execute(command: Command) -> CommandResult {
+    match command {
+        Command::Put {
+            lifetime,
+            record,
+            file,
+        } => record.put(Input::open(&file).await?, &lifetime).await,
+        Command::Get(record) => record.with_url(get).await,
+        Command::Watch { after, count, record } => {
+            record
+                .with_url(async |client, url| watch(client, url, after, count).await)
+                .await
+        }
+        Command::Rm(record) => record.remove().await,
+    }
+}
+
+impl WriteArgs {
+    async fn put(&self, input: Input, lifetime: &LifetimeArgs) -> CommandResult {
+        let session = self.signer.open().await?;
+        let writing = async {
+            let value = input.read_all(MAX_MUTABLE_VALUE).await?;
+            signed::write(
+                session,
+                |client| {
+                    client
+                        .put(self.url())
+                        .query(&lifetime.query())
+                        .header(IF_MATCH, self.etag())
+                        .body(value)
+                },
+                |written| signed::describe(written, "kad-node record rm"),
+            )
+            .await
+        };
+        writing.await.map_err(|failure| match failure.code() {
+            Some(Code::TooLarge) => failure.with_hint("store larger data with 'kad-node put --name NAME'"),
+            _ => failure,
+        })
+    }
+
+    async fn remove(&self) -> CommandResult {
+        let describe = |written: &Written| {
+            if written.version == 1 {
+                warn("there was no such record; check the name and --sign-with");
+            }
+            format!("deleted {} in version {}", self.name, written.version)
+        };
+        signed::write(
+            self.signer.open().await?,
+            |client| client.delete(self.url()).header(IF_MATCH, self.etag()),
+            describe,
+        )
+        .await
+    }
+
+    fn url(&self) -> String {
+        format!("/v1/records/{}", self.name)
+    }
+
+    fn etag(&self) -> Option<String> {
+        self.expected.map(|version| format!("\"{version}\""))
+    }
+}
+
+impl ReadArgs {
+    async fn with_url(&self, work: impl AsyncFnOnce(&Client, String) -> CommandResult) -> CommandResult {
+        let session = Session::open(&self.join).await?;
+        session
+            .run(async |client| {
+                check_owner(client, &self.target)?;
+                work(client, format!("/v1/records/{}", self.target)).await
+            })
+            .await
+    }
+}
+
+async fn get(client: &Client, url: String) -> CommandResult {
+    let response = client
+        .get(url)
+        .send()
+        .await
+        .map_err(|failure| match failure.code() {
+            Some(Code::NotFound) => failure.with_hint(
+                "a record of another node is NAME@OWNER_ID, with its node id and not its public key",
+            ),
+            _ => failure,
+        })?;
+    let key = read_header(&response, KEY_HEADER, |key| Some(key.to_owned()))?;
+    let version = read_header(&response, ETAG, |tag| tag.trim_matches('"').parse().ok())?;
+    let expires = Some(read_header(&response, EXPIRES_HEADER, |time| {
+        time.to_owned().try_into().ok()
+    })?);
+    let value = read_body(response).await?;
+    if !is_json() && !io::stdout().is_terminal() {
+        write_stdout(&value).await.map_err(stdout_failure)?;
+        return Ok(Output::default());
+    }
+    let lines: Vec<String> = value
+        .trim_ascii_end()
+        .split(|byte| *byte == b'\n')
+        .map(|line| Untrusted(line).to_string())
+        .collect();
+    Ok(Output::new(
+        Record {
+            key,
+            version,
+            deleted: false,
+            value: Value::new(&value),
+            expires,
+        },
+        lines.join("\n"),
+    ))
+}
+
+async fn watch(client: &Client, url: String, mut after: u64, count: Option<usize>) -> CommandResult {
+    let (mut watch, mut changes) = (Watch::open(client, url + "/watch").await?, 0);
+    while count.is_none_or(|count| changes < count) {
+        let record: Record = watch.next("record").await?;
+        if record.version > after {
+            (after, changes) = (record.version, changes + 1);
+            Output::new(&record, summary(&record)).print().await?;
+        }
+    }
+    Ok(Output::default())
+}
+
+fn summary(record: &Record) -> String {
+    let (version, value) = (record.version, record.value.to_bytes().unwrap_or_default());
+    let Some(expires) = record.expires else {
+        return format!("version {version} deleted");
+    };
+    let text = String::from_utf8_lossy(&value);
+    let shown: String = text
+        .chars()
+        .take(SHOWN_CHARS)
+        .chain(text.chars().nth(SHOWN_CHARS).map(|_| '…'))
+        .collect();
+    format!(
+        "version {version} \"{}\", {}, expires {}",
+        Untrusted(shown.as_bytes()),
+        counted(value.len() as u64, "byte"),
+        until(expires)
+    )
+}

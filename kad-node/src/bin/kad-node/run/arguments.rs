@@ -1,0 +1,154 @@
+//! The flags of `run`. Each has a config key of the same name; `--no-relay` is `relay = false`.
+
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+
+use kad_node::{Builder, DenyList, Mdns};
+
+use crate::arguments::JoinArgs;
+use crate::config::{ContentSetting, ModeSetting, Settings, given_or};
+use crate::failure::Failure;
+use crate::forward::serve::ForwardPolicy;
+use crate::key::read_key;
+use crate::log::LogFormat;
+use crate::parse::{parse_external_address, parse_listen, parse_max_storage, parse_rate};
+
+/// The UDP port without `--listen`.
+const DEFAULT_PORT: u16 = 4000;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  kad-node run
+  kad-node run --listen 0.0.0.0:4000 --data /var/lib/kad-node
+  kad-node run --bootstrap 192.0.2.7:4000 --api 127.0.0.1:4080 --gateway 127.0.0.1:8080
+  kad-node run --mainline --network NAME
+  kad-node run --config /etc/kad-node.toml --log-format json
+
+Without --listen, --bootstrap, --network or a secret, a new node serves only the commands of this machine. The data \
+directory remembers the network and its addresses, so a later 'kad-node run' joins it again.
+
+SIGINT or SIGTERM stops the node, which saves its data and says how many chunks no other node holds; a second signal \
+ends it at once. To retire the node, run 'kad-node leave'. SIGHUP reloads the deny list. With --json, the first line of \
+standard output has the id, the addresses and the network, and the last line has what was saved, and which records \
+were refused.")]
+pub(crate) struct Args {
+    /// Address to listen on, at most one IPv4 and one IPv6; port 0 is any free port [default: 0.0.0.0:4000 and [::]:4000]
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
+    listen: Vec<SocketAddr>,
+    /// Address at which peers reach this node, if a router or a container host forwards it to the listening address;
+    /// implies server mode [default: the address that peers see]
+    #[arg(long, value_name = "ADDR", value_parser = parse_external_address)]
+    external_address: Option<SocketAddr>,
+    /// Space for all records and pins, such as 500GB [default: half of the disk that was free when the data directory
+    /// was created, at most 5GB in an open network; 1GB without a directory]
+    #[arg(long, value_name = "SIZE", value_parser = parse_max_storage)]
+    max_storage: Option<u64>,
+    /// Limit on the rate at which this node sends chunks and other large records, such as 2MB/s or 10Mbit/s [default:
+    /// none]
+    #[arg(long, value_name = "RATE", value_parser = parse_rate)]
+    max_upload: Option<NonZeroU64>,
+    /// Limit on the average rate at which this node receives chunks and other large records [default: none]
+    #[arg(long, value_name = "RATE", value_parser = parse_rate)]
+    max_download: Option<NonZeroU64>,
+    /// Key file to use as this node's identity [default: the one in the data directory, or a new one]
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
+    /// Server or client mode; `auto` becomes a server once other nodes can reach this one [default: auto]
+    #[arg(long, value_enum, value_name = "MODE")]
+    mode: Option<ModeSetting>,
+    /// Do not store records for other nodes; routing continues
+    #[arg(long)]
+    no_store: bool,
+    /// Deny list: a file of keys and publishers that this node does not serve; reloaded on SIGHUP
+    #[arg(long, value_name = "FILE")]
+    deny: Option<PathBuf>,
+    /// Serve the HTTP API on TCP too, such as at 127.0.0.1:4080; 'kad-node token' prints its token
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
+    api: Option<SocketAddr>,
+    /// Serve files, directories and names to browsers and download tools, read-only and without a token
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
+    gateway: Option<SocketAddr>,
+    /// What the gateway serves [default: all on loopback, else pinned]
+    #[arg(long, value_enum, value_name = "CONTENT", help_heading = "HTTP")]
+    gateway_content: Option<ContentSetting>,
+    /// DNS name, without a port, under which clients reach the API or the gateway; repeat the flag for more than one
+    #[arg(long, value_name = "NAME", help_heading = "HTTP")]
+    http_host: Vec<String>,
+    /// Serve metrics for Prometheus at http://ADDR/metrics; anyone who reaches the address can read them
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
+    metrics: Option<SocketAddr>,
+    /// Format of the log on standard error [default: text]
+    #[arg(long, value_enum, value_name = "FORMAT")]
+    log_format: Option<LogFormat>,
+    /// Do not publish this node's addresses; it can then be found only in server mode
+    #[arg(long)]
+    no_peer_record: bool,
+    /// Do not relay traffic for nodes behind NATs
+    #[arg(long)]
+    no_relay: bool,
+    /// Do not ask the router for a port mapping
+    #[arg(long)]
+    no_port_mapping: bool,
+    #[command(flatten)]
+    pub(super) forward: ForwardPolicy,
+    #[command(flatten)]
+    pub(super) join: JoinArgs,
+    /// Use mDNS on loopback too [default: only if other machines can reach this node]
+    #[arg(long, conflicts_with = "no_mdns", help_heading = "Network")]
+    mdns: bool,
+}
+
+impl Args {
+    /// The config file, or the defaults, overridden by these flags.
+    pub(super) fn settings(&self) -> Result<Settings, Failure> {
+        let mut settings = self.join.settings()?;
+        settings.listen = given_or(&self.listen, &settings.listen);
+        settings.external_address = self.external_address.or(settings.external_address);
+        settings.max_storage = self.max_storage.or(settings.max_storage);
+        settings.max_upload = self.max_upload.or(settings.max_upload);
+        settings.max_download = self.max_download.or(settings.max_download);
+        settings.identity = self.identity.clone().or(settings.identity);
+        settings.deny = self.deny.clone().or(settings.deny);
+        settings.api = self.api.or(settings.api);
+        settings.gateway = self.gateway.or(settings.gateway);
+        settings.gateway_content = self.gateway_content.or(settings.gateway_content);
+        settings.http_host = given_or(&self.http_host, &settings.http_host);
+        settings.metrics = self.metrics.or(settings.metrics);
+        settings.mode = self.mode.unwrap_or(settings.mode);
+        settings.log_format = self.log_format.unwrap_or(settings.log_format);
+        settings.store &= !self.no_store;
+        settings.peer_record &= !self.no_peer_record;
+        settings.relay &= !self.no_relay;
+        settings.port_mapping &= !self.no_port_mapping;
+        Ok(settings)
+    }
+
+    pub(super) fn builder(&self, settings: &Settings) -> Result<Builder, Failure> {
+        let mut builder = settings
+            .builder(if self.mdns { Mdns::Always } else { Mdns::Auto })?
+            .mode(settings.mode.into())
+            .default_port(DEFAULT_PORT)
+            .stores(settings.store)
+            .peer_record(settings.peer_record)
+            .relay(settings.relay)
+            .port_mapping(settings.port_mapping);
+        builder = settings.listen.iter().copied().fold(builder, Builder::listen);
+        builder = settings
+            .external_address
+            .into_iter()
+            .fold(builder, Builder::external_address);
+        builder = settings
+            .max_storage
+            .into_iter()
+            .fold(builder, Builder::max_storage);
+        if let Some(path) = &settings.identity {
+            builder = builder.keypair(read_key(path)?);
+        }
+        if let Some(path) = &settings.deny {
+            builder = builder.deny_list(DenyList::read(path)?);
+        }
+        Ok(builder)
+    }
+}

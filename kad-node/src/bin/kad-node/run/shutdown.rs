@@ -1,0 +1,59 @@
+//! Stops a daemon, and reports what it has saved and which chunks no other node holds.
+
+use std::time::Duration;
+
+use kad_node::Node;
+use serde_json::{Map, json};
+
+use crate::data_directory::DataDirectory;
+use crate::format::counted;
+use crate::output::{CommandResult, Output};
+
+/// How long a node that stops counts the chunks that only it holds. Docker kills a process 10 s after SIGTERM.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) async fn shut_down(node: &Node, has_left: bool, data: Option<&DataDirectory>) -> CommandResult {
+    let only_here = match has_left {
+        true => Some(0),
+        false => {
+            let counted = tokio::time::timeout(COUNT_TIMEOUT, node.copies()).await;
+            counted.ok().and_then(Result::ok).map(|copies| copies.only_here)
+        }
+    };
+    let stats = node.stats().await?.core;
+    let refused: Map<_, _> = (stats.refused.by_name().into_iter())
+        .map(|(reason, count)| (reason.to_owned(), count.into()))
+        .collect();
+    let report = node.shutdown().await?;
+    let (contacts, records) = (report.contacts, report.records);
+    let mut text = match data {
+        Some(data) => format!(
+            "stopped; {} and {} are saved in {data}",
+            counted(contacts as u64, "contact"),
+            counted(records, "chunk")
+        ),
+        None => "stopped; nothing was saved (no data directory)".to_owned(),
+    };
+    text += &match only_here {
+        Some(0) if has_left => "\nthe node has left its network".to_owned(),
+        Some(0) => "\nother nodes hold all of its chunks".to_owned(),
+        Some(chunks) => format!(
+            "\nno other node holds {} of this node; 'kad-node leave' hands chunks over before a node stops",
+            counted(chunks, "chunk")
+        ),
+        None => "\nit is not known whether other nodes hold all of its chunks: not all answered in time"
+            .to_owned(),
+    };
+    let fields = json!({
+        "stopped": true,
+        "contacts": contacts,
+        "records": records,
+        "left": has_left,
+        "only_here": only_here,
+        "stored": stats.records_stored,
+        "refused": refused,
+        "invalid_responses": stats.invalid_responses,
+        "clock_offset": stats.clock_offset,
+    });
+    Ok(Output::new(fields, text))
+}

@@ -1,0 +1,180 @@
+//! The network of a data directory. The daemon saves it at each start; later starts and commands read it.
+
+use std::net::SocketAddr;
+use std::{fs, io};
+
+use kad_core::Parameters;
+use kad_node::api::types::Code;
+use kad_node::atomic_file::{self, Existing};
+use kad_node::files::Parity;
+use kad_node::{Node, Peer};
+use serde::{Deserialize, Serialize};
+
+use crate::bootstrap::Bootstrap;
+use crate::config::{KindSetting, ParametersTable, Settings, given_or, values};
+use crate::data_directory::DataDirectory;
+use crate::failure::Failure;
+
+const FILE_NAME: &str = "network.json";
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedNetwork {
+    network: String,
+    #[serde(with = "ParametersTable")]
+    parameters: Parameters,
+    /// The secret of a closed network, or the secret with which a standalone node admits its commands.
+    secret: Option<[u8; 32]>,
+    pub(crate) standalone: bool,
+    network_kind: KindSetting,
+    copies: usize,
+    #[serde(serialize_with = "values::optional_text", deserialize_with = "values::parity")]
+    parity: Option<Parity>,
+    listen: Vec<SocketAddr>,
+    external_address: Option<SocketAddr>,
+    allow_private_addresses: bool,
+    #[serde(serialize_with = "values::texts", deserialize_with = "values::parsed_list")]
+    bootstrap: Vec<Bootstrap>,
+    mainline: bool,
+    #[serde(serialize_with = "values::texts", deserialize_with = "values::parsed_list")]
+    mainline_entry: Vec<Peer>,
+}
+
+impl SavedNetwork {
+    pub(crate) fn of(node: &Node, settings: &Settings, standalone_secret: [u8; 32]) -> Self {
+        Self {
+            network: settings.network().to_owned(),
+            parameters: settings.parameters,
+            secret: node
+                .is_standalone()
+                .then_some(standalone_secret)
+                .or(settings.secret),
+            standalone: node.is_standalone(),
+            network_kind: node.network_kind().into(),
+            copies: settings.core().chunk_replicas,
+            parity: Some(settings.parity.unwrap_or_default()),
+            listen: settings.listen.clone(),
+            external_address: settings.external_address,
+            allow_private_addresses: settings.allow_private_addresses,
+            bootstrap: settings.bootstrap.clone(),
+            mainline: settings.mainline,
+            mainline_entry: settings.mainline_entry.clone(),
+        }
+    }
+
+    /// `None` if no node has run in the directory.
+    pub(crate) fn read(data: &DataDirectory) -> Result<Option<Self>, Failure> {
+        let path = data.path.join(FILE_NAME);
+        match fs::read(&path) {
+            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
+                Failure::new(Code::LocalFile, format!("{} is damaged: {error}", path.display()))
+                    .with_hint("delete this file, and start the node with all options of its network")
+            }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(Failure::unreadable(path.display(), error)),
+        }
+    }
+
+    /// A failure is only logged, as a node has to start on a full disk.
+    pub(crate) fn write(&self, data: &DataDirectory) {
+        let json = serde_json::to_string(self).expect("the fields have only text as keys") + "\n";
+        if let Err(error) = atomic_file::write(&data.path.join(FILE_NAME), json.as_bytes(), Existing::Replace)
+        {
+            tracing::warn!(%error, "the network could not be saved in {data}; give its options again at the next start");
+        }
+    }
+
+    pub(crate) fn standalone_secret(&self) -> Option<[u8; 32]> {
+        self.secret.filter(|_| self.standalone)
+    }
+
+    /// Whether the settings name no other network, and no other way to join it.
+    pub(crate) fn matches(&self, given: &Settings) -> bool {
+        self.check(given, "").is_ok()
+            && given.bootstrap.iter().all(|peer| self.bootstrap.contains(peer))
+            && (self.mainline || !given.mainline)
+    }
+
+    /// Fails if the settings name another network. `owner` is the subject of the message.
+    fn check(&self, given: &Settings, owner: &str) -> Result<(), Failure> {
+        let (network, setting) = match &given.network {
+            Some(name) if *name != self.network => (
+                format!("the network {}, not to {name}", self.network),
+                "--network",
+            ),
+            _ if given.has_parameters() && given.parameters != self.parameters => (
+                "a network with other parameters".to_owned(),
+                "[parameters] in the config file",
+            ),
+            _ if given.secret.is_some() && given.secret != self.secret => (
+                "a network without this secret".to_owned(),
+                "--network-secret-file",
+            ),
+            _ => return Ok(()),
+        };
+        Err(
+            Failure::usage(format!("{owner} belongs to {network}")).with_hint(format!(
+                "leave out {setting}, or give another directory with --data"
+            )),
+        )
+    }
+
+    /// Completes the settings of a command that uses the running node.
+    pub(crate) fn apply_to_command(
+        &self,
+        settings: &mut Settings,
+        data: &DataDirectory,
+    ) -> Result<(), Failure> {
+        self.check(settings, &format!("the node in {data}"))?;
+        if settings.copies.is_some_and(|copies| copies != self.copies) {
+            return Err(
+                Failure::usage(format!("the node in {data} runs with --copies {}", self.copies))
+                    .with_hint("leave out --copies, or give it to 'kad-node run' on all nodes"),
+            );
+        }
+        self.fill(settings);
+        settings.secret = self.secret;
+        settings.network_kind = Some(self.network_kind);
+        settings.allow_private_addresses |= self.allow_private_addresses;
+        Ok(())
+    }
+
+    /// Completes the settings of a daemon. A standalone node may join any network, and a network may get its first secret.
+    pub(crate) fn apply_to_daemon(
+        mut self,
+        settings: &mut Settings,
+        data: &DataDirectory,
+    ) -> Result<(), Failure> {
+        if !self.standalone {
+            self.secret = self.secret.or(settings.secret);
+            let hint = format!(
+                "to move this node to the other network, delete {}",
+                data.path.join(FILE_NAME).display()
+            );
+            self.check(settings, &format!("the data directory {data}"))
+                .map_err(|failure| failure.with_hint(hint))?;
+            settings.secret = self.secret;
+        }
+        self.fill(settings);
+        // No flag turns these settings off, so a start with addresses replaces all of them.
+        if settings.listen.is_empty() && !settings.has_bootstrap() {
+            (settings.bootstrap, settings.mainline) = (self.bootstrap, self.mainline);
+            settings.mainline_entry = given_or(&settings.mainline_entry, &self.mainline_entry);
+            settings.external_address = settings.external_address.or(self.external_address);
+            settings.allow_private_addresses |= self.allow_private_addresses;
+        }
+        settings.listen = given_or(&settings.listen, &self.listen);
+        Ok(())
+    }
+
+    /// Fills in the settings that all nodes of a network share.
+    fn fill(&self, settings: &mut Settings) {
+        settings.network.get_or_insert_with(|| self.network.clone());
+        settings.parity = settings.parity.or(self.parity);
+        if !settings.has_parameters() {
+            settings.parameters = self.parameters;
+        }
+        if settings.parameters == self.parameters {
+            settings.copies.get_or_insert(self.copies);
+        }
+    }
+}

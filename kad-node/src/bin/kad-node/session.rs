@@ -1,0 +1,166 @@
+//! Chooses the node of a command: the running node of a data directory, or a temporary node.
+//!
+//! 1. `--bootstrap` and `--mainline` select a temporary node.
+//! 2. A directory that `--data`, `KAD_DATA` or the config file names selects its node.
+//! 3. The default directory selects its node, unless the settings name another network or other bootstrap nodes.
+//! 4. Without a directory, the command uses a temporary node.
+//!
+//! If the selected node is stopped, the command fails.
+
+use std::path::Path;
+
+use kad_core::Keypair;
+use kad_node::api::types::{Alive, Code, Mode, Peers};
+use kad_node::api::{Api, ApiOptions};
+
+use crate::arguments::{JoinArgs, NodeArgs};
+use crate::client::Client;
+use crate::config::Settings;
+use crate::data_directory::DataDirectory;
+use crate::failure::Failure;
+use crate::key::read_key;
+use crate::output::{CommandResult, notice};
+use crate::own_node::{dht_client, with_own_node};
+use crate::saved_network::SavedNetwork;
+
+/// Contacts of a running node through which a temporary node joins, besides the running node.
+const MAX_CONTACTS: usize = 8;
+
+/// The node that a command has chosen.
+pub(crate) struct Session {
+    settings: Settings,
+    /// `None` for a temporary node.
+    daemon: Option<Client>,
+    signer: Option<Keypair>,
+}
+
+/// The client of a command that needs a running node.
+pub(crate) fn running_node(args: &NodeArgs) -> Result<Client, Failure> {
+    Ok(Client::Daemon(args.required_directory()?))
+}
+
+/// The settings of a command that needs a node of its own.
+pub(crate) async fn join_settings(args: &JoinArgs) -> Result<Settings, Failure> {
+    Session::open(args).await?.into_settings().await
+}
+
+impl Session {
+    pub(crate) async fn open(args: &JoinArgs) -> Result<Self, Failure> {
+        let (mut settings, node) = (args.settings()?, &args.network.node);
+        let data = match node.directory(&settings) {
+            _ if args.has_bootstrap_flag() && node.data.is_some() => {
+                return Err(
+                    Failure::usage("--data cannot be used with --bootstrap or --mainline").with_hint(
+                        "--data selects a running node, and the other flags start a temporary node",
+                    ),
+                );
+            }
+            Some(data) if !args.has_bootstrap_flag() && is_selected(&data, &settings).await? => data,
+            _ => {
+                return Ok(Self {
+                    settings,
+                    daemon: None,
+                    signer: None,
+                });
+            }
+        };
+        let daemon = Client::Daemon(data.clone());
+        // A node has saved its network by the time it answers. It can still serve reads if its store fails.
+        match daemon.get("/v1/alive").send().await {
+            Err(failure) if failure.code() == Some(Code::NotRunning) && data.is_default => {
+                return Err(failure.with_hint("or use a temporary node with --bootstrap HOST:PORT"));
+            }
+            Err(failure) if failure.code() != Some(Code::StoreFailed) => return Err(failure),
+            _ => {}
+        }
+        if let Some(saved) = SavedNetwork::read(&data)? {
+            saved.apply_to_command(&mut settings, &data)?;
+        }
+        Ok(Self {
+            settings,
+            daemon: Some(daemon),
+            signer: None,
+        })
+    }
+
+    /// A session for signed writes. A key file stays in this process, so it needs a temporary node.
+    pub(crate) async fn open_signing(args: &JoinArgs, key_file: Option<&Path>) -> Result<Self, Failure> {
+        let signer = key_file.map(read_key).transpose()?;
+        let session = Self::open(args).await?;
+        match signer {
+            Some(_) => Ok(Self {
+                settings: session.into_settings().await?,
+                daemon: None,
+                signer,
+            }),
+            None if session.daemon.is_some() => Ok(session),
+            None => Err(
+                Failure::usage("this write must be signed, and a temporary node has no lasting key")
+                    .with_hint("use a running node ('kad-node run'), which signs and renews it")
+                    .with_hint("or give --sign-with FILE, with a key file from 'kad-node key new'"),
+            ),
+        }
+    }
+
+    /// The settings with which a node in this process joins the chosen network.
+    async fn into_settings(self) -> Result<Settings, Failure> {
+        let Self {
+            mut settings, daemon, ..
+        } = self;
+        if let Some(daemon) = daemon {
+            let Peers { peers } = daemon.get("/v1/peers").json().await?;
+            let alive = daemon.get("/v1/alive").json::<Alive>().await.ok();
+            let server = alive
+                .filter(|alive| alive.mode == Mode::Server)
+                .map(|alive| alive.node);
+            let contacts = server
+                .into_iter()
+                .chain(peers.into_iter().take(MAX_CONTACTS).map(|peer| peer.contact));
+            settings.bootstrap = contacts
+                .filter_map(|contact| {
+                    format!("{}@{}", contact.id, contact.addresses.first()?)
+                        .parse()
+                        .ok()
+                })
+                .collect();
+            settings.mainline = false;
+            if settings.bootstrap.is_empty() {
+                return Err(Failure::new(Code::NoPeers, "the running node has no peers")
+                    .with_hint("'kad-node status' says how to get peers"));
+            }
+        }
+        Ok(settings)
+    }
+
+    /// Runs `work` with the API of the chosen node.
+    pub(crate) async fn run(self, work: impl AsyncFnOnce(&Client) -> CommandResult) -> CommandResult {
+        if let Some(daemon) = &self.daemon {
+            return work(daemon).await;
+        }
+        let mut options = ApiOptions::default();
+        (options.is_temporary, options.signer) = (true, self.signer);
+        with_own_node(dht_client(&self.settings)?, async |node| {
+            work(&Client::Temporary(Api::new(node.clone(), options).router())).await
+        })
+        .await
+    }
+}
+
+/// Rules 2 and 3.
+async fn is_selected(data: &DataDirectory, settings: &Settings) -> Result<bool, Failure> {
+    if !data.is_default {
+        return Ok(true);
+    }
+    if let Some(saved) = SavedNetwork::read(data)? {
+        return Ok(saved.matches(settings));
+    }
+    if settings.has_bootstrap() {
+        return Ok(false);
+    }
+    // The first node of this user may be starting.
+    let exists = data.connect().await.is_ok() || data.path.exists();
+    if !exists {
+        notice("no node is running here; looking for nodes in the local network");
+    }
+    Ok(exists)
+}

@@ -1,0 +1,84 @@
+//! `token`, and the files with the tokens of the API over TCP.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+
+use kad_core::Key;
+use kad_node::api::types::Code;
+use kad_node::atomic_file::{self, Existing};
+use serde_json::json;
+
+use crate::arguments::NodeArgs;
+use crate::data_directory::DataDirectory;
+use crate::failure::Failure;
+use crate::key::random_secret;
+use crate::output::{CommandResult, Output};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  curl -H \"Authorization: Bearer $(kad-node token)\" http://127.0.0.1:4080/v1/status
+
+'kad-node run --api ADDR' makes the tokens. To replace them, delete the files token and token.read in the data \
+directory, and restart the node.")]
+pub(crate) struct Args {
+    /// Print the token that allows only reading
+    #[arg(long)]
+    read_only: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Token {
+    Full,
+    ReadOnly,
+}
+
+pub(crate) fn execute(args: &Args) -> CommandResult {
+    let data = args.node.required_directory()?;
+    let kind = if args.read_only {
+        Token::ReadOnly
+    } else {
+        Token::Full
+    };
+    let token = kind.read(&data)?.ok_or_else(|| {
+        Failure::new(Code::NotFound, format!("{data} has no token")).with_hint(format!(
+            "start the node with '{} --api 127.0.0.1:4080'",
+            data.run_command()
+        ))
+    })?;
+    Ok(Output::new(json!({ "token": token }), token))
+}
+
+impl Token {
+    /// A token outlasts restarts, so that applications need to be configured only once.
+    pub(crate) fn read_or_create(self, data: &DataDirectory) -> Result<String, Failure> {
+        if let Some(token) = self.read(data)? {
+            return Ok(token);
+        }
+        let (path, token) = (self.path(data), Key::from_bytes(random_secret()?).to_string());
+        atomic_file::write(&path, format!("{token}\n").as_bytes(), Existing::Replace)
+            .map_err(|error| Failure::unwritable(path.display(), error))?;
+        Ok(token)
+    }
+
+    /// A token has the form of a key, so a truncated file never becomes a weak token.
+    fn read(self, data: &DataDirectory) -> Result<Option<String>, Failure> {
+        let path = self.path(data);
+        let damaged = |error| io::Error::other(format!("{error}; delete the file, and restart the node"));
+        match fs::read_to_string(&path).and_then(|text| text.trim().parse::<Key>().map_err(damaged)) {
+            Ok(token) => Ok(Some(token.to_string())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(Failure::unreadable(path.display(), error)),
+        }
+    }
+
+    fn path(self, data: &DataDirectory) -> PathBuf {
+        data.path.join(match self {
+            Self::Full => "token",
+            Self::ReadOnly => "token.read",
+        })
+    }
+}

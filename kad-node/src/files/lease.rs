@@ -1,0 +1,199 @@
+//! Pins the records of a file under a lease (`storage/pins.rs`), and releases them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kad_core::record::{Content, immutable_key};
+use kad_core::{Key, ReplicaClass, UnixTime};
+use kad_net::WireAddress;
+
+use super::chunk_store::ChunkStore;
+use crate::node::{LeaseUse, Renewed};
+use crate::storage::pins::PAGE_SIZE;
+use crate::storage::pins::leases::{self, LeaseId};
+use crate::{Node, NodeError, PutOptions, Stored, Value};
+
+/// The exclusive use of a lease. If the lease has no file when this is dropped, the node releases the lease.
+pub(crate) struct Lease<'a, A> {
+    pub(super) node: &'a Node<A>,
+    pub(crate) id: LeaseId,
+}
+
+impl<'a, A: WireAddress> Lease<'a, A> {
+    /// `None` if another task uses the lease.
+    pub(crate) fn try_lock(node: &'a Node<A>, id: LeaseId) -> Option<Self> {
+        let leases = &node.inner.transfers.leases;
+        let is_free = leases.send_if_modified(|used| {
+            !used.contains_key(&id) && used.insert(id, LeaseUse::default()).is_none()
+        });
+        is_free.then(|| Self { node, id })
+    }
+
+    /// Waits until no other task uses the lease. With `cancel`, a download ends for that.
+    pub(crate) async fn lock(node: &'a Node<A>, id: LeaseId, cancel: bool) -> Self {
+        let leases = &node.inner.transfers.leases;
+        let mut changes = leases.subscribe();
+        loop {
+            if let Some(lease) = Self::try_lock(node, id) {
+                return lease;
+            }
+            leases.send_if_modified(|used| {
+                let other = used.get_mut(&id).filter(|other| cancel && !other.is_cancelled);
+                other.map(|other| other.is_cancelled = true).is_some()
+            });
+            // The node has the sender.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Waits until another task cancels this use.
+    pub(crate) async fn cancelled(&self) {
+        let mut changes = self.node.inner.transfers.leases.subscribe();
+        let _ = changes.wait_for(|used| used[&self.id].is_cancelled).await;
+    }
+
+    pub(super) fn set_progress(&self, done: u64, total: u64) {
+        self.node.inner.transfers.leases.send_modify(|used| {
+            used.entry(self.id).or_default().progress = Some((done, total));
+        });
+    }
+
+    /// Unpins the records that no other lease has, unless the lease has a file. Returns the freed bytes.
+    pub(crate) async fn release(&self) -> Result<u64, NodeError> {
+        let (node, id) = (self.node, self.id);
+        // This passes through the driver, so the writes of a cancelled transfer reach the store before the release.
+        let stats = node.stats().await?;
+        // Repair would fetch the records again for a node that holds every chunk of its network.
+        let holds_all =
+            node.is_storing() && (1..node.inner.config.chunk_replicas).contains(&stats.core.contacts);
+        let keep = holds_all && !stats.storage.is_disk_full;
+        let mut freed = 0;
+        while let Some(bytes) = node
+            .inner
+            .storage
+            .shrink(move |store| leases::release_page(store, id, keep))
+            .await?
+        {
+            freed += bytes;
+        }
+        Ok(freed)
+    }
+
+    /// Adds a record to the lease, and then starts a write that pins the record. Both may share a commit.
+    async fn add<T>(
+        &self,
+        key: Key,
+        write: impl Future<Output = Result<T, NodeError>>,
+    ) -> Result<T, NodeError> {
+        let id = self.id;
+        let added = self
+            .node
+            .inner
+            .storage
+            .enqueue(move |store| store.update_meta(|meta| leases::add(meta, id, key)))
+            .await;
+        let written = write.await?;
+        added.await.map(|()| written)
+    }
+}
+
+impl<A> Drop for Lease<'_, A> {
+    fn drop(&mut self) {
+        let transfers = &self.node.inner.transfers;
+        transfers
+            .leases
+            .send_if_modified(|used| used.remove(&self.id).is_some());
+        transfers.pinner.notify_one();
+    }
+}
+
+impl<A: WireAddress> ChunkStore for Lease<'_, A> {
+    type Address = A;
+
+    async fn put(
+        &self,
+        content: Content,
+        value: &Bytes,
+        options: PutOptions,
+    ) -> Result<Stored<A>, NodeError> {
+        let record = self.node.chunk(content, value, options.ttl)?;
+        self.add(record.key(), self.node.store_chunk(record, options))
+            .await
+    }
+
+    async fn renew(
+        &self,
+        keys: Vec<Key>,
+        replicas: ReplicaClass,
+        expiry: UnixTime,
+        options: PutOptions,
+    ) -> Result<Renewed, NodeError> {
+        let renewed = self.node.renew(keys, replicas, expiry, options).await?;
+        // The pins get the new lifetime too, also where this node is not a holder.
+        let now = UnixTime::system();
+        let due = now
+            + (Duration::from_secs(expiry.secs_since(now)) / 2)
+                .min(self.node.inner.config.republish_interval);
+        for page in renewed.outcomes.chunks(PAGE_SIZE) {
+            let keys: Vec<Key> = page.iter().map(|(key, _)| *key).collect();
+            let storage = &self.node.inner.storage;
+            let queued = storage.enqueue(move |store| {
+                keys.into_iter()
+                    .try_for_each(|key| store.reschedule(key, expiry, due).map(drop))
+            });
+            queued.await.await?;
+        }
+        Ok(renewed)
+    }
+
+    async fn capacity(&self, replicas: ReplicaClass, options: PutOptions) -> Option<u64> {
+        let local = self.node.inner.storage.stats().free_bytes;
+        Some(
+            self.node
+                .capacity(replicas, options)
+                .await
+                .map_or(local, |network| network.min(local)),
+        )
+    }
+
+    async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
+        ChunkStore::get(self.node, key).await
+    }
+
+    async fn is_under_replicated(
+        &self,
+        content: Content,
+        value: &Bytes,
+        min_replicas: usize,
+    ) -> Result<bool, NodeError> {
+        self.node.is_under_replicated(content, value, min_replicas).await
+    }
+
+    /// A record that is pinned for another file joins this lease.
+    async fn is_pinned(&self, key: Key) -> bool {
+        let (node, id) = (self.node, self.id);
+        if !node.is_pinned(key).await {
+            return false;
+        }
+        let leased = node
+            .read_meta(move |meta| leases::RECORDS.get(meta, [id, key]))
+            .await;
+        let is_leased = matches!(leased, Ok(Some(()))) || self.add(key, async { Ok(()) }).await.is_ok();
+        // The other file may have been released meanwhile.
+        is_leased && node.is_pinned(key).await
+    }
+
+    async fn pin(
+        &self,
+        content: Content,
+        value: &Bytes,
+        ttl: Duration,
+        expires: UnixTime,
+    ) -> Result<(), NodeError> {
+        self.add(
+            immutable_key(content, value),
+            self.node.pin(content, value, ttl, expires),
+        )
+        .await
+    }
+}

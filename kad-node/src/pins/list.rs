@@ -1,0 +1,242 @@
+//! Lists pins page by page, and counts their copies.
+
+use std::fmt;
+use std::str::FromStr;
+
+use futures::future::try_join_all;
+use kad_core::{Key, Kind, ParseIdError, QueryError, UnixTime};
+use kad_net::WireAddress;
+use kad_store::{Meta, StoreError};
+
+use super::{PinError, Pins};
+use crate::node::Transfers;
+use crate::storage::pins::{FILES, INCOMPLETE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, leases};
+use crate::{Name, NodeError};
+
+/// The most pins of a page.
+pub const MAX_PAGE: usize = 1000;
+
+/// The records of a file whose copies are counted. Each takes a request to each of up to k nodes.
+const SAMPLE_SIZE: usize = 8;
+
+/// A pin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pin {
+    /// The key of the file or record.
+    pub key: Key,
+    /// What is pinned.
+    pub kind: PinKind,
+    /// The label of a file, the name of a version with its owner, or the salt of a record. May be empty.
+    pub label: String,
+    /// The sequence number of a version or of a mutable record.
+    pub seq: Option<u64>,
+    /// When the pin was added.
+    pub since: UnixTime,
+    /// The size of a file in bytes, once it is known. A node that has downloaded an encrypted file counts its padding.
+    pub bytes: Option<u64>,
+    /// Whether this node has all of it.
+    pub state: PinState,
+}
+
+/// What a [`Pin`] keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PinKind {
+    /// A file, a directory or a value.
+    File,
+    /// A file that is a version of a [name](super::Names).
+    Version,
+    /// A mutable record.
+    Record,
+    /// A provider record.
+    Announcement,
+}
+
+/// The progress of a [`Pin`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PinState {
+    /// The download has not begun.
+    Queued,
+    /// The download has pinned this number of bytes.
+    Pinning(u64),
+    /// This node has all of it.
+    Pinned,
+    /// The last download failed with this message. The node retries after 5 s at first, and after 10 min at most.
+    Failed(String),
+}
+
+/// Selects pins.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PinFilter {
+    /// All pins.
+    All,
+    /// The pins of a key.
+    Key(Key),
+    /// The files with this label.
+    Label(String),
+    /// The versions of a name.
+    Name(Name),
+}
+
+/// A page of pins.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PinPage {
+    /// The pins, sorted by the first 20 bytes of their labels.
+    pub pins: Vec<Pin>,
+    /// The position of the next page; `None` after the last page.
+    pub next: Option<Cursor>,
+}
+
+/// A position in the list of pins, which stays valid while pins change. Its text has 128 hexadecimal digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Cursor([Key; 2]);
+
+/// The copies of a pinned file; see [`Pins::copies`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PinCopies {
+    /// The fewest copies of a sampled record, with the copy on this node.
+    pub fewest: usize,
+    /// The number of sampled records, at most 8.
+    pub sampled: usize,
+}
+
+impl<A: WireAddress> Pins<'_, A> {
+    /// A page of at most `limit` pins, from 1 to [`MAX_PAGE`]. Sends no request, and reads no record.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`].
+    pub async fn list(
+        self,
+        filter: PinFilter,
+        after: Option<Cursor>,
+        limit: usize,
+    ) -> Result<PinPage, NodeError> {
+        let (node, after, limit) = (
+            self.node.clone(),
+            after.map(|after| after.0),
+            limit.clamp(1, MAX_PAGE),
+        );
+        let page = self.node.read_meta(move |meta| {
+            let list = |within: &[Key]| PINS.list(meta, within, after, limit + 1);
+            let rows = match filter {
+                PinFilter::All => list(&[]),
+                PinFilter::Key(key) => rows_of_key(meta, key, after.map(|[tag, _]| tag), limit + 1),
+                PinFilter::Label(label) => list(&[Reason::Label(label).tag()]),
+                PinFilter::Name(name) => list(&[Reason::Name(name.qualified(node.id())).tag()]),
+            }?;
+            let next = (rows.len() > limit).then(|| Cursor(rows[limit - 1].0));
+            let pins = (rows.into_iter().take(limit))
+                .map(|([_, key], row)| describe(meta, &node.inner.transfers, key, row))
+                .collect::<Result<_, _>>()?;
+            Ok(PinPage { pins, next })
+        });
+        page.await
+    }
+
+    /// Whether a file has a pin.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`].
+    pub async fn contains(self, key: Key) -> Result<bool, NodeError> {
+        Ok(self.lease_of(key).await?.is_some())
+    }
+
+    /// Asks the holders of a sample of a pinned file's records for their copies. [`Node::health`](crate::Node::health)
+    /// covers all records.
+    ///
+    /// # Errors
+    /// [`PinError::NotPinned`] or [`PinError::Node`].
+    pub async fn copies(self, key: Key) -> Result<PinCopies, PinError> {
+        let lease = self.lease_of(key).await?.ok_or(PinError::NotPinned)?;
+        // Keys are hashes, so the first records are a random sample.
+        let sample = self
+            .node
+            .read_meta(move |meta| leases::RECORDS.list(meta, &[lease], None, SAMPLE_SIZE));
+        let count = |([_, record], ()): ([Key; 2], ())| async move {
+            match self.node.holders(record, Kind::Immutable).await {
+                Err(NodeError::Query(QueryError::NoContacts)) => Ok(0),
+                holders => holders.map(|holders| holders.len()),
+            }
+        };
+        let counts = try_join_all(sample.await?.into_iter().map(count)).await?;
+        Ok(PinCopies {
+            sampled: counts.len(),
+            fewest: counts.into_iter().min().unwrap_or(0),
+        })
+    }
+
+    pub(super) async fn get(self, key: Key, reason: &Reason) -> Result<Pin, PinError> {
+        let (node, tag) = (self.node.clone(), reason.tag());
+        let pin = self.node.read_meta(move |meta| {
+            let row = PINS.get(meta, [tag, key])?;
+            row.map(|row| describe(meta, &node.inner.transfers, key, row))
+                .transpose()
+        });
+        pin.await?.ok_or(PinError::NotPinned)
+    }
+}
+
+/// The first `limit` pins of a key after a tag, each with its tag and key.
+pub(super) fn rows_of_key(
+    meta: &Meta<'_>,
+    key: Key,
+    after: Option<Key>,
+    limit: usize,
+) -> Result<Vec<([Key; 2], PinRow)>, StoreError> {
+    let mut rows = Vec::new();
+    for index in [PINS_BY_KEY, SIGNED_BY_KEY] {
+        for ([_, tag], ()) in index.list(meta, &[key], after.map(|tag| [key, tag]), limit)? {
+            rows.extend(PINS.get(meta, [tag, key])?.map(|row| ([tag, key], row)));
+        }
+    }
+    rows.sort_unstable_by_key(|(position, _)| *position);
+    rows.truncate(limit);
+    Ok(rows)
+}
+
+fn describe(meta: &Meta<'_>, transfers: &Transfers, key: Key, row: PinRow) -> Result<Pin, StoreError> {
+    let (mut state, mut bytes) = (PinState::Pinned, None);
+    if row.reason.signed_slot(key).is_none() {
+        let (attempts, file) = (INCOMPLETE.get(meta, [key])?, FILES.get(meta, [key])?);
+        let progress = file.and_then(|file| transfers.leases.borrow().get(&file.lease)?.progress);
+        bytes = file.and_then(|file| file.bytes);
+        match (attempts, progress) {
+            (None, _) => {}
+            (Some(_), Some((done, total))) => (state, bytes) = (PinState::Pinning(done), Some(total)),
+            (Some(attempts), None) => state = attempts.error.map_or(PinState::Queued, PinState::Failed),
+        }
+    }
+    let (kind, label) = match row.reason {
+        Reason::Label(label) => (PinKind::File, label),
+        Reason::Name(name) => (PinKind::Version, name.to_string()),
+        Reason::Record(salt) => (PinKind::Record, salt),
+        Reason::Announcement(_) => (PinKind::Announcement, String::new()),
+    };
+    let (seq, since) = (row.seq, UnixTime::from_secs(row.since));
+    Ok(Pin {
+        key,
+        kind,
+        label,
+        seq,
+        since,
+        bytes,
+        state,
+    })
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.0[0], self.0[1])
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = ParseIdError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
+        let (tag, key) = text.split_at_checked(text.len() / 2).unwrap_or_default();
+        Ok(Self([tag.parse()?, key.parse()?]))
+    }
+}

@@ -1,0 +1,190 @@
+//! The background task that completes pins, follows names, releases leases, and notices lost copies.
+//!
+//! All its work is listed in the store, so it continues after a restart.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::stream::{self, Stream, TryStreamExt as _};
+use kad_core::{Key, NetworkKind, UnixTime};
+use kad_net::WireAddress;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{MAX_PAGE, PinFilter, PinKind};
+use crate::files::lease::Lease;
+use crate::storage::pins::leases::UNOWNED;
+use crate::storage::pins::names::NAMES;
+use crate::storage::pins::{Attempts, FILES, INCOMPLETE, PAGE_SIZE, Table};
+use crate::{Name, Node, NodeError};
+
+/// Downloads that run or wait for their turn. Further files wait in the store.
+const MAX_DOWNLOADS: usize = 32;
+
+/// The delay after the first failed download of a file, which doubles up to [`MAX_RETRY_DELAY`]. Also the longest
+/// interval between two looks at the tables.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
+
+/// The shortest interval between two looks at the tables.
+const MIN_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The interval at which followed names are read, and the number of reads at a time.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(10);
+const PARALLEL_NAMES: usize = 8;
+
+/// This node's own names are read after the start and then once an hour, unless a write was interrupted.
+const ROUNDS_PER_OWN_NAME: u32 = 360;
+
+/// The copies of pins are counted after this time for each contact, as a count asks each node of a region.
+const COUNT_INTERVAL_PER_CONTACT: Duration = Duration::from_secs(10);
+
+/// The pause after a count lasts at least this many times as long as the count.
+const COUNT_PAUSE_FACTOR: u32 = 10;
+
+/// Runs until the node stops.
+pub(crate) async fn run<A: WireAddress>(node: Node<A>) {
+    let work = async {
+        // If joining fails, the downloads report that.
+        let _ = node.joined().await;
+        tokio::join!(complete_pins(&node), follow_names(&node), count_copies(&node))
+    };
+    tokio::select! {
+        () = node.stopped() => {}
+        _ = work => {}
+    }
+}
+
+async fn complete_pins<A: WireAddress>(node: &Node<A>) -> Infallible {
+    let (mut downloads, started) = (JoinSet::new(), UnixTime::system());
+    loop {
+        // The store reports its own failures.
+        let is_working = release_leases(node).await.is_ok()
+            && node.store_error().is_none()
+            && start_downloads(node, &mut downloads, started).await.is_ok();
+        sleep(if is_working { MIN_INTERVAL } else { RETRY_DELAY }).await;
+        let _ = timeout(RETRY_DELAY, node.inner.transfers.pinner.notified()).await;
+    }
+}
+
+async fn release_leases<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError> {
+    let mut unowned = pin!(rows(node, &UNOWNED));
+    while let Some(([id], ())) = unowned.try_next().await? {
+        if let Some(lease) = Lease::try_lock(node, id) {
+            lease.release().await?;
+        }
+    }
+    Ok(())
+}
+
+async fn start_downloads<A: WireAddress>(
+    node: &Node<A>,
+    downloads: &mut JoinSet<()>,
+    started: UnixTime,
+) -> Result<(), NodeError> {
+    let mut incomplete = pin!(rows(node, &INCOMPLETE));
+    while let Some(([key], attempts)) = incomplete.try_next().await? {
+        if !is_due(&attempts, started) {
+            continue;
+        }
+        while downloads.len() >= MAX_DOWNLOADS {
+            if timeout(RETRY_DELAY, downloads.join_next()).await.is_err() {
+                release_leases(node).await?;
+            }
+        }
+        let node = node.clone();
+        downloads.spawn(async move {
+            if let Err(error) = download(&node, key, attempts).await {
+                tracing::debug!(%key, %error, "the state of a pin could not be saved");
+            }
+        });
+    }
+    Ok(())
+}
+
+/// A restart may have removed the cause of a failure, and the clock may have been set back.
+fn is_due(attempts: &Attempts, started: UnixTime) -> bool {
+    let delay = RETRY_DELAY.saturating_mul(2_u32.saturating_pow(attempts.failures.saturating_sub(1)));
+    let (failed_at, now) = (UnixTime::from_secs(attempts.failed_at), UnixTime::system());
+    failed_at < started && started <= now
+        || !(failed_at..failed_at + delay.min(MAX_RETRY_DELAY)).contains(&now)
+}
+
+async fn download<A: WireAddress>(node: &Node<A>, key: Key, before: Attempts) -> Result<(), NodeError> {
+    let pins = node.pins();
+    let Some(lease) = pins.lease_of(key).await?.and_then(|id| Lease::try_lock(node, id)) else {
+        return Ok(());
+    };
+    match pins.download(key, lease, &mut |_| ()).await? {
+        Some(Ok(())) => {
+            let page = pins.list(PinFilter::Key(key), None, MAX_PAGE).await?;
+            for pin in page.pins {
+                if let (PinKind::Version, Ok(name)) = (pin.kind, pin.label.parse::<Name>())
+                    && !name.belongs_to(node.id())
+                {
+                    node.names().promote(name.key(node.id())).await?;
+                }
+            }
+        }
+        Some(Err(error)) if before.failures == 0 => {
+            tracing::warn!(%key, %error, "a pinned file could not be fetched; the node keeps trying");
+        }
+        Some(Err(_)) | None => {}
+    }
+    Ok(())
+}
+
+async fn follow_names<A: WireAddress>(node: &Node<A>) -> Infallible {
+    let mut round = 0;
+    loop {
+        let updates = rows(node, &NAMES).try_for_each_concurrent(PARALLEL_NAMES, |(_, row)| async move {
+            if (round == 0 || row.proposed.is_some() || !row.name.belongs_to(node.id()))
+                && let Err(error) = node.names().update(&row.name).await
+            {
+                tracing::debug!(name = %row.name, %error, "a name could not be read");
+            }
+            Ok(())
+        });
+        // The store reports its own failures.
+        let _ = updates.await;
+        sleep(FOLLOW_INTERVAL).await;
+        round = (round + 1) % ROUNDS_PER_OWN_NAME;
+    }
+}
+
+/// A count that misses copies starts a repair. A storing node among one's own machines needs no count, because a peer
+/// that has lost records compares its store with this node's.
+async fn count_copies<A: WireAddress>(node: &Node<A>) -> Infallible {
+    let mut pause = COUNT_INTERVAL_PER_CONTACT;
+    loop {
+        sleep(pause).await;
+        let Ok(stats) = node.stats().await else { continue };
+        let began = Instant::now();
+        let is_compared = node.is_storing() && node.network_kind() == NetworkKind::Own;
+        let files = node.read_meta(|meta| FILES.list(meta, &[], None, 1));
+        if !is_compared && files.await.is_ok_and(|files| !files.is_empty()) {
+            // The next count makes up for a failure.
+            let _ = node.count(true).await;
+        }
+        pause = (COUNT_INTERVAL_PER_CONTACT * stats.core.contacts.max(1) as u32)
+            .max(began.elapsed() * COUNT_PAUSE_FACTOR);
+    }
+}
+
+/// All rows of a table, read page by page.
+fn rows<A: WireAddress, V: Serialize + DeserializeOwned + Send + Sync>(
+    node: &Node<A>,
+    table: &'static Table<1, V>,
+) -> impl Stream<Item = Result<([Key; 1], V), NodeError>> + Send {
+    let pages = stream::try_unfold(None, move |after| async move {
+        let page = node
+            .read_meta(move |meta| table.list(meta, &[], after, PAGE_SIZE))
+            .await?;
+        let last = page.last().map(|(key, _)| *key);
+        Ok::<_, NodeError>(last.map(|last| (stream::iter(page.into_iter().map(Ok)), Some(last))))
+    });
+    pages.try_flatten()
+}

@@ -1,0 +1,70 @@
+//! Leases: the sets of records that files and uploads keep pinned.
+
+use std::io;
+
+use kad_core::{ID_BYTES, Key, Kind};
+use kad_store::{Meta, Store, StoreError};
+
+use super::PAGE_SIZE;
+use super::table::Table;
+use crate::storage::slot;
+
+/// The random id of a lease.
+pub(crate) type LeaseId = Key;
+
+/// Pairs of a lease and one of its records.
+pub(crate) const RECORDS: Table<2> = Table::new("lease/");
+
+/// Pairs of a record and one of its leases.
+pub(super) const BY_RECORD: Table<2> = Table::new("leased/");
+
+/// Pairs of a lease and its file.
+pub(super) const OWNERS: Table<2> = Table::new("owner/");
+
+/// The leases without a file: those of uploads, and those that wait for their release.
+pub(crate) const UNOWNED: Table<1> = Table::new("unowned/");
+
+pub(crate) fn new_id() -> Result<LeaseId, StoreError> {
+    let mut id = [0; ID_BYTES];
+    getrandom::fill(&mut id).map_err(|error| StoreError::Io(io::Error::other(error)))?;
+    Ok(Key::from_bytes(id))
+}
+
+/// Adds a record to a lease, which begins to exist with its first record.
+pub(crate) fn add(meta: &mut Meta<'_>, lease: LeaseId, record: Key) -> Result<(), StoreError> {
+    if UNOWNED.get(meta, [lease])?.is_none() && !OWNERS.has_any(meta, lease)? {
+        UNOWNED.insert(meta, [lease], &());
+    }
+    RECORDS.insert(meta, [lease, record], &());
+    BY_RECORD.insert(meta, [record, lease], &());
+    Ok(())
+}
+
+/// Releases a page of the records of a lease without a file, as [`Store::unpin`] does with `keep`. Returns the freed
+/// bytes, or `None` if nothing was left to release.
+pub(crate) fn release_page(store: &mut Store, lease: LeaseId, keep: bool) -> Result<Option<u64>, StoreError> {
+    if store.update_meta(|meta| UNOWNED.get(meta, [lease]))?.is_none() {
+        return Ok(None);
+    }
+    let page = store.update_meta(|meta| RECORDS.list(meta, &[lease], None, PAGE_SIZE))?;
+    let mut freed = 0;
+    for &([_, record], ()) in &page {
+        if store
+            .update_meta(|meta| BY_RECORD.list(meta, &[record], None, 2))?
+            .len()
+            == 1
+        {
+            freed += store.unpin(&slot(record, Kind::Immutable), keep)?;
+        }
+    }
+    store.update_meta(|meta| {
+        for &([_, record], ()) in &page {
+            RECORDS.remove(meta, [lease, record]);
+            BY_RECORD.remove(meta, [record, lease]);
+        }
+        if page.len() < PAGE_SIZE {
+            UNOWNED.remove(meta, [lease]);
+        }
+        Ok(Some(freed))
+    })
+}

@@ -1,0 +1,82 @@
+//! Typed tables in the rows of [`Meta`]. A key consists of one or two ids of 32 bytes, and a value is JSON.
+
+use std::marker::PhantomData;
+
+use kad_core::{ID_BYTES, Key};
+use kad_store::{Meta, StoreError};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The rows with one prefix, whose keys have `N` ids.
+pub(crate) struct Table<const N: usize, V = ()> {
+    prefix: &'static str,
+    value: PhantomData<V>,
+}
+
+impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
+    pub(super) const fn new(prefix: &'static str) -> Self {
+        Self {
+            prefix,
+            value: PhantomData,
+        }
+    }
+
+    pub(crate) fn get(&self, meta: &Meta<'_>, key: [Key; N]) -> Result<Option<V>, StoreError> {
+        let value = meta.get(&self.row(&key))?;
+        value
+            .map(|value| serde_json::from_slice(&value).map_err(|_| self.damaged()))
+            .transpose()
+    }
+
+    /// The first `limit` rows after the key `after`, of those whose keys begin with the ids of `within`.
+    pub(crate) fn list(
+        &self,
+        meta: &Meta<'_>,
+        within: &[Key],
+        after: Option<[Key; N]>,
+        limit: usize,
+    ) -> Result<Vec<([Key; N], V)>, StoreError> {
+        let after = after.map(|after| concat(&after[within.len()..]));
+        let parse = |rest: &[u8], value: &[u8]| {
+            let rest = rest
+                .as_chunks::<ID_BYTES>()
+                .0
+                .iter()
+                .copied()
+                .map(Key::from_bytes);
+            let key = Vec::from_iter(within.iter().copied().chain(rest));
+            key.try_into().ok().zip(serde_json::from_slice(value).ok())
+        };
+        let rows = meta.list(&self.row(within), after.as_deref(), limit)?;
+        rows.iter()
+            .map(|(rest, value)| parse(rest, value).ok_or_else(|| self.damaged()))
+            .collect()
+    }
+
+    /// Whether the key of a row begins with this id.
+    pub(crate) fn has_any(&self, meta: &Meta<'_>, first: Key) -> Result<bool, StoreError> {
+        Ok(!meta.list(&self.row(&[first]), None, 1)?.is_empty())
+    }
+
+    pub(super) fn insert(&self, meta: &mut Meta<'_>, key: [Key; N], value: &V) {
+        let value = serde_json::to_vec(value).expect("rows consist of numbers and text");
+        meta.insert(self.row(&key), value);
+    }
+
+    pub(super) fn remove(&self, meta: &mut Meta<'_>, key: [Key; N]) {
+        meta.remove(self.row(&key));
+    }
+
+    fn row(&self, ids: &[Key]) -> Vec<u8> {
+        [self.prefix.as_bytes(), &concat(ids)].concat()
+    }
+
+    fn damaged(&self) -> StoreError {
+        let what = format!("a row of the table {} cannot be read", self.prefix);
+        StoreError::Corrupt { what }
+    }
+}
+
+fn concat(ids: &[Key]) -> Vec<u8> {
+    ids.iter().flat_map(|id| id.to_bytes()).collect()
+}

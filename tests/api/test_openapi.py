@@ -1,0 +1,27 @@
+"""The OpenAPI document against a node with peers, and against docs/api.md."""
+
+import json
+import re
+from pathlib import Path
+
+from network import Network, run, sizes, write_tree
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+@sizes("options", ["--max-examples=5", "--seed=1"], ["--max-examples=100"])
+def test_schemathesis_has_no_finding(network: Network, work: Path, options: list[str]) -> None:
+    node, *_ = network.servers(3)
+    node.command("put", write_tree(work / "site", {"page": "text", "folder/page": "text"}), "--name", "site")
+    command = ["schemathesis", "--no-color", "--config-file", Path(__file__).with_name("schemathesis.toml")]
+    command += ["run", f"http://{node.api}/v1/openapi.json", "--checks=all", *options]
+    # Event streams never end; test_records.py covers them.
+    done = run(*command, "--exclude-tag=events", "-H", f"Authorization: Bearer {node.token}", cwd=work)
+    print(done.stdout.decode().partition("SUMMARY")[2])
+    node.command("status", "--alive")
+
+
+def test_the_guide_lists_every_route_and_error_code() -> None:
+    document, guide = json.loads((ROOT / "kad-node/openapi.json").read_text()), (ROOT / "docs/api.md").read_text()
+    quoted = {word for text in re.findall(r"`([^`\n]+)`", guide) for word in text.split()}
+    assert not {*document["paths"], *document["components"]["schemas"]["Code"]["enum"]} - quoted

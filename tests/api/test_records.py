@@ -1,0 +1,85 @@
+"""Signed records, providers and event streams."""
+
+import json
+import subprocess
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+from network import SECONDS, Network, Node
+
+
+@contextmanager
+def events(node: Node, path: str, *options: str) -> Iterator[Iterator[tuple[str, dict]]]:
+    """The name and the data of each server-sent event that curl receives."""
+
+    def parse() -> Iterator[tuple[str, dict]]:
+        fields = {}
+        for line in curl.stdout:
+            name, _, value = line.partition(":")
+            fields[name] = value.strip()
+            if line == "\n" and "data" in fields:
+                yield fields.pop("event"), json.loads(fields.pop("data"))
+
+    with subprocess.Popen(node.curl(path, "-N", "-m", SECONDS, *options), stdout=subprocess.PIPE, text=True) as curl:
+        try:
+            yield parse()
+        finally:
+            curl.kill()
+
+
+def test_writers_that_race_with_if_match_lose_no_increment(network: Network) -> None:
+    (node, other, _), path, writers, increments = network.servers(3), "/v1/records/counter", 4, 3
+    assert node.request("PUT", path, b"0", {"If-None-Match": "*"}).json()["version"] == 1
+    assert node.request("PUT", path, b"9", {"If-None-Match": "*"}).problem() == (412, "precondition_failed")
+
+    def increment(_: int) -> int:
+        while True:
+            read = node.request("GET", path)
+            written = node.request("PUT", path, b"%d" % (int(read.body) + 1), {"If-Match": read.headers["ETag"]})
+            if written.status == 429:
+                time.sleep(1)
+            elif written.status != 412:
+                return written.json()["version"]
+
+    total = writers * increments
+    with ThreadPoolExecutor(writers) as pool:
+        assert sorted(pool.map(increment, range(total))) == list(range(2, total + 2))
+    assert int(other.request("GET", f"{path}@{node.id}").body) == total
+    assert other.request("PUT", f"{path}@{node.id}", b"0").problem() == (403, "not_owner")
+
+
+def test_a_watcher_resumes_after_its_last_event_and_sees_a_deletion(network: Network) -> None:
+    owner, watcher = network.servers(2)
+    path = f"/v1/records/state@{owner.id}"
+    owner.request("PUT", path, b"one").json()
+    with events(watcher, f"{path}/watch") as stream:
+        assert next(stream)[1]["value"] == "one"
+    with events(watcher, f"{path}/watch", "-H", "Last-Event-ID: 1") as stream:
+        owner.request("PUT", path, b"\xff").json()
+        name, record = next(stream)
+        assert (name, record["version"], record["value"], record["value_base64"]) == ("record", 2, None, "/w==")
+        owner.request("DELETE", path).json()
+        assert next(stream)[1]["deleted"]
+    assert watcher.request("GET", path).problem() == (410, "deleted")
+
+
+def test_a_watcher_sees_a_provider_come_and_go(network: Network) -> None:
+    provider, watcher = network.servers(2)
+    assert provider.request("PUT", "/v1/providers/workers", b"gpu").json()["renewed"]
+    with events(watcher, "/v1/providers/workers/watch") as stream:
+        assert [(found["id"], found["value"]) for found in next(stream)[1]["providers"]] == [(provider.id, "gpu")]
+        provider.request("DELETE", "/v1/providers/workers").json()
+        assert next(stream)[1]["providers"] == []
+
+
+def test_events_begin_with_snapshots_report_changes_and_do_not_delay_a_stop(network: Network) -> None:
+    node = network.start()
+    with events(node, "/v1/events") as stream:
+        snapshots = dict([next(stream), next(stream)])
+        assert snapshots["status"]["id"] == node.id and snapshots["peers"] == {"peers": []}
+        assert ("pin", {"key": node.put(b"pinned")}) in stream
+        peer = network.start()
+        assert any(name == "peers" and peer.id in str(data) for name, data in stream)
+        node.stop()

@@ -1,0 +1,227 @@
+//! Directories and names: `put DIR`, `get --extract`, `ls`, `put --name` and `pin add --follow`.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File, Permissions};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use nix::sys::signal::Signal;
+
+use crate::command::process::{Daemon, finish, noise, path, run, text, until};
+
+/// The mode, the time, and the content or link target of each entry.
+fn snapshot(root: &Path) -> BTreeMap<PathBuf, (u32, i64, Vec<u8>)> {
+    let (mut entries, mut pending) = (BTreeMap::new(), vec![root.to_owned()]);
+    while let Some(path) = pending.pop() {
+        let metadata = fs::symlink_metadata(&path).unwrap();
+        let content = match fs::read_link(&path) {
+            Ok(target) => target.into_os_string().into_vec(),
+            Err(_) if metadata.is_file() => fs::read(&path).unwrap(),
+            Err(_) => {
+                pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+                Vec::new()
+            }
+        };
+        entries.insert(
+            path.strip_prefix(root).unwrap().to_owned(),
+            (metadata.mode(), metadata.mtime(), content),
+        );
+    }
+    entries
+}
+
+#[test]
+fn a_tree_has_one_key_and_one_pin_and_returns_with_its_modes_times_and_links() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, tree] = ["data", "tree"].map(|name| dir.path().join(name));
+    fs::create_dir_all(tree.join("sub/empty")).unwrap();
+    for (name, size, mode) in [("run", 0, 0o755), ("sub/private", 600_000, 0o600)] {
+        fs::write(tree.join(name), noise(1, size)).unwrap();
+        let file = File::open(tree.join(name)).unwrap();
+        file.set_permissions(Permissions::from_mode(mode)).unwrap();
+        file.set_modified(UNIX_EPOCH + Duration::from_secs(1_000_000_001))
+            .unwrap();
+    }
+    symlink("/etc/passwd", tree.join("link")).unwrap();
+    let daemon = Daemon::with_data(&data, None);
+    let put = |more: &[&str]| {
+        text(
+            &finish(
+                daemon
+                    .command(&["put", "--json", "."])
+                    .args(more)
+                    .current_dir(&tree),
+            )
+            .json()["reference"],
+        )
+    };
+    let key = put(&[]);
+    assert_eq!(put(&[]), key);
+    assert!(matches!(&daemon.pins()[..], [pin] if pin["label"] == "tree"));
+
+    for reference in [key, put(&["--encrypt"])] {
+        for part in ["", "sub"] {
+            let copy = tempfile::tempdir().unwrap();
+            let get = [
+                "get",
+                &format!("{reference}/{part}"),
+                "--extract",
+                path(copy.path()),
+                &daemon.bootstrap(),
+            ];
+            run(&get).text();
+            assert!(run(&get).failure(2).contains("not an empty directory"));
+            assert!(snapshot(copy.path()) == snapshot(&tree.join(part)));
+        }
+        let get = |part: &str| daemon.run(&["get", &format!("{reference}/{part}")]);
+        assert!(get("sub/private").bytes() == noise(1, 600_000));
+        assert_eq!(get("run").text(), "");
+        assert!(get("sub").failure(2).contains("--extract"));
+        assert!(get("link").failure(2).contains("symbolic link"));
+        assert!(get("../x").failure(1).contains("is not in the directory"));
+        let listed = daemon.run(&["ls", &reference]).text();
+        assert!(
+            listed.contains("link@\n-rwxr-xr-x        0 B  2001-09-09 01:46:41 UTC  run\nd"),
+            "{listed}"
+        );
+    }
+}
+
+#[test]
+fn many_files_with_any_name_are_restored_and_their_list_controls_no_terminal() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, tree, copy] = ["data", "tree", "copy"].map(|name| dir.path().join(name));
+    let odd: [&[u8]; 8] = [
+        b"M\xfcller",
+        "Möller".as_bytes(),
+        b" blank",
+        b"two\nlines",
+        b"back\\slash",
+        b"\x1b]0;title\x07",
+        b"a#b?c%41",
+        &[b'n'; 255],
+    ];
+    let odd = odd.map(|name| OsStr::from_bytes(name).to_owned());
+    fs::create_dir(&tree).unwrap();
+    // The list has two pages.
+    for name in (0..1000)
+        .map(|number| OsString::from(number.to_string()))
+        .chain(odd.clone())
+    {
+        fs::write(tree.join(&name), name.as_bytes()).unwrap();
+    }
+    let daemon = Daemon::with_data(&data, None);
+    let key = text(&daemon.run(&["put", "--json", path(&tree)]).json()["key"]);
+    assert_eq!(
+        daemon
+            .run(&["get", "--json", &key, "--extract", path(&copy)])
+            .json()["files"],
+        1008
+    );
+    assert!(snapshot(&copy) == snapshot(&tree));
+    for name in odd {
+        assert_eq!(
+            finish(daemon.command(&["get"]).arg(Path::new(&key).join(&name))).bytes(),
+            name.as_bytes()
+        );
+    }
+    let listed = daemon.run(&["ls", &key]).text();
+    assert_eq!(listed.lines().count(), 1008);
+    assert!(!listed.lines().any(|line| line.contains(char::is_control)));
+}
+
+#[test]
+fn an_archive_that_leaves_its_directory_is_refused_by_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, tree, copy] = ["data", "tree", "copy"].map(|name| dir.path().join(name));
+    fs::create_dir(&tree).unwrap();
+    fs::write(tree.join("12345678"), "planted").unwrap();
+    symlink(dir.path(), tree.join("link")).unwrap();
+    let daemon = Daemon::with_data(&data, None);
+    let key = text(&daemon.run(&["put", "--json", path(&tree)]).json()["key"]);
+    let extract = |archive: &[u8]| {
+        daemon.run(&[
+            "get",
+            &text(&daemon.put(archive, &[])["key"]),
+            "--extract",
+            path(&copy),
+        ])
+    };
+    for name in ["../plant", "link/new"] {
+        let mut archive = daemon.run(&["get", &key]).bytes();
+        while let Some(at) = archive.windows(8).position(|bytes| bytes == b"12345678") {
+            archive[at..at + 8].copy_from_slice(name.as_bytes());
+        }
+        assert!(extract(&archive).failure(1).contains(name));
+    }
+    for file in ["", "plain"] {
+        assert!(extract(file.as_bytes()).failure(2).contains("not a directory"));
+    }
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+}
+
+#[test]
+fn a_name_keeps_its_last_versions_and_a_follower_serves_it_without_its_owner() {
+    let dir = tempfile::tempdir().unwrap();
+    let owner = Daemon::with_data(&dir.path().join("owner"), None);
+    for version in 1..=4 {
+        assert_eq!(owner.put(&[version], &["--name=docs"])["version"], version);
+    }
+    let listed = owner.run(&["pin", "ls", "--json", "docs"]).json();
+    let versions: Vec<_> = listed["pins"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|pin| &pin["version"])
+        .collect();
+    assert_eq!(versions, [4, 3, 2]);
+    let (name, at) = (format!("docs@{}", owner.id), owner.bootstrap());
+    assert_eq!(run(&["get", &name, &at]).bytes(), [4]);
+    assert!(run(&["get", "docs", &at]).failure(2).contains("docs@OWNER_ID"));
+
+    let mirror = Daemon::start_in(&dir.path().join("mirror"), &["--mode=client", &at]);
+    assert_eq!(
+        mirror
+            .run(&["pin", "add", "--json", "--follow", "--keep=1", &name])
+            .json()["version"],
+        4
+    );
+    let secret = text(&owner.put(b"hidden", &["--name=docs", "--encrypt", "--keep=2"])["secret"]);
+    assert!(!owner.run(&["record", "get", "docs"]).text().contains(&secret));
+    until(
+        "the mirror has only the new version",
+        || matches!(&mirror.pins()[..], [pin] if pin["version"] == 5),
+    );
+    assert_eq!(owner.run(&["pin", "rm", "--json", "docs"]).json()["pins"], 2);
+    owner.stop(Signal::SIGTERM);
+    assert!(mirror.run(&["get", &name]).failure(2).contains("NAME#SECRET"));
+    assert_eq!(mirror.run(&["get", &format!("{name}#{secret}")]).text(), "hidden");
+}
+
+#[test]
+fn the_data_directory_of_a_node_is_not_published_with_its_parent() {
+    let home = tempfile::tempdir().unwrap();
+    let data = home.path().join("node");
+    let daemon = Daemon::with_data(&data, None);
+    let stored = daemon.run(&["put", path(home.path()), "--name=home"]);
+    assert!(
+        stored.stderr.contains("is skipped: it is the data directory"),
+        "{}",
+        stored.stderr
+    );
+    assert!(
+        daemon
+            .run(&["get", "home/node/key"])
+            .stderr
+            .contains("is not in the directory")
+    );
+    assert!(
+        daemon
+            .run(&["put", path(&data)])
+            .stderr
+            .contains("contains its private key")
+    );
+}

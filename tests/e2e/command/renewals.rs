@@ -1,0 +1,88 @@
+//! Records and announcements that a running node signs, renews and watches.
+
+use kad_core::UnixTime;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::command::process::{DEADLINE, Daemon, expires, feed, path, read_lines, run, text, until};
+
+#[test]
+fn a_running_node_renews_only_its_own_records_and_announcements() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, key] = ["data", "key"].map(|name| dir.path().join(name));
+    run(&["key", "new", "--out", path(&key)]).text();
+    let peer = Daemon::start::<&str>(&[]);
+    let daemon = Daemon::with_data(&data, Some(&peer));
+    assert_eq!(
+        daemon.run(&["record", "put", "--json", "default"]).json()["renewed"],
+        true
+    );
+    let write = |command: &[&str]| daemon.run(&[command, &["--json", "--ttl=10s"]].concat()).json();
+    let records = [
+        &["kept", "--renew"][..],
+        &["brief"],
+        &["foreign", "--sign-with", path(&key)],
+    ]
+    .map(|arguments| write(&[&["record", "put"], arguments].concat()));
+    let announced = write(&["provide", "my service/1", "--renew"]);
+    assert_eq!(announced["key"], kad_node::topic_key("my service/1").to_string());
+    until("the first lifetime has ended", || {
+        UnixTime::system() > expires(&announced)
+    });
+
+    for (record, is_renewed) in records.iter().zip([true, false, false]) {
+        assert_eq!(record["renewed"], is_renewed);
+        assert_eq!(
+            run(&["record", "get", &text(&record["name"]), &peer.bootstrap()])
+                .status
+                .success(),
+            is_renewed,
+            "{record}"
+        );
+    }
+    let found = &run(&["providers", "--json", "my service/1", &peer.bootstrap()]).json()["providers"][0];
+    assert_eq!(
+        (&found["id"], &found["addresses"]),
+        (&json!(daemon.id), &json!([daemon.address]))
+    );
+    for command in [
+        ["provide", "my service/1", "--withdraw"],
+        ["record", "rm", "kept"],
+        ["record", "rm", "default"],
+    ] {
+        daemon.run(&command).text();
+    }
+    assert!(daemon.pins().is_empty());
+}
+
+#[test]
+fn watches_continue_after_a_restart_of_the_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |daemon: &Daemon, value: &str| {
+        feed(&mut daemon.command(&["record", "put", "news"]), value.as_bytes()).text();
+        daemon.run(&["provide", "news", "--payload", value]).text();
+    };
+    let daemon = Daemon::with_data(dir.path(), None);
+    write(&daemon, "one");
+    let mut watches = [["record", "watch"], ["providers", "--watch"]]
+        .map(|command| daemon.command(&command).args(["news", "--json"]).spawn().unwrap());
+    let [records, providers] = watches.each_mut().map(|watch| {
+        let lines = read_lines(watch.stdout.take().unwrap());
+        move || -> Value { serde_json::from_str(&lines.recv_timeout(DEADLINE).unwrap()).unwrap() }
+    });
+    assert_eq!(
+        [&records()["value"], &providers()["providers"][0]["value"]],
+        ["one"; 2]
+    );
+    daemon.stop(Signal::SIGKILL);
+    let daemon = Daemon::with_data(dir.path(), None);
+    write(&daemon, "two");
+    assert_eq!(records()["value"], "two");
+    until("the new payload is listed", || {
+        providers()["providers"][0]["value"] == "two"
+    });
+    for mut watch in watches {
+        watch.kill().unwrap();
+        watch.wait().unwrap();
+    }
+}
