@@ -5,6 +5,7 @@ mod bootstrap;
 mod local_network;
 mod mainline;
 mod network_kind;
+mod open_store;
 mod recorded;
 mod shutdown;
 
@@ -36,6 +37,7 @@ use crate::connectivity::saved_contacts;
 use crate::files::Parity;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::OptionalValidator;
+use crate::storage::saved_state::Document;
 use crate::{DenyList, ModePolicy, Node, Peer, SpawnError, Validator, identity, memory};
 
 /// The name of the default network.
@@ -86,6 +88,7 @@ pub struct Builder {
     limits: Limits,
     max_storage: Option<u64>,
     store: Opaque<Arc<dyn Backend>>,
+    reassign_store: bool,
     put_rule: Opaque<PutRule>,
     quic: QuicLimits,
     config: Option<Config>,
@@ -124,6 +127,7 @@ impl Default for Builder {
             limits: Limits::default(),
             max_storage: None,
             store: Opaque(None),
+            reassign_store: false,
             put_rule: Opaque(None),
             quic: Self::default_quic_limits(),
             config: None,
@@ -351,11 +355,27 @@ impl Builder {
         self
     }
 
-    /// The database for the records, which this node must not share. The data directory, if there is one, then has only
-    /// the identity and the contacts.
+    /// The database for the records. It also keeps the pins, the contacts and the kind of network, so a node with a
+    /// [`keypair`](Self::keypair) needs no data directory. The start fails if the store belongs to another node or network.
+    ///
+    /// Unless the backend is [exclusive](Backend::is_exclusive), its calls have [time limits](Backend#time-limits), and
+    /// the node claims it with a commit each second:
+    ///
+    /// - The start fails while another node uses the store. If that node was killed, the start takes 15 s.
+    /// - A node whose commits have failed for 10 s answers no peer until a commit succeeds.
+    /// - A node [stops](Node::stopped) when it finds that another node has taken over its store.
     #[must_use]
     pub fn store(mut self, backend: impl Backend) -> Self {
         self.store = Opaque(Some(Arc::new(backend)));
+        self
+    }
+
+    /// Whether to accept a store of another node or network, and to record this node and network in it: after the loss of
+    /// a key, or to move to another network. Pinned files stay. Signed records of the old key are no longer renewed, and
+    /// signed records of the old network are invalid. Default false.
+    #[must_use]
+    pub fn reassign_store(mut self, reassign: bool) -> Self {
+        self.reassign_store = reassign;
         self
     }
 
@@ -455,6 +475,7 @@ impl Builder {
 
     async fn spawn_quic(mut self) -> Result<Node, SpawnError> {
         let files = self.data.as_deref().map(DataDirectory::open).transpose()?;
+        let has_lasting_key = self.keypair.is_some() || files.is_some();
         let keypair = match (self.keypair.take(), &files) {
             (Some(keypair), _) => keypair,
             (None, Some(files)) => identity::read_or_create(&files.path("key"))?,
@@ -465,18 +486,15 @@ impl Builder {
             (self.mdns, self.port_mapping, self.mainline) = (Mdns::Off, false, MainlineSettings::default());
         }
         let network = self.network_id();
-        let contacts = saved_contacts::load::<QuicAddress>(files.as_ref(), &network);
+        let saved = self.saved_state(files).await?;
+        let contacts = saved_contacts::load::<QuicAddress>(&saved, &network);
         let contacts: Vec<_> = contacts
             .iter()
             .flat_map(|contact| contact.address.sockets())
             .copied()
             .collect();
         let bootstrap = BootstrapAddresses::resolve(&self.peers, &self.mainline).await;
-        let recorded = files
-            .as_ref()
-            .map(Recorded::open)
-            .transpose()?
-            .unwrap_or_default();
+        let mut recorded = Recorded::open(&saved)?;
         let kind_to_record = self.choose_network_kind(recorded, &bootstrap, &contacts);
         if let (Some(kind), None, None) = (self.network_kind, self.max_storage, &self.store.0) {
             self.max_storage = recorded.max_storage(kind);
@@ -503,14 +521,32 @@ impl Builder {
             nat: self.nat_config(scope, !contacts.is_empty()),
             ..QuicConfig::new(keypair.clone(), network, self.listen.clone())
         };
-        let transport = Arc::new(match has_default_listen {
-            true => bind_default(&mut config, self.default_port)?,
-            false => QuicTransport::bind(config.clone())?,
-        });
+        // Only the owner of the store may use its id in the network.
+        let store = self
+            .open_store(has_lasting_key.then(|| keypair.node_id()), saved)
+            .await?;
+        let bound = match has_default_listen {
+            true => bind_default(&mut config, self.default_port),
+            false => QuicTransport::bind(config.clone()).map_err(SpawnError::from),
+        };
+        let transport = match bound {
+            Ok(transport) => Arc::new(transport),
+            Err(error) => {
+                // The next start should find the store released.
+                let _ = tokio::task::spawn_blocking(move || store.storage.close()).await;
+                return Err(error);
+            }
+        };
         self.listen = config.listen;
         // A start that fails at a wrong listening address records nothing.
-        if let (Some(files), Some(kind)) = (&files, kind_to_record) {
-            recorded.record_network_kind(files, kind);
+        if let Some(kind) = kind_to_record {
+            recorded.record_network_kind(&store.saved, kind);
+            // The store does not keep the secret, and a start without the secret must not trust strangers.
+            if self.network_secret.is_none() || kind == NetworkKind::Open {
+                store
+                    .saved
+                    .write_row(&store.storage, Document::Defaults, &recorded);
+            }
         }
         if let Some(address) = self.external_address {
             transport.reachability().set_mapped(vec![address]);
@@ -518,7 +554,7 @@ impl Builder {
         let reachability = self
             .nat
             .then(|| Reachability::follow(transport.reachability().network_report()));
-        self.assemble(keypair, transport.clone(), files, reachability, Some(transport))
+        self.assemble(keypair, transport.clone(), store, reachability, Some(transport))
             .await
     }
 
@@ -577,8 +613,7 @@ impl Builder {
             return Err(SpawnError::OtherNetwork);
         }
         self.standalone_secret = None;
-        self.assemble(keypair, Arc::new(transport), None, None, None)
-            .await
+        self.spawn_on(keypair, Arc::new(transport), None).await
     }
 
     fn network_id(&self) -> NetworkId {

@@ -137,7 +137,7 @@ pub(crate) type ShutdownFn = Box<dyn FnOnce() -> BoxFuture<'static, ShutdownRepo
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShutdownReport {
-    /// Contacts in the routing table, which are saved if the node has a data directory.
+    /// Contacts in the routing table, which are saved if the node has a data directory or its own backend.
     pub contacts: usize,
     /// Records in the store.
     pub records: u64,
@@ -318,13 +318,15 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
     }
 
-    /// Waits until the node has stopped: by [`shutdown`](Self::shutdown), or after an internal failure, which the log
-    /// explains. A long-running program should then start another node, or exit.
+    /// Waits until the node has stopped: by [`shutdown`](Self::shutdown), after an internal failure, which the log
+    /// explains, or because another node has taken over its [store](crate::Builder::store), which
+    /// [`store_error`](Self::store_error) then reports. A long-running program should then start another node, or exit.
     pub async fn stopped(&self) {
         self.inner.engine.stopped().await;
     }
 
-    /// The reason why the store accepts no records now, for instance a full disk; `None` while it works.
+    /// The reason why the store accepts no records now, for instance a full disk or a hanging database; `None`
+    /// while it works.
     #[must_use]
     pub fn store_error(&self) -> Option<String> {
         self.inner.storage.error()
@@ -459,7 +461,7 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     /// Stops the node: withdraws its peer record, which takes a second at most, refuses new work, cancels queries,
     /// flushes the store, saves the contacts, and closes the connections. It hands no records over; a node that will
-    /// not return should [`leave`](Self::leave) first.
+    /// not return should [`leave`](Self::leave) first. It waits at most 5 s for the store.
     ///
     /// # Errors
     /// [`NodeError::Stopped`] if it was called before.

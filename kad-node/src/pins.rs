@@ -241,10 +241,11 @@ impl<A: WireAddress> Pins<'_, A> {
             () = lease.cancelled() => return Ok(None),
         };
         let recorded = downloaded.as_ref().copied().map_err(GetFileError::to_string);
+        let check = lease.loss_check();
         self.node
             .inner
             .storage
-            .update_meta(move |meta| tables::end_attempt(meta, key, id, recorded))
+            .update_meta(move |meta| check(meta).and_then(|()| tables::end_attempt(meta, key, id, recorded)))
             .await?;
         self.node.inner.transfers.on_pin_changed(key);
         Ok(Some(

@@ -10,18 +10,18 @@ mod health;
 pub(crate) mod pins;
 pub(crate) mod policy;
 mod purge;
+pub(crate) mod saved_state;
 mod writer;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kad_core::{Key, Kind, NodeId, Origin, Slot, Source, StoreEntry, StoreReply, UnixTime};
-use kad_store::{Meta, Store, StoreError};
+use kad_store::{CallMonitor, Meta, Prefetch, Store, StoreError};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use self::health::Health;
@@ -41,12 +41,16 @@ const MAX_WAITING_BYTES: usize = kad_store::MAX_BATCH_BYTES;
 /// The pause of a write of this node that finds the queue full.
 const FULL_QUEUE_DELAY: Duration = Duration::from_millis(10);
 
+/// The longest wait for the last flush. Acknowledged writes are durable without it.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
 type StoreChange<T> = Box<dyn FnOnce(&mut Store) -> Result<T, StoreError> + Send>;
 
 /// Handle of the thread that writes to the store.
 pub(crate) struct Storage {
     writes: Mutex<Option<SyncSender<Write>>>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    /// Disconnected when the thread ends. Unlike a `JoinHandle`, it allows a wait with a time limit.
+    thread: Mutex<Option<Receiver<()>>>,
     /// A permit for each of [`MAX_WAITING_BYTES`].
     waiting_bytes: Arc<Semaphore>,
     health: Arc<Health>,
@@ -56,17 +60,23 @@ pub(crate) struct Storage {
 
 impl Storage {
     /// `file` is the database of the store, if that is in the data directory.
-    pub(crate) fn start(store: Store, file: Option<PathBuf>, policy: Arc<Policy>) -> io::Result<Self> {
+    pub(crate) fn start(
+        store: Store,
+        calls: CallMonitor,
+        file: Option<PathBuf>,
+        policy: Arc<Policy>,
+    ) -> io::Result<Self> {
         let (writes, waiting) = sync_channel(MAX_WAITING);
         let (is_running, running) = watch::channel(());
-        let health = Arc::new(Health::default());
+        let health = Arc::new(Health::new(calls));
         let writer = Writer::new(store, file, policy, health.clone());
-        let thread = std::thread::Builder::new()
+        let (is_alive, thread) = sync_channel(0);
+        std::thread::Builder::new()
             .name("kad-store".into())
             .stack_size(256 * 1024)
             .spawn(move || {
                 writer.run(&waiting);
-                drop(is_running);
+                drop((is_running, is_alive));
             })?;
         Ok(Self {
             writes: Mutex::new(Some(writes)),
@@ -77,7 +87,8 @@ impl Storage {
         })
     }
 
-    /// Waits until the store's thread has ended, which happens before [`close`](Self::close) only if it panics.
+    /// Waits until the store's thread has ended, which happens before [`close`](Self::close) only if it panics,
+    /// or if another node has taken over the store.
     pub(crate) async fn ended(&self) {
         let _ = self.running.clone().changed().await;
     }
@@ -92,6 +103,21 @@ impl Storage {
     /// The latest error, while the store fails.
     pub(crate) fn error(&self) -> Option<String> {
         self.health.error()
+    }
+
+    /// Whether a call of the backend is overdue, or has timed out and the store has not recovered since.
+    pub(crate) fn is_unresponsive(&self) -> bool {
+        self.health.is_unresponsive()
+    }
+
+    /// Whether the store has failed to renew its claim for so long that another node may run with this node's id.
+    pub(crate) fn may_be_taken_over(&self) -> bool {
+        self.health.may_be_taken_over()
+    }
+
+    /// Changes whenever the store works again after a failure.
+    pub(crate) fn recoveries(&self) -> watch::Receiver<()> {
+        self.health.recoveries.subscribe()
     }
 
     pub(crate) fn stats(&self) -> StorageStats {
@@ -114,12 +140,13 @@ impl Storage {
             self.health.count(|stats| stats.failures += 1);
             return false;
         };
+        let reads = Prefetch::for_puts(&entries);
         let put = move |writer: &mut Writer| Ok(writer.put(entries, origin));
         let done = move |reply| {
             drop(permit);
             done(reply);
         };
-        self.send(Write::new(put, done))
+        self.send(Write::new(reads, put, done))
     }
 
     /// Extends the lifetimes of immutable values; `done` is called as for [`put`](Self::put).
@@ -130,7 +157,12 @@ impl Storage {
         source: Source,
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> bool {
-        self.send(Write::new(move |writer| Ok(writer.renew(&values, source)), done))
+        let reads = Prefetch::for_values(values.iter().map(|(key, _)| *key));
+        self.send(Write::new(
+            reads,
+            move |writer| Ok(writer.renew(&values, source)),
+            done,
+        ))
     }
 
     /// Records that pinned values were republished; `done` is called as for [`put`](Self::put).
@@ -141,7 +173,9 @@ impl Storage {
         due: UnixTime,
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> bool {
+        let reads = Prefetch::for_values(values.iter().map(|(key, _)| *key));
         self.send(Write::new(
+            reads,
             move |writer| Ok(writer.reschedule(&values, due)),
             done,
         ))
@@ -168,6 +202,22 @@ impl Storage {
     pub(crate) fn discard(&self, slot: Slot) {
         // If the queue is full, the record stays until the next read finds it.
         let _ = self.send(Write::Discard(slot));
+    }
+
+    /// Replaces a row if it differs, without waiting for the result.
+    pub(crate) fn save_row(&self, key: String, value: Vec<u8>) {
+        let update = |meta: &mut Meta<'_>| {
+            if meta.get(key.as_bytes())?.is_none_or(|saved| saved != value) {
+                meta.insert(key, value);
+            }
+            Ok(StoreReply::Put(Vec::new()))
+        };
+        // If the queue is full, the row keeps its value until the next call.
+        let _ = self.send(Write::new(
+            Prefetch::default(),
+            |writer| writer.store.update_meta(update),
+            drop,
+        ));
     }
 
     /// Removes the records in these slots, and blocks until that is durable.
@@ -207,7 +257,8 @@ impl Storage {
         &self,
         change: impl FnOnce(&mut Store) -> Result<T, StoreError> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, NodeError>> {
-        self.submit(Write::Change, Box::new(change)).await
+        let kind = |change, done| Write::Change(change, done, Prefetch::default());
+        self.submit(kind, Box::new(change)).await
     }
 
     async fn submit<T: Send + 'static>(
@@ -244,21 +295,25 @@ impl Storage {
         })
     }
 
-    /// Accepts no further writes, and waits until the waiting ones are flushed. Idempotent.
+    /// Accepts no further writes, and blocks until the waiting writes are flushed and the store is released, at most
+    /// for [`CLOSE_TIMEOUT`]. Idempotent.
     pub(crate) fn close(&self) {
         drop(self.writes.lock().ok().and_then(|mut writes| writes.take()));
         let thread = self.thread.lock().ok().and_then(|mut thread| thread.take());
-        if thread.is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the store's thread has panicked");
+        if thread.is_some_and(|thread| thread.recv_timeout(CLOSE_TIMEOUT) == Err(RecvTimeoutError::Timeout)) {
+            tracing::warn!("the store does not answer, so the node stops without waiting for it");
         }
     }
 
     fn send(&self, write: Write) -> bool {
-        let sent = (self.writes.lock()).is_ok_and(|writes| {
-            writes
-                .as_ref()
-                .is_some_and(|writes| writes.try_send(write).is_ok())
-        });
+        // A peer should not wait behind a check of a hanging database.
+        let is_refused = self.health.has_timed_out() && !matches!(write, Write::Check);
+        let sent = !is_refused
+            && (self.writes.lock()).is_ok_and(|writes| {
+                writes
+                    .as_ref()
+                    .is_some_and(|writes| writes.try_send(write).is_ok())
+            });
         if !sent {
             self.health.count(|stats| stats.failures += 1);
         }
@@ -283,4 +338,4 @@ pub(crate) fn slot(key: Key, kind: Kind) -> Slot {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

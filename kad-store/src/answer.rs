@@ -16,7 +16,7 @@ use kad_core::{
     StoreReply, UnixTime, UnreadValue, Verdict, Want,
 };
 
-use crate::{Entry, MAX_PAGE_BYTES, Page, Put, Reader, Scan, Store, StoreError, StoredRecord};
+use crate::{Entry, MAX_PAGE_BYTES, Page, Prefetch, Put, Reader, Scan, Store, StoreError, StoredRecord};
 
 /// The most pages that are read for one answer with due records, in case that most records of the store are damaged.
 const MAX_DUE_PAGES: usize = 1024;
@@ -33,6 +33,13 @@ pub fn execute(
     now: UnixTime,
 ) -> Result<StoreReply, StoreError> {
     store.set_time(now);
+    match &op {
+        StoreOp::Put { entries, .. } => store.prefetch(&Prefetch::for_puts(entries))?,
+        StoreOp::Renew { values, .. } | StoreOp::Reschedule { values, .. } => {
+            store.prefetch(&Prefetch::for_values(values.iter().map(|(key, _)| *key)))?;
+        }
+        _ => {}
+    }
     let reply = match op {
         StoreOp::Put { entries, origin } => {
             let put = |StoreEntry { record, expected }| match &record {

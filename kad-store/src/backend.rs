@@ -4,6 +4,8 @@
 //! test it with [`conformance::run`](crate::conformance::run). Versions, limits and expiry are the same for
 //! every backend: [`Store`](crate::Store) implements them.
 
+pub(crate) mod time_limit;
+
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -13,10 +15,23 @@ use crate::StoreError;
 
 /// An ordered map from bytes to bytes in each of five [tables](Table), and a [version](Self::version).
 ///
-/// One thread at a time writes, while any number of threads read. A backend belongs to one node: nodes that share a
-/// database need separate tables.
+/// Any number of threads read, and see each commit completely or not at all. A database belongs to one node: nodes that
+/// share a server need separate tables. A backend needs no lock for that, but of concurrent commits that expect the same
+/// version, only one may succeed. Such commits come from a second node, or follow a commit that has timed out.
 ///
-/// All methods may block: a node calls them on threads outside of its async runtime.
+/// All methods may block: a node calls them on threads outside of its async runtime. After a lost connection, a later
+/// call must connect again.
+///
+/// # Time limits
+/// A node [gives up](crate::Deadlines) a call after these times, unless the backend is [exclusive](Self::is_exclusive).
+/// A blocking call keeps its thread until it returns, so set the timeouts of your client too.
+///
+/// | call | limit |
+/// |---|---|
+/// | `version` | 3 s |
+/// | `get`, `range` | 10 s, plus 1 ms for each requested row, or 100 ms in [`Table::Bodies`] |
+/// | `commit` | 10 s, plus 1 ms for each change and 1 s for each megabyte |
+/// | `maintain` | 10 s |
 pub trait Backend: Send + Sync + 'static {
     /// Returns the values of up to 65,536 keys, in the order of the keys; `None` for a missing key.
     ///
@@ -27,7 +42,8 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns the first `limit` keys and values, in ascending order, from `range.start` (included) to `range.end`
     /// (excluded). Keys are compared byte by byte, like slices in Rust and blobs in SQL. The start is never after the
-    /// end.
+    /// end. `limit` is 1 to 1,025. The store takes fewer pairs than `limit` for the end of the range, so a backend whose
+    /// database returns smaller pages must join them.
     ///
     /// # Errors
     /// As for [`get`](Self::get).
@@ -57,14 +73,21 @@ pub trait Backend: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Whether the database is on this machine, and has a lock that excludes other writers and ends with the process.
+    /// A node then writes no heartbeats, starts at once after a crash, and waits for slow calls. A wrapper that adds
+    /// calls over a network needs its own timeouts if it returns true. Must not block. The default is false.
+    fn is_exclusive(&self) -> bool {
+        false
+    }
+
     /// Returns the keys of [`Table::Bodies`] whose values the backend found missing when it was opened, and forgets them.
     /// The [scrub](crate::Store::scrub) checks those records first. The default is none.
     fn take_lost_bodies(&self) -> Vec<Bytes> {
         Vec::new()
     }
 
-    /// The bytes that the database takes on a disk of this machine. The writing thread calls it after each commit. The
-    /// default is 0.
+    /// The bytes that the database takes on a disk of this machine. The writing thread calls it after each commit, without
+    /// a time limit. The default is 0.
     fn disk_bytes(&self) -> u64 {
         0
     }
@@ -80,7 +103,8 @@ pub struct Commit<'a> {
     pub expected: u64,
     /// The version after the commit. It may equal `expected`.
     pub next: u64,
-    /// The changes; maybe none. No key occurs twice in a table.
+    /// The changes; maybe none. No key occurs twice in a table. A full batch of new records has 262,144 changes, or
+    /// 64 MiB of values. Renewals and pins add further rows, so a backend must not limit the size of a commit.
     pub changes: &'a [Change],
 }
 
@@ -162,6 +186,10 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
         (**self).maintain()
     }
 
+    fn is_exclusive(&self) -> bool {
+        (**self).is_exclusive()
+    }
+
     fn take_lost_bodies(&self) -> Vec<Bytes> {
         (**self).take_lost_bodies()
     }
@@ -172,6 +200,10 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
 }
 
 /// A [`Backend`] with an asynchronous client. `Blocking` turns it into a [`Backend`].
+///
+/// # Cancel safety
+/// A future is dropped at its [time limit](Backend#time-limits). A dropped commit must take effect completely or not at
+/// all. Its connection may hang or be within a transaction, so later calls should not reuse that connection.
 pub trait AsyncBackend: Send + Sync + 'static {
     /// As [`Backend::get`].
     ///
@@ -216,6 +248,9 @@ pub trait AsyncBackend: Send + Sync + 'static {
 }
 
 /// A [`Backend`] that runs an [`AsyncBackend`] in a tokio runtime while the calling thread waits.
+///
+/// A call is cancelled at its [time limit](Backend#time-limits), and fails with [`StoreError::Timeout`]. The runtime
+/// must have its timers enabled.
 #[cfg(feature = "tokio")]
 #[derive(Debug, Clone)]
 pub struct Blocking<B> {
@@ -234,6 +269,15 @@ impl<B: AsyncBackend> Blocking<B> {
         let runtime = tokio::runtime::Handle::current();
         Self { backend, runtime }
     }
+
+    fn run<T>(
+        &self,
+        limit: std::time::Duration,
+        call: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let limited = async { tokio::time::timeout(limit, call).await };
+        self.runtime.block_on(limited).unwrap_or(Err(StoreError::Timeout))
+    }
 }
 
 /// # Panics
@@ -241,22 +285,28 @@ impl<B: AsyncBackend> Blocking<B> {
 #[cfg(feature = "tokio")]
 impl<B: AsyncBackend> Backend for Blocking<B> {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        self.runtime.block_on(self.backend.get(table, keys))
+        self.run(
+            time_limit::of_read(table, keys.len()),
+            self.backend.get(table, keys),
+        )
     }
 
     fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
-        self.runtime.block_on(self.backend.range(table, range, limit))
+        self.run(
+            time_limit::of_read(table, limit),
+            self.backend.range(table, range, limit),
+        )
     }
 
     fn version(&self) -> Result<u64, StoreError> {
-        self.runtime.block_on(self.backend.version())
+        self.run(time_limit::VERSION, self.backend.version())
     }
 
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
-        self.runtime.block_on(self.backend.commit(commit))
+        self.run(time_limit::of_commit(commit), self.backend.commit(commit))
     }
 
     fn maintain(&self) -> Result<(), StoreError> {
-        self.runtime.block_on(self.backend.maintain())
+        self.run(time_limit::BASE, self.backend.maintain())
     }
 }

@@ -40,12 +40,49 @@ pub enum StoreError {
     /// operation changed nothing: flush, then repeat it.
     #[error("the store must be flushed before further writes")]
     BatchFull,
-    /// The database has another [version](crate::Backend::version) than the store has written: a second node uses the
-    /// database, or commits were lost or applied late. The store must be opened again.
-    #[error(
-        "the database was changed by another writer; make sure that only one node uses it, and restart the node"
-    )]
+    /// The database has another [version](crate::Backend::version) than the commit expects; nothing has changed. From a
+    /// [`Store`](crate::Store), it means that commits were lost or applied late: the first operation after the failed
+    /// flush [rebuilds](crate::Store::rebuilds) the index.
+    #[error("the database has lost commits, or has applied an unexpected commit")]
     Conflict,
+    /// Another writer has committed, or the database was reset to a time before the first commit of this store. The store
+    /// never writes again.
+    #[error("another node has taken over the store, or its database was replaced")]
+    Fenced,
+    /// A running node has [claimed](crate::Store::claim) the database. It was not changed.
+    #[error("the store is in use by another node; stop that node, or use another database")]
+    InUse,
+    /// A call has exceeded its [time limit](crate::Backend#time-limits). A commit may still take effect.
+    #[error("the database does not answer in time")]
+    Timeout,
+    /// The rows of the database have another layout. It was not changed.
+    #[error("the store has format {found}, but this program reads only format {supported}")]
+    OtherFormat {
+        /// The format of the store.
+        found: String,
+        /// The format that this program reads and writes.
+        supported: &'static str,
+    },
+    /// The store belongs to another node. It was not changed.
+    #[error("the store belongs to another node, {recorded}; use the key of that node, or another store")]
+    OtherNode {
+        /// The id of that node.
+        recorded: String,
+    },
+    /// The store belongs to another network. It was not changed.
+    #[error(
+        "the store belongs to another network, {recorded}; use the name and parameters of that network, or another store"
+    )]
+    OtherNetwork {
+        /// The id of that network.
+        recorded: String,
+    },
+    /// The target of a [`copy`](crate::copy()) has rows. No row was changed.
+    #[error("the target is not empty; copy into a new store")]
+    NotEmpty,
+    /// The database is the target of a [`copy`](crate::copy()) that has not ended. No row was changed.
+    #[error("the store is an incomplete copy; delete it, and copy again")]
+    IncompleteCopy,
     /// The [`Store`](crate::Store) of this reader was dropped.
     #[error("the store is closed")]
     Closed,

@@ -14,8 +14,10 @@
 //! - [`Store`] is the only writer. A [`Reader`] is cheap to clone and reads the last flush from any thread.
 //! - A [`Backend`] is a database: four methods on ordered bytes, without any knowledge of records.
 //! - [`conformance`] tests a backend, also after unclean stops.
+//! - [`Store::claim`], [`Deadlines`] and [`Identity`] protect a store from a second node, a hanging database and the
+//!   tables of another node. [`copy()`] moves a store to another backend.
 //!
-//! The store has no clock and no background tasks: the caller passes the time with [`Store::set_time`], and calls
+//! The store has no wall clock and no background tasks: the caller passes the time with [`Store::set_time`], and calls
 //! [`Store::expire`] to delete expired records, [`Store::scrub`] to find damaged records, and [`Store::maintain`] for the
 //! background work of the backend. A store never deletes a record before it expires.
 //!
@@ -64,11 +66,15 @@ extern crate self as kad_store;
 pub mod answer;
 pub mod backend;
 pub mod conformance;
+mod copy;
+mod deadlines;
 mod error;
+mod identity;
 mod index;
 mod layout;
 mod memory;
 mod meta;
+mod ownership;
 mod reader;
 mod record;
 #[cfg(feature = "redb")]
@@ -80,12 +86,16 @@ mod tables;
 #[cfg(feature = "tokio")]
 pub use self::backend::Blocking;
 pub use self::backend::{AsyncBackend, Backend, Change, Commit, Pair, Table};
+pub use self::copy::{Copied, copy};
+pub use self::deadlines::{CallMonitor, Deadlines};
 pub use self::error::StoreError;
+pub use self::identity::Identity;
 pub use self::memory::MemoryBackend;
 pub use self::meta::Meta;
+pub use self::ownership::TAKEOVER_DELAY;
 pub use self::reader::{EntryPage, Reader};
 pub use self::record::{DiskBudget, Entry, Limits, MIN_COUNTED_BYTES, Put, Refusals, StoredRecord, Usage};
 #[cfg(feature = "redb")]
 pub use self::redb::{RedbBackend, RedbConfig};
 pub use self::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, Page, Scan};
-pub use self::store::{MAX_BATCH_BYTES, MAX_BATCH_SLOTS, SCRUB_PERIOD, Scrubbed, Store};
+pub use self::store::{MAX_BATCH_BYTES, MAX_BATCH_SLOTS, Prefetch, SCRUB_PERIOD, Scrubbed, Store};

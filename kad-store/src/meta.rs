@@ -1,10 +1,13 @@
 //! The state of a node that is not a record, such as its pins: the rows of [`Table::Meta`].
 
+mod cache;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 
+pub(crate) use self::cache::RowCache;
 use crate::tables::{Tables, after};
 use crate::{Pair, StoreError, Table};
 
@@ -17,12 +20,15 @@ pub(crate) type MetaChanges = BTreeMap<Bytes, Option<Bytes>>;
 /// An ordered map beside the records of a store; see [`Store::update_meta`](crate::Store::update_meta) and
 /// [`Reader::read_meta`](crate::Reader::read_meta).
 ///
-/// Each key begins with a name for its purpose; the store itself uses `scrub`. Rows neither expire nor count towards the
-/// [`Limits`](crate::Limits), so peers must not be able to add rows.
+/// Each key begins with a name for its purpose; the store itself uses `scrub` and `identity/`. Rows neither expire nor
+/// count towards the [`Limits`](crate::Limits), so peers must not be able to add rows.
 pub struct Meta<'a> {
     pub(crate) tables: &'a Tables,
     /// The changes of earlier updates since the last flush.
     pub(crate) unflushed: &'a MetaChanges,
+    /// `None` for a reader, as the writer may change any row between two reads.
+    pub(crate) cache: Option<&'a RowCache>,
+    pub(crate) rebuilds: u64,
     /// The changes of this update.
     pub(crate) changes: MetaChanges,
 }
@@ -33,10 +39,34 @@ impl Meta<'_> {
     /// # Errors
     /// Errors of the backend.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        match self.changes.get(key).or_else(|| self.unflushed.get(key)) {
-            Some(changed) => Ok(changed.clone()),
-            None => Ok(self.tables.0.get(Table::Meta, &[key])?.pop().flatten()),
+        let changed = self.changes.get(key).or_else(|| self.unflushed.get(key)).cloned();
+        if let Some(known) = changed.or_else(|| self.cache?.rows().get(key).cloned()) {
+            return Ok(known);
         }
+        let value = self.tables.0.get(Table::Meta, &[key])?.pop().flatten();
+        if let Some(cache) = self.cache {
+            cache.insert(key, value.as_deref());
+        }
+        Ok(value)
+    }
+
+    /// Whether the key of any row begins with `prefix`. If the store has recently used such a row, an update gets the answer
+    /// from memory.
+    ///
+    /// # Errors
+    /// Errors of the backend.
+    pub fn has_prefix(&self, prefix: &[u8]) -> Result<bool, StoreError> {
+        let is_known =
+            |cache: &RowCache| cache::has_prefix([&self.changes, self.unflushed, &cache.rows()], prefix);
+        if self.cache.is_some_and(is_known) {
+            return Ok(true);
+        }
+        // No changed row has the prefix, so this row is committed.
+        let first = self.list(prefix, None, 1)?.pop();
+        if let (Some(cache), Some((rest, value))) = (self.cache, &first) {
+            cache.insert(&[prefix, rest].concat(), Some(value));
+        }
+        Ok(first.is_some())
     }
 
     /// The first `limit` rows whose keys begin with `prefix`, in ascending order. The returned keys and `start_after`
@@ -71,6 +101,13 @@ impl Meta<'_> {
         Ok(rows
             .map(|(key, value)| (key.slice(prefix.len()..), value))
             .collect())
+    }
+
+    /// [`Store::rebuilds`](crate::Store::rebuilds) in an update; 0 for a reader. If the number has changed since an earlier
+    /// update, the database may have lost that update.
+    #[must_use]
+    pub const fn rebuilds(&self) -> u64 {
+        self.rebuilds
     }
 
     /// Adds or replaces a row.
@@ -121,6 +158,8 @@ mod tests {
                         updated.remove(&key);
                     }
                     assert_eq!(list(meta)?, rows(&updated));
+                    assert_eq!(meta.has_prefix(&[1])?, updated.keys().any(|key| key[0] == 1));
+                    assert_eq!(meta.get(&[1, 1])?.map(|value| value[0]), updated.get(&[1, 1]).copied());
                     if fails { Err(StoreError::Closed) } else { Ok(()) }
                 });
                 if result.is_ok() {

@@ -157,6 +157,8 @@ impl Reader {
         read(&Meta {
             tables: &self.0.tables()?,
             unflushed: &MetaChanges::new(),
+            cache: None,
+            rebuilds: 0,
             changes: MetaChanges::new(),
         })
     }

@@ -458,6 +458,10 @@ impl Backend for RedbBackend {
         self.shrink_database(writer)
     }
 
+    fn is_exclusive(&self) -> bool {
+        true
+    }
+
     fn take_lost_bodies(&self) -> Vec<Bytes> {
         std::mem::take(&mut self.writer().lost)
     }

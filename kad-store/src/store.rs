@@ -5,6 +5,8 @@
 
 mod admission;
 mod pins;
+mod prefetch;
+mod recovery;
 mod scrub;
 mod totals;
 
@@ -19,19 +21,22 @@ use kad_core::{
 };
 
 use self::admission::Full;
+pub use self::prefetch::Prefetch;
+use self::prefetch::Prefetched;
 use self::scrub::Scrub;
 pub use self::scrub::{SCRUB_PERIOD, Scrubbed};
 use self::totals::Totals;
 use crate::backend::SLOT_BYTES;
-use crate::index::Index;
+use crate::identity::check_format;
 use crate::layout::{slot_to_bytes, timed_to_bytes};
-use crate::meta::MetaChanges;
+use crate::meta::{MetaChanges, RowCache};
+use crate::ownership::Ownership;
 use crate::reader::Shared;
 use crate::scan::LAST_SLOT;
 use crate::tables::{SlotContent, Tables};
 use crate::{
-    Backend, Change, Commit, DiskBudget, Entry, Limits, MemoryBackend, Put, Reader, Refusals, Scan,
-    StoreError, Table, Usage,
+    Backend, Change, DiskBudget, Entry, Limits, MemoryBackend, Put, Reader, Refusals, Scan, StoreError,
+    Table, Usage,
 };
 
 /// The most slots that may change between two flushes: four times the 256 STOREs of 64 records that a node flushes
@@ -81,12 +86,12 @@ pub struct Store {
     /// Slots of a failed commit with their previous metadata. The next operation reads from the backend whether they
     /// have changed.
     uncertain: BTreeMap<Slot, Option<Entry>>,
-    /// The version of the backend.
-    version: u64,
-    /// The version that the latest commit was to set. No version is used twice, so that a late commit is noticed.
-    attempted_version: u64,
-    /// Whether the latest commit has failed, and the version was not read since.
-    has_commit_failed: bool,
+    prefetched: Prefetched,
+    rows: RowCache,
+    ownership: Ownership,
+    /// Whether the database has lost commits or applied a late commit, and the index was not rebuilt since.
+    has_diverged: bool,
+    rebuilds: u64,
     scrub: Scrub,
 }
 
@@ -117,29 +122,35 @@ enum Version<'a> {
 
 impl Store {
     /// Opens the store in a backend. Reads the metadata of all records, but no record. A damaged entry counts as
-    /// absent.
+    /// absent. Opening writes nothing, but the first commit [fences](StoreError::Fenced) any other store on the same
+    /// database; [`claim`](Self::claim) respects a running store.
     ///
     /// # Errors
-    /// Errors of the backend.
+    /// [`StoreError::OtherFormat`], [`StoreError::IncompleteCopy`], and errors of the backend.
     pub fn open(backend: impl Backend, limits: Limits) -> Result<Self, StoreError> {
-        let tables = Tables(Arc::new(backend));
-        let (version, scrub) = (tables.0.version()?, Scrub::load(&tables)?);
-        let (mut index, mut totals) = (Index::default(), Totals::default());
-        for item in tables.entries_in(&Scan::all(0), usize::MAX) {
-            let (slot, entry) = item?;
-            index.replace(&slot, None, Some(entry));
-            totals.replace(None, Some(entry));
-        }
+        let backend = Arc::new(backend);
+        let ownership = Ownership::unclaimed(backend.clone())?;
+        Self::with_ownership(backend, ownership, limits)
+    }
+
+    fn with_ownership(
+        backend: Arc<dyn Backend>,
+        ownership: Ownership,
+        limits: Limits,
+    ) -> Result<Self, StoreError> {
+        check_format(&*backend)?;
+        let tables = Tables(backend);
+        let scrub = Scrub::load(&tables)?;
         let shared = Shared {
             tables: RwLock::new(Some(tables.clone())),
-            index: RwLock::new(index),
+            index: RwLock::default(),
         };
-        Ok(Self {
+        let mut store = Self {
             tables,
             shared: Arc::new(shared),
             put_rule: Arc::new(put_status),
             limits,
-            totals,
+            totals: Totals::default(),
             disk: DiskBudget::UNLIMITED,
             refusals: Refusals::default(),
             changes: BTreeMap::new(),
@@ -147,11 +158,15 @@ impl Store {
             by_expiry: BTreeSet::new(),
             bytes: 0,
             uncertain: BTreeMap::new(),
-            version,
-            attempted_version: version,
-            has_commit_failed: false,
+            prefetched: Prefetched::default(),
+            rows: RowCache::default(),
+            ownership,
+            has_diverged: false,
+            rebuilds: 0,
             scrub,
-        })
+        };
+        store.load()?;
+        Ok(store)
     }
 
     /// An empty store in memory.
@@ -413,7 +428,7 @@ impl Store {
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn expire(&mut self, now: UnixTime, limit: usize) -> Result<usize, StoreError> {
-        self.resolve_failed_commit()?;
+        self.recover()?;
         let limit = match MAX_BATCH_SLOTS - self.changes.len() {
             0 if limit > 0 => return Err(StoreError::BatchFull),
             left => limit.min(left),
@@ -457,18 +472,15 @@ impl Store {
     /// Commits all changes since the last flush. When it returns, they are durable and visible to readers.
     ///
     /// # Errors
-    /// Errors of the backend. All changes since the last flush are dropped. If the backend has applied some of them
-    /// nevertheless, the next operation detects that.
+    /// [`StoreError::Fenced`], [`StoreError::Conflict`], and errors of the backend. All changes since the last flush are
+    /// dropped. If the backend has applied them nevertheless, a later operation detects that.
     pub fn flush(&mut self) -> Result<(), StoreError> {
-        self.resolve_failed_commit()?;
-        if self.changes.is_empty() && self.meta.is_empty() {
-            return Ok(());
-        }
-        let committed = self.commit(&self.to_commit());
-        self.meta.clear();
-        self.by_expiry.clear();
-        self.bytes = 0;
-        let changes = std::mem::take(&mut self.changes);
+        self.recover().inspect_err(|_| self.roll_back())?;
+        let committed = match self.has_changes() {
+            true => self.commit(&self.to_commit()),
+            false => Ok(()),
+        };
+        let changes = self.take_batch();
         if committed.is_ok() {
             let mut index = self.shared.index_mut();
             for (slot, changed) in &changes {
@@ -586,55 +598,26 @@ impl Store {
         all
     }
 
-    /// Commits changes with the next version.
-    fn commit(&mut self, changes: &[Change]) -> Result<(), StoreError> {
-        self.resolve_failed_commit()?;
-        self.attempted_version += 1;
-        let (expected, next) = (self.version, self.attempted_version);
-        let committed = self.tables.0.commit(Commit {
-            expected,
-            next,
-            changes,
-        });
-        match committed {
-            Ok(()) => self.version = next,
-            Err(StoreError::Conflict) => {
-                // The other writer may have set the same version, which must not count as a commit of this store.
-                (self.attempted_version, self.has_commit_failed) = (expected, true);
-            }
-            Err(_) => self.has_commit_failed = true,
-        }
-        committed
+    fn has_changes(&self) -> bool {
+        !self.changes.is_empty() || !self.meta.is_empty()
     }
 
-    /// Reads whether a failed commit was applied.
-    fn resolve_failed_commit(&mut self) -> Result<(), StoreError> {
-        if self.has_commit_failed {
-            let version = self.tables.0.version()?;
-            if version != self.version && version != self.attempted_version {
-                return Err(StoreError::Conflict);
-            }
-            (self.version, self.has_commit_failed) = (version, false);
-        }
-        if self.uncertain.is_empty() {
-            return Ok(());
-        }
-        let slots: Vec<Slot> = self.uncertain.keys().copied().collect();
-        let entries = self.tables.entries(&slots)?;
-        let mut index = self.shared.index_mut();
-        for ((slot, before), after) in std::mem::take(&mut self.uncertain).into_iter().zip(entries) {
-            self.totals.replace(before, after);
-            index.replace(&slot, before, after);
-        }
-        Ok(())
+    /// Begins a new batch, and returns the changed slots of the old batch.
+    fn take_batch(&mut self) -> BTreeMap<Slot, PendingChange> {
+        self.meta.clear();
+        self.by_expiry.clear();
+        self.bytes = 0;
+        self.prefetched = Prefetched::default();
+        std::mem::take(&mut self.changes)
     }
 
     /// The metadata of a record, with the changes since the last flush.
     fn entry_of(&mut self, slot: &Slot) -> Result<Option<Entry>, StoreError> {
-        self.resolve_failed_commit()?;
+        self.recover()?;
         match self.changes.get(slot) {
             Some(changed) => Ok(changed.after),
             None if !self.shared.may_hold(slot.key) => Ok(None),
+            None if let Some(entry) = self.prefetched.entries.get(slot) => Ok(*entry),
             None => self.tables.entry(slot),
         }
     }
@@ -646,6 +629,10 @@ impl Store {
         };
         let raw = match self.changes.get(slot).and_then(|changed| changed.body.clone()) {
             Some(body) => RawRecord::parse(body, entry.expiry).ok(),
+            // A renewal may have changed the expiry since the prefetch.
+            None if let Some(raw) = self.prefetched.records.get(slot) => raw
+                .as_ref()
+                .and_then(|raw| RawRecord::parse(raw.as_bytes().clone(), entry.expiry).ok()),
             None => self.tables.record(slot, &entry)?,
         };
         Ok(Some(SlotContent { raw, entry }))

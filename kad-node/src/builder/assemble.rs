@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
@@ -11,11 +10,11 @@ use kad_core::{Config, Kademlia, Keypair, NetworkKind, Rules};
 use kad_net::Transport;
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
-use kad_store::{Limits, Reader, RedbBackend, RedbConfig, Store, StoreError};
 use tokio::sync::{broadcast, mpsc, watch};
 
 use super::Builder;
 use super::local_network::LocalNetwork;
+use super::open_store::OpenStore;
 use super::shutdown::Supervisor;
 use crate::clock::Clock;
 use crate::connectivity::firewall;
@@ -31,13 +30,9 @@ use crate::engine::driver::{Driver, DriverParts};
 use crate::engine::handle::{DriverHandle, Startup};
 use crate::engine::membership::{JoinState, RecentContacts, TableState};
 use crate::engine::rpc::Rpc;
-use crate::files::purge::purge;
 use crate::node::{Inner, PeerConnector, Transfers, WithdrawRecord};
 use crate::pins::pinner;
-use crate::storage::Storage;
-use crate::storage::data_directory::DataDirectory;
-use crate::storage::policy::Policy;
-use crate::{Mode, ModePolicy, Node, SpawnError, private};
+use crate::{Mode, ModePolicy, Node, SpawnError};
 
 /// Commands that wait for the driver; further callers wait until there is space.
 const MAX_COMMANDS: usize = 256;
@@ -45,13 +40,25 @@ const MAX_COMMANDS: usize = 256;
 const MAX_EVENTS: usize = 1024;
 
 impl Builder {
-    /// Starts a node on a transport that belongs to `keypair`. `reachability` is set if the transport detects it, and
-    /// `quic` if the transport is QUIC.
-    pub(crate) async fn assemble<T: Transport>(
+    /// Opens the store without a data directory, and starts a node on another transport than its own QUIC.
+    pub(crate) async fn spawn_on<T: Transport>(
         mut self,
         keypair: Keypair,
         transport: Arc<T>,
-        files: Option<DataDirectory>,
+        reachability: Option<watch::Receiver<Reachability<T::Address>>>,
+    ) -> Result<Node<T::Address>, SpawnError> {
+        let saved = self.saved_state(None).await?;
+        let store = self.open_store(Some(keypair.node_id()), saved).await?;
+        self.assemble(keypair, transport, store, reachability, None).await
+    }
+
+    /// Starts a node on a transport that belongs to `keypair`. `reachability` is set if the transport detects it, and
+    /// `quic` if the transport is QUIC.
+    pub(super) async fn assemble<T: Transport>(
+        self,
+        keypair: Keypair,
+        transport: Arc<T>,
+        store: OpenStore,
         reachability: Option<watch::Receiver<Reachability<T::Address>>>,
         quic: Option<Arc<QuicTransport>>,
     ) -> Result<Node<T::Address>, SpawnError> {
@@ -62,10 +69,14 @@ impl Builder {
         let initial_mode = initial_mode(self.mode, reachability.as_ref());
         let config = Arc::new(self.core_config(initial_mode)?);
         let seed = getrandom::u64().map_err(|error| SpawnError::System(io::Error::other(error)))?;
-        let deny_list = self.deny_list.take().unwrap_or_default();
-        let policy = Arc::new(Policy::new(rules, self.validator.clone(), deny_list));
-        let records_file = files.as_ref().map(|files| files.path("records.redb"));
-        let (storage, reader) = self.start_storage(records_file, policy.clone(), rules).await?;
+        store.record_identity().await;
+        let OpenStore {
+            storage,
+            reader,
+            policy,
+            saved,
+            ..
+        } = store;
 
         let clock = Clock::new();
         let (command_sender, commands) = mpsc::channel(MAX_COMMANDS);
@@ -73,10 +84,9 @@ impl Builder {
         let (table_state_sender, table_state) = watch::channel(TableState::Empty);
         let (join_sender, join) = watch::channel(JoinState::Joining);
         let (mode_sender, mode) = watch::channel(initial_mode);
-        let recent_contacts = RecentContacts::new(saved_contacts::load(files.as_ref(), &network));
+        let recent_contacts = RecentContacts::new(saved_contacts::load(&saved, &network));
         let repair_bytes = Arc::new(AtomicU64::new(0));
-        let storing_nodes = saved_contacts::load_storing_nodes(files.as_ref(), &network);
-        let is_ephemeral = files.is_none() && self.store.0.is_none();
+        let storing_nodes = saved_contacts::load_storing_nodes(&saved, &network);
         let supervisor_events = events.subscribe();
         let driver = tokio::spawn(Driver::run(DriverParts {
             machine: Kademlia::new(id, config.clone(), seed, clock.now()).with_storing_nodes(storing_nodes),
@@ -117,7 +127,7 @@ impl Builder {
             (Some(quic), entry_points) if !entry_points.is_empty() => {
                 let scope = quic.reachability().network_report().borrow().scope;
                 let socket = quic.krpc_socket().expect("the transport is new");
-                let file = files.as_ref().map(|files| files.path("mainline.json"));
+                let file = saved.files.as_ref().map(|files| files.path("mainline.json"));
                 let (sender, bootstrap_failed) = watch::channel(false);
                 let search = Search {
                     dht: Dht::start(socket, scope, entry_points, file).map_err(SpawnError::System)?,
@@ -194,8 +204,7 @@ impl Builder {
             storage: storage.clone(),
             codec,
             network,
-            files,
-            is_ephemeral,
+            saved,
         };
         let running = supervisor.start(driver, supervisor_events, local_network);
         let inner = Inner {
@@ -231,7 +240,7 @@ impl Builder {
     }
 
     /// The configuration of the state machine.
-    fn core_config(&self, mode: Mode) -> Result<Config, SpawnError> {
+    pub(super) fn core_config(&self, mode: Mode) -> Result<Config, SpawnError> {
         let default = || Config::for_network(&self.parameters);
         let mut config = self.config.clone().unwrap_or_else(default);
         config.client_mode = mode == Mode::Client;
@@ -252,49 +261,4 @@ impl Builder {
         }
         Ok(config)
     }
-
-    /// Opens the store, starts its thread, and removes records on the deny-list.
-    async fn start_storage(
-        &self,
-        file: Option<PathBuf>,
-        policy: Arc<Policy>,
-        rules: Rules,
-    ) -> Result<(Arc<Storage>, Reader), SpawnError> {
-        let limits = Limits {
-            max_bytes: self.max_storage.unwrap_or(self.limits.max_bytes),
-            has_shares: self.network_kind.unwrap_or_default() == NetworkKind::Open,
-            ..self.limits
-        };
-        let file = file.filter(|_| self.store.0.is_none());
-        let (backend, put_rule) = (self.store.0.clone(), self.put_rule.0.clone());
-        // Opening reads an index entry of each record, which takes a second for a million of them.
-        let started = tokio::task::spawn_blocking(move || {
-            let mut store = match (backend, file.clone()) {
-                (Some(backend), _) => Store::open(backend, limits)?,
-                (None, Some(path)) => Store::open(open_redb(path)?, limits)?,
-                (None, None) => Store::in_memory(limits),
-            };
-            if let Some(put_rule) = put_rule {
-                store = store.with_put_rule(put_rule);
-            }
-            let reader = store.reader();
-            let storage = Storage::start(store, file, policy.clone()).map_err(SpawnError::System)?;
-            let removed = purge(&reader, &storage, &policy, &rules)?;
-            if removed > 0 {
-                tracing::info!(removed, "records on the deny list were removed");
-            }
-            Ok((Arc::new(storage), reader))
-        });
-        started.await.map_err(|error| SpawnError::System(error.into()))?
-    }
-}
-
-/// Opens the database, and makes its file private.
-fn open_redb(path: PathBuf) -> Result<RedbBackend, SpawnError> {
-    let backend = match RedbBackend::open(&path, &RedbConfig::default()) {
-        Err(StoreError::Io(source)) => return Err(SpawnError::Records { path, source }),
-        opened => opened?,
-    };
-    private::restrict(&path).map_err(|source| SpawnError::Records { path, source })?;
-    Ok(backend)
 }

@@ -1,14 +1,12 @@
-//! The defaults that a data directory records, so that they do not change with the circumstances of a later start.
+//! The defaults that a node records, so that they do not change with the circumstances of a later start.
 
-use std::{fs, io};
+use std::io;
 
 use kad_core::NetworkKind;
 use serde::{Deserialize, Serialize};
 
-use crate::storage::data_directory::DataDirectory;
-use crate::{DiskSpace, SpawnError, atomic_file};
-
-const FILE_NAME: &str = "node.json";
+use crate::storage::saved_state::{Document, SavedState};
+use crate::{DiskSpace, SpawnError, StoreError};
 
 /// The default limit of the store in an open network, in bytes.
 const OPEN_MAX_STORAGE: u64 = 5_000_000_000;
@@ -31,24 +29,27 @@ pub(super) struct Recorded {
 
 impl Recorded {
     /// Reads the file, or creates it. A damaged file is an error: a new default could make the node trust strangers.
-    pub(super) fn open(files: &DataDirectory) -> Result<Self, SpawnError> {
-        let path = files.path(FILE_NAME);
-        let read = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        match read {
-            Ok(recorded) => Ok(recorded),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let free_bytes = DiskSpace::of(&files.path("")).map(|disk| disk.free);
+    pub(super) fn open(saved: &SavedState) -> Result<Self, SpawnError> {
+        let name = Document::Defaults.name();
+        match (saved.read(Document::Defaults), &saved.files) {
+            (Ok(Some(recorded)), _) => Ok(recorded),
+            (Ok(None), files) => {
+                let disk = files.as_ref().and_then(|files| DiskSpace::of(&files.path("")));
                 let recorded = Self {
                     network_kind: None,
-                    free_bytes,
+                    free_bytes: disk.map(|disk| disk.free),
                 };
-                recorded.save(files);
+                saved.write_file(Document::Defaults, &recorded);
                 Ok(recorded)
             }
-            Err(error) => Err(SpawnError::Data {
+            (Err(error), None) => Err(StoreError::Corrupt {
+                what: format!("{name}: {error}"),
+            }
+            .into()),
+            (Err(error), Some(files)) => Err(SpawnError::Data {
                 path: files.path(""),
                 source: io::Error::other(format!(
-                    "{FILE_NAME}: {error}; delete this file, and give --network-kind at the next start"
+                    "{name}: {error}; delete this file, and give --network-kind at the next start"
                 )),
             }),
         }
@@ -61,13 +62,13 @@ impl Recorded {
         })
     }
 
-    pub(super) fn record_network_kind(mut self, files: &DataDirectory, kind: NetworkKind) {
+    pub(super) fn record_network_kind(&mut self, saved: &SavedState, kind: NetworkKind) {
         if self.network_kind() != Some(kind) {
             self.network_kind = Some(match kind {
                 NetworkKind::Own => Kind::Own,
                 NetworkKind::Open => Kind::Open,
             });
-            self.save(files);
+            saved.write_file(Document::Defaults, self);
         }
     }
 
@@ -79,19 +80,14 @@ impl Recorded {
             NetworkKind::Open => half.min(OPEN_MAX_STORAGE),
         })
     }
-
-    /// A failure is only logged, as a node has to start on a full disk.
-    fn save(self, files: &DataDirectory) {
-        let path = files.path(FILE_NAME);
-        if let Err(error) = atomic_file::write_json(&path, &self) {
-            tracing::warn!(path = %path.display(), %error, "the kind of network and the default space could not be recorded");
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+    use crate::storage::data_directory::DataDirectory;
 
     #[test]
     fn the_default_space_is_half_of_the_disk_and_at_most_5_gb_in_an_open_network() {
@@ -109,18 +105,19 @@ mod tests {
     #[test]
     fn the_defaults_are_those_of_the_first_start_and_a_damaged_file_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
-        let files = DataDirectory::open(directory.path()).unwrap();
-        assert!(Recorded::open(&files).unwrap().free_bytes > Some(0));
-        fs::write(files.path(FILE_NAME), r#"{"free_bytes": 1000}"#).unwrap();
-        Recorded::open(&files)
+        let saved = SavedState::new(Some(DataDirectory::open(directory.path()).unwrap()));
+        let file = directory.path().join("node.json");
+        assert!(Recorded::open(&saved).unwrap().free_bytes > Some(0));
+        fs::write(&file, r#"{"free_bytes": 1000}"#).unwrap();
+        Recorded::open(&saved)
             .unwrap()
-            .record_network_kind(&files, NetworkKind::Open);
-        let recorded = Recorded::open(&files).unwrap();
+            .record_network_kind(&saved, NetworkKind::Open);
+        let recorded = Recorded::open(&saved).unwrap();
         assert_eq!(recorded.network_kind(), Some(NetworkKind::Open));
         assert_eq!(recorded.max_storage(NetworkKind::Own), Some(500));
-        fs::write(files.path(FILE_NAME), "{").unwrap();
+        fs::write(&file, "{").unwrap();
         assert!(
-            Recorded::open(&files)
+            Recorded::open(&saved)
                 .unwrap_err()
                 .to_string()
                 .contains("--network-kind")

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::table::ClosestScratch;
-use kad_core::{Contact, Event, Kademlia, NetworkId, NetworkKind, Request, StoringNode, UnixTime};
+use kad_core::{Contact, Event, Input, Kademlia, NetworkId, NetworkKind, Request, StoringNode, UnixTime};
 use kad_net::wire::Codec;
 use kad_net::{Transport, WireAddress};
 use tokio::sync::broadcast;
@@ -18,7 +18,7 @@ use crate::engine::driver::DriverCommand;
 use crate::engine::handle::{WeakDriverHandle, contacts_of};
 use crate::node::{ShutdownFn, ShutdownReport};
 use crate::storage::Storage;
-use crate::storage::data_directory::DataDirectory;
+use crate::storage::saved_state::SavedState;
 
 /// How often the contacts are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(300);
@@ -40,9 +40,7 @@ pub(super) struct Supervisor<T: Transport> {
     pub(super) storage: Arc<Storage>,
     pub(super) codec: Codec,
     pub(super) network: NetworkId,
-    pub(super) files: Option<DataDirectory>,
-    /// Whether the records end with the process, so that the node is gone for good when it stops.
-    pub(super) is_ephemeral: bool,
+    pub(super) saved: SavedState,
 }
 
 impl<T: Transport> Supervisor<T> {
@@ -53,20 +51,26 @@ impl<T: Transport> Supervisor<T> {
         mut events: broadcast::Receiver<Event<T::Address>>,
         local_network: LocalNetwork,
     ) -> ShutdownFn {
+        let mut recoveries = self.storage.recoveries();
         let task = tokio::spawn(async move {
             let mut next_save = Instant::now() + FIRST_SAVE_INTERVAL;
             let machine = loop {
                 tokio::select! {
                     ended = &mut driver => break ended,
                     () = self.storage.ended() => {
-                        tracing::error!("the store's thread has ended, so the node stops");
+                        tracing::error!(error = self.storage.error(), "the store's thread has ended, so the node stops");
                         // The driver may have stopped already.
                         let _ = self.engine.send(DriverCommand::Shutdown).await;
+                        break driver.await;
                     }
-                    () = storing_nodes_changed(&mut events), if self.files.is_some() => {
+                    Ok(()) = recoveries.changed() => {
+                        // The store has refused records meanwhile, or has lost records.
+                        let _ = self.engine.send(DriverCommand::Input(Input::Repair)).await;
+                    }
+                    () = storing_nodes_changed(&mut events), if self.saved.is_persistent() => {
                         self.save_current_storing_nodes().await;
                     }
-                    () = sleep_until(next_save), if self.files.is_some() => {
+                    () = sleep_until(next_save), if self.saved.is_persistent() => {
                         self.save_current_storing_nodes().await;
                         let contacts = self.engine.contacts().await.unwrap_or_default();
                         self.save(&contacts);
@@ -78,21 +82,26 @@ impl<T: Transport> Supervisor<T> {
             let mut farewell = Request::Ping;
             if let Ok(machine) = &machine {
                 self.save_storing_nodes(machine.storing_nodes());
-                if self.is_ephemeral && machine.config().network_kind == NetworkKind::Own {
+                // The records end with the process, so the node is gone for good.
+                if !self.saved.is_persistent() && machine.config().network_kind == NetworkKind::Own {
                     farewell = Request::Forget {
                         id: machine.local_id(),
                     };
                 }
             }
-            let (contacts, notified) = machine
+            let (contacts, mut notified) = machine
                 .map(|machine| (contacts_of(&machine), to_notify(&machine)))
                 .inspect_err(|error| tracing::error!(%error, "the driver has panicked"))
                 .unwrap_or_default();
+            // The contacts would remove the successor, which has the same id.
+            if self.storage.may_be_taken_over() {
+                notified.clear();
+            }
+            self.save(&contacts);
             let storage = self.storage.clone();
             // Closing blocks until the thread has flushed.
             let flush = tokio::task::spawn_blocking(move || storage.close());
             let _ = tokio::join!(flush, local_network.close(), self.notify(notified, &farewell));
-            self.save(&contacts);
             self.transport.close().await;
             ShutdownReport {
                 contacts: contacts.len(),
@@ -105,10 +114,8 @@ impl<T: Transport> Supervisor<T> {
 
     /// Saves the contacts. Without any, the file keeps those of the last run.
     fn save(&self, contacts: &[Contact<T::Address>]) {
-        if let Some(files) = &self.files
-            && !contacts.is_empty()
-        {
-            saved_contacts::save(files, &self.network, contacts);
+        if !contacts.is_empty() {
+            saved_contacts::save(&self.saved, &self.storage, &self.network, contacts);
         }
     }
 
@@ -123,9 +130,7 @@ impl<T: Transport> Supervisor<T> {
     }
 
     fn save_storing_nodes(&self, nodes: &[StoringNode<T::Address>]) {
-        if let Some(files) = &self.files {
-            saved_contacts::save_storing_nodes(files, &self.network, nodes);
-        }
+        saved_contacts::save_storing_nodes(&self.saved, &self.storage, &self.network, nodes);
     }
 
     /// Sends a request in client mode to contacts, which makes them remove this node from their routing tables. The

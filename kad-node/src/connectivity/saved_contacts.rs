@@ -1,26 +1,20 @@
-//! The contacts file, which lets a node restart without bootstrap nodes, and the file of storing nodes, which keeps
+//! The saved contacts, which let a node restart without bootstrap nodes, and the saved storing nodes, which keep
 //! unreachable machines counted across a restart.
 
+use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
-use std::{fs, io};
 
 use kad_core::{Contact, NetworkId, StoringNode, UnixTime};
 use kad_net::WireAddress;
 use serde::{Deserialize, Serialize};
 
-use crate::atomic_file;
-use crate::storage::data_directory::DataDirectory;
+use crate::storage::Storage;
+use crate::storage::saved_state::{Document, SavedState};
 
-const FILE_NAME: &str = "contacts.json";
-const STORING_NODES_FILE_NAME: &str = "storing-nodes.json";
 const VERSION: u32 = 1;
 
 /// Saved contacts: more than an ordinary routing table has in a large network, and half a megabyte at most.
 const MAX_CONTACTS: usize = 1024;
-
-/// Larger files are rejected.
-const MAX_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -40,27 +34,37 @@ struct SavedContact {
     last_seen: Option<u64>,
 }
 
-/// Replaces the contacts file atomically. A failure is only logged.
-pub(crate) fn save<A: WireAddress>(files: &DataDirectory, network: &NetworkId, contacts: &[Contact<A>]) {
+/// Replaces the saved contacts atomically. A failure is only logged.
+pub(crate) fn save<A: WireAddress>(
+    state: &SavedState,
+    storage: &Storage,
+    network: &NetworkId,
+    contacts: &[Contact<A>],
+) {
     write(
-        &files.path(FILE_NAME),
+        state,
+        storage,
+        Document::Contacts,
         network,
         contacts.iter().map(|contact| (contact, None)),
     );
 }
 
-/// Replaces the file of storing nodes atomically. A failure is only logged.
+/// Replaces the saved storing nodes atomically. A failure is only logged.
 pub(crate) fn save_storing_nodes<A: WireAddress>(
-    files: &DataDirectory,
+    state: &SavedState,
+    storage: &Storage,
     network: &NetworkId,
     nodes: &[StoringNode<A>],
 ) {
     let nodes = nodes.iter().map(|node| (&node.contact, Some(node.last_seen)));
-    write(&files.path(STORING_NODES_FILE_NAME), network, nodes);
+    write(state, storage, Document::StoringNodes, network, nodes);
 }
 
 fn write<'a, A: WireAddress>(
-    path: &Path,
+    state: &SavedState,
+    storage: &Storage,
+    document: Document,
     network: &NetworkId,
     contacts: impl Iterator<Item = (&'a Contact<A>, Option<UnixTime>)>,
 ) {
@@ -74,46 +78,43 @@ fn write<'a, A: WireAddress>(
         network: network.to_string(),
         contacts: contacts.take(MAX_CONTACTS).map(saved).collect(),
     };
-    if let Err(error) = atomic_file::write_json(path, &snapshot) {
-        tracing::warn!(path = %path.display(), %error, "the contacts could not be saved");
-    }
+    state.write_file(document, &snapshot);
+    state.write_row(storage, document, &snapshot);
 }
 
 /// Reads the contacts. An unreadable file is ignored with a warning: the node then needs a bootstrap node.
-pub(crate) fn load<A: WireAddress>(files: Option<&DataDirectory>, network: &NetworkId) -> Vec<Contact<A>> {
-    let saved = load_file(files, FILE_NAME, network).into_iter();
+pub(crate) fn load<A: WireAddress>(state: &SavedState, network: &NetworkId) -> Vec<Contact<A>> {
+    let saved = load_document(state, Document::Contacts, network).into_iter();
     saved.map(|node| node.contact).collect()
 }
 
 /// Reads the storing nodes. An unreadable file is ignored with a warning: only the nodes that answer count then.
 pub(crate) fn load_storing_nodes<A: WireAddress>(
-    files: Option<&DataDirectory>,
+    state: &SavedState,
     network: &NetworkId,
 ) -> Vec<StoringNode<A>> {
-    load_file(files, STORING_NODES_FILE_NAME, network)
+    load_document(state, Document::StoringNodes, network)
 }
 
-fn load_file<A: WireAddress>(
-    files: Option<&DataDirectory>,
-    name: &str,
+fn load_document<A: WireAddress>(
+    state: &SavedState,
+    document: Document,
     network: &NetworkId,
 ) -> Vec<StoringNode<A>> {
-    let Some(path) = files.map(|files| files.path(name)) else {
-        return Vec::new();
-    };
-    read(&path, network).unwrap_or_else(|error| {
-        if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!(path = %path.display(), %error, "the saved contacts cannot be used");
-        }
+    read(state, document, network).unwrap_or_else(|error| {
+        tracing::warn!(file = document.name(), %error, "the saved contacts cannot be used");
         Vec::new()
     })
 }
 
-fn read<A: WireAddress>(path: &Path, network: &NetworkId) -> io::Result<Vec<StoringNode<A>>> {
-    if fs::metadata(path)?.len() > MAX_BYTES {
-        return Err(io::Error::other("the file is too large"));
-    }
-    let snapshot: Snapshot = serde_json::from_slice(&fs::read(path)?)?;
+fn read<A: WireAddress>(
+    state: &SavedState,
+    document: Document,
+    network: &NetworkId,
+) -> io::Result<Vec<StoringNode<A>>> {
+    let Some(snapshot) = state.read::<Snapshot>(document)? else {
+        return Ok(Vec::new());
+    };
     if snapshot.version != VERSION || snapshot.network != network.to_string() {
         return Err(io::Error::other(
             "the file is from another version or another network",
@@ -134,12 +135,14 @@ mod tests {
     use kad_core::{NodeId, Parameters};
 
     use super::*;
+    use crate::storage::data_directory::DataDirectory;
+    use crate::storage::tests::in_memory;
 
     #[test]
     fn contacts_are_restored_and_damaged_files_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("contacts.json");
-        let files = DataDirectory::open(dir.path()).unwrap();
+        let state = SavedState::new(Some(DataDirectory::open(dir.path()).unwrap()));
         let network = NetworkId::new("test", &Parameters::default());
         let contacts: Vec<Contact<SocketAddr>> = (1..=3u16)
             .map(|n| {
@@ -149,12 +152,12 @@ mod tests {
                 )
             })
             .collect();
-        assert!(load::<SocketAddr>(Some(&files), &network).is_empty());
-        save(&files, &network, &contacts);
-        assert_eq!(load::<SocketAddr>(Some(&files), &network), contacts);
+        assert!(load::<SocketAddr>(&state, &network).is_empty());
+        save(&state, &in_memory(), &network, &contacts);
+        assert_eq!(load::<SocketAddr>(&state, &network), contacts);
         let other = NetworkId::new("other", &Parameters::default());
-        assert!(load::<SocketAddr>(Some(&files), &other).is_empty());
-        fs::write(&path, b"{\"version\":1").unwrap();
-        assert!(load::<SocketAddr>(Some(&files), &network).is_empty());
+        assert!(load::<SocketAddr>(&state, &other).is_empty());
+        std::fs::write(&path, b"{\"version\":1").unwrap();
+        assert!(load::<SocketAddr>(&state, &network).is_empty());
     }
 }

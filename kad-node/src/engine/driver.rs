@@ -11,6 +11,7 @@
 //! So a request whose response has already arrived never times out. The driver awaits only its channels.
 
 mod effects;
+mod reads;
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -19,7 +20,7 @@ use std::time::Duration;
 
 use kad_core::{
     Command, Contact, Event, Failure, Input, Kademlia, Keypair, Outbox, QueryId, Record, ReplyId, Request,
-    RequestId, UnixTime, Verdict,
+    RequestId, StoreId, UnixTime, Verdict,
 };
 use kad_net::Transport;
 use kad_store::Reader;
@@ -27,6 +28,7 @@ use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 
+use self::reads::{MAX_READS, Query, Reading};
 use super::membership::{RecentContacts, TableState};
 use super::rpc::{Incoming, Rpc, VerifiedResponse, half_of_the_cores};
 use crate::clock::Clock;
@@ -73,6 +75,8 @@ pub(crate) enum DriverCommand<A> {
 enum Completion<A> {
     /// A request to a peer has ended.
     Request(RequestId, Result<VerifiedResponse<A>, Failure>),
+    /// The local read of a query is slow.
+    SlowRead(QueryId, StoreId, Reading),
     /// Any other result, which the state machine gets unchanged.
     Input(Input<A>),
 }
@@ -99,7 +103,7 @@ pub(crate) struct Driver<T: Transport> {
     /// When the next [`Input::Timeout`] is due.
     deadline: Instant,
     completions: mpsc::Sender<Completion<T::Address>>,
-    queries: HashMap<QueryId, oneshot::Sender<Event<T::Address>>>,
+    queries: HashMap<QueryId, Query<T::Address>>,
     /// The tasks of requests in flight; the state machine limits their number.
     requests: HashMap<RequestId, AbortHandle>,
     /// Requests that wait for their response; the transport limits those of peers.
@@ -108,6 +112,8 @@ pub(crate) struct Driver<T: Transport> {
     /// Limits the reads of provider pages, each of which verifies up to 64 signatures. Without it, one host that asks
     /// for pages delays other requests by up to 360 ms.
     page_reads: Arc<Semaphore>,
+    /// Limits all other reads.
+    reads: Arc<Semaphore>,
     /// When this node last dialled an address that a peer has for this node's id.
     own_id_dialled: Option<Instant>,
 }
@@ -128,6 +134,7 @@ impl<T: Transport> Driver<T> {
             replies: HashMap::new(),
             next_reply: 0,
             page_reads: half_of_the_cores(),
+            reads: Arc::new(Semaphore::new(MAX_READS)),
             own_id_dialled: None,
         };
         let mut commands = Vec::with_capacity(BATCH_SIZE);
@@ -178,12 +185,13 @@ impl<T: Transport> Driver<T> {
     fn feed(&mut self, input: Input<T::Address>) {
         let now = self.parts.clock.now();
         self.parts.machine.handle(now, input, &mut self.outbox);
-        self.drain(now);
+        self.drain(now, None);
     }
 
     fn complete(&mut self, completion: Completion<T::Address>) {
         let (id, result) = match completion {
             Completion::Request(id, result) => (id, result),
+            Completion::SlowRead(query, id, reading) => return self.on_slow_read(query, id, reading),
             Completion::Input(input) => return self.feed(input),
         };
         self.requests.remove(&id);
@@ -202,14 +210,12 @@ impl<T: Transport> Driver<T> {
     /// Executes a command; returns false for a shutdown.
     fn execute(&mut self, command: DriverCommand<T::Address>) -> bool {
         match command {
-            DriverCommand::Query { command, answer } => {
-                let now = self.parts.clock.now();
-                let query = self.parts.machine.query(now, command, &mut self.outbox);
-                self.queries.insert(query, answer);
-                self.drain(now);
-            }
+            DriverCommand::Query { command, answer } => self.start_query(command, answer),
             DriverCommand::Cancel => {
-                let dropped: Vec<_> = self.queries.extract_if(|_, answer| answer.is_closed()).collect();
+                let dropped: Vec<_> = self
+                    .queries
+                    .extract_if(|_, query| query.answer.is_closed())
+                    .collect();
                 for (query, _) in dropped {
                     self.feed(Input::Cancel { query });
                 }
@@ -223,6 +229,10 @@ impl<T: Transport> Driver<T> {
     }
 
     fn serve(&mut self, from: Contact<T::Address>, client_mode: bool, request: Request, reply: T::Reply) {
+        // Two nodes must not answer under one id.
+        if self.parts.storage.may_be_taken_over() {
+            return;
+        }
         let reply_to = ReplyId(self.next_reply);
         self.next_reply += 1;
         self.replies.insert(reply_to, reply);

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, ReplicaClass, UnixTime};
 use kad_net::WireAddress;
+use kad_store::{Meta, Prefetch, StoreError};
 
 use super::chunk_store::ChunkStore;
 use crate::node::{LeaseUse, Renewed};
@@ -17,6 +18,8 @@ use crate::{Node, NodeError, PutOptions, Stored, Value};
 pub(crate) struct Lease<'a, A> {
     pub(super) node: &'a Node<A>,
     pub(crate) id: LeaseId,
+    /// The rebuilds of the store when this use began.
+    rebuilds: u64,
 }
 
 impl<'a, A: WireAddress> Lease<'a, A> {
@@ -26,7 +29,20 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         let is_free = leases.send_if_modified(|used| {
             !used.contains_key(&id) && used.insert(id, LeaseUse::default()).is_none()
         });
-        is_free.then(|| Self { node, id })
+        let rebuilds = node.inner.storage.stats().rebuilds;
+        is_free.then(|| Self { node, id, rebuilds })
+    }
+
+    /// Returns a check that fails if the database has lost commits during this use. Records that were acknowledged may be
+    /// missing then, so the update that declares the file complete must begin with this check.
+    pub(crate) fn loss_check(&self) -> impl Fn(&Meta<'_>) -> Result<(), StoreError> + Copy + use<A> {
+        let rebuilds = self.rebuilds;
+        move |meta| match meta.rebuilds() == rebuilds {
+            true => Ok(()),
+            false => Err(StoreError::Corrupt {
+                what: "its database has lost commits during the transfer; try again".to_owned(),
+            }),
+        }
     }
 
     /// Waits until no other task uses the lease. With `cancel`, a download ends for that.
@@ -138,6 +154,7 @@ impl<A: WireAddress> ChunkStore for Lease<'_, A> {
             let keys: Vec<Key> = page.iter().map(|(key, _)| *key).collect();
             let storage = &self.node.inner.storage;
             let queued = storage.enqueue(move |store| {
+                store.prefetch(&Prefetch::for_values(keys.iter().copied()))?;
                 keys.into_iter()
                     .try_for_each(|key| store.reschedule(key, expiry, due).map(drop))
             });

@@ -76,7 +76,9 @@ impl<'a, A: WireAddress> Files<'a, A> {
     ) -> Result<StoredFile<A>, PutFileError> {
         let (stored, lease) = self.put_leased(reader, options, progress).await?;
         let (key, bytes, id) = (stored.key, stored.bytes, lease.id);
+        let check = lease.loss_check();
         let pinned = self.node.inner.storage.update_meta(move |meta| {
+            check(meta)?;
             pins::attach(meta, key, id, Some(bytes))?;
             pins::add(meta, key, reason, None)
         });

@@ -141,6 +141,14 @@ impl<A: WireAddress> Node<A> {
     /// # Cancel safety
     /// Dropping the future does not stop the repair.
     pub async fn health(&self) -> Result<Health<A>, NodeError> {
+        // The other checks would wait for the store.
+        if let (true, Some(error)) = (self.inner.storage.is_unresponsive(), self.store_error()) {
+            return Ok(Health {
+                problems: vec![Problem::StoreFails(error)],
+                copies: Copies::default(),
+                left_to_fetch: 0,
+            });
+        }
         let has_joined = timeout(CHECK_TIMEOUT, self.joined()).await.is_ok();
         let (copies, is_complete) = self.compare().await?;
         let (stats, unreachable, is_leaving) = self

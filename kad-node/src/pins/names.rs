@@ -87,7 +87,9 @@ impl<A: WireAddress> Names<'_, A> {
         self.check_publishing(name, keep).await?;
         let (stored, lease) = self.node.files().put_leased(reader, options, progress).await?;
         let (key, id, bytes) = (stored.key, lease.id, stored.bytes);
-        let pin_upload = move |meta: &mut Meta<'_>| attach(meta, key, id, Some(bytes));
+        let check = lease.loss_check();
+        let pin_upload =
+            move |meta: &mut Meta<'_>| check(meta).and_then(|()| attach(meta, key, id, Some(bytes)));
         let version = self
             .point(name, keep, stored.reference(), options.put, pin_upload)
             .await?;

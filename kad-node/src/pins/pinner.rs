@@ -18,7 +18,7 @@ use super::{MAX_PAGE, PinFilter, PinKind};
 use crate::files::lease::Lease;
 use crate::storage::pins::leases::UNOWNED;
 use crate::storage::pins::names::NAMES;
-use crate::storage::pins::{Attempts, FILES, INCOMPLETE, PAGE_SIZE, Table};
+use crate::storage::pins::{Attempts, FILES, INCOMPLETE, PAGE_SIZE, Table, mark_incomplete};
 use crate::{Name, Node, NodeError};
 
 /// Downloads that run or wait for their turn. Further files wait in the store.
@@ -60,14 +60,32 @@ pub(crate) async fn run<A: WireAddress>(node: Node<A>) {
 
 async fn complete_pins<A: WireAddress>(node: &Node<A>) -> Infallible {
     let (mut downloads, started) = (JoinSet::new(), UnixTime::system());
+    let mut checked_rebuilds = 0;
     loop {
         // The store reports its own failures.
         let is_working = release_leases(node).await.is_ok()
             && node.store_error().is_none()
+            && check_after_rebuild(node, &mut checked_rebuilds).await.is_ok()
             && start_downloads(node, &mut downloads, started).await.is_ok();
         sleep(if is_working { MIN_INTERVAL } else { RETRY_DELAY }).await;
         let _ = timeout(RETRY_DELAY, node.inner.transfers.pinner.notified()).await;
     }
+}
+
+/// Lets the downloads check all pinned files if the database has lost commits since the last check.
+async fn check_after_rebuild<A: WireAddress>(node: &Node<A>, checked: &mut u64) -> Result<(), NodeError> {
+    let storage = &node.inner.storage;
+    let (rebuilds, mut after) = (storage.stats().rebuilds, None);
+    if rebuilds > *checked {
+        while let Some(last) = storage
+            .update_meta(move |meta| mark_incomplete(meta, after))
+            .await?
+        {
+            after = Some(last);
+        }
+        *checked = rebuilds;
+    }
+    Ok(())
 }
 
 async fn release_leases<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError> {

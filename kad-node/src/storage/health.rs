@@ -1,8 +1,14 @@
 //! Statistics of the store, and whether it works.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use kad_store::StoreError;
+use kad_store::{CallMonitor, StoreError};
+use tokio::sync::watch;
+
+/// The time without a commit after which a failing store may soon belong to another node. It leaves a third of
+/// [`TAKEOVER_DELAY`](kad_store::TAKEOVER_DELAY) as a margin.
+const CLAIM_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Statistics of the store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,8 +38,10 @@ pub struct StorageStats {
     pub flush_micros: u64,
     /// Writes that failed or found the queue full.
     pub failures: u64,
-    /// Whether the store refuses records at the moment, because its disk is full or fails.
+    /// Whether the store refuses records at the moment, because its disk or database is full, fails or hangs.
     pub is_failing: bool,
+    /// How often the index was rebuilt, because the database had lost commits or applied a commit late.
+    pub rebuilds: u64,
     /// Damaged records that were removed, so that the next comparison with other holders restores them.
     pub discarded: u64,
     /// Bytes of the records that the scrub has checked for damage.
@@ -49,22 +57,39 @@ pub struct StorageStats {
 }
 
 /// Shared by the store's thread and its handle. The lock is never held during I/O of the store.
-#[derive(Debug, Default)]
-pub(super) struct Health(Mutex<State>);
+#[derive(Debug)]
+pub(super) struct Health {
+    state: Mutex<State>,
+    calls: CallMonitor,
+    /// Notified when the store works again after a failure.
+    pub(super) recoveries: watch::Sender<()>,
+}
 
 #[derive(Debug, Default)]
 struct State {
     stats: StorageStats,
     /// The latest error, while the store fails.
     error: Option<String>,
+    /// Whether that error is a timeout.
+    has_timed_out: bool,
+    /// Whether another node has taken over the store. The error does not change afterwards.
+    is_fenced: bool,
 }
 
 impl Health {
+    pub(super) fn new(calls: CallMonitor) -> Self {
+        Self {
+            state: Mutex::default(),
+            calls,
+            recoveries: watch::Sender::default(),
+        }
+    }
+
     /// Marks the store as failing. An error of a single record is only logged.
     pub(super) fn on_error(&self, error: &StoreError) {
         if !is_lasting(error) {
             tracing::error!(%error, "a record could not be read or written");
-        } else if self.set_error(Some(error.to_string())) {
+        } else if self.set_error(Some(error)) {
             tracing::debug!(%error, "the store still fails");
         } else {
             tracing::error!(
@@ -77,15 +102,35 @@ impl Health {
     pub(super) fn on_success(&self) {
         if self.set_error(None) {
             tracing::info!("the store works again");
+            self.recoveries.send_replace(());
         }
     }
 
     pub(super) fn error(&self) -> Option<String> {
-        self.lock().error.clone()
+        let error = self.lock().error.clone();
+        error.or_else(|| self.calls.is_overdue().then(|| StoreError::Timeout.to_string()))
+    }
+
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.lock().has_timed_out
+    }
+
+    pub(super) fn is_unresponsive(&self) -> bool {
+        self.has_timed_out() || self.calls.is_overdue()
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        self.lock().is_fenced
+    }
+
+    pub(super) fn may_be_taken_over(&self) -> bool {
+        self.is_fenced() || self.calls.claim_age() > Some(CLAIM_LIFETIME) && self.error().is_some()
     }
 
     pub(super) fn stats(&self) -> StorageStats {
-        self.lock().stats
+        let mut stats = self.lock().stats;
+        stats.is_failing |= self.calls.is_overdue();
+        stats
     }
 
     pub(super) fn count(&self, update: impl FnOnce(&mut StorageStats)) {
@@ -93,14 +138,19 @@ impl Health {
     }
 
     /// Returns whether the store was failing before.
-    fn set_error(&self, error: Option<String>) -> bool {
+    fn set_error(&self, error: Option<&StoreError>) -> bool {
         let mut state = self.lock();
+        if state.is_fenced {
+            return true;
+        }
+        state.is_fenced = matches!(error, Some(StoreError::Fenced));
+        state.has_timed_out = matches!(error, Some(StoreError::Timeout));
         state.stats.is_failing = error.is_some();
-        std::mem::replace(&mut state.error, error).is_some()
+        std::mem::replace(&mut state.error, error.map(ToString::to_string)).is_some()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -108,6 +158,11 @@ impl Health {
 pub(super) const fn is_lasting(error: &StoreError) -> bool {
     matches!(
         error,
-        StoreError::Io(_) | StoreError::Backend(_) | StoreError::Closed | StoreError::Conflict
+        StoreError::Io(_)
+            | StoreError::Backend(_)
+            | StoreError::Closed
+            | StoreError::Conflict
+            | StoreError::Fenced
+            | StoreError::Timeout
     )
 }

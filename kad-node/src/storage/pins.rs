@@ -213,6 +213,18 @@ pub(crate) fn end_attempt(
     Ok(())
 }
 
+/// Marks a page of files as incomplete, so that the node checks their records. Returns the last file of the page.
+pub(crate) fn mark_incomplete(
+    meta: &mut Meta<'_>,
+    after: Option<[Key; 1]>,
+) -> Result<Option<[Key; 1]>, StoreError> {
+    let page = FILES.list(meta, &[], after, PAGE_SIZE)?;
+    for (file, _) in &page {
+        INCOMPLETE.insert(meta, *file, &Attempts::default());
+    }
+    Ok(page.last().map(|(file, _)| *file))
+}
+
 /// The number of incomplete files, and the error of one of them.
 pub(crate) fn count_incomplete(meta: &Meta<'_>) -> Result<(u64, Option<String>), StoreError> {
     let (mut count, mut error, mut after) = (0, None, None);

@@ -46,10 +46,14 @@ fn storage(validator: OptionalValidator) -> (Storage, Reader, Arc<Policy>) {
     );
     let policy = Arc::new(policy);
     (
-        Storage::start(store, None, policy.clone()).unwrap(),
+        Storage::start(store, CallMonitor::default(), None, policy.clone()).unwrap(),
         reader,
         policy,
     )
+}
+
+pub(crate) fn in_memory() -> Storage {
+    storage(OptionalValidator::default()).0
 }
 
 /// The verdicts on records of one write.
@@ -290,7 +294,7 @@ fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_there_i
     let backend = Arc::default();
     let store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
     let policy = Arc::new(Policy::new(rules(), OptionalValidator(None), DenyList::default()));
-    let storage = Storage::start(store, None, policy).unwrap();
+    let storage = Storage::start(store, CallMonitor::default(), None, policy).unwrap();
     let takes = |number: u8| {
         let (done, replies) = sync_channel(1);
         let entries = vec![version(number, 1, b"value").into()];

@@ -1,5 +1,7 @@
 //! The loop of the store's thread, which applies, flushes and answers writes, and scrubs the store.
 
+mod upkeep;
+
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,9 +12,10 @@ use kad_core::{
     Key, Kind, MAX_RECORD, Origin, RawRecord, RecordError, Slot, Source, StoreEntry, StoreReply, UnixTime,
     Verdict,
 };
-use kad_store::{Put, Reader, Store, StoreError};
+use kad_store::{Prefetch, Put, Reader, Store, StoreError};
 
-use super::health::{Health, is_lasting};
+use self::upkeep::{FIRST_RETRY_DELAY, MAINTENANCE_INTERVAL};
+use super::health::Health;
 use super::policy::Policy;
 use super::{disk, pins};
 
@@ -23,23 +26,13 @@ const MAX_BATCH: usize = 256;
 /// disk is failing, and no further removal is tried.
 const MAX_UNDELETABLE: usize = 1024;
 
-/// The delay until a failed store is checked; it doubles up to [`LONGEST_RETRY_DELAY`]. Writes are refused until then.
-const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// The longest delay, and so the longest time until a repaired or emptied disk is used again.
-const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(10);
-
 /// The interval at which an idle writer updates its statistics, as records expire and other programs fill the disk.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval of the scrub and of the maintenance of the backend, and the pause after either has failed.
-const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-const MAINTENANCE_RETRY_DELAY: Duration = Duration::from_secs(60);
-
 /// A message to the store's thread.
 pub(super) enum Write {
-    /// A change, with a callback that gets its result after the next flush.
-    Change(Change, Callback),
+    /// A change, with a callback that gets its result after the next flush, and the slots that it reads.
+    Change(Change, Callback, Prefetch),
     /// A change that only removes records. It has a flush of its own, and is tried even while the store fails, because it
     /// makes space on a full disk.
     Removal(Change, Callback),
@@ -56,10 +49,11 @@ pub(super) type Callback = Box<dyn FnOnce(StoreReply) + Send>;
 
 impl Write {
     pub(super) fn new(
+        reads: Prefetch,
         change: impl FnOnce(&mut Writer) -> Result<StoreReply, StoreError> + Send + 'static,
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> Self {
-        Self::Change(Box::new(change), Box::new(done))
+        Self::Change(Box::new(change), Box::new(done), reads)
     }
 
     pub(super) fn removal(
@@ -89,6 +83,7 @@ pub(super) struct Writer {
     /// When a failed store is checked again, and the delay before that check. `None` while the store works.
     retry: Option<(Instant, Duration)>,
     next_maintenance: Instant,
+    next_heartbeat: Instant,
 }
 
 impl Writer {
@@ -104,6 +99,7 @@ impl Writer {
             undeletable: BTreeSet::new(),
             replies: Vec::new(),
             retry: None,
+            next_heartbeat: Instant::now(),
             next_maintenance: Instant::now() + MAINTENANCE_INTERVAL,
         };
         writer.begin_batch();
@@ -111,75 +107,72 @@ impl Writer {
         writer
     }
 
-    /// Runs until all senders are dropped.
+    /// Runs until all senders are dropped, or another node takes over the store.
     pub(super) fn run(mut self, waiting: &Receiver<Write>) {
-        loop {
-            let received = waiting.recv_timeout(IDLE_INTERVAL);
-            self.begin_batch();
-            let first = match received {
-                Ok(first) => first,
-                Err(RecvTimeoutError::Timeout) => {
-                    self.works();
-                    self.maintain();
-                    self.update_stats();
-                    continue;
-                }
-                Err(RecvTimeoutError::Disconnected) => return,
+        while !self.health.is_fenced() {
+            let batch = match waiting.recv_timeout(IDLE_INTERVAL) {
+                Ok(first) => std::iter::once(first)
+                    .chain(waiting.try_iter().take(MAX_BATCH - 1))
+                    .collect(),
+                Err(RecvTimeoutError::Timeout) => Vec::new(),
+                Err(RecvTimeoutError::Disconnected) => break,
             };
-            for write in std::iter::once(first).chain(waiting.try_iter().take(MAX_BATCH - 1)) {
-                match write {
-                    Write::Change(change, done) => {
-                        let reply = self.apply(change);
-                        self.replies.push((done, reply));
-                    }
-                    Write::Removal(change, done) => {
-                        self.flush();
-                        done(self.apply_removal(change));
-                    }
-                    Write::Space(source, done) => {
-                        let space = if self.works() { self.store.space(source) } else { 0 };
-                        done(StoreReply::Space(space));
-                    }
-                    Write::Discard(slot) => {
-                        // In a batch of its own: if the removal fails, other writes must not fail with it.
-                        self.flush();
-                        self.discard(slot);
-                    }
-                    Write::Check => {
-                        self.retry
-                            .get_or_insert_with(|| (Instant::now(), FIRST_RETRY_DELAY));
-                        self.works();
-                    }
-                }
-            }
-            self.flush();
+            self.begin_batch();
+            self.write_batch(batch);
+            self.heartbeat();
+            self.works();
             self.maintain();
         }
+        if !self.health.is_fenced()
+            && let Err(error) = self.store.release()
+        {
+            tracing::warn!(%error, "the store could not be released, so the next start waits for its takeover");
+        }
     }
 
-    /// Does the background work of the store, if its time has come.
-    fn maintain(&mut self) {
-        if self.retry.is_some() || Instant::now() < self.next_maintenance {
-            return;
-        }
-        let mut delay = MAINTENANCE_INTERVAL;
-        if let Err(error) = self.scrub().and_then(|()| self.store.maintain()) {
-            tracing::warn!(%error, "the background work of the store failed; trying again in a minute");
-            delay = MAINTENANCE_RETRY_DELAY;
-        }
-        self.next_maintenance = Instant::now() + delay;
-    }
-
-    fn scrub(&mut self) -> Result<(), StoreError> {
-        let scrubbed = self.store.scrub()?;
-        self.health.count(|stats| stats.scrubbed_bytes += scrubbed.bytes);
-        for slot in scrubbed.damaged {
-            if !self.undeletable.contains(&slot) {
-                tracing::error!(key = %slot.key, "the scrub found a damaged record, which is fetched again; check the disk");
-                self.discard(slot);
+    fn write_batch(&mut self, batch: Vec<Write>) {
+        self.prefetch(&batch);
+        for write in batch {
+            match write {
+                Write::Change(change, done, _) => {
+                    let reply = self.apply(change);
+                    self.replies.push((done, reply));
+                }
+                Write::Removal(change, done) => {
+                    self.flush();
+                    done(self.apply_removal(change));
+                }
+                Write::Space(source, done) => {
+                    let space = if self.works() { self.store.space(source) } else { 0 };
+                    done(StoreReply::Space(space));
+                }
+                Write::Discard(slot) => {
+                    // In a batch of its own: if the removal fails, other writes must not fail with it.
+                    self.flush();
+                    self.discard(slot);
+                }
+                Write::Check => {
+                    self.retry
+                        .get_or_insert_with(|| (Instant::now(), FIRST_RETRY_DELAY));
+                    self.works();
+                }
             }
         }
-        Ok(())
+        self.flush();
+    }
+
+    fn prefetch(&mut self, batch: &[Write]) {
+        let mut all = Prefetch::default();
+        for write in batch {
+            if let Write::Change(_, _, reads) = write {
+                all.merge(reads);
+            }
+        }
+        if self.retry.is_none()
+            && let Err(error) = self.store.prefetch(&all)
+        {
+            self.on_error(&error);
+        }
     }
 
     /// Reads the clock and measures the disk.
@@ -214,33 +207,6 @@ impl Writer {
             self.health.count(|stats| stats.failures += 1);
             StoreReply::Failed
         })
-    }
-
-    /// Whether the store works. A failed store is checked again once its delay is over.
-    fn works(&mut self) -> bool {
-        if self.retry.is_some_and(|(at, _)| Instant::now() >= at) {
-            match self.store.check() {
-                Ok(()) => {
-                    self.retry = None;
-                    self.health.on_success();
-                }
-                Err(error) => self.on_error(&error),
-            }
-        }
-        self.retry.is_none()
-    }
-
-    fn on_error(&mut self, error: &StoreError) {
-        self.health.on_error(error);
-        let now = Instant::now();
-        let delay = match self.retry {
-            _ if !is_lasting(error) => return,
-            // Several writes of one batch may fail; they count as one failure.
-            Some((at, _)) if now < at => return,
-            Some((_, delay)) => (delay * 2).min(LONGEST_RETRY_DELAY),
-            None => FIRST_RETRY_DELAY,
-        };
-        self.retry = Some((now + delay, delay));
     }
 
     pub(super) fn put(&mut self, entries: Vec<StoreEntry>, origin: Origin) -> StoreReply {
@@ -307,6 +273,11 @@ impl Writer {
         verdicts: &mut Vec<Verdict>,
         write: impl Fn(&mut Store) -> Result<Verdict, StoreError>,
     ) -> Verdict {
+        // After a failure, each further record of the operation could wait for a timeout.
+        if self.retry.is_some() {
+            verdicts.push(Verdict::Failed);
+            return Verdict::Failed;
+        }
         let mut result = write(&mut self.store);
         if matches!(result, Err(StoreError::BatchFull)) {
             if !self.flush() {
@@ -400,6 +371,9 @@ impl Writer {
         // If the store has failed, earlier writes of this batch must not be acknowledged either.
         let flushed =
             self.retry.is_none() && self.store.flush().map_err(|error| self.on_error(&error)).is_ok();
+        if !flushed {
+            self.store.roll_back();
+        }
         self.health.count(|stats| {
             stats.flushes += u64::from(!self.replies.is_empty());
             stats.flush_micros += started.elapsed().as_micros() as u64;
@@ -432,9 +406,17 @@ impl Writer {
         } else if free_bytes > usage.counted_bytes / 10 + MAX_RECORD as u64 {
             self.has_warned = false;
         }
-        let disk_bytes = self.store.disk_bytes();
+        let (disk_bytes, rebuilds) = (self.store.disk_bytes(), self.store.rebuilds());
+        if rebuilds > before.rebuilds {
+            tracing::warn!(
+                before = before.records,
+                records = usage.records,
+                "the database has lost commits or applied a commit late; repair restores the records, but recent pins may be missing"
+            );
+        }
         self.health.count(|stats| {
             stats.disk_bytes = disk_bytes;
+            stats.rebuilds = rebuilds;
             stats.records = usage.records;
             stats.bytes = usage.bytes;
             stats.counted_bytes = usage.counted_bytes;

@@ -19,12 +19,15 @@ impl Store {
         &mut self,
         update: impl FnOnce(&mut Meta<'_>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
+        self.recover()?;
         if self.meta.len() >= MAX_BATCH_ROWS {
             return Err(StoreError::BatchFull);
         }
         let mut meta = Meta {
             tables: &self.tables,
             unflushed: &self.meta,
+            cache: Some(&self.rows),
+            rebuilds: self.rebuilds,
             changes: MetaChanges::new(),
         };
         let result = update(&mut meta)?;

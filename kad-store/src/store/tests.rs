@@ -296,8 +296,8 @@ fn a_second_writer_is_refused_from_its_first_commit_on() {
     first.put(put(&record(1, 8))).unwrap();
     first.flush().unwrap();
     second.put(put(&record(2, 8))).unwrap();
-    assert!(matches!(second.flush(), Err(StoreError::Conflict)));
-    assert!(matches!(second.check(), Err(StoreError::Conflict)));
+    assert!(matches!(second.flush(), Err(StoreError::Fenced)));
+    assert!(matches!(second.check(), Err(StoreError::Fenced)));
     first.check().unwrap();
     assert_eq!(
         Store::open(backend, Limits::default()).unwrap().usage().records,

@@ -279,7 +279,10 @@ async fn a_node_stops_when_its_store_panics() {
     let network = Network::new(4, Conditions::default());
     let nodes = healthy(&network).await;
     let before = |_: &MemoryBackend, call: Call<'_>| {
-        assert!(!matches!(call, Call::Commit(_)), "a database of others panics");
+        if let Call::Commit(commit) = call {
+            let has_record = commit.changes.iter().any(|change| change.table == Table::Bodies);
+            assert!(!has_record, "a database of others panics");
+        }
         Ok(())
     };
     let backend = Arc::default();

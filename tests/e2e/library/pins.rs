@@ -234,9 +234,14 @@ async fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_
     for (label, key, _) in expected {
         node.pins().remove(key, Some(label)).await.unwrap();
     }
-    let rows = || backend.range(Table::Meta, &b"a"[..]..b"z", 9).unwrap();
+    let rows = || backend.range(Table::Meta, &b"a"[..]..b"z", 99).unwrap();
     eventually("no row is left", async || {
-        rows().iter().all(|(key, _)| key == "scrub")
+        let is_of_node = |key: &Bytes| {
+            ["scrub", "identity/", "state/"]
+                .iter()
+                .any(|name| key.starts_with(name.as_bytes()))
+        };
+        rows().iter().all(|(key, _)| is_of_node(key))
     })
     .await;
     eventually("no chunk is left", async || {

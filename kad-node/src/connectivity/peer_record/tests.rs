@@ -38,7 +38,7 @@ async fn started(
         1 => builder,
         _ => builder.bootstrap(address(1)),
     };
-    let node = builder.assemble(keypair(n), Arc::new(transport), None, reachability, None);
+    let node = builder.spawn_on(keypair(n), Arc::new(transport), reachability);
     let node = node.await.unwrap();
     if n > 1 {
         node.joined().await.unwrap();

@@ -1,17 +1,14 @@
 //! Executes the outputs of the state machine.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::{
-    Contact, Event, Input, Kind, Now, Origin, Output, Record, ReplyId, Request, RequestId, Response, Slot,
+    Contact, Event, Input, Now, Origin, Output, QueryId, Record, ReplyId, Request, RequestId, Response,
     StoreId, StoreOp, StoreReply, UnixTime, Verdict,
 };
 use kad_net::{Reply as _, Transport};
-use kad_store::StoreError;
-use kad_store::answer::{self, Damage};
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use super::{Completion, Driver};
@@ -25,7 +22,8 @@ const OWN_ID_DIAL_INTERVAL: Duration = Duration::from_secs(60);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<T: Transport> Driver<T> {
-    pub(super) fn drain(&mut self, now: Now) {
+    /// `started` is the query whose start has caused the outputs.
+    pub(super) fn drain(&mut self, now: Now, started: Option<QueryId>) {
         while let Some(output) = self.outbox.pop() {
             match output {
                 Output::Request { id, to, request } => self.request(id, to, request),
@@ -35,7 +33,7 @@ impl<T: Transport> Driver<T> {
                     }
                 }
                 Output::Response { reply_to, response } => self.respond(reply_to, response),
-                Output::Store { id, op } => self.store(now, id, op),
+                Output::Store { id, op } => self.store(now, id, op, started),
                 Output::Event(event) => self.emit(event),
                 Output::Deadline(at) => self.deadline = self.parts.clock.at(at),
             }
@@ -82,9 +80,8 @@ impl<T: Transport> Driver<T> {
         }
     }
 
-    fn store(&mut self, now: Now, id: StoreId, op: StoreOp) {
+    fn store(&mut self, now: Now, id: StoreId, op: StoreOp, started: Option<QueryId>) {
         let (reader, storage) = (&self.parts.reader, &self.parts.storage);
-        let rules = *self.parts.rpc.codec.rules();
         // Set for a key without records, and if the store's queue is full.
         let immediate_reply = match op {
             StoreOp::Get { query }
@@ -114,13 +111,7 @@ impl<T: Transport> Driver<T> {
                 (!is_queued).then_some(StoreReply::Failed)
             }
             op => {
-                let (reader, on_damage, owner) =
-                    (reader.clone(), self.on_damage(), self.parts.keypair.clone());
-                let is_page = matches!(&op, StoreOp::Get { query } if query.kind == Kind::Provider);
-                let limit = is_page.then(|| self.page_reads.clone());
-                self.read(id, limit, move || {
-                    answer::read(&reader, &op, Some(&owner), &rules, now.unix, on_damage)
-                });
+                self.read(id, op, now.unix, started);
                 None
             }
         };
@@ -154,61 +145,9 @@ impl<T: Transport> Driver<T> {
         }
     }
 
-    /// Handles damaged records in the store: logs them, and removes unreadable ones, so that the next comparison with
-    /// other nodes fetches them again. Records that only break the network's rules stay: the clock may be wrong, or the
-    /// store may belong to another network.
-    fn on_damage(&self) -> impl FnMut(&Slot, Damage) + Send + use<T> {
-        let storage = self.parts.storage.clone();
-        move |slot, damage| {
-            tracing::error!(key = %slot.key, %damage, "a stored record is damaged; it is ignored");
-            if damage == Damage::Unreadable {
-                storage.discard(*slot);
-            }
-        }
-    }
-
-    /// Reads the store on a blocking thread, once `limit` has a permit. A panic of the reader counts as a failure.
-    fn read(
-        &self,
-        id: StoreId,
-        limit: Option<Arc<Semaphore>>,
-        read: impl FnOnce() -> Result<StoreReply, StoreError> + Send + 'static,
-    ) {
-        let (completions, policy) = (self.completions.clone(), self.parts.rpc.policy.clone());
-        let storage = self.parts.storage.clone();
-        tokio::spawn(async move {
-            let permit = match limit {
-                Some(limit) => limit.acquire_owned().await.ok(),
-                None => None,
-            };
-            let reading = tokio::task::spawn_blocking(move || {
-                let _permit = permit;
-                read().map(|reply| policy.filter_reply(reply, UnixTime::system()))
-            });
-            let reply = match reading.await {
-                Ok(Ok(reply)) => reply,
-                Ok(Err(error)) => {
-                    storage.on_read_error(&error);
-                    StoreReply::Failed
-                }
-                Err(error) => {
-                    tracing::error!(%error, "reading the store panicked");
-                    StoreReply::Failed
-                }
-            };
-            let _ = completions
-                .send(Completion::Input(Input::Store { id, reply }))
-                .await;
-        });
-    }
-
     fn emit(&mut self, event: Event<T::Address>) {
         if let Some(ended) = event.ended() {
-            if let Some(answer) = self.queries.remove(&ended.query) {
-                // The caller may have dropped the future.
-                let _ = answer.send(event);
-            }
-            return;
+            return self.end_query(ended.query, event);
         }
         match event {
             Event::Joined { contacts } => {

@@ -3,7 +3,7 @@
 use std::io;
 
 use kad_core::{ID_BYTES, Key, Kind};
-use kad_store::{Meta, Store, StoreError};
+use kad_store::{Meta, Prefetch, Store, StoreError};
 
 use super::PAGE_SIZE;
 use super::table::Table;
@@ -47,8 +47,13 @@ pub(crate) fn release_page(store: &mut Store, lease: LeaseId, keep: bool) -> Res
         return Ok(None);
     }
     let page = store.update_meta(|meta| RECORDS.list(meta, &[lease], None, PAGE_SIZE))?;
+    store.prefetch(&Prefetch::for_values(
+        page.iter().map(|([_, record], ())| *record),
+    ))?;
     let mut freed = 0;
     for &([_, record], ()) in &page {
+        // Each record takes a round trip to the database.
+        store.heartbeat()?;
         if store
             .update_meta(|meta| BY_RECORD.list(meta, &[record], None, 2))?
             .len()

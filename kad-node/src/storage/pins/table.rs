@@ -55,7 +55,7 @@ impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
 
     /// Whether the key of a row begins with this id.
     pub(crate) fn has_any(&self, meta: &Meta<'_>, first: Key) -> Result<bool, StoreError> {
-        Ok(!meta.list(&self.row(&[first]), None, 1)?.is_empty())
+        meta.has_prefix(&self.row(&[first]))
     }
 
     pub(super) fn insert(&self, meta: &mut Meta<'_>, key: [Key; N], value: &V) {

@@ -46,7 +46,7 @@ fn transport(n: u8, mode: ModePolicy) -> Arc<QuicTransport> {
 async fn node(n: u8, transport: &Arc<QuicTransport>, builder: Builder) -> Node {
     let reachability = Reachability::follow(transport.reachability().network_report());
     let builder = builder.network("proof").scope(Scope::Any);
-    let node = builder.assemble(key(n), transport.clone(), None, Some(reachability), None);
+    let node = builder.spawn_on(key(n), transport.clone(), Some(reachability));
     node.await.unwrap()
 }
 

@@ -1,0 +1,201 @@
+//! Time limits for the calls of a backend that may hang.
+
+use std::ops::Range;
+use std::panic::resume_unwind;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use crate::backend::time_limit;
+use crate::{Backend, Commit, Pair, StoreError, Table};
+
+/// Calls of one kind that may still run after their deadline. Each has a thread, so further calls fail at once.
+const MAX_ABANDONED: usize = 64;
+
+/// A backend whose calls fail with [`StoreError::Timeout`] after their [time limits](Backend#time-limits). A node
+/// wraps its backend in this type by itself.
+///
+/// Each call runs on a thread of its own, which is abandoned at the deadline. While 64 abandoned reads still run,
+/// further reads fail at once, and likewise for writes.
+///
+/// The calls of an [exclusive](Backend::is_exclusive) backend run on the calling thread, and are only
+/// [watched](CallMonitor::is_overdue): a slow disk is not a failure, and a second attempt would wait for the same disk.
+pub struct Deadlines {
+    backend: Arc<dyn Backend>,
+    monitor: CallMonitor,
+    abandoned_reads: Threads,
+    /// Separate from the reads, so that reads which never end do not keep the writer from trying again.
+    abandoned_writes: Threads,
+}
+
+type Threads = Mutex<Vec<JoinHandle<()>>>;
+
+/// Shows whether the calls of a [`Deadlines`] make progress. Cheap to clone; it does not keep the backend open.
+#[derive(Debug, Clone, Default)]
+pub struct CallMonitor(Arc<Mutex<Calls>>);
+
+#[derive(Debug, Default)]
+struct Calls {
+    /// For each waiting thread, the time at which its call becomes overdue.
+    overdue_at: Vec<Instant>,
+    last_commit: Option<Instant>,
+}
+
+impl CallMonitor {
+    /// Whether a running call has used 30 % of its time limit, and at least 3 s. An exclusive backend gets ten times
+    /// as long.
+    #[must_use]
+    pub fn is_overdue(&self) -> bool {
+        let now = Instant::now();
+        lock(&self.0).overdue_at.iter().any(|at| *at <= now)
+    }
+
+    /// The time since a commit has last renewed the [claim](crate::Store::claim); `None` before the first commit,
+    /// and for an exclusive backend.
+    #[must_use]
+    pub fn claim_age(&self) -> Option<Duration> {
+        lock(&self.0).last_commit.map(|at| at.elapsed())
+    }
+
+    fn watch(&self, overdue_after: Duration) -> RunningCall<'_> {
+        let overdue_at = Instant::now() + overdue_after;
+        lock(&self.0).overdue_at.push(overdue_at);
+        RunningCall {
+            monitor: self,
+            overdue_at,
+        }
+    }
+}
+
+/// Removes a call from its monitor, also if the call panics.
+struct RunningCall<'a> {
+    monitor: &'a CallMonitor,
+    overdue_at: Instant,
+}
+
+impl Drop for RunningCall<'_> {
+    fn drop(&mut self) {
+        let calls = &mut lock(&self.monitor.0).overdue_at;
+        if let Some(position) = calls.iter().position(|at| *at == self.overdue_at) {
+            calls.swap_remove(position);
+        }
+    }
+}
+
+impl Deadlines {
+    /// Wraps a backend.
+    #[must_use]
+    pub fn new(backend: impl Backend) -> Self {
+        Self {
+            backend: Arc::new(backend),
+            monitor: CallMonitor::default(),
+            abandoned_reads: Threads::default(),
+            abandoned_writes: Threads::default(),
+        }
+    }
+
+    /// The monitor of this backend's calls.
+    #[must_use]
+    pub fn monitor(&self) -> CallMonitor {
+        self.monitor.clone()
+    }
+
+    fn call<T: Send + 'static>(
+        &self,
+        abandoned: &Threads,
+        limit: Duration,
+        call: impl FnOnce(&dyn Backend) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let overdue_after = limit.max(time_limit::BASE) * 3 / 10;
+        if self.backend.is_exclusive() {
+            let _running = self.monitor.watch(overdue_after * 10);
+            return call(&*self.backend);
+        }
+        lock(abandoned).retain(|thread| !thread.is_finished());
+        if lock(abandoned).len() >= MAX_ABANDONED {
+            return Err(StoreError::Timeout);
+        }
+        let _running = self.monitor.watch(overdue_after);
+        let (backend, (sender, result)) = (self.backend.clone(), sync_channel(1));
+        let thread = thread::Builder::new().name("kad-backend".into()).spawn(move || {
+            let result = call(&*backend);
+            // The caller may close the database as soon as it has the result.
+            drop(backend);
+            drop(sender.send(result));
+        })?;
+        match result.recv_timeout(limit) {
+            Ok(result) => result,
+            Err(RecvTimeoutError::Timeout) => {
+                lock(abandoned).push(thread);
+                Err(StoreError::Timeout)
+            }
+            Err(RecvTimeoutError::Disconnected) => {
+                resume_unwind(thread.join().expect_err("only a panic prevents the result"))
+            }
+        }
+    }
+}
+
+impl Backend for Deadlines {
+    fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
+        let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.to_vec()).collect();
+        self.call(
+            &self.abandoned_reads,
+            time_limit::of_read(table, keys.len()),
+            move |backend| backend.get(table, &Vec::from_iter(keys.iter().map(Vec::as_slice))),
+        )
+    }
+
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+        let (start, end) = (range.start.to_vec(), range.end.to_vec());
+        self.call(
+            &self.abandoned_reads,
+            time_limit::of_read(table, limit),
+            move |backend| backend.range(table, &start..&end, limit),
+        )
+    }
+
+    fn version(&self) -> Result<u64, StoreError> {
+        self.call(&self.abandoned_writes, time_limit::VERSION, Backend::version)
+    }
+
+    fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+        let (expected, next, changes) = (commit.expected, commit.next, commit.changes.to_vec());
+        self.call(
+            &self.abandoned_writes,
+            time_limit::of_commit(commit),
+            move |backend| {
+                backend.commit(Commit {
+                    expected,
+                    next,
+                    changes: &changes,
+                })
+            },
+        )?;
+        lock(&self.monitor.0).last_commit = (!self.is_exclusive()).then(Instant::now);
+        Ok(())
+    }
+
+    fn maintain(&self) -> Result<(), StoreError> {
+        self.call(&self.abandoned_writes, time_limit::BASE, Backend::maintain)
+    }
+
+    fn is_exclusive(&self) -> bool {
+        self.backend.is_exclusive()
+    }
+
+    fn take_lost_bodies(&self) -> Vec<Bytes> {
+        self.backend.take_lost_bodies()
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        self.backend.disk_bytes()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,89 @@
+//! Reads what a batch of writes needs in one call for each table, instead of one call for each record.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kad_core::{Key, Kind, NodeId, RawRecord, Slot, StoreEntry};
+
+use super::{MAX_BATCH_BYTES, MAX_BATCH_SLOTS, Store};
+use crate::{Entry, StoreError};
+
+/// The slots that a batch of writes is going to read; see [`Store::prefetch`].
+#[derive(Debug, Clone, Default)]
+pub struct Prefetch {
+    entries: BTreeSet<Slot>,
+    /// A subset of `entries`.
+    records: BTreeSet<Slot>,
+}
+
+impl Prefetch {
+    /// For [`Store::put`] of these records, which reads the stored records to replace damaged copies.
+    #[must_use]
+    pub fn for_puts(puts: &[StoreEntry]) -> Self {
+        let records: BTreeSet<_> = puts
+            .iter()
+            .filter_map(|put| Some(put.record.as_ref().ok()?.slot()))
+            .collect();
+        Self {
+            entries: records.clone(),
+            records,
+        }
+    }
+
+    /// For [`Store::renew`], [`Store::reschedule`] and [`Store::unpin`] of these immutable values, which read no body.
+    #[must_use]
+    pub fn for_values(keys: impl IntoIterator<Item = Key>) -> Self {
+        let (kind, provider) = (Kind::Immutable, NodeId::default());
+        let entries = keys.into_iter().map(|key| Slot { key, kind, provider }).collect();
+        Self {
+            entries,
+            records: BTreeSet::new(),
+        }
+    }
+
+    /// Adds the slots of another write.
+    pub fn merge(&mut self, other: &Self) {
+        self.entries.extend(&other.entries);
+        self.records.extend(&other.records);
+    }
+}
+
+/// Contents of the database as of the last flush. `None` is an absent entry or a damaged record.
+#[derive(Debug, Default)]
+pub(super) struct Prefetched {
+    pub(super) entries: BTreeMap<Slot, Option<Entry>>,
+    pub(super) records: BTreeMap<Slot, Option<RawRecord>>,
+}
+
+impl Store {
+    /// Reads slots with at most two calls of the backend, so that writes to them need no further read until the next flush
+    /// or prefetch. Keys that the store does not hold cost no call. Slots beyond [`MAX_BATCH_SLOTS`] and records beyond
+    /// [`MAX_BATCH_BYTES`] are left to their writes.
+    ///
+    /// # Errors
+    /// Errors of the backend. Writes work without a prefetch.
+    pub fn prefetch(&mut self, wanted: &Prefetch) -> Result<(), StoreError> {
+        self.recover()?;
+        let held = wanted
+            .entries
+            .iter()
+            .filter(|slot| self.shared.may_hold(slot.key));
+        let slots: Vec<Slot> = held.copied().take(MAX_BATCH_SLOTS).collect();
+        let entries: BTreeMap<_, _> = slots.iter().copied().zip(self.tables.entries(&slots)?).collect();
+
+        let (mut stored, mut bytes) = (Vec::new(), 0);
+        for slot in &wanted.records {
+            if let Some(Some(entry)) = entries.get(slot)
+                && bytes + entry.length <= MAX_BATCH_BYTES as u64
+            {
+                bytes += entry.length;
+                stored.push((*slot, *entry));
+            }
+        }
+        let contents = stored.iter().zip(self.tables.bodies(&stored)?);
+        let records = contents
+            .filter_map(|((slot, _), content)| Some((*slot, content?.raw)))
+            .collect();
+        self.prefetched = Prefetched { entries, records };
+        Ok(())
+    }
+}
