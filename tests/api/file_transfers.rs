@@ -1,6 +1,6 @@
-//! The speed of the library, which `test_transfers.py` compares with curl: a client pins a file, and another reads it.
+//! The speed of the library, which `test_transfers.py` compares with curl: a client pins a file, or reads a file.
 //!
-//! Prints the seconds of both transfers as a JSON array.
+//! Prints the seconds of the transfer.
 
 #![allow(clippy::print_stdout)] // Examples print their results.
 
@@ -10,52 +10,53 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Parser;
+use kad_core::Key;
 use kad_node::files::{GetFileOptions, PutFileOptions};
 use kad_node::{Mdns, ModePolicy, Node, Peer, PutOptions};
 
-/// Measures a put and a get.
+/// Measures a transfer.
 #[derive(Debug, Parser)]
 struct Args {
     /// The bootstrap node.
     bootstrap: Peer,
-    /// The parent of the data directories.
-    directory: PathBuf,
-    /// The file that is stored.
-    file: PathBuf,
+    /// The data directory.
+    data: PathBuf,
+    #[command(subcommand)]
+    transfer: Transfer,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Transfer {
+    Put { file: PathBuf },
+    Get { key: Key },
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
-    let (writer, reader) = (join(&args, "writer").await?, join(&args, "reader").await?);
-    let file = tokio::fs::File::open(&args.file).await?;
-    let options = PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
-
-    let began = Instant::now();
-    let stored = writer.pins().put("", file, options, |_| ()).await?;
-    let put = began.elapsed().as_secs_f64();
-
-    let (began, sink) = (Instant::now(), tokio::io::sink());
-    reader
-        .files()
-        .get(stored.key, sink, GetFileOptions::default(), |_| ())
-        .await?;
-    println!("[{put}, {}]", began.elapsed().as_secs_f64());
-
-    writer.shutdown().await?;
-    reader.shutdown().await?;
-    Ok(())
-}
-
-async fn join(args: &Args, name: &str) -> Result<Node, Box<dyn Error>> {
     let builder = Node::builder()
-        .data(args.directory.join(name))
+        .data(args.data)
         .mode(ModePolicy::Client)
         .mdns(Mdns::Off)
         .port_mapping(false)
         .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
-        .bootstrap(args.bootstrap.clone());
+        .bootstrap(args.bootstrap);
     let node = builder.spawn().await?;
     node.joined().await?;
-    Ok(node)
+
+    let began = Instant::now();
+    match args.transfer {
+        Transfer::Put { file } => {
+            let file = tokio::fs::File::open(file).await?;
+            let options = PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
+            node.pins().put("", file, options, |_| ()).await?;
+        }
+        Transfer::Get { key } => {
+            let options = GetFileOptions::default();
+            node.files().get(key, tokio::io::sink(), options, |_| ()).await?;
+        }
+    }
+    println!("{}", began.elapsed().as_secs_f64());
+    node.shutdown().await?;
+    Ok(())
 }

@@ -4,6 +4,7 @@ import json
 import os
 import socket
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 from statistics import median
 
@@ -40,30 +41,41 @@ def test_curl_stores_a_file_or_a_pipe_and_resumes_a_download(network: Network, w
     assert max(peaks) < 200
 
 
+def with_curl(network: Network, path: str, *options: object) -> float:
+    """The seconds of a transfer through a new client."""
+    return timed(run, *network.start(*CLIENT).curl(path, "-o", os.devnull, *options))[1]
+
+
+def with_library(network: Network, *transfer: object) -> float:
+    return float(run("file_transfers", network.nodes[0].address, network.directory / "library", *transfer).stdout)
+
+
+def relative_speed(rounds: list[tuple[float, float]]) -> float:
+    """Each round has the seconds of curl and of the library for 1 GB."""
+    share = median(library / curl for curl, library in rounds)
+    print(f"MB/s of curl and the library: {[(round(1000 / a), round(1000 / b)) for a, b in rounds]}: {share:.0%}")
+    return share
+
+
 @pytest.mark.long
-def test_curl_has_85_percent_of_the_speed_of_the_library(kad_node: str, work: Path) -> None:
-    """A client pins 1 GB at two holders, and another client reads it. The result is the median of three rounds."""
+def test_an_upload_has_85_percent_of_the_speed_of_the_library(kad_node: str, work: Path) -> None:
     original = random_file(work / "original", 1000 * MB)
 
-    def with_curl(network: Network) -> tuple[float, float]:
-        stored, put = timed(run, *network.start(*CLIENT).curl("/v1/files", "-T", original))
-        path = f"/v1/files/{json.loads(stored.stdout)['key']}"
-        return put, timed(run, *network.start(*CLIENT).curl(path, "-o", os.devnull))[1]
-
-    def with_library(network: Network) -> tuple[float, float]:
-        return json.loads(run("file_transfers", network.nodes[0].address, network.directory, original).stdout)
-
-    rates = {with_curl: [], with_library: []}
-    for transfer in [*rates] * 3:
+    def put(transfer: Callable, *arguments: str) -> float:
         with Network(kad_node) as network:
             network.servers(2)
             os.sync()
-            rates[transfer].append([round(1000 / seconds) for seconds in transfer(network)])
-    shares = []
-    for name, curl, library in zip(("put", "get"), zip(*rates[with_curl]), zip(*rates[with_library])):
-        shares.append(median(curl) / median(library))
-        print(f"{name}, MB/s: curl {curl}, library {library}: {shares[-1]:.0%}")
-    assert min(shares) >= 0.85
+            return transfer(network, *arguments, original)
+
+    assert relative_speed([(put(with_curl, "/v1/files", "-T"), put(with_library, "put")) for _ in range(3)]) >= 0.85
+
+
+@pytest.mark.long
+def test_a_download_has_85_percent_of_the_speed_of_the_library(network: Network, work: Path) -> None:
+    key = network.servers(2)[0].command("put", random_file(work / "original", 1000 * MB))["key"]
+    os.sync()
+    rounds = [(with_curl(network, f"/v1/files/{key}"), with_library(network, "get", key)) for _ in range(7)]
+    assert relative_speed(rounds) >= 0.85
 
 
 @sizes("size", 12 * MB, 1000 * MB)
