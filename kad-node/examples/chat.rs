@@ -12,9 +12,7 @@ use std::collections::HashMap;
 use std::error::Error;
 use std::time::Duration;
 
-use kad_core::PublicKey;
-use kad_net::WireAddress;
-use kad_node::{MutableOptions, Node, Peer};
+use kad_node::{MutableOptions, Node, Peer, PublicKey, WireAddress};
 
 /// The salt of each participant's record.
 const SALT: &[u8] = b"chat";

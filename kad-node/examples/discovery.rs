@@ -5,11 +5,19 @@
 #![allow(clippy::print_stdout)] // Examples print their results.
 
 use std::error::Error;
+use std::time::Duration;
 
-use kad_node::{Listener, Node, Protocol, PutOptions, WireAddress as _, topic_key};
+use kad_node::{Listener, Node, Protocol, Provider, PutOptions, WireAddress as _, topic_key};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
 
 const TOPIC: &str = "shouting";
+
+/// A worker renews its pinned announcement while it runs. After a crash, it stays listed for at most this time.
+const LIFETIME: Duration = Duration::from_secs(20);
+
+/// Without a deadline, a call to a worker that has crashed can wait for two minutes.
+const DEADLINE: Duration = Duration::from_secs(10);
 
 /// Answers each stream with its text in capital letters.
 async fn work(requests: Listener) {
@@ -17,7 +25,7 @@ async fn work(requests: Listener) {
         tokio::spawn(async move {
             while let Ok(mut stream) = connection.accept().await {
                 let mut text = String::new();
-                stream.read_to_string(&mut text).await?;
+                timeout(DEADLINE, (&mut stream).take(1024).read_to_string(&mut text)).await??;
                 stream.write_all(text.to_uppercase().as_bytes()).await?;
                 stream.shutdown().await?;
             }
@@ -26,29 +34,43 @@ async fn work(requests: Listener) {
     }
 }
 
+async fn call(client: &Node, worker: &Provider, protocol: Protocol) -> Result<String, Box<dyn Error>> {
+    let connection = client.connect(worker, protocol).await?;
+    let (mut stream, mut answer) = (connection.open().await?, String::new());
+    stream.write_all(b"hello").await?;
+    stream.shutdown().await?;
+    stream.take(1024).read_to_string(&mut answer).await?;
+    Ok(answer)
+}
+
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let (here, protocol) = ("127.0.0.1:0".parse()?, Protocol::new("shouting/1")?);
     let first = Node::builder().listen(here).spawn().await?;
     let known = first.local().address.sockets()[0];
     let mut workers = Vec::new();
-    for _ in 0..2 {
+    for _ in 0..3 {
         let worker = Node::builder().listen(here).bootstrap(known).spawn().await?;
         tokio::spawn(work(worker.listen(protocol.clone())?));
-        let (own_key, options) = (worker.keypair(), PutOptions::default());
-        worker.provide(own_key, topic_key(TOPIC), b"", options).await?;
+        let options = PutOptions::default().ttl(LIFETIME).pin(true);
+        worker
+            .provide(worker.keypair(), topic_key(TOPIC), b"", options)
+            .await?;
         workers.push(worker);
     }
+    // This worker ends without `stop_providing`, so the client still finds it.
+    workers[0].shutdown().await?;
 
     let client = Node::builder().listen(here).bootstrap(known).spawn().await?;
-    for provider in client.providers(topic_key(TOPIC), workers.len()).await? {
-        let connection = client.connect(&provider, protocol.clone()).await?;
-        let mut stream = connection.open().await?;
-        stream.write_all(b"hello").await?;
-        stream.shutdown().await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        println!("{}: {answer}", provider.id);
+    let mut answers = Vec::new();
+    for worker in client.providers(topic_key(TOPIC), workers.len()).await? {
+        match timeout(DEADLINE, call(&client, &worker, protocol.clone())).await {
+            Ok(Ok(answer)) => answers.push(answer),
+            Ok(Err(error)) => println!("{} is skipped: {error}", worker.id),
+            Err(_) => println!("{} is skipped: no answer within {DEADLINE:?}", worker.id),
+        }
     }
+    println!("{answers:?}");
+    assert_eq!(answers, ["HELLO", "HELLO"]);
     Ok(())
 }

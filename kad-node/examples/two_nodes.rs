@@ -4,8 +4,7 @@
 
 #![allow(clippy::print_stdout)] // Examples print their results.
 
-use kad_net::WireAddress;
-use kad_node::{Node, PutOptions};
+use kad_node::{Node, PutOptions, WireAddress};
 
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -79,6 +79,53 @@ pub struct ApiOptions {
     pub has_secret: bool,
 }
 
+impl ApiOptions {
+    /// Sets `is_temporary`.
+    #[must_use]
+    pub fn temporary(self, is_temporary: bool) -> Self {
+        Self { is_temporary, ..self }
+    }
+
+    /// Sets `signer`.
+    #[must_use]
+    pub fn signer(self, signer: impl Into<Option<Keypair>>) -> Self {
+        Self {
+            signer: signer.into(),
+            ..self
+        }
+    }
+
+    /// Sets `data`.
+    #[must_use]
+    pub fn data(self, data: impl Into<Option<PathBuf>>) -> Self {
+        Self {
+            data: data.into(),
+            ..self
+        }
+    }
+
+    /// Sets `mode`.
+    #[must_use]
+    pub fn mode(self, mode: ModePolicy) -> Self {
+        Self { mode, ..self }
+    }
+
+    /// Sets `external_address`.
+    #[must_use]
+    pub fn external_address(self, external_address: impl Into<Option<SocketAddr>>) -> Self {
+        Self {
+            external_address: external_address.into(),
+            ..self
+        }
+    }
+
+    /// Sets `has_secret`.
+    #[must_use]
+    pub fn has_secret(self, has_secret: bool) -> Self {
+        Self { has_secret, ..self }
+    }
+}
+
 /// The routers of one node. Clones share the limits on transfers, and keep the node running.
 #[derive(Clone)]
 pub struct Api {

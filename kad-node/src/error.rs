@@ -35,7 +35,7 @@ pub enum SpawnError {
         source: std::io::Error,
     },
     /// Another process runs with the same data directory.
-    #[error("the data directory {path} is in use by another node; give this one its own with --data", path = .path.display())]
+    #[error("the data directory {path} is in use by another node", path = .path.display())]
     InUse {
         /// The directory.
         path: PathBuf,
@@ -133,10 +133,7 @@ pub enum NodeError {
 #[non_exhaustive]
 pub enum JoinError {
     /// No other node is known.
-    #[error(
-        "no bootstrap node is known, and none was found in the local network; give one with --bootstrap HOST:PORT, or find \
-         members through BitTorrent's DHT with --mainline"
-    )]
+    #[error("no bootstrap node is known, and none was found in the local network")]
     NoBootstrapNodes,
     /// No known node could be used; one sentence for each.
     #[error("{}", group_by_reason(.0))]
@@ -144,14 +141,11 @@ pub enum JoinError {
     /// No node of the Mainline DHT has answered; with the entry points, or why their names cannot be resolved.
     #[error(
         "the Mainline DHT does not answer ({0}); check that this network allows outgoing UDP and that its DNS is not \
-         filtered, or give a node of that DHT with --mainline-entry IP:PORT, or a member with --bootstrap HOST:PORT"
+         filtered"
     )]
     MainlineUnreachable(String),
     /// The Mainline DHT has answered, but no member was reached within 30 seconds.
-    #[error(
-        "no member was reached through the Mainline DHT; check that a member is running with --mainline and the same network name \
-         and secret, or give one with --bootstrap HOST:PORT"
-    )]
+    #[error("no member was reached through the Mainline DHT")]
     NoMemberFound,
     /// The node has stopped, or is about to.
     #[error("the node has stopped")]

@@ -4,7 +4,8 @@
 //! uses QUIC, and stores its records in redb, or in memory if it has no data directory. Another database
 //! ([`Builder::store`]) or another transport ([`Builder::spawn_with`]) can replace them.
 //!
-//! Applications depend on this crate alone, which re-exports the types of the others that its functions use. Without
+//! Applications depend on this crate alone, which re-exports the types of the others that its functions use, and
+//! those crates as a whole: a [`Backend`] is written with [`kad_store`], and a [`Transport`] with [`kad_net`]. Without
 //! the default features the library has about half of the dependencies: `cli` builds the command, `api` the HTTP API,
 //! `mdns` finds nodes in
 //! the local network, and `port-mapping` asks the router for a port.
@@ -120,22 +121,32 @@ pub use self::storage::StorageStats;
 pub use self::storage::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED};
 pub use self::storage::policy::{Refusal, Validator};
 
+// The crates whose types appear in signatures, so that an application needs no matching versions of them.
+#[cfg(feature = "api")]
+pub use axum;
+pub use {futures, kad_core, kad_net, kad_store};
+
 // Types of the other crates in signatures of this one.
+pub use bytes::Bytes;
 pub use kad_core::outcome::{Copies, RequestOutcome, Traced, TracedRequest};
+pub use kad_core::record::{Content, mutable_key};
 pub use kad_core::{
     Config, Contact, Event, Failure, Finished, Holder, Key, Keypair, Kind, NetworkId, NetworkKind, NodeId,
     Parameters, PublicKey, QueryError, QueryId, QueryStats, Record, RecordError, Rejection, ReplicaClass,
     Rules, Space, Stats, StoringNode, UnixTime,
 };
+pub use kad_net::nat::candidates::{Candidate, CandidateKind};
+pub use kad_net::nat::observation::NatMapping;
 pub use kad_net::peer_record::PeerRecord;
 pub use kad_net::quic::ConnectError as DialError;
 pub use kad_net::quic::{
-    BindError, Connection, ConnectionError, DatagramSocket, ListenError, Listener, NetworkSecret, PathKind,
-    PathReport, Protocol, QuicAddress, QuicLimits, Stream,
+    BindError, Connection, ConnectionError, DatagramError, DatagramSocket, InvalidProtocol, ListenError,
+    Listener, NetworkSecret, PathKind, PathReport, Protocol, QuicAddress, QuicLimits, Stream, StreamError,
 };
 pub use kad_net::wire::Scope;
 pub use kad_net::{Answer, Transport, TransportStats, WireAddress};
 pub use kad_store::{Backend, Limits, StoreError};
+pub use zeroize::Zeroizing;
 
 /// The code of the READMEs and of the guide for embedding, compiled and run.
 #[cfg(doctest)]

@@ -73,9 +73,7 @@ impl FromStr for Peer {
             return Err(invalid(&format!("leave out '{scheme}://'")));
         }
         if text.parse::<NodeId>().is_ok() {
-            return Err(invalid(
-                "this is an id without an address, which 'kad-node lookup' looks up",
-            ));
+            return Err(invalid("this is an id without an address"));
         }
         let (id, address) = match text.split_once('@') {
             None => (None, text),

@@ -12,7 +12,7 @@ use super::types::{Code, Copies, MissingCopies, Problem};
 use crate::directory::DirectoryError;
 use crate::files::{GetFileError, PutFileError};
 use crate::pins::PinError;
-use crate::{CopyCount, NodeError};
+use crate::{CopyCount, JoinError, NodeError};
 
 pub(super) const STORE_REMEDY: &str = "make space on its disk, or replace the disk";
 
@@ -140,6 +140,27 @@ impl From<NodeError> for Problem {
             NodeError::RateLimited { .. } => problem(Code::RateLimited),
             NodeError::Store(_) => problem(Code::StoreFailed).with_hint(STORE_REMEDY),
         }
+    }
+}
+
+impl From<JoinError> for Problem {
+    fn from(error: JoinError) -> Self {
+        Self::new(Code::NoPeers, &error).with_hint(join_remedy(&error))
+    }
+}
+
+pub(super) const fn join_remedy(error: &JoinError) -> &'static str {
+    match error {
+        JoinError::NoBootstrapNodes => "give --bootstrap HOST:PORT, or find members with --mainline",
+        JoinError::Unreachable(_) => "check that its bootstrap nodes run, and that no firewall blocks UDP",
+        JoinError::MainlineUnreachable(_) => {
+            "give a node of that DHT with --mainline-entry IP:PORT, or a member with --bootstrap HOST:PORT"
+        }
+        JoinError::NoMemberFound => {
+            "check that a member is running with --mainline and the same network name and secret, or give one with \
+             --bootstrap HOST:PORT"
+        }
+        JoinError::Stopped => "start it again",
     }
 }
 

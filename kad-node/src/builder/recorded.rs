@@ -49,7 +49,7 @@ impl Recorded {
             (Err(error), Some(files)) => Err(SpawnError::Data {
                 path: files.path(""),
                 source: io::Error::other(format!(
-                    "{name}: {error}; delete this file, and give --network-kind at the next start"
+                    "{name}: {error}; delete this file, and set the kind of network at the next start"
                 )),
             }),
         }
@@ -120,7 +120,7 @@ mod tests {
             Recorded::open(&saved)
                 .unwrap_err()
                 .to_string()
-                .contains("--network-kind")
+                .contains("kind of network")
         );
     }
 }

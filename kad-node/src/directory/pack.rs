@@ -43,6 +43,20 @@ impl Default for PackOptions {
     }
 }
 
+impl PackOptions {
+    /// Sets `align`.
+    #[must_use]
+    pub fn align(self, align: bool) -> Self {
+        Self { align, ..self }
+    }
+
+    /// Sets `skip`.
+    #[must_use]
+    pub fn skip(self, skip: fn(&Path) -> bool) -> Self {
+        Self { skip, ..self }
+    }
+}
+
 /// A scanned tree that can be written as a ZIP file. The same tree and options always give the same bytes.
 #[derive(Debug)]
 pub struct Archive {

@@ -1,7 +1,7 @@
 //! Writing, deleting and reading mutable records.
 
 use std::sync::{MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kad_core::record::{mutable_key, next_version, precedence};
 use kad_core::{
@@ -23,6 +23,44 @@ pub struct MutableOptions {
     /// Write only if this is the newest version, 0 if there is none or it has expired. Detects a concurrent writer, but
     /// elects no winner.
     pub expected: Option<u64>,
+}
+
+impl MutableOptions {
+    /// Sets `put`.
+    #[must_use]
+    pub fn put(self, put: PutOptions) -> Self {
+        Self { put, ..self }
+    }
+
+    /// Sets `seq`.
+    #[must_use]
+    pub fn seq(self, seq: impl Into<Option<u64>>) -> Self {
+        Self {
+            seq: seq.into(),
+            ..self
+        }
+    }
+
+    /// Sets `expected`.
+    #[must_use]
+    pub fn expected(self, expected: impl Into<Option<u64>>) -> Self {
+        Self {
+            expected: expected.into(),
+            ..self
+        }
+    }
+
+    /// Sets [`PutOptions::ttl`].
+    #[must_use]
+    pub fn ttl(self, ttl: Duration) -> Self {
+        self.put(self.put.ttl(ttl))
+    }
+
+    /// Sets [`PutOptions::pin`].
+    #[must_use]
+    pub fn pin(self, pin: bool) -> Self {
+        self.put(self.put.pin(pin))
+    }
 }
 
 /// Result of a read.

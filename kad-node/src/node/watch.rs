@@ -163,13 +163,27 @@ impl<A: kad_net::WireAddress> Node<A> {
         changes.boxed()
     }
 
-    /// Watches the mutable record with this key ([`mutable_key`](kad_core::record::mutable_key) of an owner and a
+    /// Watches the mutable record with this key ([`mutable_key`](crate::mutable_key) of an owner and a
     /// salt): reports the current version, then each newer one, deletions included. A version that is only signed again
     /// with another expiry is no change.
     ///
     /// The node polls a quorum of the holders: soon after a change, and less often while there is none. Holders keep no
     /// list of subscribers, which an attacker could fill. The watch keeps the node alive until it is dropped, and ends
     /// after a [`shutdown`](Self::shutdown).
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use kad_node::{Change, MutableOptions, Node, WatchOptions, mutable_key};
+    ///
+    /// let node = Node::builder().listen("127.0.0.1:0".parse()?).spawn().await?;
+    /// node.put_mutable(node.keypair(), b"status", "idle", MutableOptions::default().expected(0)).await?;
+    ///
+    /// let mut changes = node.watch(mutable_key(node.id(), b"status"), WatchOptions::default());
+    /// assert!(matches!(changes.next().await, Some(Ok(Change::Written(version))) if version.value == "idle"));
+    /// # node.shutdown().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn watch(&self, key: Key, options: WatchOptions) -> Watch {
         let state = WatchState {

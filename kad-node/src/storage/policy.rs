@@ -43,8 +43,7 @@ const FOREVER: UnixTime = UnixTime::from_secs(u64::MAX);
 /// all further records.
 ///
 /// ```
-/// use kad_node::{MutableOptions, Node, Refusal, Validator};
-/// use kad_core::Record;
+/// use kad_node::{MutableOptions, Node, Record, Refusal, Validator};
 ///
 /// /// Records under the salt `port` hold a port number, and nothing else.
 /// struct Ports;
@@ -62,8 +61,7 @@ const FOREVER: UnixTime = UnixTime::from_secs(u64::MAX);
 ///
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let node = Node::builder().listen("127.0.0.1:0".parse()?).validator(Ports).spawn().await?;
-/// let mut options = MutableOptions::default();
-/// options.seq = Some(1);
+/// let options = MutableOptions::default().seq(1);
 /// let put = node.put_mutable(node.keypair(), b"port", "eighty", options).await;
 /// assert!(put.is_err_and(|error| error.to_string().contains("two bytes")));
 /// # node.shutdown().await?;

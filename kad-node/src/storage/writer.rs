@@ -394,7 +394,7 @@ impl Writer {
         if refusals.full_store > before.full_store || refusals.full_disk > before.full_disk {
             let remedy = match refusals.full_disk > before.full_disk {
                 true => "its disk is nearly full; free some space",
-                false => "it has reached its limit; raise the limit with --max-storage",
+                false => "it has reached its limit; raise its maximum storage",
             };
             if !std::mem::replace(&mut self.has_warned, true) {
                 tracing::warn!(

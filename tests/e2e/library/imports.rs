@@ -27,6 +27,28 @@ fn no_source_files_import_each_other_in_a_cycle() {
     );
 }
 
+/// An application has other flags and commands. The hints of the HTTP API are for operators of the daemon.
+#[test]
+fn messages_of_the_libraries_name_no_flag_or_command() {
+    for krate in ["kad-core", "kad-net", "kad-store", "kad-node"] {
+        let (source, mut files) = (
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../{krate}/src")),
+            BTreeMap::new(),
+        );
+        find_files(&source, &source, &mut files);
+        files.retain(|module, _| module.first().is_none_or(|name| name != "api" && name != "bin"));
+        for path in files.values() {
+            let text = fs::read_to_string(path).expect("sources are text");
+            let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+            assert_eq!(
+                code.find(|line| line.contains(" --") || line.contains("'kad-node ")),
+                None,
+                "{path:?}"
+            );
+        }
+    }
+}
+
 #[test]
 fn nested_imports_and_paths_in_code_are_found() {
     let code = "use crate::{a, b::{self, C as D}};\nuse super::e; // crate::comment\npub(crate) fn f() { crate::g::h() }";

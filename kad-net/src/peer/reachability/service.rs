@@ -500,7 +500,7 @@ impl Service {
         tracing::info!(
             servers = self.agent.servers(),
             "after {} minutes too few servers are known to find out whether others can reach this node, so it stays in \
-             client mode; 'kad-node status' says how to make it a server",
+             client mode; configure server mode or an external address if it is reachable",
             UNDECIDED_HINT_DELAY.as_secs() / 60
         );
     }

@@ -7,9 +7,9 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 use crate::api::Api;
-use crate::api::error::STORE_REMEDY;
+use crate::api::error::{STORE_REMEDY, join_remedy};
 use crate::api::types::{Health, HealthState, Timestamp};
-use crate::{JoinError, NetworkKind, NodeError, Problem, QuicAddress};
+use crate::{NetworkKind, NodeError, Problem, QuicAddress};
 
 /// How long metrics and events reuse a health check among one's own machines.
 const MAX_AGE: Duration = Duration::from_secs(60);
@@ -98,10 +98,7 @@ impl Api {
     fn remedy(&self, problem: &Problem<QuicAddress>, is_alone: bool, has_unreachable: bool) -> String {
         let remedy = match problem {
             Problem::StoreFails(_) => STORE_REMEDY,
-            Problem::NotJoined(JoinError::Unreachable(_)) => {
-                "check that its bootstrap nodes run, and that no firewall blocks UDP"
-            }
-            Problem::NotJoined(_) => "the node keeps trying",
+            Problem::NotJoined(error) => join_remedy(error),
             Problem::Leaving => "wait for 'kad-node leave' to end, or interrupt it",
             Problem::IncompletePins { error: None, .. } => {
                 "wait for the download, which 'kad-node pin ls' shows"

@@ -137,8 +137,7 @@ impl Session {
         if let Some(daemon) = &self.daemon {
             return work(daemon).await;
         }
-        let mut options = ApiOptions::default();
-        (options.is_temporary, options.signer) = (true, self.signer);
+        let options = ApiOptions::default().temporary(true).signer(self.signer);
         with_own_node(dht_client(&self.settings)?, async |node| {
             work(&Client::Temporary(Api::new(node.clone(), options).router())).await
         })

@@ -54,7 +54,7 @@ impl From<JoinError> for Failure {
                 "if it belongs to another network, give its --network, --network-secret-file and parameters",
             )
             .with_hint("if it does not answer, check that it is running, and that no firewall blocks UDP"),
-            _ => Self::new(Code::NoPeers, error),
+            _ => Problem::from(error).into(),
         };
         failure.with_status(EXIT_USAGE)
     }
@@ -63,6 +63,7 @@ impl From<JoinError> for Failure {
 impl From<SpawnError> for Failure {
     fn from(error: SpawnError) -> Self {
         let hint = match &error {
+            SpawnError::InUse { .. } => "; give another directory with --data",
             SpawnError::Bind(_) => "; give another address with --listen (port 0 is any free port)",
             SpawnError::Store(_) => "; move it away, or give another directory with --data",
             SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => io_hint(source),
