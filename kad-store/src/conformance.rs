@@ -5,17 +5,22 @@
 //! use kad_store::MemoryBackend;
 //!
 //! let rules = conformance::run(Durability::InMemory, |_name| MemoryBackend::default());
-//! assert_eq!(rules.len(), 10);
+//! assert_eq!(rules.len(), 14);
 //! ```
 //!
-//! Each rule is tested on a database of its own, within a few seconds in total. To simulate a crash, the suite drops a
-//! backend and opens the same database again. It cannot test whether a commit has reached the disk, or only a cache of
-//! the operating system, when it returns.
+//! [`run`] tests each rule on a database of its own, with calls as large as those of a store. It writes about 100 MB, and
+//! takes seconds. For a persistent backend, also call [`crash::run`], which kills a writing process.
+//!
+//! No test shows whether a commit has reached the disk, or only a cache of the operating system, when it returns. The
+//! tests of concurrent calls find a race only if it occurs.
+
+mod concurrency;
+pub mod crash;
+mod volume;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 
@@ -25,7 +30,7 @@ use crate::{Backend, Change, Commit, StoreError, Table};
 /// Whether a database survives its backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// The database is lost when its backend is dropped. The suite skips the rules on crashes.
+    /// The database is lost when its backend is dropped. The suite skips the rules on reopening.
     InMemory,
     /// All commits are there when the database is opened again.
     Persistent,
@@ -37,19 +42,30 @@ pub enum Durability {
 /// same database again, whose previous backend was dropped. Names consist of lowercase letters and underscores, so they
 /// are valid for files and tables.
 ///
+/// This function blocks. With `Blocking`, call it in `tokio::task::spawn_blocking`, and connect with `Handle::block_on`.
+///
 /// # Panics
 /// If the backend breaks a rule or returns an error. The message has the rule.
 pub fn run<B: Backend>(durability: Durability, mut open: impl FnMut(&str) -> B) -> Vec<&'static str> {
     let mut open = |name| Tested(Box::new(open(name)));
     let mut tested = Vec::new();
-    for (name, test, rule) in RULES {
-        test(&open(name));
+    let mut test = |rule, test: &mut dyn FnMut()| {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(test)) {
+            let cause = panic
+                .downcast_ref::<String>()
+                .map_or("the backend has panicked", String::as_str);
+            panic!("the backend breaks the rule \"{rule}\": {cause}");
+        }
         tested.push(rule);
+    };
+    for (name, body, rule) in RULES {
+        test(rule, &mut || body(&open(name)));
     }
     if durability == Durability::Persistent {
-        reopened(|| open("reopened"));
-        reopened_often(|| open("reopened_often"));
-        tested.extend(["commits survive a crash", "a commit is complete after a crash"]);
+        test("commits survive reopening", &mut || reopened(|| open("reopened")));
+        test("all tables survive reopening", &mut || {
+            reopened_often(|| open("reopened_often"));
+        });
     }
     tested
 }
@@ -57,7 +73,7 @@ pub fn run<B: Backend>(durability: Durability, mut open: impl FnMut(&str) -> B) 
 /// The name of a database, the test that runs on it, and the rule that this tests.
 type Rule = (&'static str, fn(&Tested), &'static str);
 
-const RULES: [Rule; 10] = [
+const RULES: [Rule; 14] = [
     ("values", values, "get returns the latest values, in order"),
     ("tables", tables, "the tables do not share their keys"),
     ("order", order, "a range is in the order of its bytes"),
@@ -66,15 +82,38 @@ const RULES: [Rule; 10] = [
     ("sizes", sizes, "values of all sizes stay unchanged"),
     ("replaced", replaced, "small and large bodies replace each other"),
     ("versions", versions, "a commit compares and sets the version"),
-    ("many", many, "commits of 10,000 and gets of 2,000 keys work"),
-    ("threads", threads, "concurrent readers see whole values"),
+    (
+        "threads",
+        concurrency::whole_values,
+        "concurrent readers see whole values",
+    ),
+    ("atomic", concurrency::atomic, "a commit is atomic"),
+    (
+        "racing",
+        concurrency::racing,
+        "one of concurrent commits succeeds",
+    ),
+    ("long_ranges", volume::long_ranges, "ranges of 1,025 pairs work"),
+    (
+        "many_bytes",
+        volume::many_bytes,
+        "commits and gets of 64 MiB work",
+    ),
+    (
+        "many_changes",
+        volume::many_changes,
+        "commits of 262,144 and gets of 65,536 keys work",
+    ),
 ];
 
 /// Panics with the rule unless the backend returned what was expected.
 #[track_caller]
 fn check<T: PartialEq<U> + Debug, U: Debug>(found: T, expected: U, rule: &str) {
-    assert_eq!(found, expected, "the backend breaks a rule: {rule}");
+    assert_eq!(found, expected, "{rule}");
 }
+
+/// The rows of each table that [`Tested::stamp`] writes: in all, more than the 1,000 at which clients often split a batch.
+const STAMPED_ROWS: u64 = 250;
 
 /// A backend whose errors are panics.
 struct Tested(Box<dyn Backend>);
@@ -108,6 +147,28 @@ impl Tested {
     #[track_caller]
     fn version(&self) -> u64 {
         self.0.version().expect("version returned an error")
+    }
+
+    /// Commits the next version, and writes that version to rows of all tables.
+    fn stamp(&self) {
+        let version = (self.version() + 1).to_be_bytes();
+        // The first value is large enough for a backend to keep it apart.
+        let value = |row| version.repeat(if row == 0 { 1000 } else { 1 });
+        let rows =
+            (0..STAMPED_ROWS).flat_map(|row| Table::ALL.map(|table| set(table, &key(row), &value(row))));
+        self.commit(&Vec::from_iter(rows));
+    }
+
+    /// Reads the version, and then the first and the last stamped row of each table, one after the other.
+    fn stamps(&self) -> Vec<u64> {
+        let read = |table, row| {
+            let value = self.get(table, &[&key(row)]).pop().flatten().unwrap_or_default();
+            value.first_chunk().copied().map_or(0, u64::from_be_bytes)
+        };
+        let rows = Table::ALL
+            .into_iter()
+            .flat_map(|table| [read(table, 0), read(table, STAMPED_ROWS - 1)]);
+        std::iter::once(self.version()).chain(rows).collect()
     }
 
     /// Commits keys with empty values.
@@ -291,54 +352,18 @@ fn versions(backend: &Tested) {
             "a conflict changes no value",
         );
     }
-}
-
-fn many(backend: &Tested) {
-    let changes = (0..10_000).map(|number| set(Table::Entries, &key(number), &number.to_be_bytes()));
-    backend.commit(&changes.collect::<Vec<_>>());
-    let numbers = (0..2000).map(|number| number * 7 % 10_001);
-    let keys: Vec<_> = numbers.clone().map(key).collect();
-    let keys: Vec<_> = keys.iter().map(|key| &key[..]).collect();
-    let expected: Vec<_> = numbers.map(|number| some(&number.to_be_bytes())).collect();
-    let found = backend.get(Table::Entries, &keys);
-    check(found, expected, "many keys have their values");
-}
-
-fn threads(backend: &Tested) {
-    // Large enough for a backend to keep it apart, and to free it while it is read.
-    let value = |number: u8| vec![number; 5000];
-    let commit = |number| {
-        backend.commit(&[
-            set(Table::Bodies, &key(0), &value(number)),
-            set(Table::ByDue, &key(number.into()), b""),
-        ]);
-    };
-    commit(0);
-    let is_done = AtomicBool::new(false);
-    let read = || {
-        let mut latest = 0;
-        while !is_done.load(Ordering::Relaxed) {
-            let found = backend.get(Table::Bodies, &[&key(0)]).pop().flatten();
-            let found = found.expect("the backend breaks a rule: readers find a value while it is replaced");
-            check(found[..] == value(found[0]), true, "a value is read as a whole");
-            check(found[0] >= latest, true, "readers see commits in order");
-            latest = found[0];
-            let keys = backend.range(&key(0), &key(u64::MAX), 1000).len();
-            check(keys > latest.into(), true, "a range has all earlier commits");
-        }
-    };
-    thread::scope(|scope| {
-        let readers = [0; 4].map(|_| scope.spawn(read));
-        for number in 1..100 {
-            commit(number);
-            let found = backend.get(Table::Bodies, &[&key(0)]);
-            check(found, [some(&value(number))], "a commit can be read at once");
-        }
-        is_done.store(true, Ordering::Relaxed);
-        for reader in readers {
-            reader.join().expect("a reader panicked; its message is above");
-        }
-    });
+    for (expected, next) in [(largest, 5), (5, 5)] {
+        commit(expected, next, &changes).expect("commit returned an error");
+        check(backend.version(), next, "a version may fall, or stay the same");
+    }
+    for (expected, next) in [(6, 7), (4, 4)] {
+        let is_refused = matches!(commit(expected, next, &[]), Err(StoreError::Conflict));
+        check(
+            is_refused,
+            true,
+            "a commit without changes compares the version too",
+        );
+    }
 }
 
 fn reopened(mut open: impl FnMut() -> Tested) {
@@ -348,8 +373,8 @@ fn reopened(mut open: impl FnMut() -> Tested) {
     drop(backend);
     let backend = open();
     let found = backend.get(table, &[b"kept", b"removed"]);
-    check(found, [some(b"2"), None], "the last commit survives a crash");
-    check(backend.version(), 2, "the version survives a crash");
+    check(found, [some(b"2"), None], "the last commit survives reopening");
+    check(backend.version(), 2, "the version survives reopening");
 }
 
 fn reopened_often(mut open: impl FnMut() -> Tested) {
@@ -365,7 +390,7 @@ fn reopened_often(mut open: impl FnMut() -> Tested) {
         let backend = open();
         for (key, round) in &rounds {
             for table in Table::ALL {
-                let rule = "after a crash, a commit is complete in all tables";
+                let rule = "after reopening, a commit is complete in all tables";
                 check(backend.get(table, &[key]), [some(&round.to_be_bytes())], rule);
             }
         }

@@ -1,5 +1,8 @@
 //! The backends of this crate keep the rules, and the suite notices when a backend breaks one.
 
+#[cfg(feature = "redb")]
+mod crash;
+
 use std::collections::HashMap;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,7 +15,7 @@ use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table}
 #[test]
 fn memory_keeps_the_rules() {
     let proven = conformance::run(Durability::InMemory, |_| MemoryBackend::default());
-    assert!(!proven.contains(&"commits survive a crash"));
+    assert!(!proven.contains(&"commits survive reopening"));
 }
 
 #[cfg(feature = "redb")]
@@ -22,7 +25,7 @@ fn redb_keeps_the_rules() {
     let proven = conformance::run(Durability::Persistent, |name| {
         kad_store::RedbBackend::open(folder.path().join(name), &Default::default()).unwrap()
     });
-    assert!(proven.contains(&"commits survive a crash"));
+    assert!(proven.contains(&"commits survive reopening"));
 }
 
 #[cfg(feature = "tokio")]
@@ -81,6 +84,21 @@ mod remote {
     }
 
     #[tokio::test]
+    async fn a_call_without_an_answer_is_cancelled_at_its_time_limit() {
+        let (backend, silent) = (Remote::new().await, Remote::new().await);
+        let silent_address = silent.socket.local_addr().unwrap();
+        silent
+            .socket
+            .connect(backend.socket.local_addr().unwrap())
+            .await
+            .unwrap();
+        backend.socket.connect(silent_address).await.unwrap();
+        let backend = Blocking::new(backend);
+        let version = tokio::task::spawn_blocking(move || backend.version());
+        assert!(matches!(version.await.unwrap(), Err(StoreError::Timeout)));
+    }
+
+    #[tokio::test]
     async fn an_asynchronous_backend_with_sockets_and_timers_keeps_the_rules() {
         let runtime = tokio::runtime::Handle::current();
         let run = move || {
@@ -106,27 +124,40 @@ enum Bug {
     IgnoresLimits,
     CutsLargeValues,
     TakesFewChanges,
+    TakesFewBytes,
+    ReturnsShortRanges,
+    GetsFewKeys,
+    IsNotAtomic,
+    ComparesBeforeItLocks,
+    SkipsEmptyCommits,
     RemovesBeforeItReplaces,
     ForgetsTheLastCommit,
     ForgetsATable,
     IgnoresTheVersion,
 }
 
-const BUGS: [Bug; 14] = [
-    Bug::LeavesOutMissingValues,
-    Bug::SortsTheKeysOfAGet,
-    Bug::NeverRemoves,
-    Bug::HasOneTable,
-    Bug::ComparesAsText,
-    Bug::IncludesTheEnd,
-    Bug::ExcludesTheStart,
-    Bug::IgnoresLimits,
-    Bug::CutsLargeValues,
-    Bug::TakesFewChanges,
-    Bug::RemovesBeforeItReplaces,
-    Bug::ForgetsTheLastCommit,
-    Bug::ForgetsATable,
-    Bug::IgnoresTheVersion,
+/// Each bug, with words of the rule that it breaks.
+const BUGS: [(Bug, &str); 20] = [
+    (Bug::LeavesOutMissingValues, "latest values"),
+    (Bug::SortsTheKeysOfAGet, "latest values"),
+    (Bug::NeverRemoves, "latest values"),
+    (Bug::HasOneTable, "share their keys"),
+    (Bug::ComparesAsText, "order of its bytes"),
+    (Bug::IncludesTheEnd, "includes its start"),
+    (Bug::ExcludesTheStart, "includes its start"),
+    (Bug::IgnoresLimits, "its limit"),
+    (Bug::CutsLargeValues, "all sizes"),
+    (Bug::TakesFewChanges, "262,144"),
+    (Bug::TakesFewBytes, "64 MiB"),
+    (Bug::ReturnsShortRanges, "1,025"),
+    (Bug::GetsFewKeys, "65,536"),
+    (Bug::IsNotAtomic, "atomic"),
+    (Bug::ComparesBeforeItLocks, "concurrent commits"),
+    (Bug::SkipsEmptyCommits, "sets the version"),
+    (Bug::RemovesBeforeItReplaces, "whole values"),
+    (Bug::ForgetsTheLastCommit, "reopening"),
+    (Bug::ForgetsATable, "reopening"),
+    (Bug::IgnoresTheVersion, "sets the version"),
 ];
 
 /// A good backend with a bug.
@@ -161,6 +192,9 @@ impl Backend for Faulty {
         if self.has(Bug::LeavesOutMissingValues) {
             values.retain(Option::is_some);
         }
+        if self.has(Bug::GetsFewKeys) {
+            values.iter_mut().skip(2000).for_each(|value| *value = None);
+        }
         Ok(values)
     }
 
@@ -172,6 +206,7 @@ impl Backend for Faulty {
             Some(Bug::ExcludesTheStart) if start[..] < *range.end => {
                 self.backend.range(table, &start..range.end, limit)
             }
+            Some(Bug::ReturnsShortRanges) => self.backend.range(table, range, limit.min(1000)),
             Some(Bug::IgnoresLimits) => self.backend.range(table, range, usize::MAX),
             _ => self.backend.range(self.table(table), range, limit),
         }?;
@@ -197,7 +232,28 @@ impl Backend for Faulty {
                 let values = changes.iter_mut().filter_map(|change| change.value.as_mut());
                 values.for_each(|value| value.truncate(65_535));
             }
-            Some(Bug::TakesFewChanges) => changes.truncate(1000),
+            Some(Bug::TakesFewChanges) => changes.truncate(10_000),
+            Some(Bug::TakesFewBytes) => {
+                let values = changes.iter().filter_map(|change| change.value.as_ref());
+                if values.map(Bytes::len).sum::<usize>() > 10_000_000 {
+                    return Err(StoreError::backend("the transaction is too large"));
+                }
+            }
+            Some(Bug::SkipsEmptyCommits) if changes.is_empty() => return Ok(()),
+            Some(Bug::IsNotAtomic) => {
+                for changes in changes.chunks(1000) {
+                    self.backend.commit(Commit {
+                        expected,
+                        next: expected,
+                        changes,
+                    })?;
+                    std::thread::sleep(std::time::Duration::from_millis(2));
+                }
+            }
+            Some(Bug::ComparesBeforeItLocks) if self.version()? == expected => {
+                std::thread::sleep(std::time::Duration::from_millis(2));
+                expected = self.version()?;
+            }
             Some(Bug::RemovesBeforeItReplaces) => {
                 let removed = changes.iter().map(|change| Change {
                     value: None,
@@ -269,11 +325,11 @@ fn panic_message(bug: Option<Bug>) -> Option<String> {
 #[test]
 fn the_suite_notices_each_planted_bug() {
     assert_eq!(panic_message(None), None, "the wrapper itself breaks nothing");
-    for bug in BUGS {
+    for (bug, rule) in BUGS {
         let panic_message = panic_message(Some(bug)).unwrap_or_else(|| panic!("{bug:?} was not noticed"));
         assert!(
-            panic_message.contains("rule") || panic_message.contains("a reader panicked"),
-            "{bug:?} was noticed, but not as a broken rule: {panic_message}"
+            panic_message.contains(rule),
+            "{bug:?} was noticed, but by another rule: {panic_message}"
         );
     }
 }

@@ -1,6 +1,7 @@
 //! The integration tests of `kad-store`. They share one program, which is quicker to build and to run.
 
 mod conformance;
+mod faults;
 mod flood;
 #[cfg(all(unix, feature = "redb"))]
 mod kill;
@@ -8,4 +9,5 @@ mod model;
 mod pages;
 #[cfg(feature = "redb")]
 mod redb;
+mod scale;
 mod store;

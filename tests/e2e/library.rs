@@ -19,4 +19,5 @@ mod providers;
 mod quotas;
 mod ranges;
 mod refusals;
+mod remote_store;
 mod slow_uplink;

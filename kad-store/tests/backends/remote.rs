@@ -1,0 +1,146 @@
+//! A database in memory with the faults of a server: it hangs, applies commits late, and loses commits.
+#![allow(dead_code, reason = "no test uses all of it")]
+
+use std::ops::Range;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fault {
+    /// Calls fail at once.
+    Refuses,
+    /// Calls wait until the fault ends.
+    Hangs,
+    /// Commits fail, and take effect with [`Remote::deliver`].
+    DelaysCommits,
+    /// Each call takes this long.
+    Slow(Duration),
+}
+
+/// One node's connection to a database. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Remote(Arc<(Mutex<State>, Condvar)>);
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) database: Arc<MemoryBackend>,
+    pub(crate) is_exclusive: bool,
+    /// The table of each read, and `None` for each commit.
+    pub(crate) calls: Vec<Option<Table>>,
+    fault: Option<Fault>,
+    delayed: Vec<(u64, u64, Vec<Change>)>,
+}
+
+impl Remote {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.0.0.lock().unwrap()
+    }
+
+    /// Another connection to the same database.
+    pub(crate) fn connect(&self) -> Self {
+        let other = Self::default();
+        other.state().database = self.state().database.clone();
+        other
+    }
+
+    pub(crate) fn set_fault(&self, fault: Option<Fault>) {
+        self.state().fault = fault;
+        self.0.1.notify_all();
+    }
+
+    pub(crate) fn take_calls(&self) -> Vec<Option<Table>> {
+        std::mem::take(&mut self.state().calls)
+    }
+
+    /// Passes the delayed commits to the database, and returns how many of them it has applied.
+    pub(crate) fn deliver(&self) -> usize {
+        let state = &mut *self.state();
+        let is_applied = |&(expected, next, ref changes): &(_, _, Vec<_>)| {
+            state
+                .database
+                .commit(Commit {
+                    expected,
+                    next,
+                    changes,
+                })
+                .is_ok()
+        };
+        state.delayed.drain(..).filter(is_applied).count()
+    }
+
+    /// A standby that gets no further commits. Assign it to [`State::database`] for a failover.
+    pub(crate) fn standby(&self) -> Arc<MemoryBackend> {
+        let (state, standby) = (self.state(), Arc::new(MemoryBackend::default()));
+        let (next, changes) = (state.database.version().unwrap(), &rows(&*state.database));
+        standby
+            .commit(Commit {
+                expected: 0,
+                next,
+                changes,
+            })
+            .unwrap();
+        standby
+    }
+
+    fn reach(&self) -> Result<MutexGuard<'_, State>, StoreError> {
+        let fault = self.state().fault;
+        match fault {
+            Some(Fault::Refuses) => return Err(StoreError::backend("connection refused")),
+            Some(Fault::Slow(delay)) => std::thread::sleep(delay),
+            _ => {}
+        }
+        Ok(self
+            .0
+            .1
+            .wait_while(self.state(), |state| state.fault == Some(Fault::Hangs))
+            .unwrap())
+    }
+}
+
+impl Backend for Remote {
+    fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
+        self.state().calls.push(Some(table));
+        self.reach()?.database.get(table, keys)
+    }
+
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+        self.state().calls.push(Some(table));
+        self.reach()?.database.range(table, range, limit)
+    }
+
+    fn version(&self) -> Result<u64, StoreError> {
+        self.reach()?.database.version()
+    }
+
+    fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+        self.state().calls.push(None);
+        let mut state = self.reach()?;
+        if state.fault == Some(Fault::DelaysCommits) {
+            state
+                .delayed
+                .push((commit.expected, commit.next, commit.changes.to_vec()));
+            return Err(StoreError::Timeout);
+        }
+        state.database.commit(commit)
+    }
+
+    fn is_exclusive(&self) -> bool {
+        self.state().is_exclusive
+    }
+}
+
+/// All rows of a database.
+pub(crate) fn rows(backend: &dyn Backend) -> Vec<Change> {
+    let rows_of = |table| {
+        let pairs = backend.range(table, &[]..&[u8::MAX; 74], usize::MAX).unwrap();
+        pairs.into_iter().map(move |(key, value)| Change {
+            table,
+            key,
+            value: Some(value),
+        })
+    };
+    Table::ALL.into_iter().flat_map(rows_of).collect()
+}

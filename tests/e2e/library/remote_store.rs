@@ -1,0 +1,342 @@
+//! A node whose database hangs, loses commits, is far away, or is taken over by another node.
+
+#[path = "../../../kad-store/tests/backends/remote.rs"]
+mod remote;
+
+use std::time::{Duration, Instant};
+
+use kad_node::files::PutFileOptions;
+use kad_node::pins::PinState;
+use kad_node::{
+    Builder, HealthState, Key, Keypair, NetworkKind, NetworkSecret, Node, PutOptions, SpawnError,
+    WireAddress as _,
+};
+use kad_store::{Backend as _, Change, Commit, Limits, Store, StoreError, TAKEOVER_DELAY, Table};
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::{sleep, timeout};
+
+use self::remote::{Fault, Remote, rows};
+use super::pins::{CHUNK, builder, client_of, eventually, noise, pins, read};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn on(database: &Remote) -> Builder {
+    builder()
+        .keypair(Keypair::from_secret(&[1; 32]))
+        .peer_record(false)
+        .store(database.clone())
+}
+
+/// A node on the database, and a peer with a store in memory.
+async fn pair(database: &Remote) -> (Node, Node) {
+    let peer = builder().peer_record(false).spawn().await.unwrap();
+    let node = on(database)
+        .bootstrap(peer.local().address.sockets()[0])
+        .spawn()
+        .await
+        .unwrap();
+    node.joined().await.unwrap();
+    eventually("the peer knows the node", async || {
+        !peer.contacts().await.unwrap().is_empty()
+    })
+    .await;
+    (node, peer)
+}
+
+async fn put(node: &Node, value: &str) -> Key {
+    node.put(value, PutOptions::default().wait_for_all(true))
+        .await
+        .unwrap()
+        .key
+}
+
+async fn put_many(node: &Node, values: usize, ttl: Duration) {
+    let (values, options) = (
+        (0..values).map(|number| number.to_string()),
+        PutOptions::default().ttl(ttl),
+    );
+    assert_eq!(
+        node.put_many(values, options.wait_for_all(true), drop)
+            .await
+            .unwrap()
+            .failed,
+        0
+    );
+}
+
+fn bodies(database: &Remote) -> Vec<Change> {
+    let is_record =
+        |row: &Change| row.table == Table::Bodies && row.value.as_ref().unwrap().len() < 2 * CHUNK;
+    rows(&database.connect()).into_iter().filter(is_record).collect()
+}
+
+async fn within<T>(limit: Duration, what: &str, work: impl Future<Output = T>) -> T {
+    let began = Instant::now();
+    let result = timeout(limit, work).await.expect(what);
+    eprintln!("{what}: {:?}", began.elapsed());
+    result
+}
+
+#[tokio::test]
+async fn a_node_with_a_hanging_database_reads_from_peers_is_unhealthy_and_stops() {
+    let database = Remote::default();
+    let (node, _peer) = pair(&database).await;
+    let key = put(&node, "value").await;
+    database.set_fault(Some(Fault::Hangs));
+    assert_eq!(node.get(key).await.unwrap().unwrap().bytes, "value");
+    eventually("the hang is reported", async || node.store_error().is_some()).await;
+    assert_eq!(node.health().await.unwrap().state(), HealthState::Unhealthy);
+    within(60 * SECOND, "shutdown", node.shutdown()).await.unwrap();
+    database.set_fault(None);
+}
+
+#[tokio::test]
+#[ignore = "timing: .ci/long slow"]
+async fn a_hang_of_a_minute_and_its_end_are_noticed_within_5_s() {
+    let database = Remote::default();
+    let (node, peer) = pair(&database).await;
+    let key = put(&node, "value").await;
+    database.set_fault(Some(Fault::Hangs));
+    let (end, fails) = (sleep(60 * SECOND), async || node.store_error().is_some());
+    within(5 * SECOND, "unhealthy", eventually("unhealthy", fails)).await;
+    within(SECOND, "get", node.get(key)).await.unwrap().unwrap();
+    end.await;
+    peer.ping(node.local().clone())
+        .await
+        .expect_err("another node may have the id by now");
+    database.set_fault(None);
+    within(
+        5 * SECOND,
+        "healthy",
+        eventually("healthy", async || !fails().await),
+    )
+    .await;
+    peer.ping(node.local().clone()).await.unwrap();
+    database.set_fault(Some(Fault::Hangs));
+    within(SECOND, "first get", node.get(key)).await.unwrap().unwrap();
+    within(10 * SECOND, "shutdown", node.shutdown()).await.unwrap();
+    database.set_fault(None);
+}
+
+#[tokio::test]
+async fn a_slow_disk_fails_no_put_and_does_not_hide_the_only_copy() {
+    let disk = Remote::default();
+    disk.state().is_exclusive = true;
+    let node = on(&disk).spawn().await.unwrap();
+    let key = put(&node, "old").await;
+    disk.take_calls();
+    disk.set_fault(Some(Fault::Hangs));
+    let stall = async {
+        sleep(4 * SECOND).await;
+        let error = node.store_error();
+        disk.set_fault(None);
+        error
+    };
+    let (error, found, _) = tokio::join!(stall, node.get(key), put(&node, "new"));
+    assert_eq!((error, found.unwrap().unwrap().bytes), (None, "old".into()));
+    assert_eq!(
+        disk.take_calls()
+            .iter()
+            .filter(|call| **call == Some(Table::Bodies))
+            .count(),
+        1
+    );
+}
+
+#[tokio::test]
+async fn a_second_node_is_refused_and_a_node_that_has_lost_its_store_stops() {
+    let database = Remote::default();
+    let node = on(&database).spawn().await.unwrap();
+    let second = on(&database.connect()).spawn().await;
+    assert!(
+        matches!(second, Err(SpawnError::Store(StoreError::InUse))),
+        "{second:?}"
+    );
+    let take_over = async || Store::claim(database.connect(), Limits::default(), Duration::ZERO).is_ok();
+    eventually("the store is taken over", take_over).await;
+    within(60 * SECOND, "stopped", node.stopped()).await;
+    assert_eq!(node.store_error(), Some(StoreError::Fenced.to_string()));
+}
+
+#[tokio::test]
+#[ignore = "timing: .ci/long slow"]
+async fn a_partitioned_node_is_replaced_within_20_s_and_stops_within_5_s_of_its_return() {
+    let database = Remote::default();
+    let old = on(&database).spawn().await.unwrap();
+    let key = put(&old, "value").await;
+    database.set_fault(Some(Fault::Hangs));
+    let began = Instant::now();
+    let new = within(20 * SECOND, "takeover", on(&database.connect()).spawn())
+        .await
+        .unwrap();
+    assert!(began.elapsed() >= TAKEOVER_DELAY);
+    database.set_fault(None);
+    within(5 * SECOND, "the loser stops", old.stopped()).await;
+    new.shutdown().await.unwrap();
+    let third = within(2 * SECOND, "restart", on(&database).spawn())
+        .await
+        .unwrap();
+    assert!(third.get(key).await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn repair_restores_200_records_that_a_failover_has_lost() {
+    let database = Remote::default();
+    let (node, _peer) = pair(&database).await;
+    let standby = database.standby();
+    put_many(&node, 200, 3600 * SECOND).await;
+    eventually("the records are stored", async || bodies(&database).len() == 200).await;
+    database.state().database = standby;
+    let rebuilt = eventually("rebuilt", async || {
+        node.stats().await.unwrap().storage.rebuilds == 1
+    });
+    within(60 * SECOND, "rebuilt", rebuilt).await;
+    eventually("the records are back", async || bodies(&database).len() == 200).await;
+}
+
+#[tokio::test]
+async fn pinned_files_are_checked_and_completed_after_lost_commits() {
+    let (database, server) = (Remote::default(), builder().spawn().await.unwrap());
+    // A client fetches nothing by repair.
+    let node = client_of(&server, on(&database)).await;
+    let bytes = noise(1, 9 * CHUNK);
+    node.pins()
+        .put("", &bytes[..], PutFileOptions::default(), drop)
+        .await
+        .unwrap();
+    let (standby, before) = (database.standby(), bodies(&database));
+    let next = standby.version().unwrap();
+    let changes = &[Table::Entries, Table::Bodies].map(|table| Change {
+        table,
+        key: before[0].key.clone(),
+        value: None,
+    });
+    standby
+        .commit(Commit {
+            expected: next,
+            next,
+            changes,
+        })
+        .unwrap();
+    eventually("the standby is behind", async || {
+        database.version().unwrap() != next
+    })
+    .await;
+    database.state().database = standby;
+    let is_complete =
+        async || bodies(&database) == before && matches!(pins(&node).await[0].state, PinState::Pinned);
+    eventually("the chunk is back", is_complete).await;
+}
+
+#[tokio::test]
+async fn an_upload_fails_if_the_database_has_lost_its_first_chunks() {
+    let database = Remote::default();
+    let node = on(&database).spawn().await.unwrap();
+    let (standby, (mut input, reader)) = (database.standby(), tokio::io::duplex(99 * CHUNK));
+    let failover = async {
+        input.write_all(&noise(0, 30 * CHUNK)).await.unwrap();
+        eventually("chunks are pinned", async || bodies(&database).len() >= 30).await;
+        // A heartbeat should notice the loss, and not a write of the upload.
+        sleep(SECOND).await;
+        database.state().database = standby;
+        let has_recovered =
+            async || node.stats().await.unwrap().storage.rebuilds == 1 && node.store_error().is_none();
+        eventually("the store recovers", has_recovered).await;
+        drop(input);
+    };
+    let (stored, ()) = tokio::join!(
+        node.pins().put("", reader, PutFileOptions::default(), drop),
+        failover
+    );
+    assert!(stored.is_err() && pins(&node).await.is_empty());
+}
+
+#[tokio::test]
+async fn storing_500_values_again_takes_at_most_30_calls() {
+    let database = Remote::default();
+    let node = on(&database).spawn().await.unwrap();
+    let client = client_of(&node, builder().peer_record(false)).await;
+    database.set_fault(Some(Fault::Slow(Duration::from_millis(20))));
+    put_many(&client, 500, 3600 * SECOND).await;
+    database.take_calls();
+    put_many(&client, 500, 7200 * SECOND).await;
+    let mut calls = database.take_calls();
+    // The node looks for incomplete pins meanwhile.
+    calls.retain(|call| *call != Some(Table::Meta));
+    eprintln!("calls for 500 values: {}", calls.len());
+    assert!(calls.len() <= 30, "{calls:?}");
+}
+
+#[tokio::test]
+async fn pinning_a_chunk_needs_no_read() {
+    let database = Remote::default();
+    let node = on(&database).spawn().await.unwrap();
+    database.take_calls();
+    node.pins()
+        .put("", &noise(0, 400 * CHUNK)[..], PutFileOptions::default(), drop)
+        .await
+        .unwrap();
+    let reads = Vec::from_iter(database.take_calls().into_iter().flatten());
+    eprintln!("reads for 400 chunks: {}", reads.len());
+    assert!(reads.len() < 50, "{reads:?}");
+}
+
+#[tokio::test]
+async fn a_node_without_a_data_directory_finds_its_peers_pins_and_kind_of_network_in_its_store() {
+    let database = Remote::default();
+    let (node, peer) = pair(&database).await;
+    let file = node
+        .pins()
+        .put("", &b"pinned"[..], PutFileOptions::default(), drop)
+        .await
+        .unwrap();
+    node.shutdown().await.unwrap();
+
+    let node = on(&database).spawn().await.unwrap();
+    node.joined().await.unwrap();
+    node.shutdown().await.unwrap();
+    assert!(peer.blackhole());
+
+    // Without the recorded kind, a public address would make the network open.
+    let node = on(&database)
+        .external_address("8.8.8.8:4000".parse().unwrap())
+        .spawn()
+        .await
+        .unwrap();
+    assert_eq!(node.network_kind(), NetworkKind::Own);
+    assert_eq!(pins(&node).await[0].key, file.key);
+    assert_eq!(read(&node, file.key).await.unwrap(), b"pinned");
+    let is_missed = |problem: &_| matches!(problem, kad_node::Problem::Unreachable(_));
+    eventually("the peer still counts", async || {
+        node.health().await.unwrap().problems.iter().any(is_missed)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_store_belongs_to_its_first_node_and_network_until_it_is_reassigned() {
+    let folder = tempfile::tempdir().unwrap();
+    for base in [
+        Node::builder().store(Remote::default()),
+        Node::builder().data(folder.path()),
+    ] {
+        let node = |key| base.clone().keypair(Keypair::from_secret(&[key; 32]));
+        let member = |key, network| node(key).network(network).listen("127.0.0.1:0".parse().unwrap());
+        let run =
+            async |builder: Builder| Ok::<_, SpawnError>(builder.spawn().await?.shutdown().await.unwrap());
+        run(node(1).standalone_by_default(NetworkSecret::new([1; 32])))
+            .await
+            .unwrap();
+        run(member(1, "first")).await.unwrap();
+        assert!(matches!(
+            run(member(2, "first")).await,
+            Err(SpawnError::Store(StoreError::OtherNode { .. }))
+        ));
+        assert!(matches!(
+            run(member(1, "second")).await,
+            Err(SpawnError::Store(StoreError::OtherNetwork { .. }))
+        ));
+        run(member(2, "second").reassign_store(true)).await.unwrap();
+        run(member(2, "second")).await.unwrap();
+    }
+}
