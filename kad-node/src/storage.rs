@@ -140,7 +140,7 @@ impl Storage {
             self.health.count(|stats| stats.failures += 1);
             return false;
         };
-        let reads = Prefetch::for_puts(&entries);
+        let reads = Prefetch::for_puts(&entries, origin);
         let put = move |writer: &mut Writer| Ok(writer.put(entries, origin));
         let done = move |reply| {
             drop(permit);

@@ -34,7 +34,7 @@ pub fn execute(
 ) -> Result<StoreReply, StoreError> {
     store.set_time(now);
     match &op {
-        StoreOp::Put { entries, .. } => store.prefetch(&Prefetch::for_puts(entries))?,
+        StoreOp::Put { entries, origin } => store.prefetch(&Prefetch::for_puts(entries, *origin))?,
         StoreOp::Renew { values, .. } | StoreOp::Reschedule { values, .. } => {
             store.prefetch(&Prefetch::for_values(values.iter().map(|(key, _)| *key)))?;
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kad_core::{Key, Kind, NodeId, RawRecord, Slot, StoreEntry};
+use kad_core::{Key, Kind, NodeId, Origin, RawRecord, Slot, StoreEntry};
 
 use super::{MAX_BATCH_BYTES, MAX_BATCH_SLOTS, Store};
 use crate::{Entry, StoreError};
@@ -18,14 +18,16 @@ pub struct Prefetch {
 impl Prefetch {
     /// For [`Store::put`] of these records, which reads the stored records to replace damaged copies.
     #[must_use]
-    pub fn for_puts(puts: &[StoreEntry]) -> Self {
-        let records: BTreeSet<_> = puts
+    pub fn for_puts(puts: &[StoreEntry], origin: Origin) -> Self {
+        let slots = puts
             .iter()
-            .filter_map(|put| Some(put.record.as_ref().ok()?.slot()))
-            .collect();
+            .filter_map(|put| Some(put.record.as_ref().ok()?.slot()));
+        // A republished immutable value is only rescheduled.
+        let is_read =
+            |slot: &Slot| !matches!((slot.kind, origin), (Kind::Immutable, Origin::Republished { .. }));
         Self {
-            entries: records.clone(),
-            records,
+            entries: slots.clone().collect(),
+            records: slots.filter(is_read).collect(),
         }
     }
 

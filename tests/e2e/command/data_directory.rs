@@ -102,6 +102,19 @@ fn a_directory_remembers_its_network_and_refuses_another() {
 }
 
 #[test]
+fn a_directory_that_has_lost_its_key_keeps_its_files_once_its_store_is_reassigned() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = Daemon::with_data(dir.path(), None);
+    let key = text(&daemon.put(b"pinned", &[])["key"]);
+    daemon.stop(Signal::SIGTERM);
+    fs::remove_file(dir.path().join("key")).unwrap();
+    let error = finish(kad_node().args(["run", "--data", path(dir.path())])).failure(2);
+    assert!(error.contains("--reassign-store"), "{error}");
+    let daemon = Daemon::start_in(dir.path(), &["--reassign-store"]);
+    assert_eq!(daemon.run(&["get", &key]).text(), "pinned");
+}
+
+#[test]
 fn the_config_file_selects_the_node_of_each_command_also_in_a_long_path() {
     let (dir, first) = (tempfile::tempdir().unwrap(), Daemon::start::<&str>(&[]));
     let (data, config) = (dir.path().join("long".repeat(50)), dir.path().join("node.toml"));

@@ -268,17 +268,23 @@ async fn storing_500_values_again_takes_at_most_30_calls() {
 }
 
 #[tokio::test]
-async fn pinning_a_chunk_needs_no_read() {
+async fn a_pinned_put_reads_no_body_few_rows_and_its_entries_in_batches() {
     let database = Remote::default();
     let node = on(&database).spawn().await.unwrap();
+    database.set_fault(Some(Fault::Slow(Duration::from_millis(20))));
     database.take_calls();
     node.pins()
         .put("", &noise(0, 400 * CHUNK)[..], PutFileOptions::default(), drop)
         .await
         .unwrap();
-    let reads = Vec::from_iter(database.take_calls().into_iter().flatten());
-    eprintln!("reads for 400 chunks: {}", reads.len());
-    assert!(reads.len() < 50, "{reads:?}");
+    let calls = database.take_calls();
+    let count = |kind| calls.iter().filter(|call| **call == kind).count();
+    let [bodies, rows, entries] = [Table::Bodies, Table::Meta, Table::Entries].map(Some).map(count);
+    eprintln!(
+        "400 chunks: {} commits; reads: {bodies} of bodies, {rows} of rows, {entries} of entries",
+        count(None)
+    );
+    assert!(bodies == 0 && rows < 50 && entries <= count(None));
 }
 
 #[tokio::test]

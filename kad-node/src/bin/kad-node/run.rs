@@ -148,10 +148,17 @@ async fn wait_for_stop<T>(node: &Node, stop: impl Future<Output = T>) -> Result<
         reason = stop => return Ok(reason),
         () = node.stopped() => {}
     }
+    let cause = node
+        .store_error()
+        .map(|error| format!(": {error}"))
+        .unwrap_or_default();
     // This saves what can be saved.
     let _ = node.shutdown().await;
-    Err(Failure::new(Code::Internal, "the node has stopped unexpectedly")
-        .with_hint("see its log, and restart it"))
+    Err(Failure::new(
+        Code::Internal,
+        format!("the node has stopped unexpectedly{cause}"),
+    )
+    .with_hint("see its log, and restart it"))
 }
 
 /// Logs once if there is no node to join. The node logs everything else itself.

@@ -147,7 +147,7 @@ impl SavedNetwork {
         if !self.standalone {
             self.secret = self.secret.or(settings.secret);
             let hint = format!(
-                "to move this node to the other network, delete {}",
+                "to move this node to the other network, delete {}, and start it once with --reassign-store",
                 data.path.join(FILE_NAME).display()
             );
             self.check(settings, &format!("the data directory {data}"))

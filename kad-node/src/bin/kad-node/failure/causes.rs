@@ -8,7 +8,7 @@ use kad_node::api::types::{Code, Problem};
 use kad_node::directory::{DirectoryError, ExtractError, PackError};
 use kad_node::files::GetFileError;
 use kad_node::identity::KeyFileError;
-use kad_node::{ConnectError, DenyFileError, JoinError, NodeError, SpawnError};
+use kad_node::{ConnectError, DenyFileError, JoinError, NodeError, SpawnError, StoreError};
 
 use super::{EXIT_USAGE, Failure};
 
@@ -65,6 +65,9 @@ impl From<SpawnError> for Failure {
         let hint = match &error {
             SpawnError::InUse { .. } => "; give another directory with --data",
             SpawnError::Bind(_) => "; give another address with --listen (port 0 is any free port)",
+            SpawnError::Store(StoreError::OtherNode { .. } | StoreError::OtherNetwork { .. }) => {
+                "; or start once with --reassign-store"
+            }
             SpawnError::Store(_) => "; move it away, or give another directory with --data",
             SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => io_hint(source),
             SpawnError::Key(

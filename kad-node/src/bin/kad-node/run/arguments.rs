@@ -61,6 +61,9 @@ pub(crate) struct Args {
     /// Do not store records for other nodes; routing continues
     #[arg(long)]
     no_store: bool,
+    /// Use a store of another node id or network, and record the new id and network; needed once, so it has no config key
+    #[arg(long)]
+    reassign_store: bool,
     /// Deny list: a file of keys and publishers that this node does not serve; reloaded on SIGHUP
     #[arg(long, value_name = "FILE")]
     deny: Option<PathBuf>,
@@ -146,6 +149,7 @@ impl Args {
         if let Some(path) = &settings.identity {
             builder = builder.keypair(read_key(path)?);
         }
+        builder = builder.reassign_store(self.reassign_store);
         if let Some(path) = &settings.deny {
             builder = builder.deny_list(DenyList::read(path)?);
         }
