@@ -27,6 +27,7 @@ jobs:
           - mainline
           - connections
           - nat-speed
+          - backends
           - speed
           - fuzz
           - portability
@@ -40,7 +41,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - if: matrix.suite == 'portability' || matrix.suite == 'packaging'
+      - if: matrix.suite == 'portability' || matrix.suite == 'packaging' || matrix.suite == 'backends'
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -71,6 +71,8 @@ pub struct ApiOptions {
     pub signer: Option<Keypair>,
     /// The data directory, whose free space the status reports.
     pub data: Option<PathBuf>,
+    /// Where the records are, if not in the data directory. The status shows this text, so it must contain no password.
+    pub external_store: Option<String>,
     /// The configured mode, which the status explains. Default automatic.
     pub mode: ModePolicy,
     /// The configured external address, which the status explains.

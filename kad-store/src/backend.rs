@@ -148,6 +148,10 @@ impl Table {
     }
 }
 
+/// The row of [`Table::Meta`] that marks a database whose large bodies are in a bucket. `ObjectBackend` hides the row.
+/// Without the bucket, a store would discard all records as damaged.
+pub(crate) const OBJECT_STORE_KEY: &str = "objects/store";
+
 /// A key and its value.
 pub type Pair = (Bytes, Bytes);
 

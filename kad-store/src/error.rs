@@ -86,6 +86,9 @@ pub enum StoreError {
     /// The [`Store`](crate::Store) of this reader was dropped.
     #[error("the store is closed")]
     Closed,
+    /// The database belongs to an `ObjectBackend`, but was opened without it. It was not changed.
+    #[error("the store keeps its large records in object storage, but no bucket was given")]
+    NeedsBucket,
     /// An I/O error, such as a full disk or a missing permission.
     #[error("the store cannot access the disk: {0}")]
     Io(#[from] io::Error),

@@ -2,6 +2,7 @@
 
 use kad_core::{NetworkId, NodeId};
 
+use crate::backend::OBJECT_STORE_KEY;
 use crate::{Backend, Meta, StoreError, Table};
 
 /// The version of the layout of keys and values, in any backend.
@@ -30,7 +31,7 @@ impl Identity {
     ///
     /// # Errors
     /// [`StoreError::OtherFormat`], [`StoreError::IncompleteCopy`], [`StoreError::OtherNode`],
-    /// [`StoreError::OtherNetwork`], and errors of the backend.
+    /// [`StoreError::OtherNetwork`], [`StoreError::NeedsBucket`], and errors of the backend.
     pub fn check(&self, backend: &dyn Backend) -> Result<(), StoreError> {
         check_format(backend)?;
         if let Some(recorded) = read(backend, NODE_KEY)?
@@ -68,13 +69,16 @@ impl Identity {
     }
 }
 
-/// Fails if a database has another format, or is an incomplete copy.
+/// Fails if a database has another format, lacks its bucket, or is an incomplete copy.
 pub(crate) fn check_format(backend: &dyn Backend) -> Result<(), StoreError> {
     if let Some(found) = read(backend, FORMAT_KEY)?.filter(|found| found != FORMAT) {
         return Err(StoreError::OtherFormat {
             found,
             supported: FORMAT,
         });
+    }
+    if read(backend, OBJECT_STORE_KEY)?.is_some() {
+        return Err(StoreError::NeedsBucket);
     }
     read(backend, INCOMPLETE_KEY)?.map_or(Ok(()), |_| Err(StoreError::IncompleteCopy))
 }

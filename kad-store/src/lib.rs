@@ -57,6 +57,7 @@
 //!
 //! # Features
 //! `redb` (default): the embedded database, `RedbBackend`. `tokio`: `Blocking`, which runs an [`AsyncBackend`].
+//! `postgres`: the module `postgres`. `s3`: the module `objects`, which keeps large records in object storage.
 #![forbid(unsafe_code)]
 
 // The test backends in tests/backends import this crate by its name.
@@ -74,7 +75,11 @@ mod index;
 mod layout;
 mod memory;
 mod meta;
+#[cfg(feature = "s3")]
+pub mod objects;
 mod ownership;
+#[cfg(feature = "postgres")]
+pub mod postgres;
 mod reader;
 mod record;
 #[cfg(feature = "redb")]

@@ -158,19 +158,23 @@ class Network(ExitStack):
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="kad-")))
         self.callback(self._check_logs)
 
-    def start(self, *options: str) -> Node:
-        """Starts a node, and waits until it has a peer, unless it is the first node."""
-        data = self.directory / str(len(self.nodes))
+    def next_directory(self) -> Path:
+        """The data directory of the next node."""
+        return self.directory / str(len(self.nodes))
+
+    def start(self, *options: str, joins: bool = True) -> Node:
+        """Starts a node, and waits until it has a peer, unless it is the first node or does not join."""
+        data = self.next_directory()
         command = [self.program, "run", "--json", "--no-mdns", "--no-port-mapping", "--data", data, *options]
         command += [f"--{listener}=127.0.0.1:0" for listener in ("listen", "api", "gateway", "metrics")]
-        command += [f"--bootstrap={first.address}" for first in self.nodes[:1]]
+        command += [f"--bootstrap={first.address}" for first in self.nodes[:1] if joins]
         with data.with_suffix(".log").open("wb") as log:
             process = self.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log))
         self.callback(process.kill)
         started = json.loads(process.stdout.readline() or "{}")
         assert "id" in started, f"{started} {data.with_suffix('.log').read_text()}"
         node = Node(process, data, started)
-        if self.nodes:
+        if self.nodes and joins:
             until("the node has a peer", lambda: node.get("/v1/peers")["peers"])
         self.nodes.append(node)
         return node

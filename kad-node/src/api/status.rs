@@ -64,9 +64,11 @@ impl Api {
             connections: stats.transport.connections,
             network_size: stats.core.network_size.map(|size| size.nodes),
             storage: stats.storage.into(),
+            external_store: options.external_store.clone(),
             free_bytes: options
                 .data
                 .as_deref()
+                .filter(|_| options.external_store.is_none())
                 .and_then(DiskSpace::of)
                 .map(|disk| disk.free),
             bytes_sent: stats.transport.bytes_sent,

@@ -38,6 +38,8 @@ pub struct Status {
     /// Its store.
     #[serde(flatten)]
     pub storage: Storage,
+    /// The URLs of the database and the bucket, if the records are not in the data directory.
+    pub external_store: Option<String>,
     /// The free space on the disk of the data directory.
     pub free_bytes: Option<u64>,
     /// Bytes of messages sent since the start.

@@ -69,7 +69,12 @@ pub(crate) struct Settings {
     pub(crate) max_download: Option<NonZeroU64>,
     pub(crate) mode: ModeSetting,
     pub(crate) peer_record: bool,
+    #[serde(deserialize_with = "values::store")]
     pub(crate) store: bool,
+    pub(crate) store_url: Option<String>,
+    pub(crate) object_store: Option<String>,
+    #[serde(deserialize_with = "values::optional_duration")]
+    pub(crate) object_retention: Option<Duration>,
     pub(crate) relay: bool,
     pub(crate) port_mapping: bool,
     pub(crate) mdns: bool,
@@ -114,6 +119,9 @@ impl Default for Settings {
             mode: ModeSetting::Auto,
             peer_record: true,
             store: true,
+            store_url: None,
+            object_store: None,
+            object_retention: None,
             relay: true,
             port_mapping: true,
             mdns: true,

@@ -10,6 +10,7 @@ mod config;
 mod connect;
 mod crawl;
 mod data_directory;
+mod external_store;
 mod failure;
 mod format;
 mod forward;
@@ -40,6 +41,7 @@ mod session;
 mod signals;
 mod signed;
 mod status;
+mod store;
 mod testnet;
 mod token;
 mod untrusted;
@@ -69,7 +71,10 @@ struct Cli {
 
 /// The commands in the order of the help, which clap cannot group.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Node", &["run", "status", "peers", "token", "leave", "forget"]),
+    (
+        "Node",
+        &["run", "status", "peers", "token", "leave", "forget", "store"],
+    ),
     ("Files", &["put", "get", "ls", "pin"]),
     ("Records", &["record", "provide", "providers"]),
     ("Connections", &["listen", "connect", "forward"]),
@@ -120,6 +125,9 @@ enum Command {
     Leave(NodeArgs),
     /// Stop counting a machine that is gone for good
     Forget(leave::ForgetArgs),
+    /// Copy a store to or from PostgreSQL, or sweep its bucket
+    #[command(subcommand)]
+    Store(store::Command),
     /// Test a network on this machine: store a file, kill a quarter of the nodes, and read the file back
     Testnet(testnet::Args),
     /// Print the token for the HTTP API on TCP
@@ -241,6 +249,7 @@ impl Command {
             Self::Peers(args) => interruptible(status::peers(args)),
             Self::Leave(args) => interruptible(leave::leave(args)),
             Self::Forget(args) => interruptible(leave::forget(args)),
+            Self::Store(command) => interruptible(store::execute(command)),
             Self::Put(args) => interruptible(put::execute(args)),
             Self::Get(args) => interruptible(get::execute(args)),
             Self::Ls(args) => interruptible(ls::execute(args)),

@@ -8,10 +8,10 @@ mod shutdown;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use futures::{FutureExt as _, TryFutureExt as _};
+use futures::FutureExt as _;
 use kad_node::api::types::Code;
 use kad_node::api::{Api, ApiOptions, STANDALONE_HINT, serve};
-use kad_node::{DenyList, JoinError, NetworkSecret, Node};
+use kad_node::{DenyList, JoinError, NetworkSecret, Node, SpawnError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::task::JoinSet;
@@ -23,6 +23,7 @@ use self::listeners::Listeners;
 use self::shutdown::shut_down;
 use crate::config::Settings;
 use crate::data_directory::DataDirectory;
+use crate::external_store::ExternalStore;
 use crate::failure::{Failure, error_chain};
 use crate::key::random_secret;
 use crate::log::Log;
@@ -85,7 +86,9 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         true => sleep(RESPONSE_DELAY).await,
         false => tasks.shutdown().await,
     }
-    let last_lines = signals.interruptible(shut_down(&node, has_left, data)).await?;
+    let last_lines = signals
+        .interruptible(shut_down(&node, has_left, data, ExternalStore::of(&settings)))
+        .await?;
     drop(socket_guard);
     if timeout(PRINT_TIMEOUT, first_lines.then(|_| print(last_lines)))
         .await
@@ -105,21 +108,33 @@ async fn spawn(args: &Args, settings: &mut Settings, data: Option<&DataDirectory
         standalone_secret = saved.standalone_secret().unwrap_or(standalone_secret);
         saved.apply_to_daemon(settings, data)?;
     }
-    let builder = args
+    let mut builder = args
         .builder(settings)?
         .standalone_by_default(NetworkSecret::new(standalone_secret));
-    let Some(data) = data else {
+    let store = ExternalStore::of(settings);
+    if let Some(store) = store {
+        builder = builder.store(store.open(settings.object_retention).await?);
+    }
+    if let Some(data) = data {
+        builder = builder.data(&data.path);
+    } else if store.is_none() {
         tracing::info!("there is no data directory: identity, records and contacts are not saved");
-        return builder.spawn().err_into().await;
-    };
-    let node = builder.data(&data.path).spawn().await?;
-    SavedNetwork::of(&node, settings, standalone_secret).write(data);
+    }
+    let node = builder.spawn().await.map_err(|error| match error {
+        // The hints for a `SpawnError` are about the data directory.
+        SpawnError::Store(error) if store.is_some() => Failure::from(error),
+        error => error.into(),
+    })?;
+    if let Some(data) = data {
+        SavedNetwork::of(&node, settings, standalone_secret).write(data);
+    }
     Ok(node)
 }
 
 fn api_options(settings: &Settings, data: Option<&DataDirectory>) -> ApiOptions {
     let mut options = ApiOptions::default();
     options.data = data.map(|data| data.path.clone());
+    options.external_store = ExternalStore::of(settings).map(|store| store.to_string());
     options.mode = settings.mode.into();
     options.external_address = settings.external_address;
     options.has_secret = settings.secret.is_some();

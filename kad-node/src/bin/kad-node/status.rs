@@ -132,6 +132,7 @@ fn describe(status: &Status) -> String {
             .map(|size| format!(", in a network of about {}", counted(size, "node"))),
     );
     text.field("peers", peers);
+    text.fields("store", &status.external_store);
     text.field("storage", describe_storage(&status.storage));
     text.fields(
         "disk",

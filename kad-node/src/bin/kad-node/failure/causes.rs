@@ -82,6 +82,18 @@ impl From<SpawnError> for Failure {
     }
 }
 
+impl From<kad_store::StoreError> for Failure {
+    fn from(error: kad_store::StoreError) -> Self {
+        let failure = Self::new(Code::Unavailable, &error);
+        match error {
+            kad_store::StoreError::NeedsBucket => failure.with_hint(
+                "give its bucket with --object-store, or to 'store copy' with --from-object-store",
+            ),
+            _ => failure,
+        }
+    }
+}
+
 /// The hint for an I/O error in the data directory.
 fn io_hint(error: &io::Error) -> &'static str {
     match error.kind() {

@@ -1,18 +1,21 @@
-//! The flags of `run`. Each has a config key of the same name; `--no-relay` is `relay = false`.
+//! The flags of `run`. Each has a config key of the same name; `--no-relay` is `relay = false`, and `--store`
+//! is `store_url`.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use kad_node::{Builder, DenyList, Mdns};
 
 use crate::arguments::JoinArgs;
 use crate::config::{ContentSetting, ModeSetting, Settings, given_or};
+use crate::external_store::ExternalStore;
 use crate::failure::Failure;
 use crate::forward::serve::ForwardPolicy;
 use crate::key::read_key;
 use crate::log::LogFormat;
-use crate::parse::{parse_external_address, parse_listen, parse_max_storage, parse_rate};
+use crate::parse::{parse_duration, parse_external_address, parse_listen, parse_max_storage, parse_rate};
 
 /// The UDP port without `--listen`.
 const DEFAULT_PORT: u16 = 4000;
@@ -67,6 +70,16 @@ pub(crate) struct Args {
     /// Deny list: a file of keys and publishers that this node does not serve; reloaded on SIGHUP
     #[arg(long, value_name = "FILE")]
     deny: Option<PathBuf>,
+    /// Keep records and pins in PostgreSQL: postgres://USER@HOST/DATABASE?schema=NAME, with the password in PGPASSWORD;
+    /// needs --identity and --max-storage [default: the data directory]
+    #[arg(long, value_name = "URL", help_heading = "External store")]
+    store: Option<String>,
+    /// Keep large records in s3://BUCKET/PREFIX, with the endpoint and the credentials in AWS_* variables
+    #[arg(long, value_name = "URL", help_heading = "External store")]
+    object_store: Option<String>,
+    /// Keep the object of a removed record for this long, for backups of the database [default: 24h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "External store")]
+    object_retention: Option<Duration>,
     /// Serve the HTTP API on TCP too, such as at 127.0.0.1:4080; 'kad-node token' prints its token
     #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
     api: Option<SocketAddr>,
@@ -125,6 +138,10 @@ impl Args {
         settings.peer_record &= !self.no_peer_record;
         settings.relay &= !self.no_relay;
         settings.port_mapping &= !self.no_port_mapping;
+        settings.store_url = self.store.clone().or(settings.store_url);
+        settings.object_store = self.object_store.clone().or(settings.object_store);
+        settings.object_retention = self.object_retention.or(settings.object_retention);
+        ExternalStore::check(&settings)?;
         Ok(settings)
     }
 

@@ -6,13 +6,19 @@ use kad_node::Node;
 use serde_json::{Map, json};
 
 use crate::data_directory::DataDirectory;
+use crate::external_store::ExternalStore;
 use crate::format::counted;
 use crate::output::{CommandResult, Output};
 
 /// How long a node that stops counts the chunks that only it holds. Docker kills a process 10 s after SIGTERM.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) async fn shut_down(node: &Node, has_left: bool, data: Option<&DataDirectory>) -> CommandResult {
+pub(super) async fn shut_down(
+    node: &Node,
+    has_left: bool,
+    data: Option<&DataDirectory>,
+    store: Option<ExternalStore<'_>>,
+) -> CommandResult {
     let only_here = match has_left {
         true => Some(0),
         false => {
@@ -26,13 +32,14 @@ pub(super) async fn shut_down(node: &Node, has_left: bool, data: Option<&DataDir
         .collect();
     let report = node.shutdown().await?;
     let (contacts, records) = (report.contacts, report.records);
-    let mut text = match data {
-        Some(data) => format!(
+    let mut text = match (store, data) {
+        (Some(store), _) => format!("stopped; saved {} in {store}", counted(records, "chunk")),
+        (None, Some(data)) => format!(
             "stopped; {} and {} are saved in {data}",
             counted(contacts as u64, "contact"),
             counted(records, "chunk")
         ),
-        None => "stopped; nothing was saved (no data directory)".to_owned(),
+        (None, None) => "stopped; nothing was saved (no data directory)".to_owned(),
     };
     text += &match only_here {
         Some(0) if has_left => "\nthe node has left its network".to_owned(),
