@@ -268,12 +268,13 @@ async fn storing_500_values_again_takes_at_most_30_calls() {
 }
 
 #[tokio::test]
-async fn a_pinned_put_reads_no_body_few_rows_and_its_entries_in_batches() {
+async fn a_pinned_put_reads_no_chunk_few_rows_and_its_entries_in_batches() {
     let database = Remote::default();
     let node = on(&database).spawn().await.unwrap();
     database.set_fault(Some(Fault::Slow(Duration::from_millis(20))));
     database.take_calls();
-    node.pins()
+    let file = node
+        .pins()
         .put("", &noise(0, 400 * CHUNK)[..], PutFileOptions::default(), drop)
         .await
         .unwrap();
@@ -284,7 +285,9 @@ async fn a_pinned_put_reads_no_body_few_rows_and_its_entries_in_batches() {
         "400 chunks: {} commits; reads: {bodies} of bodies, {rows} of rows, {entries} of entries",
         count(None)
     );
-    assert!(bodies == 0 && rows < 50 && entries <= count(None));
+    // The last step of an upload reads the index nodes, to renew their chunks by key.
+    assert!(bodies as u64 <= file.indexes);
+    assert!(rows < 50 && entries <= count(None));
 }
 
 #[tokio::test]
