@@ -1,8 +1,11 @@
 //! The results of queries: one type for each [`Command`](crate::Command). The [`Event`](crate::Event) of the same
 //! name carries it in a [`Finished`].
 
+mod votes;
+
 use alloc::vec::Vec;
 
+pub use self::votes::Votes;
 use crate::record::{Record, Verdict};
 use crate::{Contact, Duration, Failure, NodeId, QueryId, UnixTime};
 

@@ -22,7 +22,9 @@ use core::ops::Deref;
 use bytes::Bytes;
 
 pub use self::error::RecordError;
-pub use self::layout::{IMMUTABLE_HEADER_BYTES, MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_SALT, RawRecord};
+pub use self::layout::{
+    IMMUTABLE_HEADER_BYTES, MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_RECORD_OVERHEAD, MAX_SALT, RawRecord,
+};
 pub use self::precedence::{Verdict, precedence, put_status};
 pub use self::versions::{next_clock_version, next_issued, next_version, renew};
 use crate::crypto::{self, Domain, Keypair};
@@ -39,6 +41,9 @@ pub const MAX_PROVIDER_PAYLOAD: usize = 1024;
 
 /// How far in the future a record may have been issued: 10 min, as computer clocks differ by that much.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(600);
+
+/// The shortest lifetime of a pinned record: it is renewed after half of it, which takes a lookup and its STOREs.
+pub const MIN_PINNED_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The kinds of record, with their numbers in messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -25,6 +25,9 @@ pub const MAX_SALT: usize = 64;
 /// The largest record in bytes: an immutable record with the largest value.
 pub const MAX_RECORD: usize = IMMUTABLE_HEADER_BYTES + MAX_VALUE;
 
+/// Most bytes of a record besides its value: 188, for a mutable record with the longest salt.
+pub const MAX_RECORD_OVERHEAD: usize = MUTABLE_SALT + MAX_SALT + SIGNATURE_BYTES;
+
 /// Bytes of a mark. As a number it is a `u128` whose lowest 32 bits are zero.
 pub const MARK_BYTES: usize = 12;
 

@@ -4,9 +4,7 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kad_core::record::{mutable_key, next_version, precedence};
-use kad_core::{
-    Key, Keypair, Kind, NodeId, PublicKey, QueryError, QueryStats, Read, Record, UnixTime, Verdict,
-};
+use kad_core::{Key, Keypair, Kind, NodeId, PublicKey, QueryError, QueryStats, Read, Record, UnixTime};
 
 use super::{MutableValue, Node, PutOptions, Stored, VersionCache};
 use crate::{NodeError, Refusal};
@@ -145,7 +143,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         // Pin a tombstone. Otherwise this node would renew an older pinned version, which would outlive the tombstone.
         let put = options.put.pin(options.put.pin || value.is_none());
         let written = self.write(&record, options.expected, put).await?;
-        let reported = written.reported_versions().max();
+        let reported = written.votes.reported_version;
         if options.expected.is_some() || reported.is_some() {
             // Reported versions are not verified, and holders of a concurrent one may not have been asked.
             let after = self.newest_or_cached(key, usize::MAX).await?;
@@ -153,17 +151,7 @@ impl<A: kad_net::WireAddress> Node<A> {
                 return Err(NodeError::Conflict { current: after.seq() });
             }
         }
-        // Nodes that are full or decline to hold the key count like unreachable ones.
-        let refused = written
-            .refusals
-            .iter()
-            .filter(|verdict| !verdict.declines_key() && **verdict != Verdict::Full)
-            .count();
-        let acknowledged = written.stored.replicas();
-        let quorum = match options.expected {
-            Some(_) => (3 * (acknowledged + refused)).div_ceil(4),
-            None => 0,
-        };
+        let quorum = options.expected.map_or(0, |_| written.votes.swap_quorum());
         let stored = written
             .check_copies(quorum)
             .map_err(|error| match (error, reported) {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kad_core::outcome::Votes;
+use kad_core::record::MIN_PINNED_LIFETIME;
 use kad_core::{
     Command, MAX_RECORD, QueryError, QueryId, QueryStats, Record, ReplicaClass, UnixTime, Verdict, outcome,
 };
@@ -47,9 +49,6 @@ impl Default for PutOptions {
         }
     }
 }
-
-/// The shortest lifetime of a pinned record: it is renewed after half of it, which takes a lookup and its STOREs.
-const MIN_PINNED_LIFETIME: Duration = Duration::from_secs(10);
 
 impl PutOptions {
     /// Checks that a pinned record lives long enough to be renewed in time.
@@ -146,6 +145,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         stats: QueryStats,
     ) -> WriteOutcome<A> {
         WriteOutcome {
+            votes: Votes::of(&outcome),
             stored: Stored {
                 key: record.key(),
                 copies: self.count_copies(&outcome, record.replicas(), options),
@@ -157,7 +157,6 @@ impl<A: kad_net::WireAddress> Node<A> {
                 stats,
                 query,
             },
-            refusals: outcome.refused.into_iter().map(|(_, verdict)| verdict).collect(),
             // A removal must work when the network is in trouble, and repair spreads it.
             min_copies: options.min_copies.or_else(|| record.is_tombstone().then_some(1)),
             pinned: outcome.pinned,
@@ -196,7 +195,7 @@ impl<A: kad_net::WireAddress> Node<A> {
 /// The verdicts on a write, before they are checked.
 pub(super) struct WriteOutcome<A> {
     pub(super) stored: Stored<A>,
-    pub(super) refusals: Vec<Verdict>,
+    pub(super) votes: Votes,
     /// The acknowledgements that the write needs, if not more than half of the wanted copies.
     min_copies: Option<usize>,
     /// The verdict of this node's store, if the record was to be pinned.
@@ -204,33 +203,20 @@ pub(super) struct WriteOutcome<A> {
 }
 
 impl<A> WriteOutcome<A> {
-    /// The newer versions that refusals report. They are not verified.
-    pub(super) fn reported_versions(&self) -> impl Iterator<Item = u64> {
-        self.refusals.iter().filter_map(|verdict| match verdict {
-            Verdict::Stale { current } | Verdict::Conflict { current } => Some(*current),
-            _ => None,
-        })
-    }
-
     /// Fails if more holders report a newer version than have stored this one, or as [`Self::check_copies`] does.
     pub(super) fn check(self) -> Result<Stored<A>, NodeError> {
-        // A single false report must not fail the put.
-        let is_outvoted = self.reported_versions().count() > self.stored.replicas();
-        match self.reported_versions().max() {
-            Some(current) if is_outvoted => Err(NodeError::Conflict { current }),
-            _ => self.check_copies(0),
+        match self.votes.outvoted_by() {
+            Some(current) => Err(NodeError::Conflict { current }),
+            None => self.check_copies(0),
         }
     }
 
     /// Fails if the record has too few copies or fewer than `quorum`, or if this node could not pin it.
     pub(super) fn check_copies(self, quorum: usize) -> Result<Stored<A>, NodeError> {
-        let count = |verdict| self.refusals.iter().filter(|other| **other == verdict).count();
-        let (acknowledged, refused) = (self.stored.replicas(), count(Verdict::RateLimited));
-        // A read would find an older version at least as often as this one.
-        if refused >= acknowledged.max(1) {
+        if self.votes.is_rate_limited() {
             return Err(NodeError::RateLimited {
-                acknowledged,
-                refused,
+                acknowledged: self.votes.acknowledged,
+                refused: self.votes.rate_limited,
             });
         }
         self.pinned.map_or(Ok(()), check_pinned)?;
