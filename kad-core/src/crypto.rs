@@ -38,6 +38,8 @@ pub enum Domain {
     ConnectionReset,
     /// What the signature of a [datagram](crate::wire::Datagrams) covers.
     Datagram,
+    /// The key from which an endpoint derives its request ids and address tokens.
+    EndpointSecret,
     /// The daily info hash under which the members of a network meet in the Mainline DHT.
     MainlineRendezvous,
     /// The salt of the peer record that a server stores in the Mainline DHT.
@@ -58,6 +60,7 @@ impl Domain {
             Self::Fingerprint => "nautilus-kad 2026-11 fingerprint",
             Self::ConnectionReset => "nautilus-kad 2026-11 connection reset",
             Self::Datagram => "nautilus-kad 2026-11 datagram",
+            Self::EndpointSecret => "nautilus-kad 2026-12 endpoint secret",
             Self::MainlineRendezvous => "nautilus-kad 2026-12 mainline rendezvous",
             Self::MainlineSalt => "nautilus-kad 2026-12 mainline salt",
         }

@@ -56,7 +56,7 @@
 //!
 //! The feature `wire` adds the codec of the messages, which verifies records and matches responses to requests. It
 //! carries [addresses of any kind](wire::EncodeAddress). [`wire::Datagrams`] signs messages for transports that do not
-//! authenticate peers. With both, `examples/udp.rs` is a node over UDP in 150 lines.
+//! authenticate peers.
 //!
 //! # A driver
 //!
@@ -143,6 +143,8 @@ mod contact;
 pub mod contract;
 pub mod crypto;
 mod density;
+#[cfg(feature = "wire")]
+pub mod endpoint;
 mod holders;
 mod id;
 mod input;
@@ -158,6 +160,7 @@ mod output;
 mod peers;
 mod query;
 pub mod record;
+mod record_store;
 mod replication;
 mod requests;
 mod rng;
@@ -200,6 +203,7 @@ pub use self::record::{
     Announcement, Content, Kind, MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE, MutableVersion,
     RawRecord, Record, RecordError, ReplicaClass, Rules, Slot, Verdict,
 };
+pub use self::record_store::RecordStore;
 pub use self::shares::{Shares, eviction_victim, is_within_share};
 pub use self::source::Source;
 pub use self::stats::{Refused, Stats};

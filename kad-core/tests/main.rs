@@ -1,5 +1,7 @@
 //! The integration tests of `kad-core`. They share one program, which is quicker to build and to run.
 
+#[cfg(feature = "wire")]
+mod endpoint;
 #[cfg(all(feature = "std", feature = "wire"))]
 mod examples;
 mod machine;

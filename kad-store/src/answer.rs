@@ -12,8 +12,8 @@ use kad_core::summary::{
 };
 use kad_core::{
     Difference, Due, DueRecord, FindValue, Fingerprint, Found, Keypair, Kind, MAX_RECORD, MAX_RECORD_BYTES,
-    MAX_RECORDS, NodeId, Pinned, Prefix, Record, RecordError, Rules, Segment, Slot, StoreEntry, StoreOp,
-    StoreReply, UnixTime, UnreadValue, Verdict, Want,
+    MAX_RECORDS, NodeId, Pinned, Prefix, Record, RecordError, RecordStore, Rules, Segment, Slot, StoreEntry,
+    StoreOp, StoreReply, UnixTime, UnreadValue, Verdict, Want,
 };
 
 use crate::{Entry, MAX_PAGE_BYTES, Page, Prefetch, Put, Reader, Scan, Store, StoreError, StoredRecord};
@@ -29,6 +29,30 @@ const MAX_DUE_PAGES: usize = 1024;
 pub fn execute(
     store: &mut Store,
     op: StoreOp,
+    rules: &Rules,
+    now: UnixTime,
+) -> Result<StoreReply, StoreError> {
+    execute_as(store, op, None, rules, now)
+}
+
+/// Carries out operations like [`execute`], and renews the pinned records of the node's key. [`Store::maintain`] runs with
+/// each expiry. An error of the backend becomes [`StoreReply::Failed`]; call [`Store::check`] to test the backend.
+///
+/// Set [`Limits::has_shares`](crate::Limits::has_shares) if strangers can reach the node.
+impl RecordStore for Store {
+    fn execute(&mut self, op: StoreOp, owner: &Keypair, rules: &Rules, now: UnixTime) -> StoreReply {
+        let is_expiry = matches!(op, StoreOp::Expire { .. });
+        match execute_as(self, op, Some(owner), rules, now) {
+            Ok(reply) if !is_expiry || self.maintain().is_ok() => reply,
+            _ => StoreReply::Failed,
+        }
+    }
+}
+
+fn execute_as(
+    store: &mut Store,
+    op: StoreOp,
+    owner: Option<&Keypair>,
     rules: &Rules,
     now: UnixTime,
 ) -> Result<StoreReply, StoreError> {
@@ -70,7 +94,7 @@ pub fn execute(
             let mut unreadable = Vec::new();
             let damaged =
                 |slot: &Slot, damage| unreadable.extend((damage == Damage::Unreadable).then_some(*slot));
-            let reply = read(&store.reader(), &op, None, rules, now, damaged)?;
+            let reply = read(&store.reader(), &op, owner, rules, now, damaged)?;
             if unreadable.is_empty() {
                 return Ok(reply);
             }

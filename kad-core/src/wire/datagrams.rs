@@ -9,7 +9,8 @@
 //! a peer can answer a request only once, and only the peer that was asked can.
 //!
 //! Datagrams are not encrypted. Their source address is not proven before a response comes from there: an attacker can
-//! have a response sent to a victim. On the public internet, use a transport that proves addresses first, as QUIC does.
+//! have a response sent to a victim. On the public internet, use a transport that proves addresses first, as QUIC and
+//! [`Endpoint`](crate::endpoint::Endpoint) do.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,0 +1,7 @@
+//! Endpoints with real stores, which exchange datagrams in virtual time.
+
+mod amplification;
+mod frames;
+mod lifetimes;
+mod medium;
+mod puts;

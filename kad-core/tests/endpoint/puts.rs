@@ -1,0 +1,140 @@
+//! A put is `Ok` only if it was stored.
+
+use kad_core::endpoint::{Event, PutError, PutOptions};
+use kad_core::{Duration, Verdict};
+
+use super::medium::{MINUTE, Medium, config};
+
+const NO_COPY: PutError = PutError::TooFewCopies { copies: 0, needed: 1 };
+
+fn expecting(seq: u64) -> PutOptions {
+    PutOptions::default().expected(seq)
+}
+
+#[test]
+fn a_put_fails_if_all_stores_are_full() {
+    let mut medium = Medium::new(config(), 1);
+    medium.limits.max_bytes = 0;
+    let mut medium = medium.with_nodes(4);
+    let (record, options) = (medium.immutable(b"value"), PutOptions::default());
+    assert_eq!(medium.put(0, &record, options), Err(NO_COPY));
+    assert_eq!(
+        medium.put(0, &record, options.pin(true)),
+        Err(PutError::NotPinned(Verdict::Full))
+    );
+}
+
+#[test]
+fn a_node_that_is_cut_off_fails_its_put_and_reports_isolation() {
+    let mut medium = Medium::new(config(), 1).with_nodes(2);
+    medium.kill(1);
+    assert_eq!(
+        medium.put(0, &medium.immutable(b"value"), PutOptions::default()),
+        Err(NO_COPY)
+    );
+    medium.run(MINUTE);
+    assert_eq!(medium.events, [(0, Event::Isolated)]);
+}
+
+#[test]
+fn an_old_or_unexpected_version_is_a_conflict() {
+    let mut medium = Medium::new(config(), 1).with_nodes(5);
+    medium
+        .put(0, &medium.mutable(9, 2, b"two"), expecting(0))
+        .unwrap();
+    for (seq, options) in [
+        (1, PutOptions::default()),
+        (5, expecting(0)),
+        (5, expecting(1)),
+        (5, expecting(4)),
+    ] {
+        let record = medium.mutable(9, seq, b"other");
+        assert_eq!(
+            medium.put(1, &record, options),
+            Err(PutError::Conflict { current: 2 })
+        );
+        assert_eq!(medium.get(2, &record), ["two"]);
+    }
+}
+
+#[test]
+fn a_retransmitted_compare_and_swap_does_not_conflict_with_itself() {
+    let mut medium = Medium::new(config(), 1).with_nodes(4);
+    medium.loss = 0.1;
+    for seq in 0..30 {
+        medium
+            .put(0, &medium.mutable(9, seq + 1, b"value"), expecting(seq))
+            .unwrap();
+        medium.run(Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn a_concurrent_compare_and_swap_succeeds_only_if_its_value_prevails() {
+    let (mut medium, mut successes) = (Medium::new(config(), 1).with_nodes(6), 0);
+    for owner in 0..30 {
+        let writes = [0, 1].map(|node| {
+            let record = medium.mutable(owner, 1, &[node ^ owner]);
+            medium
+                .call(node, |node, now| node.put(now, record.clone(), expecting(0)))
+                .unwrap();
+            medium.run(Duration::from_millis(3 * u64::from(owner)));
+            (node, record)
+        });
+        medium.run(Duration::from_secs(5));
+        for (node, record) in writes {
+            match medium.next_event(node) {
+                Event::Put(_, Ok(_)) => {
+                    assert_eq!(medium.get(2, &record), [record.value()]);
+                    successes += 1;
+                }
+                event => assert!(matches!(
+                    event,
+                    Event::Put(_, Err(PutError::Conflict { current: 1 }))
+                )),
+            }
+        }
+    }
+    assert!(successes > 0);
+}
+
+#[test]
+fn rapid_versions_are_rate_limited() {
+    let mut medium = Medium::new(config(), 1).with_nodes(3);
+    let error = (1..40).find_map(|seq| {
+        medium
+            .put(0, &medium.mutable(9, seq, b""), PutOptions::default())
+            .err()
+    });
+    assert_eq!(error, Some(PutError::RateLimited));
+}
+
+#[test]
+fn options_that_do_not_suit_the_record_are_refused() {
+    let mut medium = Medium::new(config(), 1).with_nodes(2);
+    medium.lifetime = Duration::from_secs(9);
+    let record = medium.mutable(0, 1, b"value");
+    assert_eq!(medium.put(0, &record, expecting(1)), Err(PutError::NotASuccessor));
+    assert_eq!(
+        medium.put(0, &record, expecting(0).pin(true)),
+        Err(PutError::LifetimeTooShort)
+    );
+    assert_eq!(medium.copies(&record), 0);
+}
+
+#[test]
+fn a_put_that_is_cancelled_after_its_first_step_has_no_event() {
+    let mut medium = Medium::new(config(), 1).with_nodes(3);
+    let record = medium.mutable(0, 1, b"value");
+    let query = medium
+        .call(0, |node, now| node.put(now, record.clone(), expecting(0)))
+        .unwrap();
+    let is_writing = (0..1000).any(|_| {
+        medium.run(Duration::from_millis(1));
+        medium.copies(&record) > 0
+    });
+    assert!(is_writing);
+    medium.call(0, |node, now| node.cancel(now, query));
+    medium.run(2 * MINUTE);
+    assert_eq!(medium.events, []);
+}
