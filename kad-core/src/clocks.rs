@@ -14,7 +14,8 @@
 
 use alloc::vec::Vec;
 
-use crate::{Duration, Event, Instant, NodeId, Now, UnixTime};
+use crate::raw::Event;
+use crate::{Duration, Instant, NodeId, Now, UnixTime};
 
 /// Contacts whose clocks are stored; beyond, the oldest is dropped. Their median is as precise as that of the samples
 /// of the network size.

@@ -1,7 +1,8 @@
 //! The settings of the core, with units, defaults and their sources.
 
+use crate::raw::ReplicaClass;
 use crate::table::TableConfig;
-use crate::{Duration, Parameters, ReplicaClass};
+use crate::{Duration, Parameters};
 
 /// Whose machines the peers are, which decides how far a node trusts them with space and copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -19,7 +20,7 @@ pub enum NetworkKind {
 #[non_exhaustive]
 pub struct Config {
     /// Replicas of a record, and results of a lookup. Default 20 (paper, section 2.2); at most
-    /// [`MAX_CLOSER`](crate::MAX_CLOSER). It is a parameter of the network: see [`Parameters::k`].
+    /// [`MAX_CLOSER`](crate::raw::MAX_CLOSER). It is a parameter of the network: see [`Parameters::k`].
     pub k: usize,
     /// Replicas of a chunk of a file, from 1 to k. Default: a quarter of k, rounded up. All nodes of a network should have
     /// the same number. It is a part of no key and not of the network's id, so it can be changed one node at a time.
@@ -27,7 +28,7 @@ pub struct Config {
     /// Requests that a lookup has in flight while it makes progress. Default 3 (paper, section 2.3).
     pub alpha: usize,
     /// Whether this node starts in client mode, in which it does not enter routing tables and stores nothing for
-    /// others. Default false. [`Input::SetMode`](crate::Input::SetMode) changes it.
+    /// others. Default false. [`Input::SetMode`](crate::raw::Input::SetMode) changes it.
     pub client_mode: bool,
     /// Whether this node stores records for others. Default true. Without it, the node still answers
     /// lookups and keeps its own records. It answers a STORE with [`Verdict::StoresNothing`](crate::Verdict), and the
@@ -76,7 +77,7 @@ pub struct Tuning {
     pub timeouts: RequestTimeouts,
     /// Time for which the node ignores an unreachable contact when peers return it. Default 120 s.
     pub failed_peer_timeout: Duration,
-    /// Most requests of peers that wait for the store. Further ones get [`Rejection::Busy`](crate::Rejection). Default
+    /// Most requests of peers that wait for the store. Further ones get [`Rejection::Busy`](crate::raw::Rejection). Default
     /// 1024.
     pub max_pending_requests: usize,
     /// Write rate limit: interval between new versions of one signed record that peers may store here, after a burst of
@@ -105,7 +106,7 @@ impl Config {
     /// The defaults for a network with these parameters.
     #[must_use]
     pub fn for_network(parameters: &Parameters) -> Self {
-        let k = usize::from(parameters.k).clamp(1, crate::MAX_CLOSER);
+        let k = usize::from(parameters.k).clamp(1, crate::raw::MAX_CLOSER);
         let hour = Duration::from_secs(3600);
         Self {
             k,

@@ -1,4 +1,4 @@
-//! Checks the [contract](crate#the-contract) between a driver and the core, for tests of drivers.
+//! Checks the [contract](crate::raw#the-contract) between a driver and the core, for tests of drivers.
 //!
 //! [`Checked`] has the methods of [`Kademlia`] that a driver calls. Run the driver on it in tests: it panics at the
 //! first input or output that breaks the contract.
@@ -7,11 +7,11 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use core::fmt::{self, Write as _};
 
-use crate::{
-    Address, Command, Config, Contact, Event, Finished, Input, Instant, Kademlia, MAX_CLOSER,
-    MAX_REPUBLISHED_REGIONS, NodeId, Now, Outbox, Output, QUERY_TIMEOUT, QueryId, ReplyId, Request,
-    RequestId, StoreId, StoreOp, StoreReply,
+use crate::raw::{
+    Command, Config, Event, Finished, Input, Kademlia, MAX_CLOSER, MAX_REPUBLISHED_REGIONS, Outbox, Output,
+    QUERY_TIMEOUT, ReplyId, Request, RequestId, StoreId, StoreOp, StoreReply,
 };
+use crate::{Address, Contact, Instant, NodeId, Now, QueryId};
 
 /// The most outputs of one input. A timeout handles at most 64 timers, and each can end one query: that cancels at most
 /// three requests to each of k contacts, starts one query, and emits one event.

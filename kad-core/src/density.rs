@@ -13,9 +13,10 @@ mod sybil_defence;
 pub use self::network_size::NetworkSize;
 pub(crate) use self::network_size::Samples;
 pub(crate) use self::sybil_defence::SybilDefence;
+use crate::raw::{Config, Prefix};
 use crate::summary::MAX_PREFIX_BITS;
 use crate::table::{ClosestScratch, RoutingTable};
-use crate::{Address, Config, Distance, Key, Prefix};
+use crate::{Address, Distance, Key};
 
 /// The evidence of a node about the size of the network.
 pub(crate) struct Density<'a, A> {

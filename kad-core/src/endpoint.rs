@@ -29,11 +29,9 @@ use self::put::{Put, Step};
 pub use self::put::{PutError, PutOptions, Stored};
 use self::requester::Requester;
 use self::responder::Responder;
+use crate::raw::{Command, Event as RawEvent, Input, Kademlia, Outbox, Output as RawOutput, Read};
 use crate::wire::EncodeAddress;
-use crate::{
-    Command, Contact, Event as RawEvent, Input, Instant, Kademlia, Key, Keypair, Kind, NodeId, Now, Outbox,
-    Output as RawOutput, QueryId, Read, Record, RecordStore, Rules,
-};
+use crate::{Contact, Instant, Key, Keypair, Kind, NodeId, Now, QueryId, Record, RecordStore, Rules};
 
 /// A Kademlia node that exchanges datagrams with addresses of type `A`, and keeps its records in `S`. It does no I/O.
 ///
@@ -122,7 +120,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     /// Reads the records of one kind under a key. Ends in [`Event::Got`].
     ///
     /// The result is the immutable value, the newest version of the mutable record at a quorum of its holders, or up to
-    /// about 1,000 providers. The newest version may be a [tombstone](crate::RawRecord::is_tombstone).
+    /// about 1,000 providers. The newest version may be a [tombstone](crate::raw::RawRecord::is_tombstone).
     pub fn get(&mut self, now: Now, key: Key, kind: Kind) -> QueryId {
         let read = match kind {
             Kind::Immutable => Read::First,

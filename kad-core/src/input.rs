@@ -2,12 +2,10 @@
 
 use alloc::vec::Vec;
 
+use crate::raw::{Difference, Failure, Fingerprint, Found, ReplicaClass, Request, Response};
 use crate::record::{Record, Verdict};
 use crate::replication::{REPUBLISH_OFFER_THRESHOLD, URGENT_LIFETIME};
-use crate::{
-    Contact, Difference, Duration, Failure, Fingerprint, Found, Key, Kind, NodeId, ReplicaClass, Request,
-    Response, UnixTime,
-};
+use crate::{Contact, Duration, Key, Kind, NodeId, UnixTime};
 
 /// Something that happened outside of the core.
 #[derive(Debug, Clone)]
@@ -17,7 +15,7 @@ pub enum Input<A> {
         /// The query.
         query: QueryId,
     },
-    /// A request of a peer. The core answers it with exactly one [`Output::Response`](crate::Output::Response).
+    /// A request of a peer. The core answers it with exactly one [`Output::Response`](crate::raw::Output::Response).
     Request {
         /// The sender. The transport must have proven its id.
         from: Contact<A>,
@@ -28,7 +26,7 @@ pub enum Input<A> {
         /// The request.
         request: Request,
     },
-    /// The proven address of the peer that received an [`Output::Request`](crate::Output::Request), if it differs from
+    /// The proven address of the peer that received an [`Output::Request`](crate::raw::Output::Request), if it differs from
     /// the one in the output: an address may name several hosts, of which one has answered. Comes before the response.
     /// The routing table keeps this address. Unknown and ended ids are ignored.
     AddressVerified {
@@ -37,7 +35,7 @@ pub enum Input<A> {
         /// The address of the peer.
         address: A,
     },
-    /// The progress of an [`Output::Request`](crate::Output::Request). Optional: without it, the deadlines of a request
+    /// The progress of an [`Output::Request`](crate::raw::Output::Request). Optional: without it, the deadlines of a request
     /// start when the core emits it, which suits requests that are sent at once.
     ///
     /// A driver that queues large requests for the node's own uplink passes `sent: false` at once, and `sent: true`
@@ -51,7 +49,7 @@ pub enum Input<A> {
         /// Whether the peer's host has the whole request.
         sent: bool,
     },
-    /// The response to an [`Output::Request`](crate::Output::Request). Unknown and ended ids are ignored and counted.
+    /// The response to an [`Output::Request`](crate::raw::Output::Request). Unknown and ended ids are ignored and counted.
     Response {
         /// The request.
         id: RequestId,
@@ -67,7 +65,7 @@ pub enum Input<A> {
         /// What the failure says about the peer.
         failure: Failure,
     },
-    /// The reply to an [`Output::Store`](crate::Output::Store).
+    /// The reply to an [`Output::Store`](crate::raw::Output::Store).
     Store {
         /// The operation.
         id: StoreId,
@@ -75,14 +73,14 @@ pub enum Input<A> {
         reply: StoreReply,
     },
     /// Switches the node to client or server mode. The mode at the start is
-    /// [`Config::client_mode`](crate::Config::client_mode). The driver marks requests with the new mode from now on.
+    /// [`Config::client_mode`](crate::raw::Config::client_mode). The driver marks requests with the new mode from now on.
     SetMode {
         /// Whether the node is in client mode.
         client_mode: bool,
     },
     /// Starts a repair now, or after the running one: the node fetches the records that it should hold, and sends
-    /// missing replicas if that is due. Ends in [`Event::Repaired`](crate::Event::Repaired). Without this input, a node
-    /// repairs when it has filled its buckets and once in each [`repair_interval`](crate::Config::repair_interval).
+    /// missing replicas if that is due. Ends in [`Event::Repaired`](crate::raw::Event::Repaired). Without this input, a node
+    /// repairs when it has filled its buckets and once in each [`repair_interval`](crate::raw::Config::repair_interval).
     Repair,
     /// Begins or ends leaving. A leaving node takes no records and counts as no holder, but serves reads. Its
     /// [repairs](Self::Repair) send its records to the nodes that replace it.
@@ -90,37 +88,37 @@ pub enum Input<A> {
         /// Whether the node is leaving.
         is_leaving: bool,
     },
-    /// Stops counting one of the [storing nodes](crate::Kademlia::storing_nodes) until it answers again. Unknown ids
+    /// Stops counting one of the [storing nodes](crate::raw::Kademlia::storing_nodes) until it answers again. Unknown ids
     /// are ignored.
     Forget {
         /// The id of the node.
         id: NodeId,
     },
-    /// The latest [`Output::Deadline`](crate::Output::Deadline) is reached.
+    /// The latest [`Output::Deadline`](crate::raw::Output::Deadline) is reached.
     Timeout,
 }
 
-/// A query of the application, for [`Kademlia::query`](crate::Kademlia::query).
+/// A query of the application, for [`Kademlia::query`](crate::raw::Kademlia::query).
 #[derive(Debug, Clone)]
 pub enum Command<A> {
-    /// Finds the k contacts closest to a key. Ends in [`Event::Closest`](crate::Event::Closest).
+    /// Finds the k contacts closest to a key. Ends in [`Event::Closest`](crate::raw::Event::Closest).
     FindNode {
         /// The key.
         target: Key,
     },
     /// Runs the lookup of [`FindNode`](Self::FindNode), and logs each request. Ends in
-    /// [`Event::Traced`](crate::Event::Traced), which has a result even if no peer answered.
+    /// [`Event::Traced`](crate::raw::Event::Traced), which has a result even if no peer answered.
     Trace {
         /// The key.
         target: Key,
     },
     /// Finds a node: looks up its id, and collects its peer record on the way. Ends in
-    /// [`Event::Located`](crate::Event::Located).
+    /// [`Event::Located`](crate::raw::Event::Located).
     Locate {
         /// The id of the node.
         id: NodeId,
     },
-    /// Reads the records under a key. Ends in [`Event::Found`](crate::Event::Found).
+    /// Reads the records under a key. Ends in [`Event::Found`](crate::raw::Event::Found).
     FindValue {
         /// The key.
         key: Key,
@@ -129,9 +127,9 @@ pub enum Command<A> {
         /// When the read ends.
         read: Read,
     },
-    /// Stores a record at the first k nodes of its [order](crate::sort_holders) that accept it. Ends in [`Event::Stored`](crate::Event::Stored) once `quorum`
+    /// Stores a record at the first k nodes of its [order](crate::raw::sort_holders) that accept it. Ends in [`Event::Stored`](crate::raw::Event::Stored) once `quorum`
     /// of them have acknowledged it. The other requests continue in the background, and
-    /// [`Event::Placed`](crate::Event::Placed) has the final result. The outcome says whether the write
+    /// [`Event::Placed`](crate::raw::Event::Placed) has the final result. The outcome says whether the write
     /// [is a success](crate::outcome::Stored::is_success).
     Store {
         /// The record.
@@ -142,12 +140,12 @@ pub enum Command<A> {
         /// Whether this node keeps a copy and republishes it.
         pin: bool,
         /// Acknowledgements for the query to end; `usize::MAX` waits for all.
-        /// [`Config::write_quorum`](crate::Config::write_quorum) is the usual choice.
+        /// [`Config::write_quorum`](crate::raw::Config::write_quorum) is the usual choice.
         quorum: usize,
     },
     /// Stores many records, with one lookup for each region of the key space that has any of them. Ends in
-    /// [`Event::StoredMany`](crate::Event::StoredMany) when all requests have ended. Records with the same
-    /// [`Kademlia::region_of`](crate::Kademlia::region_of) share a lookup.
+    /// [`Event::StoredMany`](crate::raw::Event::StoredMany) when all requests have ended. Records with the same
+    /// [`Kademlia::region_of`](crate::raw::Kademlia::region_of) share a lookup.
     StoreMany {
         /// At most [`MAX_BULK`]; the others are ignored.
         records: Vec<Record>,
@@ -156,7 +154,7 @@ pub enum Command<A> {
     },
     /// Extends the lifetimes of immutable values that their holders have already, as [`StoreMany`](Self::StoreMany)
     /// would, but sends only keys. A node that lacks a value fetches it from another holder. Ends in
-    /// [`Event::StoredMany`](crate::Event::StoredMany).
+    /// [`Event::StoredMany`](crate::raw::Event::StoredMany).
     Renew {
         /// At most [`MAX_BULK`]; the others are ignored.
         keys: Vec<Key>,
@@ -166,29 +164,29 @@ pub enum Command<A> {
         expiry: UnixTime,
     },
     /// Joins the network: looks up the node's own id, then one contact for each empty bucket. Ends in
-    /// [`Event::Bootstrapped`](crate::Event::Bootstrapped). The buckets are then filled in the background.
+    /// [`Event::Bootstrapped`](crate::raw::Event::Bootstrapped). The buckets are then filled in the background.
     Bootstrap {
         /// Contacts to ask first, besides those of the table. At most [`MAX_SEEDS`]; the others are ignored.
         contacts: Vec<Contact<A>>,
     },
-    /// Sends one PING. Ends in [`Event::Pong`](crate::Event::Pong).
+    /// Sends one PING. Ends in [`Event::Pong`](crate::raw::Event::Pong).
     Ping {
         /// The peer.
         contact: Contact<A>,
     },
-    /// Sends one FIND_NODE to one peer, for crawls. Ends in [`Event::Contacts`](crate::Event::Contacts).
+    /// Sends one FIND_NODE to one peer, for crawls. Ends in [`Event::Contacts`](crate::raw::Event::Contacts).
     QueryPeer {
         /// The peer. A node never asks itself.
         contact: Contact<A>,
         /// The key.
         target: Key,
     },
-    /// Sends one SPACE. Ends in [`Event::Space`](crate::Event::Space).
+    /// Sends one SPACE. Ends in [`Event::Space`](crate::raw::Event::Space).
     QuerySpace {
         /// The peer.
         contact: Contact<A>,
     },
-    /// Sends one FORGET. Ends in [`Event::Space`](crate::Event::Space).
+    /// Sends one FORGET. Ends in [`Event::Space`](crate::raw::Event::Space).
     Forget {
         /// The peer.
         contact: Contact<A>,
@@ -196,7 +194,7 @@ pub enum Command<A> {
         id: NodeId,
     },
     /// Counts the records of this node that lack replicas at other nodes, and transfers none. Ends in
-    /// [`Event::Counted`](crate::Event::Counted).
+    /// [`Event::Counted`](crate::raw::Event::Counted).
     CountCopies {
         /// Whether to count only pinned records, in up to 16 random regions of the key space.
         pins_only: bool,
@@ -245,38 +243,38 @@ pub enum Read {
     CountReplicas,
 }
 
-/// The result of a [`StoreOp`](crate::StoreOp).
+/// The result of a [`StoreOp`](crate::raw::StoreOp).
 #[derive(Debug, Clone)]
 pub enum StoreReply {
-    /// To [`StoreOp::Get`](crate::StoreOp::Get).
+    /// To [`StoreOp::Get`](crate::raw::StoreOp::Get).
     Found {
         /// Verified records; empty if there are none.
         found: Vec<Found>,
         /// The provider after which the next page starts; `None` if this is the last one.
         next: Option<NodeId>,
     },
-    /// To [`StoreOp::Put`](crate::StoreOp::Put), [`StoreOp::Renew`](crate::StoreOp::Renew) and
-    /// [`StoreOp::Reschedule`](crate::StoreOp::Reschedule): one for each entry, in order. The records are durable now.
+    /// To [`StoreOp::Put`](crate::raw::StoreOp::Put), [`StoreOp::Renew`](crate::raw::StoreOp::Renew) and
+    /// [`StoreOp::Reschedule`](crate::raw::StoreOp::Reschedule): one for each entry, in order. The records are durable now.
     Put(Vec<Verdict>),
-    /// To [`StoreOp::Space`](crate::StoreOp::Space): bytes of new data that the store would admit; 0 while it fails.
+    /// To [`StoreOp::Space`](crate::raw::StoreOp::Space): bytes of new data that the store would admit; 0 while it fails.
     Space(u64),
-    /// To [`StoreOp::List`](crate::StoreOp::List): ascending, with the marks as they are listed to peers.
+    /// To [`StoreOp::List`](crate::raw::StoreOp::List): ascending, with the marks as they are listed to peers.
     Listed(Vec<crate::summary::Position>),
-    /// To [`StoreOp::Due`](crate::StoreOp::Due): records that are due, verified after reading.
+    /// To [`StoreOp::Due`](crate::raw::StoreOp::Due): records that are due, verified after reading.
     Due(Vec<DueRecord>),
-    /// To [`StoreOp::Expire`](crate::StoreOp::Expire): whether the limit was reached.
+    /// To [`StoreOp::Expire`](crate::raw::StoreOp::Expire): whether the limit was reached.
     Expired {
         /// Whether more expired records may be left.
         more: bool,
     },
-    /// To [`StoreOp::Summarize`](crate::StoreOp::Summarize): one for each segment, in order.
+    /// To [`StoreOp::Summarize`](crate::raw::StoreOp::Summarize): one for each segment, in order.
     Summaries(Vec<Fingerprint>),
-    /// To [`StoreOp::Compare`](crate::StoreOp::Compare): one for each segment, in order.
+    /// To [`StoreOp::Compare`](crate::raw::StoreOp::Compare): one for each segment, in order.
     Compared(Vec<Difference>),
-    /// To [`StoreOp::Missing`](crate::StoreOp::Missing): the marks that the store lacks.
+    /// To [`StoreOp::Missing`](crate::raw::StoreOp::Missing): the marks that the store lacks.
     Missing(Vec<u128>),
-    /// To [`StoreOp::Fetch`](crate::StoreOp::Fetch): at most [`MAX_RECORDS`](crate::MAX_RECORDS) and
-    /// [`MAX_RECORD_BYTES`](crate::MAX_RECORD_BYTES), verified after reading.
+    /// To [`StoreOp::Fetch`](crate::raw::StoreOp::Fetch): at most [`MAX_RECORDS`](crate::raw::MAX_RECORDS) and
+    /// [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES), verified after reading.
     Fetched {
         /// The records.
         records: Vec<Record>,
@@ -333,7 +331,7 @@ impl Pinned {
 }
 
 /// The metadata of a pinned immutable value. The core offers the value to its holders by its key, and asks for its bytes
-/// with [`StoreOp::Get`](crate::StoreOp::Get) only if it has to send them.
+/// with [`StoreOp::Get`](crate::raw::StoreOp::Get) only if it has to send them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnreadValue {
     /// The key.
@@ -364,7 +362,7 @@ macro_rules! id_type {
 }
 
 id_type! {
-    /// A query. The core chooses the id; it is unique in one [`Kademlia`](crate::Kademlia).
+    /// A query. The core chooses the id; it is unique in one [`Kademlia`](crate::raw::Kademlia).
     QueryId
 }
 id_type! {

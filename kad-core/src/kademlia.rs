@@ -37,6 +37,7 @@ use crate::density::{Density, NetworkSize, Samples};
 use crate::maintenance::Maintenance;
 use crate::peers::{Liveness, PeerCache};
 use crate::query::Query;
+use crate::raw::{Command, Config, Event, Input, Outbox, Output, Prefix, Stats};
 use crate::replication::{ForwardingCredit, Replication};
 use crate::requests::{Requests, TimeoutEstimator};
 use crate::rng::Rng;
@@ -45,16 +46,14 @@ use crate::storing_nodes::StoringNodes;
 use crate::table::{ClosestScratch, RoutingTable};
 use crate::timers::{Timer, Timers};
 use crate::write_limits::WriteLimits;
-use crate::{
-    Address, Command, Config, Event, Input, Instant, Key, NodeId, Now, Outbox, Output, Prefix, QueryId, Stats,
-};
+use crate::{Address, Instant, Key, NodeId, Now, QueryId};
 
 /// Timers that one [`Input::Timeout`] handles, to limit its output. The rest follows a microsecond later.
 const MAX_TIMERS_PER_INPUT: usize = 64;
 
 /// A Kademlia node without clock, socket, disk or entropy.
 ///
-/// The [crate documentation](crate) has the loop that drives it, and the contract with the driver.
+/// The [module documentation](crate::raw) has the loop that drives it, and the contract with the driver.
 #[derive(Debug)]
 pub struct Kademlia<A> {
     config: Arc<Config>,

@@ -7,128 +7,73 @@
 //! then once an hour, a node compares hashes of its records with its neighbours and fetches the difference. It stores its own records again once
 //! a day, or after half of their lifetime if that is sooner.
 //!
-//! All of this is one function from an [`Input`] to [`Output`]s, and one timer. Its caller, the *driver*, owns the
-//! socket, the clock and the store. The same code therefore runs over QUIC, over a transport of your own, and with a
-//! hundred thousand nodes in one simulation; the same inputs give the same outputs.
+//! The caller, the *driver*, owns the socket and the clock; the same inputs give the same outputs. A [`Record`] exists
+//! only verified. There are two interfaces:
 //!
-//! A [`Record`] exists only verified. A contact enters the table only after it has answered this node. No input can
-//! fail: an invalid message of a peer increments a counter in [`Stats`].
+//! - **[`Endpoint`]** (feature `wire`) takes and returns datagrams. Begin there; `examples/udp.rs` runs it over UDP.
+//! - [`raw`] has the state machine below it, which also runs over QUIC and with a hundred thousand nodes in one simulation.
 //!
 //! To read the source, begin with `kademlia.rs`. `lookup.rs` explains how a lookup ends, `kademlia/admission.rs` where a
 //! STORE is refused, and `replication.rs` how records stay alive.
 //!
 //! Paths such as `docs/protocol.md` name documents in the source repository of Nautilus KAD, the project of this crate.
 //!
+//! # Example
+//!
+//! Two endpoints in one process. Their addresses are the numbers 0 and 1; see [`wire::EncodeAddress`] for other kinds.
+//!
+//! ```
+//! # #[cfg(feature = "wire")] {
+//! use kad_core::*;
+//! use kad_store::{Limits, Store};
+//!
+//! let config = Config::builder("example").max_frame(1200).build()?;
+//! let start = UnixTime::from_secs(1_800_000_000);
+//! let mut now = Now { monotonic: Instant::ZERO, unix: start };
+//! let mut nodes = [1, 2].map(|secret| {
+//!     let (keypair, seed) = (Keypair::from_secret(&[secret; 32]), 7); // Both are random in a real node.
+//!     Endpoint::new(keypair, config.clone(), Store::in_memory(Limits::default()), seed, now)
+//! });
+//! let record = Record::immutable(b"hello", start + Duration::from_secs(3600), config.rules(), start)?;
+//!
+//! let peer = Contact::new(nodes[1].id(), 1_u32);
+//! nodes[0].bootstrap(now, &[peer]);
+//! let mut node = 0;
+//! let stored = loop {
+//!     match nodes[node].poll_output() {
+//!         Output::Transmit { to, bytes } => nodes[to as usize].handle_datagram(now, node as u32, &bytes),
+//!         Output::Event(Event::Bootstrapped(_, result)) => {
+//!             result?;
+//!             nodes[node].put(now, record.clone(), PutOptions::default())?;
+//!         }
+//!         Output::Event(Event::Put(_, result)) => break result?,
+//!         Output::Event(_) => {}
+//!         Output::Timeout(at) if at <= now.monotonic => nodes[node].handle_timeout(now),
+//!         // A real driver waits for a datagram or the timeout here.
+//!         Output::Timeout(_) => (node, now.monotonic) = (1 - node, now.monotonic + Duration::from_millis(1)),
+//!     }
+//! };
+//! assert_eq!(stored.holders, [peer]);
+//! # }
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! # Terms
 //!
 //! | term | meaning |
 //! |---|---|
-//! | holder | a node that stores a replica of a record; [`sort_holders`] says which nodes should |
-//! | [slot](Slot) | key, kind and provider of a record; a store keeps one version per slot |
+//! | holder | a node that stores a replica of a record; [`raw::sort_holders`] says which nodes should |
+//! | [slot](raw::Slot) | key, kind and provider of a record; a store keeps one version per slot |
 //! | [verdict](Verdict) | the result of storing one record at one node: an acknowledgement, or the reason of a refusal |
 //! | own record | a record that this node has pinned: it is republished and never expires there |
 //! | due time | when a stored record is republished if it is an own one, or else checked against its holders |
-//! | [source](Source) | the address group of the peer that sent a record; quotas count by source |
-//! | [mark](RawRecord::mark) | a 96-bit hash of one version of a record, by which holders compare their stores |
-//!
-//! # The contract
-//!
-//! 1. Start queries with [`Kademlia::query`], and pass everything else that happens to [`Kademlia::handle`]. The
-//!    monotonic clock must not go back; the wall clock may jump.
-//! 2. Carry out the outputs in the [`Outbox`] in order.
-//! 3. Pass [`Input::Timeout`] at the latest [`Output::Deadline`], after the messages that have arrived before. The
-//!    first call outputs the first deadline; an early timeout is harmless.
-//!
-//! Each of these has exactly one answer:
-//!
-//! | from | answer |
-//! |---|---|
-//! | [`Output::Request`] | [`Input::Response`] or [`Input::Failure`], unless [`Output::Cancel`] comes first |
-//! | [`Output::Store`] | [`Input::Store`] |
-//! | [`Input::Request`] | [`Output::Response`], at once or after an [`Input::Store`] |
-//! | [`Kademlia::query`] | the [`Event`] that the [`Command`] names, unless [`Input::Cancel`] comes first |
-//!
-//! Late and repeated responses have no effect. The core has a timeout for each request, so a transport needs none. The
-//! transport checks that a response comes from the peer that was asked, and proves the id of the sender of each request.
-//! [`contract::Checked`] checks a driver in tests.
-//!
-//! # Messages
-//!
-//! The feature `wire` adds the codec of the messages, which verifies records and matches responses to requests. It
-//! carries [addresses of any kind](wire::EncodeAddress). [`wire::Datagrams`] signs messages for transports that do not
-//! authenticate peers.
-//!
-//! # A driver
-//!
-//! Two nodes in one process, over a link with a delay of 1 ms:
-//!
-//! ```
-//! use std::collections::VecDeque;
-//! use std::sync::Arc;
-//!
-//! use kad_core::*;
-//!
-//! let config = Arc::new(Config::default());
-//! let mut now = Now { monotonic: Instant::ZERO, unix: UnixTime::from_secs(1_800_000_000) };
-//! let ids = [1, 2].map(|secret| Keypair::from_secret(&[secret; 32]).node_id());
-//! // The address of a node is its index in this array.
-//! let mut nodes = ids.map(|id| Kademlia::<u32>::new(id, Arc::clone(&config), 7, now));
-//! let contact = |node: u32| Contact::new(ids[node as usize], node);
-//!
-//! let (mut outbox, mut link) = (Outbox::new(), VecDeque::new());
-//! let mut requests = Vec::new(); // The sender and the id of each request; its index is the reply id.
-//! let (mut node, mut deadlines) = (0, [now.monotonic; 2]);
-//! nodes[0].query(now, Command::Bootstrap { contacts: vec![contact(1)] }, &mut outbox);
-//! let result = 'run: loop {
-//!     while let Some(output) = outbox.pop() {
-//!         match output {
-//!             Output::Request { id, to, request } => {
-//!                 requests.push((node, id));
-//!                 let (from, reply_to) = (contact(node), ReplyId(requests.len() as u64 - 1));
-//!                 let input = Input::Request { from, client_mode: false, reply_to, request };
-//!                 link.push_back((to.address, input));
-//!             }
-//!             Output::Response { reply_to, response } => {
-//!                 let (sender, id) = requests[reply_to.0 as usize];
-//!                 link.push_back((sender, Input::Response { id, response, rtt: None }));
-//!             }
-//!             Output::Store { id, .. } => link.push_back((node, Input::Store { id, reply: StoreReply::Failed })),
-//!             Output::Deadline(at) => deadlines[node as usize] = at,
-//!             Output::Event(Event::Bootstrapped(finished)) => break 'run finished.result,
-//!             Output::Event(_) | Output::Cancel { .. } => {}
-//!         }
-//!     }
-//!     now.monotonic = now.monotonic + Duration::from_millis(1);
-//!     let (to, input) = link.pop_front().unwrap_or_else(|| {
-//!         // No message is in transit: advance to the earlier deadline.
-//!         let node = u32::from(deadlines[1] < deadlines[0]);
-//!         now.monotonic = now.monotonic.max(deadlines[node as usize]);
-//!         (node, Input::Timeout)
-//!     });
-//!     node = to;
-//!     nodes[node as usize].handle(now, input, &mut outbox);
-//! };
-//! assert_eq!(result, Ok(outcome::Bootstrapped { contacts: 1 }));
-//! assert!(nodes[0].table().get(ids[1]).is_some());
-//! ```
-//!
-//! # Bounds
-//!
-//! Everything that grows has a limit. Fixed limits are documented at their constants. The [`Config`] sets the rest:
-//!
-//! | what | limit | when reached |
-//! |---|---|---|
-//! | contacts of a bucket, and their replacements | [`TableConfig`](table::TableConfig) | the new contact becomes a replacement, and the oldest is pinged; the oldest replacement is dropped |
-//! | contacts of an address group | [`GroupLimits`](table::GroupLimits) | [`RejectReason::Diversity`](table::RejectReason) |
-//! | queries of the application | [`Config::max_queries`] | [`QueryError::TooMany`] |
-//! | queries, with read repairs and writes that continue in the background | twice [`Config::max_queries`] | the repair is skipped, the write is cancelled |
-//! | requests of a lookup in flight | [`Config::alpha`] a path; k near the target and when no response brings progress | the others wait |
-//! | requests of peers that wait for the store | [`Tuning::max_pending_requests`] | [`Rejection::Busy`] |
-//! | versions of a record stored for others | 16 and one each [`Tuning::rewrite_interval`] | [`Verdict::RateLimited`] |
+//! | [source](raw::Source) | the address group of the peer that sent a record; quotas count by source |
+//! | [mark](raw::RawRecord::mark) | a 96-bit hash of one version of a record, by which holders compare their stores |
 //!
 //! # Features
 //!
-//! `wire`: the codec. `mainline`: a client of BitTorrent's DHT around the same state machine. `std`: `Now::system`.
+//! `wire`: [`Endpoint`] and the codec. `mainline`: a client of BitTorrent's DHT around the same state machine.
+//! `std`: `Now::system`.
 #![no_std]
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
@@ -144,7 +89,7 @@ pub mod contract;
 pub mod crypto;
 mod density;
 #[cfg(feature = "wire")]
-pub mod endpoint;
+mod endpoint;
 mod holders;
 mod id;
 mod input;
@@ -159,6 +104,7 @@ pub mod outcome;
 mod output;
 mod peers;
 mod query;
+pub mod raw;
 pub mod record;
 mod record_store;
 mod replication;
@@ -179,35 +125,16 @@ mod token_bucket;
 pub mod wire;
 mod write_limits;
 
-pub use self::config::{
-    Config, MAX_REPUBLISHED_REGIONS, NetworkKind, QUERY_TIMEOUT, RENEWED_LIFETIME, RequestTimeouts, Tuning,
-};
-pub use self::contact::{Address, AddressGroups, Contact, MAX_HOSTS};
+pub use self::contact::{Address, Contact};
 pub use self::crypto::{Keypair, PublicKey};
-pub use self::density::NetworkSize;
-pub use self::holders::sort_holders;
-pub use self::id::{Distance, ID_BITS, ID_BYTES, Key, NodeId, ParseIdError};
-pub use self::input::{
-    Command, DueRecord, Input, MAX_BULK, MAX_SEEDS, Pinned, QueryId, Read, ReplyId, RequestId, StoreId,
-    StoreReply, UnreadValue,
+#[cfg(feature = "wire")]
+pub use self::endpoint::{
+    Config, ConfigBuilder, ConfigError, Endpoint, Event, Output, PutError, PutOptions, Stored,
 };
-pub use self::kademlia::Kademlia;
-pub use self::message::{
-    Failure, FindValue, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES, MAX_RECORD_BYTES,
-    MAX_RECORDS, Offered, Rejection, Request, Response, Space, StoreEntry, Want,
-};
+pub use self::id::{Distance, Key, NodeId, ParseIdError};
+pub use self::input::QueryId;
 pub use self::network::{NetworkId, Parameters};
-pub use self::outcome::{Finished, Holder, Placement, QueryError, QueryStats};
-pub use self::output::{Due, Event, Origin, Outbox, Outcome, Output, StoreOp};
-pub use self::record::{
-    Announcement, Content, Kind, MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE, MutableVersion,
-    RawRecord, Record, RecordError, ReplicaClass, Rules, Slot, Verdict,
-};
+pub use self::outcome::QueryError;
+pub use self::record::{Announcement, Kind, MutableVersion, Record, RecordError, Rules, Verdict};
 pub use self::record_store::RecordStore;
-pub use self::shares::{Shares, eviction_victim, is_within_share};
-pub use self::source::Source;
-pub use self::stats::{Refused, Stats};
-pub use self::storing_nodes::{FORGET_AFTER, MAX_STORING_NODES, StoringNode};
-pub use self::summary::{Difference, Fingerprint, Prefix, Segment};
 pub use self::time::{Duration, Instant, Now, UnixTime};
-pub use self::token_bucket::TokenBucket;

@@ -36,7 +36,8 @@ use alloc::vec::Vec;
 use self::paths::PathCheck;
 pub(crate) use self::referrers::Referrers;
 use self::shortlist::{Candidate, Hint, Shortlist, State};
-use crate::{Address, Contact, Distance, Duration, Key, NetworkKind, NodeId, Prefix};
+use crate::raw::{NetworkKind, Prefix};
+use crate::{Address, Contact, Distance, Duration, Key, NodeId};
 
 /// The parameters of a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -572,7 +573,7 @@ pub(crate) const MAX_PATHS: usize = 8;
 const SHORTLIST_PER_RESULT: usize = 10;
 
 /// The minimum capacity of the shortlist, so that with a small k all seeds of a bootstrap fit, most of them dead.
-const MIN_SHORTLIST: usize = crate::MAX_SEEDS;
+const MIN_SHORTLIST: usize = crate::raw::MAX_SEEDS;
 
 #[cfg(test)]
 mod tests;

@@ -9,9 +9,10 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use self::filling::Filling;
+use crate::raw::{Config, ID_BITS};
 use crate::rng::Rng;
 use crate::table::{Entry, RoutingTable};
-use crate::{Address, Config, Contact, Duration, ID_BITS, Instant, NodeId};
+use crate::{Address, Contact, Duration, Instant, NodeId};
 
 /// Time from the start to a second lookup of this node's id, because nodes that join at the same moment may miss each
 /// other. After that, the node refreshes buckets that are not full, at intervals that quadruple up to a quarter of

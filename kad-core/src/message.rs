@@ -2,8 +2,9 @@
 
 use alloc::vec::Vec;
 
+use crate::raw::{Difference, Fingerprint, Segment};
 use crate::record::{Kind, Record, Verdict};
-use crate::{Contact, Difference, Fingerprint, Key, NodeId, Segment, UnixTime};
+use crate::{Contact, Key, NodeId, UnixTime};
 
 /// Most contacts in a response. k is at most this.
 pub const MAX_CLOSER: usize = 32;
@@ -12,7 +13,7 @@ pub const MAX_CLOSER: usize = 32;
 pub const MAX_RECORDS: usize = 64;
 
 /// Most bytes of records in a STORE or a response: one record of the largest size always fits.
-pub const MAX_RECORD_BYTES: usize = crate::MAX_RECORD;
+pub const MAX_RECORD_BYTES: usize = crate::raw::MAX_RECORD;
 
 /// Most bytes of a peer record in a response to FIND_NODE, signature included. A peer record is the mutable record of a
 /// node under its own id, and has its addresses. The largest that a node creates has some 700 bytes; the rest is for
@@ -226,7 +227,7 @@ pub enum Found {
     Digest {
         /// The version.
         seq: u64,
-        /// See [`Record::digest`](crate::RawRecord::digest).
+        /// See [`Record::digest`](crate::raw::RawRecord::digest).
         digest: [u8; 32],
     },
 }

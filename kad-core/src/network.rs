@@ -11,7 +11,7 @@ pub struct Parameters {
     pub k: u16,
     /// The longest lifetime of a record, `expiry - issued`. Default 7 days.
     pub max_lifetime: Duration,
-    /// The largest value in bytes. Default 256 KiB; never more than [`MAX_VALUE`](crate::MAX_VALUE).
+    /// The largest value in bytes. Default 256 KiB; never more than [`MAX_VALUE`](crate::raw::MAX_VALUE).
     pub max_value: u32,
 }
 
@@ -20,7 +20,7 @@ impl Default for Parameters {
         Self {
             k: 20,
             max_lifetime: Duration::from_secs(7 * 24 * 3600),
-            max_value: crate::MAX_VALUE as u32,
+            max_value: crate::raw::MAX_VALUE as u32,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The results of queries: one type for each [`Command`](crate::Command). The [`Event`](crate::Event) of the same
+//! The results of queries: one type for each [`Command`](crate::raw::Command). The [`Event`](crate::raw::Event) of the same
 //! name carries it in a [`Finished`].
 
 mod votes;
@@ -6,13 +6,14 @@ mod votes;
 use alloc::vec::Vec;
 
 pub use self::votes::Votes;
+use crate::raw::Failure;
 use crate::record::{Record, Verdict};
-use crate::{Contact, Duration, Failure, NodeId, QueryId, UnixTime};
+use crate::{Contact, Duration, NodeId, QueryId, UnixTime};
 
 /// A query that has ended. Each query ends exactly once, unless it is cancelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finished<T> {
-    /// The id that [`Kademlia::query`](crate::Kademlia::query) has returned.
+    /// The id that [`Kademlia::query`](crate::raw::Kademlia::query) has returned.
     pub query: QueryId,
     /// The result.
     pub result: Result<T, QueryError>,
@@ -86,7 +87,7 @@ pub struct Located<A> {
 /// The records under a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found<A> {
-    /// At most one record, except for providers; none for [`Read::CountReplicas`](crate::Read::CountReplicas).
+    /// At most one record, except for providers; none for [`Read::CountReplicas`](crate::raw::Read::CountReplicas).
     pub records: Vec<Record>,
     /// The nodes that reported a replica.
     pub holders: Vec<Holder<A>>,
@@ -153,7 +154,7 @@ pub struct Pong<A> {
 /// The response of one peer to FIND_NODE.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contacts<A> {
-    /// The contacts in the response, unchecked; at most [`MAX_CLOSER`](crate::MAX_CLOSER).
+    /// The contacts in the response, unchecked; at most [`MAX_CLOSER`](crate::raw::MAX_CLOSER).
     pub closer: Vec<Contact<A>>,
     /// The round-trip time from the driver, which excludes that to connect; without one, the time since the request.
     pub rtt: Duration,
@@ -181,7 +182,7 @@ pub struct Copies {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Repaired {
-    /// The value of [`Stats::repairs`](crate::Stats::repairs) once this repair had begun.
+    /// The value of [`Stats::repairs`](crate::raw::Stats::repairs) once this repair had begun.
     pub number: u64,
     /// False if a peer or the local store failed, so that records may be left to fetch or to count.
     pub is_complete: bool,
@@ -194,7 +195,7 @@ pub struct Repaired {
 pub struct Placement<A> {
     /// The verdicts.
     pub stored: Stored<A>,
-    /// Whether the record was not sent, and needs a [`Command::Store`](crate::Command::Store) of its own: its closest
+    /// Whether the record was not sent, and needs a [`Command::Store`](crate::raw::Command::Store) of its own: its closest
     /// nodes look like a Sybil cluster, or the query ran out of time.
     pub needs_lookup: bool,
 }
@@ -216,7 +217,7 @@ pub struct Holder<A> {
 pub enum QueryError {
     /// The routing table is empty.
     NoContacts,
-    /// [`Config::max_queries`](crate::Config::max_queries) queries are running.
+    /// [`Config::max_queries`](crate::raw::Config::max_queries) queries are running.
     TooMany,
     /// No peer answered.
     Unanswered,
@@ -259,9 +260,9 @@ pub struct QueryStats {
     /// Hops to the closest node that answered, or to the holder that ended a read: 1 for a contact of this node's
     /// table, 0 without a response.
     pub hops: u8,
-    /// Whether it ended early, after [`QUERY_TIMEOUT`](crate::QUERY_TIMEOUT).
+    /// Whether it ended early, after [`QUERY_TIMEOUT`](crate::raw::QUERY_TIMEOUT).
     pub timed_out: bool,
     /// Whether the closest nodes looked like a Sybil cluster, so that the query asked further nodes
-    /// ([`Tuning::sybil_defence`](crate::Tuning::sybil_defence)).
+    /// ([`Tuning::sybil_defence`](crate::raw::Tuning::sybil_defence)).
     pub met_sybil_cluster: bool,
 }

@@ -4,17 +4,18 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::outcome::{self, Finished};
-use crate::record::Record;
-use crate::{
-    Contact, FindValue, Fingerprint, Instant, Key, NodeId, Prefix, ReplyId, Request, RequestId, Response,
-    Segment, Slot, Source, StoreEntry, StoreId, UnixTime,
+use crate::raw::{
+    FindValue, Fingerprint, Prefix, ReplyId, Request, RequestId, Response, Segment, Slot, Source, StoreEntry,
+    StoreId,
 };
+use crate::record::Record;
+use crate::{Contact, Instant, Key, NodeId, UnixTime};
 
 /// Something that the driver has to do, or an event for the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output<A> {
-    /// Send a request to a peer. The driver passes one [`Input::Response`](crate::Input::Response) or
-    /// [`Input::Failure`](crate::Input::Failure) for it, unless it is cancelled.
+    /// Send a request to a peer. The driver passes one [`Input::Response`](crate::raw::Input::Response) or
+    /// [`Input::Failure`](crate::raw::Input::Failure) for it, unless it is cancelled.
     Request {
         /// Identifies the request in its response.
         id: RequestId,
@@ -35,7 +36,7 @@ pub enum Output<A> {
         /// The response.
         response: Response<A>,
     },
-    /// Execute an operation on the store. The driver passes one [`Input::Store`](crate::Input::Store) with the reply.
+    /// Execute an operation on the store. The driver passes one [`Input::Store`](crate::raw::Input::Store) with the reply.
     Store {
         /// Identifies the operation in its reply.
         id: StoreId,
@@ -44,7 +45,7 @@ pub enum Output<A> {
     },
     /// An event for the application.
     Event(Event<A>),
-    /// Pass [`Input::Timeout`](crate::Input::Timeout) at this time, which replaces the previous deadline. It is the
+    /// Pass [`Input::Timeout`](crate::raw::Input::Timeout) at this time, which replaces the previous deadline. It is the
     /// last output of each call that changes the deadline. After a timeout at t it is later than t.
     Deadline(Instant),
 }
@@ -54,8 +55,8 @@ pub enum Output<A> {
 pub enum StoreOp {
     /// Read records.
     Get {
-        /// The records; for providers a page of at most [`MAX_RECORDS`](crate::MAX_RECORDS) and
-        /// [`MAX_RECORD_BYTES`](crate::MAX_RECORD_BYTES).
+        /// The records; for providers a page of at most [`MAX_RECORDS`](crate::raw::MAX_RECORDS) and
+        /// [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES).
         query: FindValue,
     },
     /// Store records, each according to [`put_status`](crate::record::put_status).
@@ -65,7 +66,7 @@ pub enum StoreOp {
         /// Where they come from.
         origin: Origin,
     },
-    /// Extend the lifetimes of immutable values. The reply is [`StoreReply::Put`](crate::StoreReply::Put), with
+    /// Extend the lifetimes of immutable values. The reply is [`StoreReply::Put`](crate::raw::StoreReply::Put), with
     /// [`Verdict::Wanted`](crate::Verdict::Wanted) for a value that is absent or expired, or
     /// [`Verdict::Full`](crate::Verdict::Full) if the store has no space for the absent value.
     Renew {
@@ -75,7 +76,7 @@ pub enum StoreOp {
         source: Source,
     },
     /// Record that pinned immutable values were republished, like a put with [`Origin::Republished`]. The reply is
-    /// [`StoreReply::Put`](crate::StoreReply::Put).
+    /// [`StoreReply::Put`](crate::raw::StoreReply::Put).
     Reschedule {
         /// The keys of the values, each with the expiry of its replicas.
         values: Vec<(Key, UnixTime)>,
@@ -89,7 +90,7 @@ pub enum StoreOp {
     },
     /// Read the pinned records that are due, in the order of their slots, and [renew](crate::record::renew) them. A
     /// signed record of another key is returned as it is, even if it has expired. An immutable value may stay
-    /// [unread](crate::UnreadValue::is_allowed). The reply may end early once it has 4 MiB of records.
+    /// [unread](crate::raw::UnreadValue::is_allowed). The reply may end early once it has 4 MiB of records.
     Due(Due),
     /// List the first [`MAX_LISTED`](crate::summary::MAX_LISTED) records of a segment.
     List {
@@ -170,31 +171,31 @@ pub struct Due {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event<A> {
-    /// A [`Command::FindNode`](crate::Command::FindNode) has ended.
+    /// A [`Command::FindNode`](crate::raw::Command::FindNode) has ended.
     Closest(Finished<outcome::Closest<A>>),
-    /// A [`Command::Trace`](crate::Command::Trace) has ended.
+    /// A [`Command::Trace`](crate::raw::Command::Trace) has ended.
     Traced(Finished<outcome::Traced<A>>),
-    /// A [`Command::Locate`](crate::Command::Locate) has ended.
+    /// A [`Command::Locate`](crate::raw::Command::Locate) has ended.
     Located(Finished<outcome::Located<A>>),
-    /// A [`Command::FindValue`](crate::Command::FindValue) has ended.
+    /// A [`Command::FindValue`](crate::raw::Command::FindValue) has ended.
     Found(Finished<outcome::Found<A>>),
-    /// A [`Command::Store`](crate::Command::Store) has ended.
+    /// A [`Command::Store`](crate::raw::Command::Store) has ended.
     Stored(Finished<outcome::Stored<A>>),
-    /// A [`Command::StoreMany`](crate::Command::StoreMany) or [`Command::Renew`](crate::Command::Renew) has ended.
+    /// A [`Command::StoreMany`](crate::raw::Command::StoreMany) or [`Command::Renew`](crate::raw::Command::Renew) has ended.
     StoredMany(Finished<outcome::StoredMany<A>>),
-    /// A [`Command::Bootstrap`](crate::Command::Bootstrap) has ended.
+    /// A [`Command::Bootstrap`](crate::raw::Command::Bootstrap) has ended.
     Bootstrapped(Finished<outcome::Bootstrapped>),
-    /// A [`Command::Ping`](crate::Command::Ping) has ended.
+    /// A [`Command::Ping`](crate::raw::Command::Ping) has ended.
     Pong(Finished<outcome::Pong<A>>),
-    /// A [`Command::QueryPeer`](crate::Command::QueryPeer) has ended.
+    /// A [`Command::QueryPeer`](crate::raw::Command::QueryPeer) has ended.
     Contacts(Finished<outcome::Contacts<A>>),
-    /// A [`Command::QuerySpace`](crate::Command::QuerySpace) or [`Command::Forget`](crate::Command::Forget) has ended.
-    Space(Finished<crate::Space>),
-    /// A [`Command::CountCopies`](crate::Command::CountCopies) has ended.
+    /// A [`Command::QuerySpace`](crate::raw::Command::QuerySpace) or [`Command::Forget`](crate::raw::Command::Forget) has ended.
+    Space(Finished<crate::raw::Space>),
+    /// A [`Command::CountCopies`](crate::raw::Command::CountCopies) has ended.
     Counted(Finished<outcome::Copies>),
     /// A repair has ended.
     Repaired(outcome::Repaired),
-    /// A node was added to the [storing nodes](crate::Kademlia::storing_nodes) or removed, or has a new address.
+    /// A node was added to the [storing nodes](crate::raw::Kademlia::storing_nodes) or removed, or has a new address.
     StoringNodesChanged,
     /// Another node answers at the address of this storing node, which no longer counts. The driver should find out its
     /// id and ping it: a first node that was set up again has no bootstrap node, and waits to be contacted.
@@ -219,7 +220,7 @@ pub enum Event<A> {
     /// The wall clock of this node differs from those of most contacts, so it or its peers may refuse valid records.
     /// Emitted once until [`ClockRecovered`](Self::ClockRecovered).
     ClockSkewed {
-        /// As [`Stats::clock_offset`](crate::Stats::clock_offset).
+        /// As [`Stats::clock_offset`](crate::raw::Stats::clock_offset).
         offset: i64,
     },
     /// The wall clock agrees with those of the contacts again.
@@ -275,7 +276,7 @@ outcomes! {
     Bootstrapped: outcome::Bootstrapped,
     Pong: outcome::Pong<A>,
     Contacts: outcome::Contacts<A>,
-    Space: crate::Space,
+    Space: crate::raw::Space,
     Counted: outcome::Copies
 }
 

@@ -18,14 +18,12 @@ pub(crate) use self::store::{StoreReason, StoreTask};
 use self::trace::Trace;
 use self::transfer_times::TransferTimes;
 use crate::lookup::{Lookup, Referrers};
+use crate::raw::{Event, MAX_CLOSER, QUERY_TIMEOUT, QueryStats, Response, StoreReply};
 use crate::replication::{AntiEntropy, Census, IncomingOffer, Publish};
 use crate::requests::{OFFER_TIMEOUT, PendingRequest};
 use crate::slab::Handle;
 use crate::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
-use crate::{
-    Address, Contact, Duration, Event, Instant, MAX_CLOSER, NodeId, QUERY_TIMEOUT, QueryError, QueryId,
-    QueryStats, Response, StoreReply,
-};
+use crate::{Address, Contact, Duration, Instant, NodeId, QueryError, QueryId};
 
 /// How often a bulk transfer checks for slow peers.
 const STRAGGLER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -116,7 +114,7 @@ impl<A: Address> Query<A> {
         self.task.as_dyn_mut().next(self.lookup.as_mut(), idle)
     }
 
-    /// The log of requests, if the query is a [`Command::Trace`](crate::Command::Trace).
+    /// The log of requests, if the query is a [`Command::Trace`](crate::raw::Command::Trace).
     pub(crate) const fn trace(&mut self) -> Option<&mut Trace<A>> {
         match &mut self.task {
             Task::FindNode(task) => task.trace.as_mut(),
@@ -250,7 +248,7 @@ impl<A: Address> Query<A> {
         self.id.is_none() && matches!(self.task, Task::AntiEntropy(_) | Task::Census(_))
     }
 
-    /// Whether it is a [`Read::Large`](crate::Read::Large).
+    /// Whether it is a [`Read::Large`](crate::raw::Read::Large).
     pub(crate) fn is_large_read(&self) -> bool {
         matches!(&self.task, Task::FindValue(task) if task.is_large())
     }

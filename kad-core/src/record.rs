@@ -76,7 +76,7 @@ pub enum ReplicaClass {
     /// k nodes.
     #[default]
     All,
-    /// [`Config::chunk_replicas`](crate::Config::chunk_replicas) nodes, for the chunks of files.
+    /// [`Config::chunk_replicas`](crate::raw::Config::chunk_replicas) nodes, for the chunks of files.
     Chunk,
 }
 

@@ -1,8 +1,9 @@
 //! The interface between an endpoint and its records.
 
-use crate::{Keypair, Rules, StoreOp, StoreReply, UnixTime};
+use crate::raw::{StoreOp, StoreReply};
+use crate::{Keypair, Rules, UnixTime};
 
-/// The records of an [`Endpoint`](crate::endpoint::Endpoint).
+/// The records of an [`Endpoint`](crate::Endpoint).
 ///
 /// `kad_store::Store` implements this trait, in memory and on any database. Implement it yourself only without `std`, or
 /// to wrap another store.

@@ -31,9 +31,10 @@ pub(crate) use self::offer::{IncomingOffer, OfferedValue};
 pub(crate) use self::placement::PlacementPolicy;
 pub(crate) use self::publish::{Publish, Republish};
 pub(crate) use self::repair::Planner;
+use crate::raw::{Config, MAX_RECORD_BYTES, NetworkKind, RENEWED_LIFETIME};
 use crate::rng::Rng;
 use crate::task::NextRepublish;
-use crate::{Config, Duration, Instant, MAX_RECORD_BYTES, NetworkKind, Now, RENEWED_LIFETIME, UnixTime};
+use crate::{Duration, Instant, Now, UnixTime};
 
 /// Bytes of own records in flight to the nodes of a region when they are republished: one of the largest is sent while
 /// another is acknowledged.

@@ -7,11 +7,9 @@ use alloc::vec::Vec;
 
 pub(crate) use self::timeouts::{Deadlines, TimeoutEstimator};
 use crate::lookup::Referrers;
+use crate::raw::{Failure, Request, Response, Source, is_within_share};
 use crate::slab::{Handle, Slab};
-use crate::{
-    Address, Contact, Duration, Failure, Instant, NodeId, QueryError, Request, Response, Source,
-    is_within_share,
-};
+use crate::{Address, Contact, Duration, Instant, NodeId, QueryError};
 
 /// The uplink of this node has stalled if the transport reports no progress of a waiting request for this time.
 /// Bytes of a response extend its deadlines by this time at most.
@@ -106,7 +104,7 @@ pub(crate) struct PendingRequest<A> {
     pub(crate) deadlines: Deadlines,
     /// The peer was unresponsive already when this was sent.
     pub(crate) was_unresponsive: bool,
-    /// Whether it belongs to a [`Read::Large`](crate::Read::Large).
+    /// Whether it belongs to a [`Read::Large`](crate::raw::Read::Large).
     pub(crate) is_large_read: bool,
     pub(crate) state: RequestState,
     /// The peer switched to client mode after this was sent: its response counts, but does not add it to the routing

@@ -2,7 +2,8 @@
 
 use core::net::IpAddr;
 
-use crate::{Address, AddressGroups, Contact, NodeId};
+use crate::raw::AddressGroups;
+use crate::{Address, Contact, NodeId};
 
 /// Marks a sender without wider groups: that of a node id or of a private address.
 const UNGROUPED: u64 = 1 << 63;
@@ -28,7 +29,7 @@ impl Source {
         self.0
     }
 
-    /// A peer as a sender: the /24 or /48 of its address ([`AddressGroups::narrow`](crate::AddressGroups)), as ids cost
+    /// A peer as a sender: the /24 or /48 of its address ([`AddressGroups::narrow`](crate::raw::AddressGroups)), as ids cost
     /// nothing. Where addresses have no groups, as on loopback and in private networks, each peer has its own.
     #[must_use]
     pub fn of<A: Address>(peer: &Contact<A>) -> Self {

@@ -1,6 +1,7 @@
 //! Counters of a node.
 
-use crate::{Duration, NetworkSize, RecordError, Verdict};
+use crate::raw::NetworkSize;
+use crate::{Duration, RecordError, Verdict};
 
 /// Counters since the node was created, and current values where the text says "now".
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

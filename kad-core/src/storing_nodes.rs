@@ -13,7 +13,7 @@ pub const FORGET_AFTER: Duration = Duration::from_secs(7 * 86_400);
 
 /// Most storing nodes that are remembered; the one that answered longest ago is dropped first. Beyond k, their number
 /// has no effect.
-pub const MAX_STORING_NODES: usize = 2 * crate::MAX_CLOSER;
+pub const MAX_STORING_NODES: usize = 2 * crate::raw::MAX_CLOSER;
 
 /// One of the operator's own machines that stores records for others.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -24,7 +24,8 @@ pub use self::closest::ClosestScratch;
 pub use self::config::{GroupLimits, TableConfig};
 pub use self::entry::Entry;
 use self::entry::{FAILURES_MASK, TableEntry};
-use crate::{Address, AddressGroups, Contact, Distance, Duration, ID_BITS, Instant, NodeId};
+use crate::raw::{AddressGroups, ID_BITS};
+use crate::{Address, Contact, Distance, Duration, Instant, NodeId};
 
 /// The contacts of a node.
 #[derive(Debug)]

@@ -7,11 +7,11 @@ use alloc::vec::Vec;
 
 use crate::density::SybilDefence;
 use crate::lookup::Lookup;
-use crate::{
-    Address, Contact, DueRecord, Duration, Event, FindValue, Finished, Found, Key, Kind, NodeId, Prefix,
-    QueryError, QueryId, QueryStats, Record, Request, Response, StoreEntry, StoreOp, StoreReply, UnixTime,
-    Verdict, Want,
+use crate::raw::{
+    DueRecord, Event, FindValue, Finished, Found, Prefix, QueryStats, Request, Response, StoreEntry, StoreOp,
+    StoreReply, Want,
 };
+use crate::{Address, Contact, Duration, Key, Kind, NodeId, QueryError, QueryId, Record, UnixTime, Verdict};
 
 /// What one kind of query does. The defaults are those of a plain lookup.
 pub(crate) trait QueryTask<A: Address> {

@@ -37,7 +37,8 @@ pub use self::contacts::{MIN_CONTACT_BYTES, read_contact, write_contact};
 pub use self::datagrams::{DATAGRAM_OVERHEAD, Datagrams};
 pub use self::error::{DecodeError, EncodeError};
 use self::records::Context;
-use crate::{Request, Response, Rules, UnixTime};
+use crate::raw::{Request, Response};
+use crate::{Rules, UnixTime};
 
 /// Largest frame in bytes, header included: a record of maximum size, a full list of contacts, and the other fields.
 /// A transport refuses larger ones in both directions before it allocates memory for them.

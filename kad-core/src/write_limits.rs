@@ -6,7 +6,8 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::{Duration, Instant, Slot, TokenBucket};
+use crate::raw::{Slot, TokenBucket};
+use crate::{Duration, Instant};
 
 /// Records whose buckets are not full: those written within the last seconds. Beyond, the one whose bucket is full
 /// first is dropped. To evade its limit, a writer has to write a thousand other records.

@@ -6,10 +6,11 @@ use std::mem::discriminant;
 use std::sync::Arc;
 
 use kad_core::contract::Checked;
-use kad_core::{
-    Command, Config, Contact, Duration, Failure, Found, Input, Instant, Key, Kind, NodeId, Now, Output, Read,
-    Rejection, ReplyId, Request, RequestId, Response, StoreReply, UnixTime,
+use kad_core::raw::{
+    Command, Config, Failure, Found, Input, Output, Read, Rejection, ReplyId, Request, RequestId, Response,
+    StoreReply,
 };
+use kad_core::{Contact, Duration, Instant, Key, Kind, NodeId, Now, UnixTime};
 
 use self::driver::{Driven, Kinds, RECORDS, run, run_and_record};
 

@@ -4,10 +4,11 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kad_core::raw::{Content, MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE, RawRecord};
 use kad_core::record::{MAX_PROVIDER_PAYLOAD, precedence, put_status};
 use kad_core::{
-    Announcement, Content, Duration, Key, Keypair, Kind, MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE,
-    MutableVersion, NetworkId, Parameters, RawRecord, Record, RecordError, Rules, UnixTime, Verdict,
+    Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record, RecordError,
+    Rules, UnixTime, Verdict,
 };
 use proptest::prelude::*;
 
@@ -97,7 +98,7 @@ fn the_same_bytes_as_another_content_have_another_key() {
     let keys = BTreeSet::from([&all, &index, &chunk].map(Record::key));
     assert_eq!(keys.len(), 3);
     assert_eq!(
-        [&all, &index, &chunk].map(|record| kad_core::Config::default().replicas(record.replicas())),
+        [&all, &index, &chunk].map(|record| kad_core::raw::Config::default().replicas(record.replicas())),
         [20, 20, 5]
     );
 }

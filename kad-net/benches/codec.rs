@@ -4,9 +4,9 @@ use std::hint::black_box;
 use std::net::SocketAddr;
 
 use criterion::{Criterion, criterion_group, criterion_main};
+use kad_core::raw::{Request, Response, StoreEntry};
 use kad_core::{
-    Contact, Duration, Key, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Record, Request,
-    Response, Rules, StoreEntry, UnixTime,
+    Contact, Duration, Key, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Record, Rules, UnixTime,
 };
 use kad_net::wire::{Codec, Scope};
 

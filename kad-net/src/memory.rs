@@ -37,7 +37,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::{Contact, Failure, NodeId};
+use kad_core::raw::Failure;
+use kad_core::{Contact, NodeId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 

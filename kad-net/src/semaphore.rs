@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::mutex::Mutex;
-use kad_core::{Source, is_within_share};
+use kad_core::raw::{Source, is_within_share};
 
 /// Permits for work that cannot be evicted: handshakes, paths, forwarded ports.
 /// [`is_within_share`] decides which hosts get one.

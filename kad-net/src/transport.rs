@@ -10,8 +10,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kad_core::raw::Failure;
 use kad_core::wire::EncodeAddress;
-use kad_core::{Contact, Failure, NetworkId};
+use kad_core::{Contact, NetworkId};
 
 pub use futures::future::BoxFuture;
 pub use kad_core::wire::MAX_FRAME;

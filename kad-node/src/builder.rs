@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kad_core::{Config, Keypair, NetworkId, NetworkKind, Parameters};
+use kad_core::raw::{Config, NetworkKind};
+use kad_core::{Keypair, NetworkId, Parameters};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{
     DatagramSocket, NatConfig, NetworkSecret, QuicAddress, QuicConfig, QuicLimits, QuicTransport,

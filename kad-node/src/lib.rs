@@ -43,7 +43,7 @@
 //!
 //! # Modules
 //! ```text
-//!   Node ──commands──► driver ──► kad_core::Kademlia      one task; each turn handles a bounded number of inputs
+//!   Node ──commands──► driver ──► kad_core::raw::Kademlia      one task; each turn handles a bounded number of inputs
 //!                        │  ▲
 //!          a task for each  completions
 //!               request  │  │
@@ -129,11 +129,14 @@ pub use {futures, kad_core, kad_net, kad_store};
 // Types of the other crates in signatures of this one.
 pub use bytes::Bytes;
 pub use kad_core::outcome::{Copies, RequestOutcome, Traced, TracedRequest};
+pub use kad_core::raw::{
+    Config, Event, Failure, Finished, Holder, NetworkKind, QueryStats, Rejection, ReplicaClass, Space, Stats,
+    StoringNode,
+};
 pub use kad_core::record::{Content, mutable_key};
 pub use kad_core::{
-    Config, Contact, Event, Failure, Finished, Holder, Key, Keypair, Kind, NetworkId, NetworkKind, NodeId,
-    Parameters, PublicKey, QueryError, QueryId, QueryStats, Record, RecordError, Rejection, ReplicaClass,
-    Rules, Space, Stats, StoringNode, UnixTime,
+    Contact, Key, Keypair, Kind, NetworkId, NodeId, Parameters, PublicKey, QueryError, QueryId, Record,
+    RecordError, Rules, UnixTime,
 };
 pub use kad_net::nat::candidates::{Candidate, CandidateKind};
 pub use kad_net::nat::observation::NatMapping;

@@ -25,10 +25,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kad_core::{
-    Command, Config, Contact, Event, Kademlia, Key, Keypair, NetworkId, NetworkKind, NodeId, QueryStats,
-    Rules, Stats, outcome,
-};
+use kad_core::raw::{Command, Config, Event, Kademlia, NetworkKind, QueryStats, Stats};
+use kad_core::{Contact, Key, Keypair, NetworkId, NodeId, Rules, outcome};
 use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{QuicAddress, QuicTransport};

@@ -20,7 +20,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kad_core::{Key, Kind, NodeId, Origin, Slot, Source, StoreEntry, StoreReply, UnixTime};
+use kad_core::raw::{Origin, Slot, Source, StoreEntry, StoreReply};
+use kad_core::{Key, Kind, NodeId, UnixTime};
 use kad_store::{CallMonitor, Meta, Prefetch, Store, StoreError};
 use tokio::sync::{Semaphore, oneshot, watch};
 

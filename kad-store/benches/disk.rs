@@ -8,10 +8,8 @@
 use std::path::Path;
 use std::time::Instant;
 
-use kad_core::{
-    Duration, FindValue, Key, Kind, MAX_RECORDS, MAX_VALUE, NetworkId, NodeId, Parameters, Record, Rules,
-    Slot, Source, StoreOp, StoreReply, UnixTime, Verdict, Want,
-};
+use kad_core::raw::{FindValue, MAX_RECORDS, MAX_VALUE, Slot, Source, StoreOp, StoreReply, Want};
+use kad_core::{Duration, Key, Kind, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict};
 use kad_store::{Limits, Put, RedbBackend, RedbConfig, Store, answer};
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);

@@ -6,15 +6,15 @@
 
 use std::collections::BTreeSet;
 
+use kad_core::raw::{
+    Difference, Due, DueRecord, FindValue, Fingerprint, Found, MAX_RECORD, MAX_RECORD_BYTES, MAX_RECORDS,
+    Pinned, Prefix, Segment, Slot, StoreEntry, StoreOp, StoreReply, UnreadValue, Want,
+};
 use kad_core::record::renew;
 use kad_core::summary::{
     LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS, find_record, listed_mark,
 };
-use kad_core::{
-    Difference, Due, DueRecord, FindValue, Fingerprint, Found, Keypair, Kind, MAX_RECORD, MAX_RECORD_BYTES,
-    MAX_RECORDS, NodeId, Pinned, Prefix, Record, RecordError, RecordStore, Rules, Segment, Slot, StoreEntry,
-    StoreOp, StoreReply, UnixTime, UnreadValue, Verdict, Want,
-};
+use kad_core::{Keypair, Kind, NodeId, Record, RecordError, RecordStore, Rules, UnixTime, Verdict};
 
 use crate::{Entry, MAX_PAGE_BYTES, Page, Prefetch, Put, Reader, Scan, Store, StoreError, StoredRecord};
 

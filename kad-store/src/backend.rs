@@ -113,7 +113,7 @@ pub struct Commit<'a> {
 pub enum Table {
     /// The metadata of each record, 49 bytes. [`Store::open`](crate::Store::open) reads the whole table.
     Entries,
-    /// The records, up to [`MAX_RECORD`](kad_core::MAX_RECORD) bytes or a megabyte each, whichever is more. The store
+    /// The records, up to [`MAX_RECORD`](kad_core::raw::MAX_RECORD) bytes or a megabyte each, whichever is more. The store
     /// reads them only by key, so a backend may keep large values outside of its database.
     Bodies,
     /// An index of the records by expiry. All values are empty.

@@ -7,8 +7,9 @@ mod tree;
 
 use std::collections::BTreeSet;
 
+use kad_core::raw::{Fingerprint, Prefix, ReplicaClass, Segment, Slot};
 use kad_core::summary::{EXPIRING_LIFETIME, Position, covers, listed_mark};
-use kad_core::{Duration, Fingerprint, Kind, Prefix, ReplicaClass, Segment, Slot, UnixTime};
+use kad_core::{Duration, Kind, UnixTime};
 
 use self::tree::Node;
 use crate::Entry;

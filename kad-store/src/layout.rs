@@ -1,7 +1,8 @@
 //! The encoding of keys and values. Integers are big-endian, so that encoded keys sort like slots and times.
 
 use bytes::{BufMut as _, Bytes};
-use kad_core::{Duration, Key, Kind, NodeId, ReplicaClass, Slot, Source, UnixTime};
+use kad_core::raw::{ReplicaClass, Slot, Source};
+use kad_core::{Duration, Key, Kind, NodeId, UnixTime};
 
 use crate::backend::SLOT_BYTES;
 use crate::{Entry, StoreError};

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use kad_core::raw::{Fingerprint, Prefix, RawRecord, Segment, Slot};
 use kad_core::summary::{MAX_PREFIX_BITS, Position};
-use kad_core::{Duration, Fingerprint, Key, Prefix, RawRecord, Segment, Slot, UnixTime};
+use kad_core::{Duration, Key, UnixTime};
 
 use crate::index::{Clock, Index};
 use crate::meta::{Meta, MetaChanges};

@@ -1,6 +1,7 @@
 //! Input and output of a store, and its limits.
 
-use kad_core::{Duration, Kind, Origin, RawRecord, Record, ReplicaClass, Slot, Source, UnixTime};
+use kad_core::raw::{Origin, RawRecord, ReplicaClass, Slot, Source};
+use kad_core::{Duration, Kind, Record, UnixTime};
 
 /// A record to store.
 #[derive(Debug, Clone, Copy)]
@@ -97,7 +98,7 @@ pub struct Entry {
     pub is_held: bool,
     /// Whether it is a deletion or a withdrawal.
     pub is_tombstone: bool,
-    /// Whether it is an [index node](kad_core::Content::FileIndex) of a file.
+    /// Whether it is an [index node](kad_core::raw::Content::FileIndex) of a file.
     pub is_file_index: bool,
     /// How many nodes should hold it.
     pub replicas: ReplicaClass,
@@ -146,7 +147,7 @@ pub struct Limits {
     /// Unpinned provider records under one key. Default 256: readers need fewer, and a popular key must not fill the
     /// store.
     pub max_providers_per_key: u32,
-    /// Whether each address group gets only its [share](kad_core::Shares) of both limits, as an open network requires.
+    /// Whether each address group gets only its [share](kad_core::raw::Shares) of both limits, as an open network requires.
     /// Default false: a sender may use the whole store.
     pub has_shares: bool,
 }

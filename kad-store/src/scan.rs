@@ -8,7 +8,8 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use kad_core::{Key, Kind, NodeId, Slot, UnixTime};
+use kad_core::raw::Slot;
+use kad_core::{Key, Kind, NodeId, UnixTime};
 
 use crate::{Entry, StoreError, StoredRecord};
 

@@ -15,10 +15,9 @@ use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
+use kad_core::raw::{Content, Origin, RawRecord, Slot, Source};
 use kad_core::record::put_status;
-use kad_core::{
-    Content, Duration, Key, Kind, NodeId, Origin, RawRecord, Record, Slot, Source, UnixTime, Verdict,
-};
+use kad_core::{Duration, Key, Kind, NodeId, Record, UnixTime, Verdict};
 
 use self::admission::Full;
 pub use self::prefetch::Prefetch;
@@ -206,9 +205,9 @@ impl Store {
     ///
     /// | record | needs |
     /// |---|---|
-    /// | new, or larger than the stored version | free space outside of the [reserve](Limits::reserve), disk space, a [share](kad_core::Shares::admits) |
+    /// | new, or larger than the stored version | free space outside of the [reserve](Limits::reserve), disk space, a [share](kad_core::raw::Shares::admits) |
     /// | new, signed, and at most 2 KiB | the same, but it may use the reserve |
-    /// | a later expiry, or a version that is not larger | a [share for renewals](kad_core::Shares::admits_renewal) |
+    /// | a later expiry, or a version that is not larger | a [share for renewals](kad_core::raw::Shares::admits_renewal) |
     /// | a tombstone for a stored record | nothing |
     ///
     /// Shares apply only with [`Limits::has_shares`], and not to this node.

@@ -7,9 +7,8 @@ mod remote;
 use std::ops::Range;
 use std::thread;
 
-use kad_core::{
-    Duration, NetworkId, Parameters, Prefix, Record, Rules, Source, StoreOp, StoreReply, UnixTime, Verdict,
-};
+use kad_core::raw::{Prefix, Source, StoreOp, StoreReply};
+use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime, Verdict};
 use kad_store::{Backend, Change, Commit, Deadlines, Limits, Put, Store, StoreError, Table, answer};
 
 use self::remote::{Fault, Remote, rows};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use kad_core::raw::{Slot, Source};
 use kad_core::{
-    Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, Slot, Source, UnixTime,
-    Verdict,
+    Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, UnixTime, Verdict,
 };
 use kad_store::{Limits, MIN_COUNTED_BYTES, Put, Scan, Store};
 

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
+use kad_core::raw::{Origin, Prefix, Slot, Source};
 use kad_core::record::put_status;
 use kad_core::summary::{EXPIRING_LIFETIME, Position, listed_mark};
 use kad_core::{
-    Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, Origin, Parameters, Prefix,
-    Record, Rules, Slot, Source, UnixTime, Verdict,
+    Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record, Rules,
+    UnixTime, Verdict,
 };
 use kad_store::{Limits, MemoryBackend, Put, Reader, Scan, Store, StoredRecord, Usage};
 use proptest::prelude::*;

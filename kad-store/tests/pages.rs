@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::{
-    Announcement, FindValue, Found, Key, Keypair, Kind, NetworkId, NodeId, Parameters, Record, Rules,
-    StoreOp, StoreReply, UnixTime, Want,
-};
+use kad_core::raw::{FindValue, Found, StoreOp, StoreReply, Want};
+use kad_core::{Announcement, Key, Keypair, Kind, NetworkId, NodeId, Parameters, Record, Rules, UnixTime};
 use kad_store::answer::{self, Damage};
 use kad_store::{Backend as _, Change, Limits, MemoryBackend, Put, Reader, Scan, Store, Table};
 

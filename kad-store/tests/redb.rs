@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use kad_core::{Duration, NetworkId, Parameters, Prefix, Record, Rules, UnixTime};
+use kad_core::raw::Prefix;
+use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime};
 use kad_store::{Limits, Put, Reader, RedbBackend, RedbConfig, Scan, Store, StoreError};
 use redb::{ReadableDatabase as _, TableDefinition};
 

@@ -12,7 +12,8 @@ mod timing;
 
 use std::sync::Arc;
 
-use kad_core::{Record, Slot, UnixTime, Verdict};
+use kad_core::raw::Slot;
+use kad_core::{Record, UnixTime, Verdict};
 use kad_store::{Limits, MemoryBackend, Page, Put, Reader, Scan, Store, StoredRecord, Usage};
 
 use self::samples::Samples;

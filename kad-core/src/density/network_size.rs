@@ -47,7 +47,7 @@ const GROWTH: usize = 4;
 /// young network may have grown since.
 const MIN_SAMPLES: usize = 12;
 
-/// An estimate of the number of nodes, including this one. See [`Stats::network_size`](crate::Stats::network_size).
+/// An estimate of the number of nodes, including this one. See [`Stats::network_size`](crate::raw::Stats::network_size).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NetworkSize {

@@ -18,8 +18,9 @@
 //! radius takes several times the nodes that the network has there.
 
 use crate::lookup::Lookup;
+use crate::raw::NetworkSize;
 use crate::rng::Rng;
-use crate::{Address, Distance, Key, NetworkSize, NodeId};
+use crate::{Address, Distance, Key, NodeId};
 
 /// Parts of the radius that are looked up. One to three of its twenty nodes lie in the rest, and most of them are found
 /// nevertheless.

@@ -5,9 +5,10 @@ use alloc::sync::Arc;
 use core::ops::RangeInclusive;
 
 use super::packet;
+use crate::raw::{Config as RawConfig, MAX_CLOSER};
 use crate::record::{MAX_RECORD_OVERHEAD, MIN_PINNED_LIFETIME};
 use crate::wire::{Codec, Scope};
-use crate::{Config as RawConfig, Duration, MAX_CLOSER, NetworkId, Parameters, Rules};
+use crate::{Duration, NetworkId, Parameters, Rules};
 
 /// Repair cannot split a list of 64 marks, which takes 913 bytes in a FETCH. UDP carries at most 65,507 bytes.
 const FRAME_SIZES: RangeInclusive<usize> = 1024..=65_507;

@@ -11,10 +11,11 @@
 use alloc::vec::Vec;
 
 use super::Config;
+use crate::raw::{Difference, Found, Rejection, Request, Response};
 use crate::record::MARK_BYTES;
 use crate::summary::LISTED;
 use crate::wire::EncodeAddress;
-use crate::{Contact, Difference, Found, Key, NodeId, Rejection, Request, Response, UnixTime};
+use crate::{Contact, Key, NodeId, UnixTime};
 
 /// The key to which the contacts in the response to a request are close.
 pub(super) fn target_of(request: &Request) -> Option<Key> {

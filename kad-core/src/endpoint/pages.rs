@@ -8,10 +8,11 @@ use alloc::vec::Vec;
 
 use super::Config;
 use super::fit::provider_of;
+use crate::raw::{FindValue, Found, MAX_RECORDS, Request, Response};
 use crate::record::MARK_BYTES;
 use crate::summary::LISTED;
 use crate::wire::HEADER_BYTES;
-use crate::{FindValue, Found, Kind, MAX_RECORDS, NodeId, Request, Response, UnixTime};
+use crate::{Kind, NodeId, UnixTime};
 
 /// Pages of one request in flight: less than the initial congestion window of ten datagrams (RFC 9002, section 7.2).
 const WINDOW: usize = 8;

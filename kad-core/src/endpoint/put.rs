@@ -7,8 +7,9 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use crate::outcome::{self, Votes};
+use crate::raw::{Command, Read};
 use crate::record::{MIN_PINNED_LIFETIME, precedence};
-use crate::{Command, Contact, Kind, QueryError, Read, Record, RecordError, Rules, UnixTime, Verdict};
+use crate::{Contact, Kind, QueryError, Record, RecordError, Rules, UnixTime, Verdict};
 
 /// Options of [`Endpoint::put`](super::Endpoint::put). By default a put has no condition, and its record expires.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -8,8 +8,9 @@ use super::output::Outputs;
 use super::packet::{MAX_TRANSMISSIONS, Packet, Secret, TOKEN_PERIOD, address_bytes};
 use super::pages::Pages;
 use super::recent::Recent;
+use crate::raw::{Failure, Input, Output, Request, RequestId};
 use crate::wire::{DATAGRAM_OVERHEAD, Datagrams, EncodeAddress};
-use crate::{Contact, Duration, Failure, Input, Instant, Keypair, Now, Output, Request, RequestId};
+use crate::{Contact, Duration, Instant, Keypair, Now};
 
 /// Addresses whose tokens are kept: three routing tables of a large network. Any other address costs a round trip.
 const MAX_TOKENS: usize = 1024;

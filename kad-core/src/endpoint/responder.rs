@@ -9,8 +9,9 @@ use super::output::Outputs;
 use super::packet::{MAX_TRANSMISSIONS, Packet, Secret, TOKEN_PERIOD, address_bytes};
 use super::recent::Recent;
 use super::{Config, fit};
+use crate::raw::{Input, Output, ReplyId, Response};
 use crate::wire::{Datagrams, EncodeAddress};
-use crate::{Input, Instant, Key, Keypair, Now, Output, ReplyId, Response};
+use crate::{Instant, Key, Keypair, Now};
 
 /// Requests whose responses are kept: 300 kB by default. The duplicate of an older request is executed again, so that a
 /// compare-and-swap gets a conflict with itself from this holder.

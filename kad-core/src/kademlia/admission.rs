@@ -26,13 +26,13 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use super::store::{Deferred, PendingStore, Purpose};
 use crate::query::Task;
+use crate::raw::{
+    Fingerprint, MAX_OFFER_HOLDERS, MAX_RECORDS, NetworkKind, NetworkSize, Offered, Rejection, ReplyId,
+    Request, Response, Segment, Slot, Source, StoreEntry, StoreOp, StoreReply, is_within_share,
+};
 use crate::replication::{IncomingOffer, OfferedValue};
 use crate::summary::MAX_COMPARED;
-use crate::{
-    Address, Contact, Fingerprint, Key, Kind, MAX_OFFER_HOLDERS, MAX_RECORDS, NetworkKind, NetworkSize,
-    NodeId, Offered, Record, Rejection, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry,
-    StoreOp, StoreReply, Verdict, holders, is_within_share,
-};
+use crate::{Address, Contact, Key, Kind, NodeId, Record, Verdict, holders};
 
 /// A node is not near a key if 8 times k nodes are expected to be closer.
 const NOT_NEAR_FACTOR: u64 = 8;

@@ -9,9 +9,10 @@ use super::Kademlia;
 use crate::lookup::Referrers;
 use crate::maintenance::is_questionable;
 use crate::peers::Liveness;
+use crate::raw::{Event, Request};
 use crate::requests::{PendingRequest, RequestEnd};
 use crate::table::{InsertResult, RemoveResult, ReplaceReason};
-use crate::{Address, Contact, Duration, Event, Instant, NodeId, Request};
+use crate::{Address, Contact, Duration, Instant, NodeId};
 
 impl<A: Address> Kademlia<A> {
     /// Updates the routing table for the sender of a request. An unknown server enters it after it has answered a PING.

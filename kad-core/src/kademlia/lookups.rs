@@ -6,7 +6,8 @@ use super::Kademlia;
 use crate::density::Samples;
 use crate::lookup::{Lookup, LookupConfig, Seed};
 use crate::maintenance::first_sparse_bucket;
-use crate::{Address, Contact, Key, NetworkKind, Prefix, holders};
+use crate::raw::{NetworkKind, Prefix};
+use crate::{Address, Contact, Key, holders};
 
 /// Contacts of the table that a lookup starts with for each result, and for each of k if there are fewer. If many nodes have just died, peers still name the
 /// same dead contacts, and the lookup must not run out of candidates.

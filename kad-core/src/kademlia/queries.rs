@@ -14,16 +14,17 @@ use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::maintenance::first_sparse_bucket;
 use crate::query::{Bootstrap, FindNode, FindValueTask, Query, SingleRequest, StoreReason, StoreTask, Task};
+use crate::raw::{
+    Command, Event, Finished, MAX_BULK, MAX_SEEDS, NetworkKind, Origin, QUERY_TIMEOUT, QueryStats, Read,
+    Request, StoreOp, Want,
+};
 use crate::replication::replicas::Payload;
 use crate::replication::{CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish};
 use crate::requests::{OFFER_TIMEOUT, RequestState};
 use crate::slab::Handle;
 use crate::task::{QueryAction, record_query};
 use crate::timers::Timer;
-use crate::{
-    Address, Command, Contact, Duration, Event, Finished, Key, Kind, MAX_BULK, MAX_SEEDS, NetworkKind,
-    NodeId, Origin, QUERY_TIMEOUT, QueryError, QueryId, QueryStats, Read, Request, StoreOp, Want, holders,
-};
+use crate::{Address, Contact, Duration, Key, Kind, NodeId, QueryError, QueryId, holders};
 
 /// How long a query waits before it retries contacts that may not be dialled yet.
 const DIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -408,7 +409,8 @@ mod tests {
     use core::net::SocketAddr;
 
     use super::*;
-    use crate::{Config, Now, Outbox, Output};
+    use crate::Now;
+    use crate::raw::{Config, Outbox, Output};
 
     #[test]
     fn a_ping_that_was_not_sent_says_so() {

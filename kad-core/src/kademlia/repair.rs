@@ -10,8 +10,9 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use crate::outcome::{Copies, Repaired};
 use crate::query::{Query, Task};
+use crate::raw::{Event, NetworkKind, Stats};
 use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner};
-use crate::{Address, Duration, Event, NetworkKind, Stats, holders};
+use crate::{Address, Duration, holders};
 
 /// In an open network, each half of a repair ends after this time, and a fetch continues with other peers. Peers that
 /// send one useless record every few seconds could otherwise keep this node from the others.

@@ -8,15 +8,15 @@ use super::store::Purpose;
 use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::query::{FindValueTask, StoreReason, StoreTask, Task};
+use crate::raw::{
+    Due, DueRecord, Event, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Pinned, Prefix, Read, StoreEntry, StoreOp,
+};
 use crate::replication::{
     MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish, URGENT_LIFETIME,
     max_due_time,
 };
 use crate::task::{NextRepublish, record_query};
-use crate::{
-    Address, Due, DueRecord, Duration, Event, Key, Kind, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Pinned,
-    Prefix, Read, Record, StoreEntry, StoreOp, UnixTime, holders,
-};
+use crate::{Address, Duration, Key, Kind, Record, UnixTime, holders};
 
 /// Expired records removed at once; if there are more, the next batch follows at once.
 const EXPIRE_BATCH: usize = 256;

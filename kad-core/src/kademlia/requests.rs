@@ -6,14 +6,12 @@ use super::Kademlia;
 use crate::lookup::Referrers;
 use crate::outcome::RequestOutcome;
 use crate::query::Query;
+use crate::raw::{Difference, Event, Failure, Found, Output, Rejection, Request, RequestId, Response};
 use crate::requests::{Direction, PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator};
 use crate::slab::Handle;
 use crate::task::InvalidResponse;
 use crate::timers::Timer;
-use crate::{
-    Address, Contact, Difference, Duration, Event, Failure, Found, Output, Rejection, Request, RequestId,
-    Response, Verdict,
-};
+use crate::{Address, Contact, Duration, Verdict};
 
 /// The size of the first record in a response to FIND_VALUE.
 fn value_bytes<A>(response: &Response<A>) -> usize {

@@ -4,12 +4,13 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::store::{Deferred, Purpose};
+use crate::raw::{
+    Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output, Rejection, ReplyId, Request, Response,
+    Source, Space, StoreOp, StoreReply, Want,
+};
 use crate::table::Entry;
 use crate::task::record_query;
-use crate::{
-    Address, Contact, Duration, Found, Key, Kind, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output,
-    Rejection, ReplyId, Request, Response, Source, Space, StoreOp, StoreReply, Want,
-};
+use crate::{Address, Contact, Duration, Key, Kind};
 
 /// Contacts that are looked up beyond those of a response, to replace the requester and failed ones.
 const SPARE_CONTACTS: usize = 5;

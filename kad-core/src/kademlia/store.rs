@@ -3,11 +3,11 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::slab::Handle;
-use crate::{
-    Address, Contact, FindValue, Instant, Key, Origin, Output, QUERY_TIMEOUT, ReplyId, Slot, Source,
-    StoreEntry, StoreId, StoreOp, StoreReply, Verdict,
+use crate::raw::{
+    FindValue, Origin, Output, QUERY_TIMEOUT, ReplyId, Slot, Source, StoreEntry, StoreId, StoreOp, StoreReply,
 };
+use crate::slab::Handle;
+use crate::{Address, Contact, Instant, Key, Verdict};
 
 /// Operations that fail at once for lack of a reply; further ones fail a minute later.
 const MAX_LOST_OPERATIONS: usize = 256;
@@ -102,7 +102,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Fails the operations that the store has not answered within [`QUERY_TIMEOUT`]. A lost reply must neither stop
-    /// republishing nor use up [`Tuning::max_pending_requests`](crate::Tuning).
+    /// republishing nor use up [`Tuning::max_pending_requests`](crate::raw::Tuning).
     pub(super) fn fail_lost_operations(&mut self) {
         let is_lost = |op: &PendingStoreOp<A>| op.started + QUERY_TIMEOUT <= self.now.monotonic;
         let lost: Vec<Handle> = self

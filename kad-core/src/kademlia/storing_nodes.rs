@@ -4,10 +4,9 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::Seed;
+use crate::raw::{Event, NetworkKind, Rejection, Response, StoringNode};
 use crate::storing_nodes::StoringNodes;
-use crate::{
-    Address, Contact, Duration, Event, NetworkKind, NodeId, Rejection, Response, StoringNode, Verdict,
-};
+use crate::{Address, Contact, Duration, NodeId, Verdict};
 
 /// Writes still ask a storing node for this time after its last response, although it has missed its PINGs: a busy
 /// machine misses two of them within a second.

@@ -8,11 +8,11 @@ use core::net::SocketAddr;
 use super::id::Id;
 use super::item::Item;
 use super::krpc::{Query, Response, TransactionId};
-use crate::wire::Scope;
-use crate::{
-    Address as _, Command, Config, Contact, Duration, Failure, Input, Instant, Kademlia, Key, Now, Outbox,
-    Parameters, QueryId, Request, RequestId, StoreReply, TokenBucket,
+use crate::raw::{
+    Command, Config, Failure, Input, Kademlia, Outbox, Request, RequestId, StoreReply, TokenBucket,
 };
+use crate::wire::Scope;
+use crate::{Address as _, Contact, Duration, Instant, Key, Now, Parameters, QueryId};
 
 /// Nodes that store an announcement or an item (K of BEP 5).
 const REPLICAS: usize = 8;
@@ -306,23 +306,23 @@ impl Client {
     fn advance(&mut self, now: Now) {
         while let Some(output) = self.outbox.pop() {
             match output {
-                crate::Output::Request { id, to, request } => self.on_request(now, id, to, &request),
-                crate::Output::Cancel { id } => {
+                crate::raw::Output::Request { id, to, request } => self.on_request(now, id, to, &request),
+                crate::raw::Output::Cancel { id } => {
                     let is_cancelled = |timer| matches!(timer, Timer::Core(request, _) if request == id);
                     self.transactions
                         .retain(|_, transaction| !is_cancelled(transaction.timer));
                 }
-                crate::Output::Store { id, .. } => {
+                crate::raw::Output::Store { id, .. } => {
                     let reply = StoreReply::Failed;
                     self.handle(now, Input::Store { id, reply });
                 }
-                crate::Output::Event(event) => {
+                crate::raw::Output::Event(event) => {
                     let ended = event.ended().map(|ended| ended.query);
                     for operation in self.operations.values_mut() {
                         operation.queries.retain(|running| Some(*running) != ended);
                     }
                 }
-                crate::Output::Deadline(_) | crate::Output::Response { .. } => {}
+                crate::raw::Output::Deadline(_) | crate::raw::Output::Response { .. } => {}
             }
         }
         let has_contacts = self.contacts().nth(BOOTSTRAP_CONTACTS - 1).is_some();
@@ -522,11 +522,11 @@ impl Transaction {
             (None, _) => return failed(Failure::Busy),
             (Some(other), _) if other != expected => return failed(Failure::WrongIdentity),
             // KRPC has no clocks, and the state machine only passes the address on.
-            (Some(_), Query::Ping) => crate::Response::Pong {
+            (Some(_), Query::Ping) => crate::raw::Response::Pong {
                 unix: now.unix,
                 observed: self.to,
             },
-            (Some(_), _) => crate::Response::Nodes {
+            (Some(_), _) => crate::raw::Response::Nodes {
                 closer,
                 peer_record: None,
             },

@@ -4,9 +4,10 @@
 //! contacts save hops, and each costs a handshake, so they follow in the background (`maintenance/filling.rs`).
 
 use crate::lookup::{Lookup, Step};
+use crate::raw::Event;
 use crate::table::RoutingTable;
 use crate::task::{QueryAction, QueryEnd, QueryTask};
-use crate::{Address, Event, outcome};
+use crate::{Address, outcome};
 
 #[derive(Debug, Default)]
 pub(crate) struct Bootstrap {

@@ -5,12 +5,12 @@ use alloc::vec::Vec;
 
 use crate::density::SybilDefence;
 use crate::lookup::{Lookup, Step};
+use crate::raw::{
+    Event, FindValue, Found, Holder, MAX_RECORDS, Read, Request, Response, Source, StoreOp, StoreReply, Want,
+};
 use crate::record::{Record, precedence};
 use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask};
-use crate::{
-    Address, Contact, Event, FindValue, Found, Holder, Kind, MAX_RECORDS, NodeId, Read, Request, Response,
-    Source, StoreOp, StoreReply, Want, outcome,
-};
+use crate::{Address, Contact, Kind, NodeId, outcome};
 
 /// The most holders that a read reports; enough for the k closest and those that were asked on the way.
 const MAX_HOLDERS: usize = 128;

@@ -12,11 +12,12 @@ use alloc::vec::Vec;
 
 use crate::density::SybilDefence;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, Step};
+use crate::raw::{Event, Request, Response, StoreEntry, StoreReply};
 use crate::record::{Kind, Record};
 use crate::replication::PlacementPolicy;
 use crate::replication::replicas::{Next, Payload, Replicas};
 use crate::task::{InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask};
-use crate::{Address, Contact, Event, Key, NodeId, Request, Response, StoreEntry, StoreReply, outcome};
+use crate::{Address, Contact, Key, NodeId, outcome};
 
 #[derive(Debug)]
 pub(crate) struct StoreTask<A> {

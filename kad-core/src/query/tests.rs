@@ -9,13 +9,11 @@ use proptest::prelude::*;
 use super::*;
 use crate::density::SybilDefence;
 use crate::lookup::{LookupConfig, Seed};
+use crate::outcome;
+use crate::raw::{FindValue, Found, NetworkSize, Outcome, Read, Request, StoreOp, Want};
 use crate::replication::PlacementPolicy;
 use crate::rng::Rng;
-use crate::{
-    Distance, Found, Key, Kind, NetworkId, NetworkSize, Parameters, Read, Record, Rules, UnixTime, Verdict,
-    Want,
-};
-use crate::{FindValue, Outcome, Request, StoreOp, outcome};
+use crate::{Distance, Key, Kind, NetworkId, Parameters, Record, Rules, UnixTime, Verdict};
 
 const K: usize = 20;
 const NODES: u64 = 1_000;
@@ -201,7 +199,7 @@ impl World {
         let reason = StoreReason::Publish { pin: false };
         let policy = PlacementPolicy {
             chunk_replicas: 5,
-            kind: crate::NetworkKind::Open,
+            kind: crate::raw::NetworkKind::Open,
             k: K,
             holder_id: None,
             network_size,

@@ -1,12 +1,13 @@
-//! The log of the requests of one lookup, for [`Command::Trace`](crate::Command::Trace).
+//! The log of the requests of one lookup, for [`Command::Trace`](crate::raw::Command::Trace).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
 use crate::outcome::{MAX_TRACED_REQUESTS, RequestOutcome, TracedRequest};
+use crate::raw::MAX_CLOSER;
 use crate::requests::PendingRequest;
-use crate::{Address, Contact, Instant, MAX_CLOSER, NodeId};
+use crate::{Address, Contact, Instant, NodeId};
 
 #[derive(Debug)]
 pub(crate) struct Trace<A> {

@@ -1,7 +1,8 @@
 //! Renewal of signed records, and the choice of their next version.
 
 use super::{Announcement, Kind, MAX_CLOCK_SKEW, MutableVersion, Record, Rules};
-use crate::{Duration, Keypair, RENEWED_LIFETIME, UnixTime};
+use crate::raw::RENEWED_LIFETIME;
+use crate::{Duration, Keypair, UnixTime};
 
 /// The version of a mutable record that follows `previous`; a `value` of `None` deletes it.
 ///

@@ -19,12 +19,13 @@ use core::mem;
 
 use crate::lookup::Lookup;
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
+use crate::raw::{
+    Difference, Fingerprint, MAX_RECORD, NetworkKind, Request, Response, Segment, StoreEntry, StoreOp,
+    StoreReply,
+};
 use crate::summary::{MAX_COMPARED, PARTS, find_record};
 use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryTask};
-use crate::{
-    Address, Contact, Difference, Duration, Fingerprint, Instant, MAX_RECORD, NetworkKind, NodeId, Record,
-    Request, Response, Segment, StoreEntry, StoreOp, StoreReply, Verdict,
-};
+use crate::{Address, Contact, Duration, Instant, NodeId, Record, Verdict};
 
 /// Parts that wait to be compared: the 1,024 of one response for each of the 16 lengths of a prefix. Parts are compared
 /// depth first, so no store needs more.

@@ -22,13 +22,14 @@ use core::mem;
 use self::part::{Listing, Peer, Tally};
 use crate::lookup::{Lookup, Step};
 use crate::outcome::Copies;
+use crate::raw::{
+    Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Prefix, ReplicaClass, Request, Response,
+    Segment, StoreOp, StoreReply,
+};
 use crate::rng::Rng;
 use crate::summary::LISTED;
 use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
-use crate::{
-    Address, Contact, Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, NodeId, Prefix, QueryError,
-    ReplicaClass, Request, Response, Segment, StoreOp, StoreReply, holders,
-};
+use crate::{Address, Contact, NodeId, QueryError, holders};
 
 /// Segments in one COMPARE: the lists of 32 fit into its response.
 const MAX_BATCH: usize = crate::summary::MAX_MARKS / LISTED;

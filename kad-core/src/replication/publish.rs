@@ -23,13 +23,13 @@ use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement}
 use super::replicas::Payload;
 use crate::lookup::{Lookup, Step};
 use crate::message::MAX_RECORDS;
+use crate::raw::{
+    Due, DueRecord, Event, Pinned, Placement, Prefix, Response, Source, StoreOp, StoreReply, UnreadValue,
+};
 use crate::task::{
     InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
 };
-use crate::{
-    Address, Contact, Due, DueRecord, Duration, Event, Key, Kind, NodeId, Pinned, Placement, Prefix, Record,
-    Response, Source, StoreOp, StoreReply, UnixTime, UnreadValue, outcome,
-};
+use crate::{Address, Contact, Duration, Key, Kind, NodeId, Record, UnixTime, outcome};
 
 /// Signed records of one region that are reported to the application as expiring; further ones are reported next time.
 const MAX_EXPIRING: usize = 64;
@@ -117,7 +117,7 @@ impl Republish {
     fn is_expiring(&self, record: &Record) -> bool {
         record.issued().is_some_and(|issued| {
             let lifetime = Duration::from_secs(record.expiry().secs_since(issued));
-            record.expiry() < self.started + lifetime.min(crate::RENEWED_LIFETIME)
+            record.expiry() < self.started + lifetime.min(crate::raw::RENEWED_LIFETIME)
         })
     }
 }

@@ -13,9 +13,10 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::anti_entropy::{AntiEntropy, Assignment};
+use crate::raw::{NetworkKind, ReplicaClass, Segment, sort_holders};
 use crate::rng::Rng;
 use crate::table::{ClosestScratch, RoutingTable};
-use crate::{Address, Contact, Key, NetworkKind, NodeId, ReplicaClass, Segment, holders, sort_holders};
+use crate::{Address, Contact, Key, NodeId, holders};
 
 /// Holders with which a repair compares each segment: one may have no records, and one may lie.
 const REPAIR_PEERS: usize = 3;

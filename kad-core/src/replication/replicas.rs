@@ -15,11 +15,9 @@ use alloc::vec::Vec;
 
 use super::PlacementPolicy;
 use crate::message::{MAX_OFFER_HOLDERS, Offered};
+use crate::raw::{MAX_RECORD, NetworkKind, Pinned, ReplicaClass, Slot, UnreadValue};
 use crate::task::NextRepublish;
-use crate::{
-    Address, Contact, Key, Kind, MAX_RECORD, NetworkKind, NodeId, Pinned, Record, RecordError, ReplicaClass,
-    Slot, UnixTime, UnreadValue, Verdict, holders, outcome,
-};
+use crate::{Address, Contact, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict, holders, outcome};
 
 /// Nodes that fetch a value from one source at a time: the other holders of a chunk, by default.
 const FETCHES_PER_SOURCE: usize = 4;

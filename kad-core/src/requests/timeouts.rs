@@ -2,8 +2,9 @@
 
 use super::percentile::Percentile;
 use super::{OFFER_TIMEOUT, RequestKind};
+use crate::raw::{MAX_VALUE, RequestTimeouts};
 use crate::table::Entry;
-use crate::{Address, Duration, Instant, MAX_VALUE, RequestTimeouts};
+use crate::{Address, Duration, Instant};
 
 /// The deadlines of a request, counted from when it was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,8 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::entry::TableEntry;
-use crate::{ID_BITS, NodeId};
+use crate::NodeId;
+use crate::raw::ID_BITS;
 
 /// The non-empty buckets among 0 to 255, one after another in one array.
 ///

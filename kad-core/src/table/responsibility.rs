@@ -12,8 +12,9 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::RoutingTable;
+use crate::Address;
+use crate::raw::{NetworkKind, Prefix};
 use crate::summary::MAX_PREFIX_BITS;
-use crate::{Address, NetworkKind, Prefix};
 
 /// The most prefixes that describe the responsibility of a node. Among a million nodes there are about five, rarely
 /// twenty. Beyond, the smallest are included whole, although this node is responsible for a part of them only.

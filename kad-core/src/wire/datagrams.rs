@@ -10,7 +10,7 @@
 //!
 //! Datagrams are not encrypted. Their source address is not proven before a response comes from there: an attacker can
 //! have a response sent to a victim. On the public internet, use a transport that proves addresses first, as QUIC and
-//! [`Endpoint`](crate::endpoint::Endpoint) do.
+//! [`Endpoint`](crate::Endpoint) do.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -19,10 +19,8 @@ use bytes::Bytes;
 
 use super::{Codec, EncodeAddress};
 use crate::crypto::{Domain, PUBLIC_KEY_BYTES, SIGNATURE_BYTES, hash};
-use crate::{
-    Contact, Failure, Input, Instant, Keypair, NodeId, Now, Output, PublicKey, ReplyId, Request, RequestId,
-    Response,
-};
+use crate::raw::{Failure, Input, Output, ReplyId, Request, RequestId, Response};
+use crate::{Contact, Instant, Keypair, NodeId, Now, PublicKey};
 
 /// Bytes of a datagram before its frame.
 pub const DATAGRAM_OVERHEAD: usize = PUBLIC_KEY_BYTES + SIGNATURE_BYTES + 16;
@@ -164,8 +162,9 @@ mod tests {
     use alloc::vec;
 
     use super::*;
+    use crate::raw::Rejection;
     use crate::wire::Scope;
-    use crate::{Key, NetworkId, Parameters, Rejection, Rules, UnixTime};
+    use crate::{Key, NetworkId, Parameters, Rules, UnixTime};
 
     const NOW: Now = Now {
         monotonic: Instant::ZERO,

@@ -1,6 +1,7 @@
 //! Errors of the codec, one for each reason.
 
-use crate::{RecordError, Rejection};
+use crate::RecordError;
+use crate::raw::Rejection;
 
 /// Why a message cannot be encoded. Nothing was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -12,7 +13,7 @@ pub enum EncodeError {
     /// A list with too many elements; the field names it.
     #[error("too many {0}")]
     TooManyElements(&'static str),
-    /// Records of more than [`MAX_RECORD_BYTES`](crate::MAX_RECORD_BYTES) bytes together.
+    /// Records of more than [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES) bytes together.
     #[error("too many bytes of records")]
     TooManyRecordBytes,
     /// An address of more than [`MAX_ADDRESS_BYTES`](crate::wire::MAX_ADDRESS_BYTES).
@@ -48,7 +49,7 @@ pub enum DecodeError {
     /// A list with too many elements; the field names it.
     #[error("too many {0}")]
     TooManyElements(&'static str),
-    /// Records of more than [`MAX_RECORD_BYTES`](crate::MAX_RECORD_BYTES) bytes together.
+    /// Records of more than [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES) bytes together.
     #[error("too many bytes of records")]
     TooManyRecordBytes,
     /// Extensions of more than [`MAX_EXTENSION_BYTES`](crate::wire::MAX_EXTENSION_BYTES) bytes together.

@@ -8,7 +8,8 @@ use bytes::Bytes;
 
 use super::body::{BodyReader, BodyWriter};
 use super::{Codec, DecodeError, EncodeError};
-use crate::{Duration, Kind, MAX_RECORD_BYTES, RawRecord, Record, RecordError, UnixTime};
+use crate::raw::{MAX_RECORD_BYTES, RawRecord};
+use crate::{Duration, Kind, Record, RecordError, UnixTime};
 
 /// Smallest size of an encoded record: two empty fields.
 pub(super) const MIN_RECORD_BYTES: usize = 2;

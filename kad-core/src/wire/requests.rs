@@ -3,11 +3,9 @@
 use super::body::{BodyReader, BodyWriter};
 use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
 use super::{DecodeError, EncodeError, kind, summaries};
+use crate::raw::{FindValue, ID_BYTES, MAX_OFFER_HOLDERS, MAX_RECORDS, Offered, Request, StoreEntry, Want};
 use crate::summary::MAX_COMPARED;
-use crate::{
-    Duration, FindValue, ID_BYTES, Key, Kind, MAX_OFFER_HOLDERS, MAX_RECORDS, NodeId, Offered, Request,
-    StoreEntry, UnixTime, Want,
-};
+use crate::{Duration, Key, Kind, NodeId, UnixTime};
 
 const WANT_RECORD: u8 = 0;
 const WANT_DIGEST: u8 = 1;

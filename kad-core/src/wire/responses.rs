@@ -3,11 +3,12 @@
 use super::body::{BodyReader, BodyWriter};
 use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
 use super::{DecodeError, EncodeAddress, EncodeError, Scope, address, contacts, kind, summaries};
-use crate::summary::is_same_record;
-use crate::{
-    FindValue, Found, ID_BYTES, Kind, MAX_PEER_RECORD_BYTES, MAX_RECORDS, NodeId, RawRecord, Record,
-    RecordError, Rejection, Request, Response, Space, UnixTime, Verdict, Want,
+use crate::raw::{
+    FindValue, Found, ID_BYTES, MAX_PEER_RECORD_BYTES, MAX_RECORDS, RawRecord, Rejection, Request, Response,
+    Space, Want,
 };
+use crate::summary::is_same_record;
+use crate::{Kind, NodeId, Record, RecordError, UnixTime, Verdict};
 
 const FOUND_RECORD: u8 = 0;
 const FOUND_DIGEST: u8 = 1;

@@ -1,7 +1,6 @@
 //! A put is `Ok` only if it was stored.
 
-use kad_core::endpoint::{Event, PutError, PutOptions};
-use kad_core::{Duration, Verdict};
+use kad_core::{Duration, Event, PutError, PutOptions, Verdict};
 
 use super::medium::{MINUTE, Medium, config};
 

@@ -7,11 +7,14 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::{Arc, LazyLock};
 
 use kad_core::contract::Checked;
+use kad_core::raw::{
+    Command, Config, Difference, DueRecord, Failure, FindValue, Fingerprint, Found, Input, Offered, Outbox,
+    Output, Prefix, Read, Rejection, ReplicaClass, ReplyId, Request, RequestId, Response, Segment,
+    StoreEntry, StoreId, StoreReply, Want,
+};
 use kad_core::{
-    Announcement, Command, Config, Contact, Difference, DueRecord, Duration, Failure, FindValue, Fingerprint,
-    Found, Input, Instant, Key, Keypair, Kind, MutableVersion, NetworkId, NodeId, Now, Offered, Outbox,
-    Output, Parameters, Prefix, QueryId, Read, Record, RecordError, Rejection, ReplicaClass, ReplyId,
-    Request, RequestId, Response, Rules, Segment, StoreEntry, StoreId, StoreReply, UnixTime, Verdict, Want,
+    Announcement, Contact, Duration, Instant, Key, Keypair, Kind, MutableVersion, NetworkId, NodeId, Now,
+    Parameters, QueryId, Record, RecordError, Rules, UnixTime, Verdict,
 };
 
 const STEPS: usize = 120;
@@ -357,7 +360,7 @@ impl Choices<'_> {
     }
 
     fn space(&mut self) -> Response<u32> {
-        Response::Space(kad_core::Space {
+        Response::Space(kad_core::raw::Space {
             free: [0, 1 << 20, u64::MAX][self.below(3)],
             storing_nodes: [0, 3, u8::MAX][self.below(3)],
         })
@@ -365,7 +368,7 @@ impl Choices<'_> {
 
     fn due_record(&mut self) -> DueRecord {
         let record = self.record();
-        let value = kad_core::UnreadValue {
+        let value = kad_core::raw::UnreadValue {
             key: record.key(),
             replicas: record.replicas(),
             expiry: record.expiry(),
@@ -373,8 +376,8 @@ impl Choices<'_> {
         };
         DueRecord {
             record: match self.below(2) {
-                0 => kad_core::Pinned::Unread(value),
-                _ => kad_core::Pinned::Record(record),
+                0 => kad_core::raw::Pinned::Unread(value),
+                _ => kad_core::raw::Pinned::Record(record),
             },
             due: UnixTime::from_secs(self.below(9) as u64),
         }
@@ -425,7 +428,8 @@ impl Choices<'_> {
             ..Parameters::default()
         });
         config.tuning.max_paths = 1 + self.below(3);
-        config.network_kind = [kad_core::NetworkKind::Own, kad_core::NetworkKind::Open][self.below(2)];
+        config.network_kind =
+            [kad_core::raw::NetworkKind::Own, kad_core::raw::NetworkKind::Open][self.below(2)];
         config.client_mode = self.below(4) == 0;
         config.max_queries = [1, 4, 256][self.below(3)];
         config.tuning.max_pending_requests = [0, 2, 1024][self.below(3)];

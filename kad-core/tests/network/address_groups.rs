@@ -2,7 +2,13 @@
 
 use std::net::SocketAddr;
 
-use kad_core::*;
+use kad_core::raw::{
+    Command, Config, Difference, Failure, Fingerprint, Input, Kademlia, Offered, Outbox, Output, ReplyId,
+    Request, RequestId, Response, StoreOp, StoreReply,
+};
+use kad_core::{
+    Contact, Duration, Instant, Key, NetworkId, NodeId, Now, Parameters, Record, Rules, UnixTime, Verdict,
+};
 
 type Peer = Contact<SocketAddr>;
 

@@ -1,9 +1,10 @@
 //! Background work ends on slow links and with failing stores, and starts no more queries than needed.
 
-use kad_core::{
-    Announcement, Command, Config, Duration, Event, FindValue, Keypair, Kind, Origin, Record, Rejection,
-    Request, Response, Source, StoreOp, StoreReply, Want, outcome,
+use kad_core::raw::{
+    Command, Config, Event, FindValue, Origin, Rejection, Request, Response, Source, StoreOp, StoreReply,
+    Want,
 };
+use kad_core::{Announcement, Duration, Keypair, Kind, Record, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put, rules, version};
 use crate::network::simulation::Simulation;

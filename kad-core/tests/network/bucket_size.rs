@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Parameters};
+use kad_core::raw::{Command, Config};
+use kad_core::{Duration, Parameters};
 
 use crate::network::simulation::Simulation;
 

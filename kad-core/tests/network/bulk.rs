@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::{
-    Command, Config, Duration, Key, MAX_BULK, MAX_REPUBLISHED_REGIONS, Origin, Placement, Prefix, QueryStats,
-    Record, Source, StoreOp, Verdict, outcome,
+use kad_core::raw::{
+    Command, Config, MAX_BULK, MAX_REPUBLISHED_REGIONS, Origin, Placement, Prefix, QueryStats, Source,
+    StoreOp,
 };
+use kad_core::{Duration, Key, Record, Verdict, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put, version};
 use crate::network::simulation::Simulation;
@@ -391,7 +392,7 @@ fn a_bulk_that_is_cancelled_stores_no_more() {
     while copies(&world) == 0 {
         world.run_for(Duration::from_millis(1));
     }
-    world.feed(7, kad_core::Input::Cancel { query });
+    world.feed(7, kad_core::raw::Input::Cancel { query });
     assert!(world.nodes[7].machine.running_queries().is_empty());
     world.run_for(Duration::from_secs(10));
     assert!(copies(&world) < 200 * 20, "all were stored all the same");
@@ -461,7 +462,7 @@ fn pinned_records_that_no_peer_accepted_are_soon_stored_however_the_bulk_ended()
         world.run_for(Duration::from_millis(1));
         assert!(!world.nodes[7].machine.running_queries().is_empty());
     }
-    world.feed(7, kad_core::Input::Cancel { query });
+    world.feed(7, kad_core::raw::Input::Cancel { query });
     assert_eq!(soon_due(&world, 7, &records), 200);
     world.run_for(Duration::from_secs(1200));
     assert_eq!(soon_due(&world, 7, &records), 0);

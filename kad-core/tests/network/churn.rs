@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Event, outcome};
+use kad_core::raw::{Command, Config, Event};
+use kad_core::{Duration, outcome};
 
 use crate::network::simulation::Simulation;
 

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use kad_core::{
-    Command, Config, Duration, Event, Kind, Origin, Read, Record, RecordError, Source, StoreOp, outcome,
-};
+use kad_core::raw::{Command, Config, Event, Origin, Read, Source, StoreOp};
+use kad_core::{Duration, Kind, Record, RecordError, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put, rules, version};
 use crate::network::simulation::Simulation;

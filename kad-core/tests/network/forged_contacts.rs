@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kad_core::{
-    Address, AddressGroups, Command, Contact, Duration, Event, Failure, Found, Input, Instant, Kademlia, Key,
-    Kind, MAX_HOSTS, NodeId, Now, Outbox, Output, Read, Record, Request, Response, StoreReply, UnixTime,
+use kad_core::raw::{
+    AddressGroups, Command, Event, Failure, Found, Input, Kademlia, MAX_HOSTS, Outbox, Output, Read, Request,
+    Response, StoreReply,
 };
+use kad_core::{Address, Contact, Duration, Instant, Key, Kind, NodeId, Now, Record, UnixTime};
 
 use crate::network::records::{DAY, immutable};
 use crate::network::refusals::{K, few_holders};
@@ -80,7 +81,7 @@ impl World {
     }
 
     fn answer(&mut self, to: &Contact<Sockets>, request: Request, record: &Record) -> Input<Sockets> {
-        let id = kad_core::RequestId(0);
+        let id = kad_core::raw::RequestId(0);
         let is_there =
             |node: &Contact<Sockets>| node.id == to.id && to.address.0.contains(&node.address.0[0]);
         let is_liar = is_there(&self.liar);

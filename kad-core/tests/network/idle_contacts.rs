@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Input};
+use kad_core::Duration;
+use kad_core::raw::{Command, Config, Input};
 
 use crate::network::simulation::Simulation;
 

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use kad_core::{
-    Command, Config, Contact, Duration, Fingerprint, Input, Instant, Kademlia, Key, NodeId, Now, Outbox,
-    Output, Prefix, QueryError, Record, Rejection, ReplyId, Request, RequestId, Response, UnixTime, outcome,
+use kad_core::raw::{
+    Command, Config, Fingerprint, Input, Kademlia, Outbox, Output, Prefix, Rejection, ReplyId, Request,
+    RequestId, Response,
 };
+use kad_core::{Contact, Duration, Instant, Key, NodeId, Now, QueryError, Record, UnixTime, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put};
 use crate::network::repair::insert_directly;
@@ -98,12 +99,12 @@ fn a_client_rejects_every_request_and_names_its_mode() {
     let now = world.unix();
     let requests = || {
         let record = immutable(b"a value", now, DAY);
-        let ask = kad_core::FindValue {
+        let ask = kad_core::raw::FindValue {
             key: record.key(),
             kind: record.kind(),
             min_seq: 0,
             after: None,
-            want: kad_core::Want::Record,
+            want: kad_core::raw::Want::Record,
         };
         let target = record.key();
         let (segment, parts) = (
@@ -398,7 +399,7 @@ fn a_client_can_list_and_fetch_records_without_knowing_their_keys() {
         panic!("it does not compare")
     };
     let marks = vec![record.as_raw().mark()];
-    assert_eq!(differences, [kad_core::Difference::Listed(marks.clone())]);
+    assert_eq!(differences, [kad_core::raw::Difference::Listed(marks.clone())]);
     let fetch = Request::Fetch {
         segment: Prefix::ALL.into(),
         marks,

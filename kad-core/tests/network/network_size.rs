@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, NetworkSize, Parameters, outcome};
+use kad_core::raw::{Command, Config, NetworkSize};
+use kad_core::{Duration, Parameters, outcome};
 
 use crate::network::simulation::Simulation;
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Duration, Key, Record, Request, Response, Verdict, outcome};
+use kad_core::raw::{Command, Request, Response};
+use kad_core::{Duration, Key, Record, Verdict, outcome};
 
 use crate::network::records::holds;
 use crate::network::refusals::{K, any_record, few_holders};
@@ -130,13 +131,16 @@ fn republishing_replaces_nodes_that_store_nothing_by_the_next_closest() {
 #[test]
 fn a_node_that_stores_nothing_says_so_to_peers_that_compare() {
     let (mut world, _) = with_non_storing(610, 2);
-    let parts = vec![(kad_core::Prefix::ALL.into(), kad_core::Fingerprint::default())];
+    let parts = vec![(
+        kad_core::raw::Prefix::ALL.into(),
+        kad_core::raw::Fingerprint::default(),
+    )];
     let fetch = Request::Fetch {
-        segment: kad_core::Prefix::ALL.into(),
+        segment: kad_core::raw::Prefix::ALL.into(),
         marks: vec![1],
     };
     for request in [Request::Compare { parts }, fetch] {
-        let rejected = Response::Rejected(kad_core::Rejection::StoresNothing);
+        let rejected = Response::Rejected(kad_core::raw::Rejection::StoresNothing);
         assert_eq!(world.serve(1, request), rejected);
     }
 }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use kad_core::outcome::{Copies, Stored};
-use kad_core::{
-    Command, Config, Content, Duration, Event, FORGET_AFTER, Input, Kind, NetworkKind, Read, Record,
-    ReplicaClass, Space, outcome,
+use kad_core::raw::{
+    Command, Config, Content, Event, FORGET_AFTER, Input, NetworkKind, Read, ReplicaClass, Space,
 };
+use kad_core::{Duration, Kind, Record, outcome};
 
 use crate::network::records::{DAY, holds, rules, version};
 use crate::network::repair::insert_directly;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use kad_core::{
-    Command, Config, Contact, Keypair, Kind, MAX_PEER_RECORD_BYTES, MutableVersion, Origin, Read, Record,
-    Request, Response, Source, StoreEntry, StoreOp, outcome,
+use kad_core::raw::{
+    Command, Config, MAX_PEER_RECORD_BYTES, Origin, Read, Request, Response, Source, StoreEntry, StoreOp,
 };
+use kad_core::{Contact, Keypair, Kind, MutableVersion, Record, outcome};
 
 use crate::network::records::{DAY, holds, put, rules};
 use crate::network::simulation::Simulation;

@@ -2,9 +2,10 @@
 
 use std::slice::from_ref;
 
+use kad_core::raw::{Command, Config, Origin, Read, Source, StoreOp};
 use kad_core::{
-    Announcement, Command, Config, Duration, Keypair, Kind, MutableVersion, NetworkId, Origin, Parameters,
-    Read, Record, Rules, Source, StoreOp, UnixTime, Verdict, outcome,
+    Announcement, Duration, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record, Rules, UnixTime,
+    Verdict, outcome,
 };
 
 use crate::network::simulation::Simulation;
@@ -246,11 +247,11 @@ fn a_read_repairs_holders_of_an_older_version() {
     let key = first.key();
     let near: Vec<u32> = world.closest(key).into_iter().take(20).collect();
     // Only the closest has the second version.
-    let entry = kad_core::StoreEntry {
+    let entry = kad_core::raw::StoreEntry {
         record: Ok(second.clone()),
         expected: None,
     };
-    let op = kad_core::StoreOp::Put {
+    let op = kad_core::raw::StoreOp::Put {
         entries: vec![entry],
         origin: Origin::Peer(Source::UNKNOWN),
     };
@@ -354,7 +355,7 @@ fn the_owner_of_a_signed_record_is_notified_before_it_expires() {
     let notifications = |world: &Simulation| {
         let events = world.nodes[5].events.iter();
         events
-            .filter(|event| matches!(event, kad_core::Event::RepublishDue(due) if *due == record))
+            .filter(|event| matches!(event, kad_core::raw::Event::RepublishDue(due) if *due == record))
             .count()
     };
     // After half of its lifetime, or somewhat sooner.

@@ -3,10 +3,8 @@
 use std::slice::from_ref;
 use std::sync::Arc;
 
-use kad_core::{
-    Command, Config, Duration, NodeId, Origin, Parameters, Record, Request, Response, Source, StoreEntry,
-    StoreOp, Verdict, outcome,
-};
+use kad_core::raw::{Command, Config, Origin, Request, Response, Source, StoreEntry, StoreOp};
+use kad_core::{Duration, NodeId, Parameters, Record, Verdict, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put, version};
 use crate::network::simulation::Simulation;

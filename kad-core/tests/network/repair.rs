@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Origin, Record, Source, Stats, StoreEntry, StoreOp, outcome};
+use kad_core::raw::{Command, Config, Origin, Source, Stats, StoreEntry, StoreOp};
+use kad_core::{Duration, Record, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put, version};
 use crate::network::simulation::Simulation;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Content, Duration, Kind, Read, Record, ReplicaClass, outcome};
+use kad_core::raw::{Command, Config, Content, Read, ReplicaClass};
+use kad_core::{Duration, Kind, Record, outcome};
 
 use crate::network::records::{DAY, holds, put, rules};
 use crate::network::simulation::Simulation;

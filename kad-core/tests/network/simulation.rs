@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use kad_core::contract::Checked;
+use kad_core::raw::{
+    Command, Config, Event, Failure, Found, Input, Outbox, Outcome, Output, QueryStats, ReplyId, Request,
+    RequestId, Response, StoreId, StoreReply,
+};
 use kad_core::{
-    Command, Config, Contact, Duration, Event, Failure, Found, Input, Instant, Key, NodeId, Now, Outbox,
-    Outcome, Output, QueryError, QueryId, QueryStats, Record, ReplyId, Request, RequestId, Response, StoreId,
-    StoreReply, UnixTime, outcome,
+    Contact, Duration, Instant, Key, NodeId, Now, QueryError, QueryId, Record, UnixTime, outcome,
 };
 
 use crate::network::processor::Processor;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kad_core::table::ClosestScratch;
-use kad_core::{
-    Command, Config, Contact, Duration, Event, Failure, Input, Kademlia, Key, NodeId, Now, Outbox, Output,
-    QueryError, Rejection, RequestId, Response, outcome,
+use kad_core::raw::{
+    Command, Config, Event, Failure, Input, Kademlia, Outbox, Output, Rejection, RequestId, Response,
 };
+use kad_core::table::ClosestScratch;
+use kad_core::{Contact, Duration, Key, NodeId, Now, QueryError, outcome};
 
 use crate::network::simulation::Simulation;
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use kad_core::raw::{
+    Difference, DueRecord, FindValue, Fingerprint, Found, MAX_RECORD_BYTES, MAX_RECORDS, Origin, Pinned,
+    Segment, Slot, Source, StoreOp, StoreReply, UnreadValue, Want,
+};
 use kad_core::record::{put_status, renew};
 use kad_core::summary::{EXPIRING_LIFETIME, MAX_LISTED, Position, covers, is_same_record, listed_mark};
-use kad_core::{
-    Difference, DueRecord, Duration, FindValue, Fingerprint, Found, Key, Keypair, Kind, MAX_RECORD_BYTES,
-    MAX_RECORDS, NodeId, Origin, Pinned, Record, Segment, Slot, Source, StoreOp, StoreReply, UnixTime,
-    UnreadValue, Verdict, Want,
-};
+use kad_core::{Duration, Key, Keypair, Kind, NodeId, Record, UnixTime, Verdict};
 
 use crate::network::records::rules;
 
@@ -97,7 +97,7 @@ impl TestStore {
                 StoreReply::Put(vec![Verdict::Failed; values.len()])
             }
             StoreOp::Put { entries, origin } => {
-                let put = |entry: kad_core::StoreEntry| match entry.record {
+                let put = |entry: kad_core::raw::StoreEntry| match entry.record {
                     Ok(record) => self.put(record, entry.expected, origin),
                     Err(error) => Verdict::Refused(error),
                 };

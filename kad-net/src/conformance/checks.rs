@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use kad_core::{Contact, Failure};
+use kad_core::Contact;
+use kad_core::raw::Failure;
 use tokio::time::{Instant, sleep};
 
 use super::Factory;

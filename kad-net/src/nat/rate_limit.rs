@@ -1,6 +1,6 @@
 //! Exact rate limits: a log of the grants within a sliding window.
 //!
-//! A [`TokenBucket`](kad_core::TokenBucket) cannot replace it. A bucket that allows a burst of 12 and 12 per minute
+//! A [`TokenBucket`](kad_core::raw::TokenBucket) cannot replace it. A bucket that allows a burst of 12 and 12 per minute
 //! grants up to 23 in one minute, and these limits hold in every window. Callers also read which keys had grants.
 
 use std::collections::VecDeque;

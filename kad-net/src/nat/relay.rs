@@ -16,7 +16,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use kad_core::{Duration, Instant, NodeId, Source, TokenBucket, eviction_victim, is_within_share};
+use kad_core::raw::{Source, TokenBucket, eviction_victim, is_within_share};
+use kad_core::{Duration, Instant, NodeId};
 
 pub use self::config::RelayConfig;
 use super::keyed_rng::KeyedRng;

@@ -30,7 +30,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kad_core::{NodeId, Source};
+use kad_core::NodeId;
+use kad_core::raw::Source;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;

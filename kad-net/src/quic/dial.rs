@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kad_core::{Contact, NodeId, Source};
+use kad_core::raw::Source;
+use kad_core::{Contact, NodeId};
 use quinn::{ClientConfig, Endpoint};
 
 use super::accept;

@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::{fmt, io};
 
-use kad_core::{Failure, NodeId};
+use kad_core::NodeId;
+use kad_core::raw::Failure;
 use quinn::ConnectionError::{self, ApplicationClosed, ConnectionClosed};
 use quinn::{TransportErrorCode, VarInt};
 

@@ -18,7 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kad_core::{Contact, NodeId, Source, eviction_victim};
+use kad_core::raw::{Source, eviction_victim};
+use kad_core::{Contact, NodeId};
 use tokio::sync::{SetOnce, watch};
 
 use super::address::{QuicAddress, canonical};

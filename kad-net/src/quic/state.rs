@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use kad_core::{NodeId, Source};
+use kad_core::NodeId;
+use kad_core::raw::Source;
 use quinn::Endpoint;
 use tokio::sync::mpsc;
 

@@ -9,7 +9,8 @@
 
 use std::net::SocketAddr;
 
-use kad_core::{Contact, MAX_PEER_RECORD_BYTES, Record};
+use kad_core::raw::MAX_PEER_RECORD_BYTES;
+use kad_core::{Contact, Record};
 
 use super::body::{BodyReader, BodyWriter};
 use super::{

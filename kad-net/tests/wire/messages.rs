@@ -2,13 +2,15 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use kad_core::raw::{
+    Difference, FindValue, Fingerprint, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES,
+    MAX_RECORDS, Offered, Prefix, Rejection, ReplicaClass, Request, Response, Segment, StoreEntry, Want,
+};
 use kad_core::record::MARK_MASK;
 use kad_core::summary::{MAX_COMPARED, MAX_MARKS};
 use kad_core::{
-    Announcement, Contact, Difference, Duration, FindValue, Fingerprint, Found, Key, Keypair, Kind,
-    MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES, MAX_RECORDS, MutableVersion, NodeId, Offered,
-    Prefix, Record, RecordError, Rejection, ReplicaClass, Request, Response, Segment, StoreEntry, UnixTime,
-    Verdict, Want,
+    Announcement, Contact, Duration, Key, Keypair, Kind, MutableVersion, NodeId, Record, RecordError,
+    UnixTime, Verdict,
 };
 use proptest::array;
 use proptest::collection::vec;
@@ -370,7 +372,10 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
     let space =
         (proptest::option::of(id()), any::<u64>(), any::<u8>()).prop_map(|(id, free, storing_nodes)| {
             let asked = id.map_or(Request::Space, |id| Request::Forget { id });
-            (asked, Response::Space(kad_core::Space { free, storing_nodes }))
+            (
+                asked,
+                Response::Space(kad_core::raw::Space { free, storing_nodes }),
+            )
         });
     let rejection = prop_oneof![
         Just(Rejection::Unsupported),

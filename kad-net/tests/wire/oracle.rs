@@ -4,10 +4,8 @@
 //! each message here, from the words of `docs/protocol.md` and not from the codec's own types.
 
 use bytes::Bytes;
-use kad_core::{
-    Contact, Difference, FindValue, Fingerprint, Found, Kind, Record, RecordError, Rejection, Request,
-    Response, Segment, Verdict, Want,
-};
+use kad_core::raw::{Difference, FindValue, Fingerprint, Found, Rejection, Request, Response, Segment, Want};
+use kad_core::{Contact, Kind, Record, RecordError, Verdict};
 use proptest::prelude::*;
 use wincode::config::Configuration;
 

@@ -1,10 +1,8 @@
 //! Frames from anywhere, and what must hold for each that can be read. The fuzzer includes this file.
 
 use bytes::Bytes;
-use kad_core::{
-    Contact, Difference, FindValue, Fingerprint, Found, Key, Kind, Prefix, Record, Request, Response,
-    StoreEntry, Verdict, Want,
-};
+use kad_core::raw::{Difference, FindValue, Fingerprint, Found, Prefix, Request, Response, StoreEntry, Want};
+use kad_core::{Contact, Key, Kind, Record, Verdict};
 use kad_net::wire::Scope;
 use kad_net::wire::nat::{NatRequest, NatResponse};
 

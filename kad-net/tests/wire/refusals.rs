@@ -7,10 +7,8 @@ mod summaries;
 mod values;
 
 use bytes::Bytes;
-use kad_core::{
-    Announcement, FindValue, Found, Key, MutableVersion, NodeId, Record, Request, Response, Rules, UnixTime,
-    Want,
-};
+use kad_core::raw::{FindValue, Found, Request, Response, Want};
+use kad_core::{Announcement, Key, MutableVersion, NodeId, Record, Rules, UnixTime};
 use kad_net::wire::{Codec, DecodeError};
 
 use super::messages::{LONGEST, NOW, Sockets, codec, keypair, rules};

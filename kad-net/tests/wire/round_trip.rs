@@ -1,9 +1,7 @@
 //! What is encoded is decoded again, and stays within a frame.
 
-use kad_core::{
-    Contact, Found, Kind, MAX_CLOSER, MAX_RECORD, MAX_RECORDS, MAX_VALUE, NodeId, Record, Request, Response,
-    StoreEntry, Verdict,
-};
+use kad_core::raw::{Found, MAX_CLOSER, MAX_RECORD, MAX_RECORDS, MAX_VALUE, Request, Response, StoreEntry};
+use kad_core::{Contact, Kind, NodeId, Record, Verdict};
 use kad_net::MAX_FRAME;
 use kad_net::wire::{Codec, EncodeError, IncomingRequest, Scope};
 use proptest::prelude::*;
@@ -43,12 +41,12 @@ fn widest_contacts(count: usize) -> Vec<Contact<Sockets>> {
 fn the_largest_messages_fit_into_a_frame() {
     let record = largest_record();
     assert_eq!(record.as_bytes().len(), MAX_RECORD);
-    let asked = Request::FindValue(kad_core::FindValue {
+    let asked = Request::FindValue(kad_core::raw::FindValue {
         key: record.key(),
         kind: Kind::Immutable,
         min_seq: 0,
         after: None,
-        want: kad_core::Want::Record,
+        want: kad_core::raw::Want::Record,
     });
     let values = Response::Values {
         found: vec![Found::Record(record.clone())],
@@ -152,12 +150,12 @@ fn an_immutable_record_loses_the_time_that_passes() {
 #[test]
 fn a_record_that_has_just_ended_is_left_out_of_an_answer() {
     let record = Record::immutable(b"value", NOW + LONGEST, &rules(), NOW).unwrap();
-    let asked = Request::FindValue(kad_core::FindValue {
+    let asked = Request::FindValue(kad_core::raw::FindValue {
         key: record.key(),
         kind: Kind::Immutable,
         min_seq: 0,
         after: None,
-        want: kad_core::Want::Record,
+        want: kad_core::raw::Want::Record,
     });
     let values = Response::<Sockets>::Values {
         found: vec![Found::Record(record)],

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use kad_core::raw::{
+    Difference, FindValue, Fingerprint, Found, Offered, Prefix, Rejection, Request, Response, Space,
+    StoreEntry, Want,
+};
 use kad_core::record::{Content, immutable_key, mutable_key};
 use kad_core::{
-    Announcement, Contact, Difference, Duration, FindValue, Fingerprint, Found, Key, Kind, MutableVersion,
-    NetworkId, NodeId, Offered, Parameters, Prefix, Record, RecordError, Rejection, Request, Response, Space,
-    StoreEntry, UnixTime, Verdict, Want,
+    Announcement, Contact, Duration, Key, Kind, MutableVersion, NetworkId, NodeId, Parameters, Record,
+    RecordError, UnixTime, Verdict,
 };
 
 use kad_net::nat::candidates::{Candidate, CandidateKind};
@@ -496,24 +499,24 @@ fn the_limits_of_the_document_are_those_of_the_code() {
     let text = std::fs::read_to_string(path).expect("docs/protocol.md");
     for (limit, value) in [
         ("frame", format!("{} bytes", kad_net::MAX_FRAME)),
-        ("contacts in a message", kad_core::MAX_CLOSER.to_string()),
+        ("contacts in a message", kad_core::raw::MAX_CLOSER.to_string()),
         ("sockets in an address", kad_net::wire::MAX_SOCKETS.to_string()),
         (
             "records or verdicts in a message",
-            kad_core::MAX_RECORDS.to_string(),
+            kad_core::raw::MAX_RECORDS.to_string(),
         ),
         (
             "bytes of records in a message",
-            kad_core::MAX_RECORD_BYTES.to_string(),
+            kad_core::raw::MAX_RECORD_BYTES.to_string(),
         ),
         (
             "immutable value; mutable value; provider's payload; salt",
             format!(
                 "{}; {}; {}; {} bytes",
-                kad_core::MAX_VALUE,
-                kad_core::MAX_MUTABLE_VALUE,
+                kad_core::raw::MAX_VALUE,
+                kad_core::raw::MAX_MUTABLE_VALUE,
                 kad_core::record::MAX_PROVIDER_PAYLOAD,
-                kad_core::MAX_SALT
+                kad_core::raw::MAX_SALT
             ),
         ),
         (

@@ -11,7 +11,8 @@ use axum::http::header::AsHeaderName;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use kad_core::{ID_BYTES, Key};
+use kad_core::Key;
+use kad_core::raw::ID_BYTES;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 

@@ -3,7 +3,7 @@
 mod health;
 mod network;
 
-use kad_core::MAX_RECORD;
+use kad_core::raw::MAX_RECORD;
 use kad_net::WireAddress as _;
 
 pub(super) use self::health::HealthCache;

@@ -5,8 +5,9 @@ use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
+use kad_core::raw::{Config, Kademlia, NetworkKind};
 use kad_core::table::GroupLimits;
-use kad_core::{Config, Kademlia, Keypair, NetworkKind, Rules};
+use kad_core::{Keypair, Rules};
 use kad_net::Transport;
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use kad_core::NetworkKind;
+use kad_core::raw::NetworkKind;
 
 use super::bootstrap::{BootstrapAddresses, is_public};
 use super::{Builder, DEFAULT_LISTEN, DEFAULT_NETWORK, Mdns};

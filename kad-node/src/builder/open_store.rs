@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kad_core::{NetworkKind, NodeId, Rules};
+use kad_core::raw::NetworkKind;
+use kad_core::{NodeId, Rules};
 use kad_store::{
     CallMonitor, Deadlines, Identity, Limits, Reader, RedbBackend, RedbConfig, Store, StoreError,
     TAKEOVER_DELAY,

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
+use kad_core::raw::{Event, Input, Kademlia, NetworkKind, Request, StoringNode};
 use kad_core::table::ClosestScratch;
-use kad_core::{Contact, Event, Input, Kademlia, NetworkId, NetworkKind, Request, StoringNode, UnixTime};
+use kad_core::{Contact, NetworkId, UnixTime};
 use kad_net::wire::Codec;
 use kad_net::{Transport, WireAddress};
 use tokio::sync::broadcast;

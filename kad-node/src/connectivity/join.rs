@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::{Command, Contact, MAX_SEEDS, outcome};
+use kad_core::raw::{Command, MAX_SEEDS};
+use kad_core::{Contact, outcome};
 use kad_net::Transport;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};

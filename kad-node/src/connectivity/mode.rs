@@ -72,7 +72,9 @@ pub(crate) async fn update_mode<A: WireAddress>(
         if current.mode != *mode.borrow() {
             let client_mode = current.mode == Mode::Client;
             if engine
-                .send(DriverCommand::Input(kad_core::Input::SetMode { client_mode }))
+                .send(DriverCommand::Input(kad_core::raw::Input::SetMode {
+                    client_mode,
+                }))
                 .await
                 .is_err()
             {

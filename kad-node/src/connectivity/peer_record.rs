@@ -13,8 +13,9 @@ mod schedule;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use kad_core::raw::Command;
 use kad_core::record::next_clock_version;
-use kad_core::{Command, Keypair, MutableVersion, Record, Rules, UnixTime, Verdict, outcome};
+use kad_core::{Keypair, MutableVersion, Record, Rules, UnixTime, Verdict, outcome};
 use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::peer_record::PeerRecord;

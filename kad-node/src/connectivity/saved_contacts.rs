@@ -4,7 +4,8 @@
 use std::io;
 use std::net::SocketAddr;
 
-use kad_core::{Contact, NetworkId, StoringNode, UnixTime};
+use kad_core::raw::StoringNode;
+use kad_core::{Contact, NetworkId, UnixTime};
 use kad_net::WireAddress;
 use serde::{Deserialize, Serialize};
 

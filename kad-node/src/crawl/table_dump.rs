@@ -49,7 +49,7 @@ impl<A> TableDump<A> {
         Key::from_limbs(limbs)
     }
 
-    /// Handles an answer with at most [`MAX_CLOSER`](kad_core::MAX_CLOSER) contacts. Returns those that were in no
+    /// Handles an answer with at most [`MAX_CLOSER`](kad_core::raw::MAX_CLOSER) contacts. Returns those that were in no
     /// earlier answer, each with its bucket in the node's table.
     pub(super) fn on_contacts(&mut self, closer: Vec<Contact<A>>) -> Vec<(u8, Contact<A>)> {
         self.unanswered = 0;

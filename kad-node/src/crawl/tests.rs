@@ -331,7 +331,7 @@ fn invented_nodes_cost_a_limited_number_of_requests() {
             let id = NodeId::from_limbs([near[0], near[1], rng.next_u64(), rng.next_u64()]);
             Contact::new(id, rng.next_u64() as u32)
         };
-        let invented = (0..kad_core::MAX_CLOSER).map(|_| invent(&mut rng)).collect();
+        let invented = (0..kad_core::raw::MAX_CLOSER).map(|_| invent(&mut rng)).collect();
         crawler.on_contacts(dump, invented, Duration::ZERO);
     }
     assert_eq!(crawler.nodes.len(), 500);

@@ -18,10 +18,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::{
-    Command, Contact, Event, Failure, Input, Kademlia, Keypair, Outbox, QueryId, Record, ReplyId, Request,
-    RequestId, StoreId, UnixTime, Verdict,
-};
+use kad_core::raw::{Command, Event, Failure, Input, Kademlia, Outbox, ReplyId, Request, RequestId, StoreId};
+use kad_core::{Contact, Keypair, QueryId, Record, UnixTime, Verdict};
 use kad_net::Transport;
 use kad_store::Reader;
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};

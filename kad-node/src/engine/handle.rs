@@ -3,7 +3,8 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kad_core::{Command, Contact, Event, Input, Kademlia, Outcome, QueryError, QueryId, QueryStats, outcome};
+use kad_core::raw::{Command, Event, Input, Kademlia, Outcome, QueryStats};
+use kad_core::{Contact, QueryError, QueryId, outcome};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;

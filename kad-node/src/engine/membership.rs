@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kad_core::{Contact, MAX_SEEDS};
+use kad_core::Contact;
+use kad_core::raw::MAX_SEEDS;
 use tokio::sync::watch;
 
 use crate::error::JoinError;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kad_core::{Contact, Failure, Request, Response, UnixTime};
+use kad_core::raw::{Failure, Request, Response};
+use kad_core::{Contact, UnixTime};
 use kad_net::wire::Codec;
 use kad_net::{Inbound, Reply as _, Transport, TransportError as _, WireAddress as _};
 use tokio::sync::{Semaphore, mpsc};

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kad_core::raw::{Read, ReplicaClass};
 use kad_core::record::Content;
-use kad_core::{Key, Kind, QueryError, Read, Record, ReplicaClass, UnixTime};
+use kad_core::{Key, Kind, QueryError, Record, UnixTime};
 use kad_net::WireAddress;
 use tracing::Instrument as _;
 

@@ -16,8 +16,9 @@ mod faulty;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use kad_core::Key;
+use kad_core::raw::ID_BYTES;
 use kad_core::record::{Content, immutable_key};
-use kad_core::{ID_BYTES, Key};
 use zeroize::Zeroizing;
 
 use self::faulty::Map;

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kad_core::raw::ReplicaClass;
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, ReplicaClass, UnixTime};
+use kad_core::{Key, UnixTime};
 use kad_net::WireAddress;
 use kad_store::{Meta, Prefetch, StoreError};
 

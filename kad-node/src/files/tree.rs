@@ -43,7 +43,7 @@ mod index;
 mod reader;
 pub(super) mod shape;
 
-use kad_core::ID_BYTES;
+use kad_core::raw::ID_BYTES;
 
 pub(super) use self::builder::{IndexNode, TreeBuilder};
 use self::index::Index;
@@ -51,7 +51,7 @@ pub(super) use self::reader::{Position, Step, Stripe, TreeReader};
 pub(super) use self::shape::{Format, Shape, SizeLimits};
 
 /// The largest chunk in bytes, 256 KiB.
-pub const MAX_CHUNK: u64 = kad_core::MAX_VALUE as u64;
+pub const MAX_CHUNK: u64 = kad_core::raw::MAX_VALUE as u64;
 
 /// The most levels of index nodes above the chunks. Networks with small values need four; by default, three address 100 PB.
 pub const MAX_LEVEL: u8 = 4;

@@ -9,8 +9,9 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use kad_core::raw::ReplicaClass;
 use kad_core::summary::UPLOAD_LIFETIME;
-use kad_core::{Key, ReplicaClass, UnixTime};
+use kad_core::{Key, UnixTime};
 use tokio::time::Instant;
 
 use super::chunk_store::{ChunkStore, get_with_retries, is_transient};

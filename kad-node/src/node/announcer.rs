@@ -6,8 +6,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kad_core::raw::Slot;
 use kad_core::record::{MAX_PROVIDER_PAYLOAD, next_issued};
-use kad_core::{Announcement, Key, Keypair, Kind, Record, RecordError, Rules, Slot, UnixTime};
+use kad_core::{Announcement, Key, Keypair, Kind, Record, RecordError, Rules, UnixTime};
 use kad_net::WireAddress;
 use kad_net::wire::announcement::{with_address, without_address};
 

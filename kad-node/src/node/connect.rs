@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use kad_core::{Command, Contact, Event, NodeId, outcome};
+use kad_core::raw::{Command, Event};
+use kad_core::{Contact, NodeId, outcome};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use kad_core::{NetworkKind, Verdict, outcome};
+use kad_core::raw::NetworkKind;
+use kad_core::{Verdict, outcome};
 
 use crate::NodeError;
 

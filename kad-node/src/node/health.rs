@@ -4,8 +4,9 @@ use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
+use kad_core::QueryError;
 use kad_core::outcome::{Copies, Repaired};
-use kad_core::{Command, Event, Input, MAX_RECORD, NetworkKind, QueryError, StoringNode};
+use kad_core::raw::{Command, Event, Input, MAX_RECORD, NetworkKind, StoringNode};
 use kad_net::WireAddress;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;

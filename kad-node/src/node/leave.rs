@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kad_core::outcome::Copies;
+use kad_core::raw::{Command, Input, ReplicaClass, Space, StoringNode};
 use kad_core::summary::EXPIRING_LIFETIME;
-use kad_core::{
-    Command, Contact, Input, Key, Kind, NodeId, QueryError, ReplicaClass, Space, StoringNode, UnixTime,
-};
+use kad_core::{Contact, Key, Kind, NodeId, QueryError, UnixTime};
 use kad_net::WireAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 

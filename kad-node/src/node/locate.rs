@@ -1,6 +1,7 @@
 //! Lookup of one node by its id.
 
-use kad_core::{Command, Contact, NodeId, QueryStats, UnixTime, outcome};
+use kad_core::raw::{Command, QueryStats};
+use kad_core::{Contact, NodeId, UnixTime, outcome};
 use kad_net::peer_record::PeerRecord;
 
 use super::Node;

@@ -11,8 +11,9 @@
 mod batches;
 
 use futures::stream::{self, StreamExt as _};
+use kad_core::raw::{Command, Read};
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Command, Key, Keypair, Kind, Read, Record, RecordError, UnixTime, outcome};
+use kad_core::{Key, Keypair, Kind, Record, RecordError, UnixTime, outcome};
 use kad_net::WireAddress;
 
 use self::batches::batches;

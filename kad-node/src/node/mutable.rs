@@ -3,8 +3,9 @@
 use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use kad_core::raw::{QueryStats, Read};
 use kad_core::record::{mutable_key, next_version, precedence};
-use kad_core::{Key, Keypair, Kind, NodeId, PublicKey, QueryError, QueryStats, Read, Record, UnixTime};
+use kad_core::{Key, Keypair, Kind, NodeId, PublicKey, QueryError, Record, UnixTime};
 
 use super::{MutableValue, Node, PutOptions, Stored, VersionCache};
 use crate::{NodeError, Refusal};

@@ -1,9 +1,8 @@
 //! Storing and reading values and provider announcements.
 
+use kad_core::raw::{Command, Content, Holder, QueryStats, Read};
 use kad_core::record::immutable_key;
-use kad_core::{
-    Command, Content, Holder, Key, Keypair, Kind, NodeId, QueryStats, Read, Record, UnixTime, outcome,
-};
+use kad_core::{Key, Keypair, Kind, NodeId, Record, UnixTime, outcome};
 use kad_net::wire::announcement::split_address;
 
 use super::announcer::Announcer;

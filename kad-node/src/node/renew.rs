@@ -1,7 +1,8 @@
 //! Extends the lifetimes of stored values by their keys, region by region.
 
 use futures::stream::{self, StreamExt as _};
-use kad_core::{Command, Key, MAX_BULK, Prefix, QueryError, ReplicaClass, UnixTime, outcome};
+use kad_core::raw::{Command, MAX_BULK, Prefix, ReplicaClass};
+use kad_core::{Key, QueryError, UnixTime, outcome};
 
 use super::many::PARALLEL_REGIONS;
 use super::{CopyCount, Node, PutOptions};

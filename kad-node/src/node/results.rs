@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use kad_core::outcome::Pong;
+use kad_core::raw::QueryStats;
 use kad_core::record::Content;
-use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, QueryStats, Record, UnixTime, outcome};
+use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, Record, UnixTime, outcome};
 
 use super::CopyCount;
 
@@ -35,7 +36,7 @@ pub struct PeerInfo<A> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerContacts<A> {
-    /// The contacts that it knows closest to the target, at most [`MAX_CLOSER`](kad_core::MAX_CLOSER); closest first,
+    /// The contacts that it knows closest to the target, at most [`MAX_CLOSER`](kad_core::raw::MAX_CLOSER); closest first,
     /// if it follows the protocol.
     pub contacts: Vec<Contact<A>>,
     /// The round-trip time, without dialling.
@@ -43,7 +44,7 @@ pub struct PeerContacts<A> {
 }
 
 impl<A> PeerContacts<A> {
-    /// Converts the outcome of a [`Command::QueryPeer`](kad_core::Command::QueryPeer).
+    /// Converts the outcome of a [`Command::QueryPeer`](kad_core::raw::Command::QueryPeer).
     pub(crate) fn of(outcome::Contacts { closer, rtt }: outcome::Contacts<A>) -> Self {
         Self {
             contacts: closer,
@@ -99,7 +100,7 @@ pub struct Stored<A> {
     /// Requests and time until the put succeeded.
     pub stats: QueryStats,
     /// The id of the write in [`Node::events`](super::Node::events). If the put succeeded before all of the closest
-    /// nodes had answered, an [`Event::Placed`](kad_core::Event::Placed) with this id reports the final result.
+    /// nodes had answered, an [`Event::Placed`](kad_core::raw::Event::Placed) with this id reports the final result.
     pub query: QueryId,
 }
 

@@ -1,7 +1,8 @@
 //! Asks the closest peers for their space: how many storing nodes there are, and how large a file still fits.
 
 use futures::future::join_all;
-use kad_core::{NetworkKind, QueryError, ReplicaClass, Space};
+use kad_core::QueryError;
+use kad_core::raw::{NetworkKind, ReplicaClass, Space};
 
 use super::{Node, PutOptions};
 use crate::NodeError;

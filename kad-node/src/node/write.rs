@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use kad_core::outcome::Votes;
+use kad_core::raw::{Command, MAX_RECORD, QueryStats, ReplicaClass};
 use kad_core::record::MIN_PINNED_LIFETIME;
-use kad_core::{
-    Command, MAX_RECORD, QueryError, QueryId, QueryStats, Record, ReplicaClass, UnixTime, Verdict, outcome,
-};
+use kad_core::{QueryError, QueryId, Record, UnixTime, Verdict, outcome};
 use tokio::sync::oneshot;
 
 use super::{CopyCount, DEFAULT_LIFETIME, Node, Stored};
@@ -33,7 +32,7 @@ pub struct PutOptions {
     /// complete. Default [`ReplicaClass::All`]; a put of a file sets it to the class of its chunks.
     pub wanted: ReplicaClass,
     /// Whether to wait for the answers of all k closest nodes. Default false: the put succeeds once three quarters of
-    /// them ([`Config::write_quorum`](kad_core::Config::write_quorum)), or `min_copies` if that is more, have acknowledged
+    /// them ([`Config::write_quorum`](kad_core::raw::Config::write_quorum)), or `min_copies` if that is more, have acknowledged
     /// it, and continues in the background.
     pub wait_for_all: bool,
 }

@@ -7,7 +7,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::stream::{self, Stream, TryStreamExt as _};
-use kad_core::{Key, NetworkKind, UnixTime};
+use kad_core::raw::NetworkKind;
+use kad_core::{Key, UnixTime};
 use kad_net::WireAddress;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

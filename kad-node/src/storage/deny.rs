@@ -16,7 +16,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use kad_core::{Key, NodeId, ParseIdError, PublicKey, RawRecord, Record};
+use kad_core::raw::RawRecord;
+use kad_core::{Key, NodeId, ParseIdError, PublicKey, Record};
 
 /// The most entries of a deny list. Each takes 64 bytes of memory, 4 MiB in all.
 pub const MAX_DENIED: usize = 65_536;

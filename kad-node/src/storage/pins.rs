@@ -14,7 +14,8 @@ pub(crate) mod leases;
 pub(crate) mod names;
 mod table;
 
-use kad_core::{Key, Kind, NodeId, Record, Slot, UnixTime};
+use kad_core::raw::Slot;
+use kad_core::{Key, Kind, NodeId, Record, UnixTime};
 use kad_store::{Meta, Store, StoreError};
 use serde::{Deserialize, Serialize};
 

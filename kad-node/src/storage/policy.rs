@@ -16,11 +16,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
+use kad_core::raw::{Found, Pinned, RawRecord, Request, Response, StoreReply};
 use kad_core::record::precedence;
 use kad_core::summary::listed_mark;
-use kad_core::{
-    Found, Key, Pinned, RawRecord, Record, RecordError, Request, Response, Rules, StoreReply, UnixTime,
-};
+use kad_core::{Key, Record, RecordError, Rules, UnixTime};
 
 use crate::DenyList;
 

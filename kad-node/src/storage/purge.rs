@@ -1,6 +1,7 @@
 //! Removes stored records that are on the deny list.
 
-use kad_core::{Kind, Slot};
+use kad_core::Kind;
+use kad_core::raw::Slot;
 use kad_store::{Reader, Scan, StoreError};
 
 use super::Storage;

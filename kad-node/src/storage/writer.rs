@@ -8,10 +8,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use kad_core::{
-    Key, Kind, MAX_RECORD, Origin, RawRecord, RecordError, Slot, Source, StoreEntry, StoreReply, UnixTime,
-    Verdict,
-};
+use kad_core::raw::{MAX_RECORD, Origin, RawRecord, Slot, Source, StoreEntry, StoreReply};
+use kad_core::{Key, Kind, RecordError, UnixTime, Verdict};
 use kad_store::{Prefetch, Put, Reader, Store, StoreError};
 
 use self::upkeep::{FIRST_RETRY_DELAY, MAINTENANCE_INTERVAL};

@@ -7,8 +7,8 @@
 
 use std::sync::OnceLock;
 
+use kad_core::raw::{Fingerprint, Prefix};
 use kad_core::summary::{LEAF, Position};
-use kad_core::{Fingerprint, Prefix};
 
 /// Records by which a full leaf grows. Doubling its capacity would waste a third of the memory.
 const LEAF_GROWTH: usize = 8;

@@ -2,7 +2,8 @@
 
 use ::redb::StorageBackend;
 use ::redb::backends::InMemoryBackend;
-use kad_core::{Duration, NetworkId, Parameters, Prefix, Record, Rules, UnixTime, Verdict};
+use kad_core::raw::Prefix;
+use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime, Verdict};
 
 use super::*;
 use crate::{Limits, Put, Scan, Store};

@@ -1,6 +1,7 @@
 //! Decides whether a store has space for a record. An admitted record stays until it expires.
 
-use kad_core::{Kind, MAX_RECORD, Shares, Slot, Source};
+use kad_core::Kind;
+use kad_core::raw::{MAX_RECORD, Shares, Slot, Source};
 
 use super::Store;
 use crate::{Entry, MIN_COUNTED_BYTES, Scan, StoreError};

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kad_core::{Key, Kind, NodeId, Origin, RawRecord, Slot, StoreEntry};
+use kad_core::raw::{Origin, RawRecord, Slot, StoreEntry};
+use kad_core::{Key, Kind, NodeId};
 
 use super::{MAX_BATCH_BYTES, MAX_BATCH_SLOTS, Store};
 use crate::{Entry, StoreError};

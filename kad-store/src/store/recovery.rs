@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kad_core::{Duration, Slot};
+use kad_core::Duration;
+use kad_core::raw::Slot;
 
 use super::Store;
 use super::totals::Totals;

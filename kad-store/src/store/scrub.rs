@@ -4,7 +4,8 @@
 //! The position is saved in the store, so a restart neither repeats nor skips more than a few minutes of the work.
 
 use bytes::{Buf as _, Bytes};
-use kad_core::{Duration, Slot};
+use kad_core::Duration;
+use kad_core::raw::Slot;
 
 use super::Store;
 use crate::layout::{slot_from_bytes, slot_to_bytes};

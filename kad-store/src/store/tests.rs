@@ -7,9 +7,8 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kad_core::{
-    Due, Fingerprint, Keypair, MutableVersion, NetworkId, Parameters, Prefix, Rules, StoreOp, StoreReply,
-};
+use kad_core::raw::{Due, Fingerprint, Prefix, StoreOp, StoreReply};
+use kad_core::{Keypair, MutableVersion, NetworkId, Parameters, Rules};
 
 use self::observed::{Call, Observed, damage, tamper};
 use super::*;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::{Duration, Shares, Source, UnixTime};
+use kad_core::raw::{Shares, Source};
+use kad_core::{Duration, UnixTime};
 
 use crate::{Entry, Usage};
 

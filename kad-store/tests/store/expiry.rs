@@ -1,10 +1,8 @@
 //! An expired record is absent for every decision, before its bytes are deleted.
 
+use kad_core::raw::{Due, FindValue, Fingerprint, Found, Prefix, Source, StoreOp, StoreReply, Want};
 use kad_core::summary::listed_mark;
-use kad_core::{
-    Due, FindValue, Fingerprint, Found, Keypair, Prefix, Record, Source, StoreOp, StoreReply, UnixTime,
-    Verdict, Want,
-};
+use kad_core::{Keypair, Record, UnixTime, Verdict};
 use kad_store::answer;
 
 use super::samples::{DAY, END, NOW, Samples, at};

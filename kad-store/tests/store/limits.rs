@@ -1,6 +1,7 @@
 //! A full store: it refuses new records, keeps those it has, and accepts those that do not make it larger.
 
-use kad_core::{Source, Verdict};
+use kad_core::Verdict;
+use kad_core::raw::Source;
 use kad_store::DiskBudget;
 
 use super::samples::{DAY, END, NOW, Samples, key};

@@ -1,6 +1,7 @@
 //! Which record stays in a slot, and what else the slot remembers.
 
-use kad_core::{MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE, Origin, Record, RecordError, Verdict};
+use kad_core::raw::{MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE, Origin};
+use kad_core::{Record, RecordError, Verdict};
 
 use super::samples::{DAY, END, NOW, Samples, at, key};
 use super::{Open, Put, Tested, rule, same, unlimited};

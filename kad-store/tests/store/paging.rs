@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kad_core::{Key, Kind, MAX_VALUE, NodeId, Slot};
+use kad_core::raw::{MAX_VALUE, Slot};
+use kad_core::{Key, Kind, NodeId};
 
 use super::samples::{END, Samples, at, key};
 use super::{Open, Put, Scan, Tested, rule, same, scan_pages, unlimited};

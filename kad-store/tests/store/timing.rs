@@ -1,6 +1,7 @@
 //! The two times of a record: when it expires, and when it is due.
 
-use kad_core::{Due, Duration, Prefix, StoreOp, StoreReply, Verdict};
+use kad_core::raw::{Due, Prefix, StoreOp, StoreReply};
+use kad_core::{Duration, Verdict};
 use kad_store::answer;
 
 use super::samples::{DAY, NOW, Samples, at};

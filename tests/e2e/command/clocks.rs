@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kad_core::{Duration, Response};
+use kad_core::Duration;
+use kad_core::raw::Response;
 use kad_net::quic::QuicTransport;
 use kad_net::{Reply as _, Transport as _};
 use nix::sys::signal::Signal;
@@ -20,7 +21,7 @@ fn answer_from_the_future(node: &Arc<QuicTransport>) {
         while let Some(inbound) = serving.accept().await {
             let asked = codec().decode_request(now(), inbound.frame.clone()).unwrap();
             let answer = match asked.request {
-                kad_core::Request::Ping => {
+                kad_core::raw::Request::Ping => {
                     let pong = Response::Pong {
                         unix: now() + AHEAD,
                         observed: inbound.from.address.clone(),
@@ -47,7 +48,7 @@ async fn a_daemon_with_a_wrong_clock_reports_it_in_its_log_and_final_output() {
         let member = Arc::new(member(number));
         answer_from_the_future(&member);
         // A server that sends a request gets a PING, and enters the table with its answer.
-        let ping = kad_core::Request::Ping;
+        let ping = kad_core::raw::Request::Ping;
         answer_to(&member, &to, frame(&ping), &ping).await;
         daemon.wait_for_contact(&member.local().id.to_string());
         members.push(member);

@@ -3,7 +3,8 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::process::Child;
 
-use kad_core::{Contact, Key, Request, Response};
+use kad_core::raw::{Request, Response};
+use kad_core::{Contact, Key};
 use kad_net::quic::{QuicAddress, QuicTransport};
 use kad_net::{Reply as _, Transport as _};
 use nix::sys::signal::{Signal, kill};

@@ -4,8 +4,9 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use kad_core::raw::{Request, Response, StoreEntry};
 use kad_core::record::Content;
-use kad_core::{Duration, Record, Request, Response, StoreEntry, Verdict};
+use kad_core::{Duration, Record, Verdict};
 use nix::sys::signal::Signal;
 
 use crate::command::hostile::attackers::{answer_to, frame, member, now, rules, target};

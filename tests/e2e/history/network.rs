@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use kad_core::{Config, Distance, Duration, Keypair, Parameters};
+use kad_core::raw::Config;
+use kad_core::{Distance, Duration, Keypair, Parameters};
 use kad_net::memory::{Conditions, Network};
 use kad_node::Node;
 use kad_store::store::PutRule;

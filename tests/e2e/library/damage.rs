@@ -11,7 +11,8 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kad_core::{Config, Key, Keypair, Kind, Parameters, UnixTime};
+use kad_core::raw::Config;
+use kad_core::{Key, Keypair, Kind, Parameters, UnixTime};
 use kad_net::memory::{Conditions, Network};
 use kad_node::files::PutFileOptions;
 use kad_node::{DenyList, Node, PutOptions};

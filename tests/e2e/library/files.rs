@@ -5,8 +5,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kad_core::raw::Content;
 use kad_core::record::immutable_key;
-use kad_core::{Content, Kind, Parameters};
+use kad_core::{Kind, Parameters};
 use kad_net::WireAddress;
 use kad_node::files::{
     ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions, RepairOptions,

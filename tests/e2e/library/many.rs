@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kad_core::{Config, Key, Keypair};
+use kad_core::raw::Config;
+use kad_core::{Key, Keypair};
 use kad_net::WireAddress as _;
 use kad_node::{Node, NodeError, PutOptions};
 

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kad_core::{Config, Key, Keypair, NetworkId, Parameters, Record, Rules, UnixTime};
+use kad_core::raw::Config;
+use kad_core::{Key, Keypair, NetworkId, Parameters, Record, Rules, UnixTime};
 use kad_net::memory::{Conditions, Network};
 use kad_node::{DEFAULT_NETWORK, MutableOptions, Node, NodeError, PutOptions};
 use kad_store::{Limits, MIN_COUNTED_BYTES, MemoryBackend, Put, Store};

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use kad_core::{Content, Key, Parameters};
+use kad_core::raw::Content;
+use kad_core::{Key, Parameters};
 use kad_node::files::{GetFileError, PutFileOptions};
 use kad_node::pins::{Pin, PinError, PinFilter, PinKind, PinState};
 use kad_node::{Builder, ModePolicy, MutableOptions, Node, Peer, Problem, PutOptions};

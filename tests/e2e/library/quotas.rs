@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::{Config, Key, Keypair, Parameters, Source};
+use kad_core::raw::{Config, Source};
+use kad_core::{Key, Keypair, Parameters};
 use kad_net::memory::{Conditions, Network};
 use kad_node::{Node, NodeError, PutOptions};
 use kad_store::{Limits, MIN_COUNTED_BYTES, MemoryBackend, Scan, Store, StoredRecord};

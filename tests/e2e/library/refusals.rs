@@ -46,7 +46,7 @@ async fn node(network: &Network, n: u8, builder: Builder) -> Node<SocketAddr> {
 
 /// Nodes that compare their records ten times a second.
 fn with_fast_repair() -> Builder {
-    let mut config = kad_core::Config::for_network(&Parameters::default());
+    let mut config = kad_core::raw::Config::for_network(&Parameters::default());
     config.repair_interval = Duration::from_millis(100);
     Node::builder().config(config)
 }
@@ -180,7 +180,7 @@ async fn repair_fetches_once_what_the_application_does_not_choose() {
 
 #[tokio::test]
 async fn a_writer_that_exceeds_the_rate_limit_of_its_holders_is_notified() {
-    let mut config = kad_core::Config::for_network(&Parameters::default());
+    let mut config = kad_core::raw::Config::for_network(&Parameters::default());
     config.tuning.rewrite_interval = Duration::from_secs(3600);
     let network = Network::new(4, Conditions::default());
     let mut holders = Vec::new();

@@ -1,8 +1,7 @@
 //! Adversaries: nodes that violate the protocol.
 
-use kad_core::{
-    Contact, Difference, Duration, FindValue, Key, MAX_CLOSER, NodeId, Request, Response, UnixTime, Verdict,
-};
+use kad_core::raw::{Difference, FindValue, MAX_CLOSER, Request, Response};
+use kad_core::{Contact, Duration, Key, NodeId, UnixTime, Verdict};
 
 use crate::{NodeSet, SimAddress, SimRng};
 
@@ -126,7 +125,7 @@ impl Adversary for Lying {
                 differences: vec![Difference::Same; parts.len()],
             },
             Request::Fetch { .. } => Response::Fetched { records: Vec::new() },
-            Request::Space | Request::Forget { .. } => Response::Space(kad_core::Space {
+            Request::Space | Request::Forget { .. } => Response::Space(kad_core::raw::Space {
                 free: u64::MAX,
                 storing_nodes: 1,
             }),

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::{
-    Command, Duration, Event, Instant, MAX_BULK, Outcome, QueryError, QueryId, QueryStats, Record, Slot,
-    UnixTime, outcome,
-};
+use kad_core::raw::{Command, Event, MAX_BULK, Outcome, QueryStats, Slot};
+use kad_core::{Duration, Instant, QueryError, QueryId, Record, UnixTime, outcome};
 
 use crate::{Notification, SimAddress, World};
 

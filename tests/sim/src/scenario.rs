@@ -19,7 +19,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-use kad_core::{Config, Duration, Key};
+use kad_core::raw::Config;
+use kad_core::{Duration, Key};
 
 pub use self::error::ScenarioError;
 use crate::batch::Subject;

@@ -1,6 +1,7 @@
 //! A running hash of all events.
 
-use kad_core::{Difference, Event, Finished, Found, Request, Response, Segment, outcome};
+use kad_core::outcome;
+use kad_core::raw::{Difference, Event, Finished, Found, Request, Response, Segment};
 
 use crate::SimAddress;
 

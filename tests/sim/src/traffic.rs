@@ -2,7 +2,8 @@
 
 use std::ops::{AddAssign, Sub};
 
-use kad_core::{Contact, Difference, Fingerprint, Found, ID_BYTES, Request, Response, Segment};
+use kad_core::Contact;
+use kad_core::raw::{Difference, Fingerprint, Found, ID_BYTES, Request, Response, Segment};
 
 use crate::SimAddress;
 
@@ -189,13 +190,13 @@ pub fn request_bytes(request: &Request) -> u64 {
                 ID_BYTES as u64 + 2 + number(ask.min_seq) + after
             }
             Request::Store { entries } => {
-                let entry = |entry: &kad_core::StoreEntry| {
+                let entry = |entry: &kad_core::raw::StoreEntry| {
                     entry.record.as_ref().map_or(0, record) + 1 + entry.expected.map_or(0, number)
                 };
                 number(entries.len() as u64) + entries.iter().map(entry).sum::<u64>()
             }
             Request::Offer { entries } => {
-                let entry = |offered: &kad_core::Offered| {
+                let entry = |offered: &kad_core::raw::Offered| {
                     // Its key, five bytes for the seconds that it has left, and its holders.
                     (ID_BYTES + 5 + 1 + offered.holders.len() * ID_BYTES) as u64
                 };
@@ -284,10 +285,8 @@ const fn list(marks: &[u128]) -> u64 {
 mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
 
-    use kad_core::{
-        Duration, FindValue, Kind, NetworkId, NodeId, Parameters, Prefix, Record, Rejection, Rules,
-        StoreEntry, UnixTime, Verdict, Want,
-    };
+    use kad_core::raw::{FindValue, Prefix, Rejection, StoreEntry, Want};
+    use kad_core::{Duration, Kind, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict};
     use kad_net::wire::{Codec, Scope};
 
     use super::*;

@@ -22,10 +22,12 @@ mod nodes;
 
 use std::sync::Arc;
 
+use kad_core::raw::{
+    Command, Config, Event, Failure, Input, Kademlia, Outbox, Outcome, QueryStats, Request, RequestId,
+    Response, StoreId, StoreOp, StoreReply,
+};
 use kad_core::{
-    Command, Config, Contact, Duration, Event, Failure, Input, Instant, Kademlia, NetworkId, NodeId, Now,
-    Outbox, Outcome, Parameters, QueryError, QueryId, QueryStats, Request, RequestId, Response, Rules,
-    StoreId, StoreOp, StoreReply, UnixTime,
+    Contact, Duration, Instant, NetworkId, NodeId, Now, Parameters, QueryError, QueryId, Rules, UnixTime,
 };
 
 use self::access::{Access, InTransit};

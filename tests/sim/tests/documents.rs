@@ -82,7 +82,7 @@ fn every_knob_of_the_core_can_be_turned_in_a_scenario() {
     let [scenario] = blocks(&read("docs/simulation.md"), "toml")
         .try_into()
         .expect("one block of TOML");
-    let config = format!("{:#?}", kad_core::Config::default());
+    let config = format!("{:#?}", kad_core::raw::Config::default());
     let knobs = config
         .lines()
         .filter_map(|line| Some(line.trim().split_once(": ")?.0));

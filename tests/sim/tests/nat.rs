@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, outcome};
+use kad_core::raw::{Command, Config};
+use kad_core::{Duration, outcome};
 use kad_net::nat::model::{KINDS, Kind};
 use kad_sim::nat::{Front, Mode, ModePolicy, meets_directly};
 use kad_sim::{Links, Site, World};

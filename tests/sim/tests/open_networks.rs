@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use kad_core::{
-    Command, Config, Contact, Content, Distance, Duration, Key, MAX_CLOSER, NetworkKind, NodeId, Record,
-    Rejection, ReplicaClass, Request, Response, Verdict, outcome, sort_holders,
+use kad_core::raw::{
+    Command, Config, Content, MAX_CLOSER, NetworkKind, Rejection, ReplicaClass, Request, Response,
+    sort_holders,
 };
+use kad_core::{Contact, Distance, Duration, Key, NodeId, Record, Verdict, outcome};
 use kad_sim::adversary::{Act, Adversary, Lying, View};
 use kad_sim::load::store_in_bulk;
 use kad_sim::{Growth, Links, NodeSet, SimAddress, Site, World, check};
@@ -375,7 +376,7 @@ fn liars_at_one_address_that_find_no_difference_do_not_keep_records_from_a_new_n
             sort_holders(&mut nodes, record.key(), NetworkKind::Open);
             nodes
                 .iter()
-                .take(kad_core::Config::default().replicas(record.replicas()))
+                .take(kad_core::raw::Config::default().replicas(record.replicas()))
                 .any(|node| node.id == id)
         };
         let expected: Vec<&Record> = stored.iter().filter(belongs_here).collect();

@@ -5,10 +5,13 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::*;
+use crate::raw::{
+    Command, Config, Event, Found, Input, Outbox, Outcome, Output, QueryStats, Read, Request, Response,
+    StoreReply,
+};
 use crate::{
-    Command, Config, Duration, Event, Found, Input, Instant, Key, Keypair, Kind, MutableVersion, NetworkId,
-    NodeId, Now, Outbox, Outcome, Output, Parameters, QueryError, QueryId, QueryStats, Read, Record, Request,
-    Response, Rules, StoreReply, UnixTime, Verdict, outcome,
+    Duration, Instant, Key, Keypair, Kind, MutableVersion, NetworkId, NodeId, Now, Parameters, QueryError,
+    QueryId, Record, Rules, UnixTime, Verdict, outcome,
 };
 
 const CONTACTS: u64 = 40;
@@ -368,7 +371,7 @@ fn while_the_own_uplink_is_the_queue_nothing_is_late() {
     let mut harness = Harness::new();
     let before = harness.machine.stats();
     // Ten times as long as a query may take without progress.
-    let takes = 10 * crate::QUERY_TIMEOUT / K as u32;
+    let takes = 10 * crate::raw::QUERY_TIMEOUT / K as u32;
     harness.uplink = Some(takes.min(Duration::from_secs(29)));
     for _ in 0..3 {
         let (mut holders, _) = harness.put(b"one");

@@ -3,7 +3,8 @@
 use alloc::vec;
 
 use super::*;
-use crate::{NetworkId, Parameters, Prefix, Rules, UnixTime};
+use crate::raw::Prefix;
+use crate::{NetworkId, Parameters, Rules, UnixTime};
 
 const LEFT: Contact<u32> = Contact::new(NodeId::from_limbs([1, 0, 0, 0]), 1);
 const NEXT: Contact<u32> = Contact::new(NodeId::from_limbs([2, 0, 0, 0]), 2);

@@ -4,12 +4,10 @@ use alloc::vec::Vec;
 
 use super::{CensusGoal, CensusPolicy};
 use crate::outcome::{Copies, is_majority};
+use crate::raw::{Difference, NetworkKind, ReplicaClass, Request, Segment, StoreEntry, StoreOp};
 use crate::summary::{Position, covers, is_same_record};
 use crate::task::QueryAction;
-use crate::{
-    Address, Contact, Difference, Key, Kind, NetworkKind, Record, ReplicaClass, Request, Segment, StoreEntry,
-    StoreOp, Verdict, holders,
-};
+use crate::{Address, Contact, Key, Kind, Record, Verdict, holders};
 
 /// A storing node of a region.
 #[derive(Debug)]
@@ -42,7 +40,7 @@ impl<A> Peer<A> {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct PeerSet(u64);
 
-const _: () = assert!(holders::reach(crate::MAX_CLOSER) <= u64::BITS as usize);
+const _: () = assert!(holders::reach(crate::raw::MAX_CLOSER) <= u64::BITS as usize);
 
 impl PeerSet {
     const fn insert(&mut self, peer: usize) {

@@ -4,7 +4,8 @@ use alloc::vec;
 
 use super::*;
 use crate::lookup::LookupConfig;
-use crate::{NetworkId, Parameters, Request, Rules, Verdict};
+use crate::raw::Request;
+use crate::{NetworkId, Parameters, Rules, Verdict};
 
 const K: usize = 4;
 
@@ -27,7 +28,7 @@ fn task(records: Vec<Record>, pin: bool) -> Publish<u32> {
     let policy = PlacementPolicy {
         chunk_replicas: 5,
         k: K,
-        kind: crate::NetworkKind::Open,
+        kind: crate::raw::NetworkKind::Open,
         holder_id: None,
         network_size: None,
         bytes_in_flight: usize::MAX,
@@ -72,7 +73,7 @@ fn stored(task: &mut Publish<u32>, n: u32) {
 fn placements(task: &Publish<u32>) -> Vec<Placement<u32>> {
     let end = QueryEnd {
         query: crate::QueryId(0),
-        stats: crate::QueryStats::default(),
+        stats: crate::raw::QueryStats::default(),
         contacts: 0,
         storing_nodes: 0,
         rtt: Duration::ZERO,

@@ -6,7 +6,8 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kad_core::{NodeId, Source, eviction_victim};
+use kad_core::NodeId;
+use kad_core::raw::{Source, eviction_victim};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 

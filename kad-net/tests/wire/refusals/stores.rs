@@ -1,6 +1,7 @@
 //! STORE and its answer, and what later versions may say.
 
-use kad_core::{RecordError, Rejection, Request, Response, StoreEntry, Verdict};
+use kad_core::raw::{Rejection, Request, Response, StoreEntry};
+use kad_core::{RecordError, Verdict};
 
 use super::super::messages::{LONGEST, NOW, codec, rules};
 use super::{answer, mutable_at, request};

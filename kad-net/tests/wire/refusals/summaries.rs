@@ -1,6 +1,7 @@
 //! COMPARE and FETCH, and their answers.
 
-use kad_core::{Fingerprint, Prefix, Record, Request, Response};
+use kad_core::Record;
+use kad_core::raw::{Fingerprint, Prefix, Request, Response};
 use kad_net::wire::{DecodeError, EncodeError};
 
 use super::super::messages::{LONGEST, NOW, Sockets, codec, rules};

@@ -1,8 +1,8 @@
 //! Answers to FIND_VALUE: records that are not what was asked for, or that are not good.
 
+use kad_core::raw::{FindValue, Found, Request, Response, Want};
 use kad_core::{
-    Announcement, Duration, FindValue, Found, Key, Keypair, Kind, NetworkId, Parameters, Record, RecordError,
-    Request, Response, Rules, UnixTime, Want,
+    Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, RecordError, Rules, UnixTime,
 };
 use kad_net::wire::{Codec, DecodeError, Scope};
 

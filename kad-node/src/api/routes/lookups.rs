@@ -2,7 +2,8 @@
 
 use axum::Json;
 use axum::extract::State;
-use kad_core::{Failure, Key, Kind, NodeId, outcome};
+use kad_core::raw::Failure;
+use kad_core::{Key, Kind, NodeId, outcome};
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::observation::NatMapping;
 

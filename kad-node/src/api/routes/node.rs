@@ -8,7 +8,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytesize::ByteSize;
 use futures::stream::{self, StreamExt as _};
-use kad_core::{Event, NetworkKind, NodeId};
+use kad_core::NodeId;
+use kad_core::raw::{Event, NetworkKind};
 use tokio::time::sleep;
 
 use super::events::{self, event};

@@ -9,8 +9,9 @@ use axum::http::header::{CACHE_CONTROL, ETAG, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use futures::{StreamExt as _, TryStreamExt as _};
+use kad_core::raw::{MAX_RECORD, RawRecord};
 use kad_core::record::MAX_MUTABLE_VALUE;
-use kad_core::{Key, MAX_RECORD, NodeId, RawRecord, RecordError, UnixTime};
+use kad_core::{Key, NodeId, RecordError, UnixTime};
 
 use super::events::{self, event};
 use super::{ATTACHMENT, Reply};

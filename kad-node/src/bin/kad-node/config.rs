@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::ValueEnum;
-use kad_core::{Config, MAX_CLOSER, MAX_VALUE, Parameters};
+use kad_core::Parameters;
+use kad_core::raw::{Config, MAX_CLOSER, MAX_VALUE};
 use kad_net::quic::{NetworkSecret, QuicLimits};
 use kad_node::files::Parity;
 use kad_node::{Builder, DEFAULT_NETWORK, Mdns, ModePolicy, NetworkKind, Node, Peer, Scope};

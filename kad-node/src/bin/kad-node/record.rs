@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
 use axum::http::header::{ETAG, IF_MATCH};
-use kad_core::MAX_MUTABLE_VALUE;
+use kad_core::raw::MAX_MUTABLE_VALUE;
 use kad_node::Name;
 use kad_node::api::types::{Code, EXPIRES_HEADER, KEY_HEADER, Record, Value, Written};
 

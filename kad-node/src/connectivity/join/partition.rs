@@ -9,7 +9,8 @@
 
 use std::time::Duration;
 
-use kad_core::{Command, Contact, NodeId, outcome};
+use kad_core::raw::Command;
+use kad_core::{Contact, NodeId, outcome};
 use kad_net::{Transport, WireAddress};
 
 use crate::engine::handle::WeakDriverHandle;

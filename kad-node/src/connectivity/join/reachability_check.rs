@@ -19,7 +19,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::{Contact, MAX_SEEDS, NodeId, Request, Response, UnixTime};
+use kad_core::raw::{MAX_SEEDS, Request, Response};
+use kad_core::{Contact, NodeId, UnixTime};
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::reachability::ProbeProgress;
 use kad_net::wire::Codec;

@@ -1,4 +1,5 @@
-use kad_core::{Command, Event, Finished, Keypair, QueryId, QueryStats, outcome};
+use kad_core::raw::{Command, Event, Finished, QueryStats};
+use kad_core::{Keypair, QueryId, outcome};
 use kad_net::memory::{Conditions, MemoryTransport, Network};
 use tokio::sync::mpsc;
 

@@ -9,7 +9,8 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kad_core::{AddressGroups, Instant};
+use kad_core::Instant;
+use kad_core::raw::AddressGroups;
 
 /// Dials at once.
 const MAX_BATCH: usize = 4;

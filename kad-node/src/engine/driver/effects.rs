@@ -3,10 +3,10 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use kad_core::{
-    Contact, Event, Input, Now, Origin, Output, QueryId, Record, ReplyId, Request, RequestId, Response,
-    StoreId, StoreOp, StoreReply, UnixTime, Verdict,
+use kad_core::raw::{
+    Event, Input, Origin, Output, ReplyId, Request, RequestId, Response, StoreId, StoreOp, StoreReply,
 };
+use kad_core::{Contact, Now, QueryId, Record, UnixTime, Verdict};
 use kad_net::{Reply as _, Transport};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};

@@ -8,7 +8,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::{Command, Event, Input, Kind, QueryId, Read, Slot, StoreId, StoreOp, StoreReply, UnixTime};
+use kad_core::raw::{Command, Event, Input, Read, Slot, StoreId, StoreOp, StoreReply};
+use kad_core::{Kind, QueryId, UnixTime};
 use kad_net::Transport;
 use kad_store::answer::{self, Damage};
 use tokio::sync::oneshot;

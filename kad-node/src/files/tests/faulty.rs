@@ -5,8 +5,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kad_core::raw::{QueryStats, ReplicaClass};
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, QueryError, QueryId, QueryStats, ReplicaClass, UnixTime};
+use kad_core::{Key, QueryError, QueryId, UnixTime};
 use tokio::time::Instant;
 
 use crate::files::chunk_store::ChunkStore;

@@ -1,7 +1,8 @@
 //! Encoding and validation of a single index node.
 
 use bytes::Bytes;
-use kad_core::{ID_BYTES, Key, ReplicaClass};
+use kad_core::Key;
+use kad_core::raw::{ID_BYTES, ReplicaClass};
 
 use super::super::code::ErasureCode;
 use super::super::encryption::{COMMITMENT_BYTES, Commitment};

@@ -1,6 +1,6 @@
 //! Sizes of trees, derived from the network's parameters and the format of a file.
 
-use kad_core::{Content, ID_BYTES, ReplicaClass};
+use kad_core::raw::{Content, ID_BYTES, ReplicaClass};
 
 use super::super::code::ErasureCode;
 use super::super::encryption::{self, Commitment};

@@ -1,6 +1,7 @@
 //! Grouping of records that are stored with one lookup.
 
-use kad_core::{MAX_BULK, Prefix, Record};
+use kad_core::Record;
+use kad_core::raw::{MAX_BULK, Prefix};
 
 use super::Numbered;
 

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use kad_core::{ID_BYTES, Key, Kind};
+use kad_core::raw::ID_BYTES;
+use kad_core::{Key, Kind};
 use kad_store::{Meta, Prefetch, Store, StoreError};
 
 use super::PAGE_SIZE;

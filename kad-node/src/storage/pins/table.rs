@@ -2,7 +2,8 @@
 
 use std::marker::PhantomData;
 
-use kad_core::{ID_BYTES, Key};
+use kad_core::Key;
+use kad_core::raw::ID_BYTES;
 use kad_store::{Meta, StoreError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -1,4 +1,5 @@
-use kad_core::{DueRecord, Duration, Keypair, MutableVersion, NetworkId, Parameters};
+use kad_core::raw::DueRecord;
+use kad_core::{Duration, Keypair, MutableVersion, NetworkId, Parameters};
 
 use super::*;
 

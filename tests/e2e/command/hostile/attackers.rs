@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kad_core::{Contact, Key, Keypair, NetworkId, Parameters, Request, Response, Rules, UnixTime};
+use kad_core::raw::{Request, Response};
+use kad_core::{Contact, Key, Keypair, NetworkId, Parameters, Rules, UnixTime};
 use kad_net::quic::{QuicAddress, QuicConfig, QuicTransport};
 use kad_net::wire::{Codec, Scope};
 use kad_net::{Reply as _, Transport as _};
@@ -90,10 +91,10 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
                 closer,
             },
             Request::Compare { parts } => Response::Compared {
-                differences: vec![kad_core::Difference::Same; parts.len()],
+                differences: vec![kad_core::raw::Difference::Same; parts.len()],
             },
             Request::Fetch { .. } => Response::Fetched { records: Vec::new() },
-            Request::Space | Request::Forget { .. } => Response::Space(kad_core::Space {
+            Request::Space | Request::Forget { .. } => Response::Space(kad_core::raw::Space {
                 free: u64::MAX,
                 storing_nodes: 1,
             }),

@@ -5,10 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::{
-    Contact, Found, MutableVersion, NetworkId, NodeId, Parameters, Record, Request, Response, Rules,
-    StoreEntry, UnixTime, Verdict,
-};
+use kad_core::raw::{Found, Request, Response, StoreEntry};
+use kad_core::{Contact, MutableVersion, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict};
 use kad_net::quic::{QuicAddress, QuicTransport};
 use kad_net::{Reply as _, Transport as _, WireAddress as _};
 use kad_node::{Node, NodeError};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kad_core::raw::{FindValue, Request, Response, StoreEntry, Want};
 use kad_core::{
-    FindValue, Key, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Request, Response,
-    Rules, StoreEntry, UnixTime, Verdict, Want,
+    Key, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime, Verdict,
 };
 use kad_net::quic::{QuicAddress, QuicTransport};
 use kad_net::wire::{Codec, Scope};
@@ -287,8 +287,8 @@ async fn held(attacker: &QuicTransport, to: &kad_core::Contact<QuicAddress>, key
     });
     match answer_to(attacker, to, frame(&asked), &asked).await {
         Response::Values { found, .. } => found.first().map(|found| match found {
-            kad_core::Found::Record(record) => record.seq(),
-            kad_core::Found::Digest { seq, .. } => *seq,
+            kad_core::raw::Found::Record(record) => record.seq(),
+            kad_core::raw::Found::Digest { seq, .. } => *seq,
         }),
         other => panic!("{other:?}"),
     }

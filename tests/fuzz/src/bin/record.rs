@@ -4,8 +4,9 @@
 #![no_main]
 
 use kad_core::crypto::{Domain, SIGNATURE_BYTES, hash};
+use kad_core::raw::{MAX_VALUE, RawRecord};
 use kad_core::record::mutable_key;
-use kad_core::{Announcement, Key, Keypair, Kind, MAX_VALUE, MutableVersion, RawRecord, Record, UnixTime};
+use kad_core::{Announcement, Key, Keypair, Kind, MutableVersion, Record, UnixTime};
 use kad_fuzz::frames::{self, NOW, rules};
 
 kad_fuzz::target!(seeds, check);

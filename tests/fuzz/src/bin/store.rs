@@ -7,9 +7,8 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use kad_core::{
-    Due, FindValue, Found, Pinned, Prefix, Record, Source, StoreOp, StoreReply, UnixTime, Verdict, Want,
-};
+use kad_core::raw::{Due, FindValue, Found, Pinned, Prefix, Source, StoreOp, StoreReply, Want};
+use kad_core::{Record, UnixTime, Verdict};
 use kad_fuzz::frames::{self, NOW, rules};
 use kad_store::answer::execute;
 use kad_store::backend::SLOT_BYTES;

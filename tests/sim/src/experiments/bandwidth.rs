@@ -13,7 +13,8 @@ mod settings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::{Command, Duration, Event, Finished, Instant, Key, NodeId, QueryId, QueryStats};
+use kad_core::raw::{Command, Event, Finished, QueryStats};
+use kad_core::{Duration, Instant, Key, NodeId, QueryId};
 use rand_distr::Exp1;
 
 use self::settings::{SETTINGS, Setting};

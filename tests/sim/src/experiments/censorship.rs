@@ -9,7 +9,8 @@ mod sybils;
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Contact, Content, Duration, Key, Kind, Read, Record, ReplicaClass, outcome};
+use kad_core::raw::{Command, Config, Content, Read, ReplicaClass};
+use kad_core::{Contact, Duration, Key, Kind, Record, outcome};
 
 use self::sybils::{Behaviour, ROUND_INTERVAL, Sybils, sybil_id};
 use super::{Experiment, Setup, node_bytes};

@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::{Config, Content, Duration, Key, NodeId, Record};
+use kad_core::raw::{Config, Content};
+use kad_core::{Duration, Key, NodeId, Record};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::store_in_bulk;

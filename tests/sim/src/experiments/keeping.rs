@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Content, Duration, Record, Slot, outcome};
+use kad_core::raw::{Command, Config, Content, Slot};
+use kad_core::{Duration, Record, outcome};
 use kad_net::line::Line;
 
 use super::{Experiment, Setup, node_bytes};

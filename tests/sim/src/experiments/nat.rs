@@ -15,7 +15,8 @@ mod tables;
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Kind as RecordKind, Read, outcome};
+use kad_core::raw::{Command, Config, Read};
+use kad_core::{Duration, Kind as RecordKind, outcome};
 use kad_net::nat::model::Kind;
 
 use self::tables::TableScans;

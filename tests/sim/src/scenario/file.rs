@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use kad_core::MAX_CLOSER;
+use kad_core::raw::MAX_CLOSER;
 use serde::Deserialize;
 use toml::Spanned;
 
@@ -193,7 +193,7 @@ pub(super) enum KindName {
 #[serde(deny_unknown_fields)]
 pub(super) struct LoadTable {
     pub(super) values: Option<Between<0, 1_000_000>>,
-    pub(super) value_bytes: Option<Between<8, { kad_core::MAX_VALUE as i64 }>>,
+    pub(super) value_bytes: Option<Between<8, { kad_core::raw::MAX_VALUE as i64 }>>,
     #[serde(default)]
     pub(super) lookups: Rate,
     #[serde(default)]

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use kad_core::raw::{Command, Event, Finished, QueryStats, Read};
 use kad_core::record::{Content, immutable_key};
-use kad_core::{
-    Command, Duration, Event, Finished, Instant, Key, Kind, QueryId, QueryStats, Read, Record, outcome,
-};
+use kad_core::{Duration, Instant, Key, Kind, QueryId, Record, outcome};
 
 use super::Scenario;
 use crate::report::{Chart, Curve, Report, Row, Samples};

@@ -4,8 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
+use kad_core::raw::{Config, NetworkKind};
 use kad_core::table::GroupLimits;
-use kad_core::{Config, Duration, NetworkKind, Parameters};
+use kad_core::{Duration, Parameters};
 use toml::Spanned;
 
 use super::file::*;

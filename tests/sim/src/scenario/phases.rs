@@ -1,6 +1,7 @@
 //! Runs the phases of a scenario.
 
-use kad_core::{Command, Duration, Record, outcome};
+use kad_core::raw::Command;
+use kad_core::{Duration, Record, outcome};
 
 use super::load::Driver;
 use super::{Churn, Load, Partition, Scenario, adversaries, tables};
@@ -167,7 +168,7 @@ fn under_load(world: &mut World, scenario: &Scenario, driver: &mut Driver, setup
     }
     driver.end(world);
     // Lets pending queries finish without starting new ones.
-    let last = world.now().monotonic + 2 * kad_core::QUERY_TIMEOUT;
+    let last = world.now().monotonic + 2 * kad_core::raw::QUERY_TIMEOUT;
     while driver.has_pending() {
         match world.next(last) {
             Some(Notification::Wakeup { .. } | Notification::Up { .. }) => {}

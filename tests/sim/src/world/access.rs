@@ -1,6 +1,7 @@
 //! The access lines of the nodes: a message takes time for its bytes, and queues in each direction.
 
-use kad_core::{Duration, Instant, Request};
+use kad_core::raw::Request;
+use kad_core::{Duration, Instant};
 use kad_net::line::{FIRST_FLIGHT, HANDSHAKE_BYTES, Line, Queues};
 
 use super::{SimEvent, World};
@@ -162,7 +163,8 @@ impl World {
 mod tests {
     use std::sync::Arc;
 
-    use kad_core::{Command, Config, Record, outcome};
+    use kad_core::raw::{Command, Config};
+    use kad_core::{Record, outcome};
 
     use super::*;
     use crate::{Growth, Lines, Links, Site};

@@ -1,6 +1,7 @@
 //! In-flight requests, tracked until their responses arrive.
 
-use kad_core::{Instant, RequestId};
+use kad_core::Instant;
+use kad_core::raw::RequestId;
 
 /// One request.
 #[derive(Debug, Clone, Copy)]

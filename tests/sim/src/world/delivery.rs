@@ -1,6 +1,7 @@
 //! Message delivery between nodes, with connections and partitions.
 
-use kad_core::{Contact, Duration, Failure, Input, ReplyId, Request, RequestId, Response};
+use kad_core::raw::{Failure, Input, ReplyId, Request, RequestId, Response};
+use kad_core::{Contact, Duration};
 
 use super::calls::{Call, CallId};
 use super::nodes::Handler;

@@ -1,8 +1,7 @@
 //! Drives each node's core in virtual time, following the driver contract of `kad-core`.
 
-use kad_core::{
-    Command, Difference, Event, Finished, Input, Instant, Now, Outbox, Output, QueryId, StoreOp, StoreReply,
-};
+use kad_core::raw::{Command, Difference, Event, Finished, Input, Outbox, Output, StoreOp, StoreReply};
+use kad_core::{Instant, Now, QueryId};
 
 use super::calls::CallId;
 use super::nodes::Handler;

@@ -13,7 +13,8 @@ mod packet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use kad_core::{Input, Instant};
+use kad_core::Instant;
+use kad_core::raw::Input;
 use kad_net::nat::NatConfig;
 use kad_net::nat::agent::{Agent, Event, LocalNetwork};
 use kad_net::nat::contacted::ContactedHosts;

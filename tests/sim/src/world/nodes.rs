@@ -1,7 +1,8 @@
 //! The nodes of a world.
 
 use super::*;
-use kad_core::{Fingerprint, Input, Key, Slot};
+use kad_core::Key;
+use kad_core::raw::{Fingerprint, Input, Slot};
 
 use crate::Lines;
 use crate::store::TestStore;

@@ -3,7 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use kad_core::{NodeId, PublicKey, Source};
+use kad_core::raw::Source;
+use kad_core::{NodeId, PublicKey};
 use kad_net::quic::{Connection, Listener, Stream};
 use kad_net::semaphore::{FairSemaphore, Permit};
 use kad_node::Node;

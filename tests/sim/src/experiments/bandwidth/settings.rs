@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use kad_core::{Config, Duration};
+use kad_core::Duration;
+use kad_core::raw::Config;
 
 /// Parameters of the core that trade bytes for latency and success; everything else has its default.
 #[derive(Debug, Clone, Copy, PartialEq)]

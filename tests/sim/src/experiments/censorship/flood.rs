@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use kad_core::raw::Config;
 use kad_core::table::GroupLimits;
-use kad_core::{Config, Contact, Duration, Key, NodeId};
+use kad_core::{Contact, Duration, Key, NodeId};
 
 use crate::adversary::Flooding;
 use crate::experiments::Setup;
@@ -95,7 +96,7 @@ fn capture(setup: &Setup<'_>, nodes: usize, limits: bool, fresh: bool, report: &
     }
     world.run_for(FLOOD_DURATION);
     report.close(&world);
-    let Some(table) = world.kademlia(victim).map(kad_core::Kademlia::table) else {
+    let Some(table) = world.kademlia(victim).map(kad_core::raw::Kademlia::table) else {
         return Captured {
             contacts: 0,
             share: f64::NAN,
