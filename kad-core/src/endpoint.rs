@@ -62,7 +62,7 @@ use crate::{Contact, Instant, Key, Keypair, Kind, NodeId, Now, QueryId, Record, 
 /// only datagrams of 17 bytes until the address answers.
 ///
 /// An eavesdropper can replay a request from a proven address while its token is valid. Each of the last 256 requests is
-/// executed once and answered at most 8 times.
+/// executed once and answered at most 8 times. Refusals of invalid requests are not counted.
 #[derive(Debug)]
 pub struct Endpoint<A, S> {
     core: Kademlia<A>,

@@ -10,7 +10,8 @@
 //! The caller, the *driver*, owns the socket and the clock; the same inputs give the same outputs. A [`Record`] exists
 //! only verified. There are two interfaces:
 //!
-//! - **[`Endpoint`]** (feature `wire`) takes and returns datagrams. Begin there; `examples/udp.rs` runs it over UDP.
+//! - **[`Endpoint`]** takes and returns datagrams. It needs `features = ["wire"]`, also for its documentation.
+//!   Begin there; `examples/udp.rs` runs it over UDP.
 //! - [`raw`] has the state machine below it, which also runs over QUIC and with a hundred thousand nodes in one simulation.
 //!
 //! To read the source, begin with `kademlia.rs`. `lookup.rs` explains how a lookup ends, `kademlia/admission.rs` where a

@@ -431,7 +431,7 @@ fn compare(reader: &Reader, parts: &[(Segment, Fingerprint)]) -> Result<StoreRep
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     /// Its bytes are not those that were written.
-    #[error("its bytes differ from what was written")]
+    #[error("its bytes are missing or differ from what was written")]
     Unreadable,
     /// It is valid, but in the slot of another record.
     #[error("it is in the slot of another record")]

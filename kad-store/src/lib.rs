@@ -104,3 +104,4 @@ pub use self::record::{DiskBudget, Entry, Limits, MIN_COUNTED_BYTES, Put, Refusa
 pub use self::redb::{RedbBackend, RedbConfig};
 pub use self::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, Page, Scan};
 pub use self::store::{MAX_BATCH_BYTES, MAX_BATCH_SLOTS, Prefetch, SCRUB_PERIOD, Scrubbed, Store};
+pub use bytes::Bytes;

@@ -49,7 +49,8 @@ const VERSION_MASK: u64 = u64::MAX >> 1;
 /// A backend whose large bodies are in a [`Bucket`].
 ///
 /// It reserves the keys of [`Table::Meta`] that begin with `objects/`, and hides their rows. A missing object is reported
-/// as [`StoreError::Corrupt`], so that the node fetches the record from its peers.
+/// as [`StoreError::Corrupt`], so that the node fetches the record from its peers. Such an object is never
+/// queued for deletion.
 #[derive(Debug)]
 pub struct ObjectBackend<B> {
     database: B,
@@ -124,6 +125,8 @@ impl<B: AsyncBackend> ObjectBackend<B> {
         for keys in keys.chunks(rows::PAGE_ROWS) {
             let rows = self.database.get(Table::Bodies, keys).await?;
             let names = rows.iter().flatten().filter_map(Body::object_of);
+            // A missing object may return while its bucket is restored. It is then an orphan that a backup can use.
+            let names = names.filter(|name| !self.bucket.take_missing(*name));
             queued.extend(names.map(|name| Change {
                 table: Table::Meta,
                 key: queue_key(now, name),

@@ -34,7 +34,8 @@ pub enum Output<A> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event<A> {
-    /// [`bootstrap`](super::Endpoint::bootstrap) has ended with this number of contacts in the routing table.
+    /// [`bootstrap`](super::Endpoint::bootstrap) has ended with this number of contacts in the routing table. The peers
+    /// add this node to their own tables a few round trips later.
     Bootstrapped(QueryId, Result<usize, QueryError>),
     /// [`closest`](super::Endpoint::closest) has ended with the peers that answered, closest first.
     Closest(QueryId, Result<Vec<Contact<A>>, QueryError>),
@@ -42,7 +43,8 @@ pub enum Event<A> {
     Got(QueryId, Result<Vec<Record>, QueryError>),
     /// [`put`](super::Endpoint::put) has ended.
     Put(QueryId, Result<Stored<A>, PutError>),
-    /// The last contact has left the routing table. Bootstrap again, with pauses, until that succeeds.
+    /// The last contact has left the routing table. Bootstrap again, with pauses, until that succeeds. This also happens
+    /// to the first node of a network, so each node should remember some contacts.
     Isolated,
 }
 

@@ -24,7 +24,8 @@ impl PutOptions {
     /// must live for at least 10 s.
     ///
     /// Immutable values and records signed with the key of this node are renewed before they expire. Records of other keys
-    /// expire. A tombstone is always pinned, so that it replaces a pinned version.
+    /// expire. A tombstone is always pinned, so that it replaces a pinned version. A new version of a pinned record stays
+    /// pinned, also without this option.
     pub const fn pin(self, pin: bool) -> Self {
         Self { pin, ..self }
     }
@@ -33,7 +34,7 @@ impl PutOptions {
     ///
     /// The put succeeds if three quarters of the holders that answer store it, and no holder has a newer version afterwards.
     /// That detects concurrent writers that reach the same holders, but elects no winner: all writers may get
-    /// [`PutError::Conflict`], and the value of such a writer may prevail.
+    /// [`PutError::Conflict`], and the value of such a writer may prevail. Repeating a successful put is a conflict too.
     pub const fn expected(self, seq: u64) -> Self {
         Self {
             expected: Some(seq),
@@ -42,7 +43,8 @@ impl PutOptions {
     }
 }
 
-/// A successful put: more than half of the wanted replicas exist, and at least one is on a peer.
+/// A successful put: more than half of the wanted replicas exist, and at least one is on a peer. Without a peer every
+/// put fails, although this node may keep the record.
 ///
 /// A put wants k replicas, or a replica on each node that answers and has space if there are fewer such nodes. Check
 /// [`holders`](Self::holders) if you need a certain number.

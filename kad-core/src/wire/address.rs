@@ -32,6 +32,15 @@ const FIRST_USER_PORT: u16 = 1024;
 ///
 /// All nodes of a network use the same encoding, of 1 to [`MAX_ADDRESS_BYTES`] bytes. A transport whose addresses are
 /// names writes and reads them with [`BodyWriter::bytes`] and [`BodyReader::bytes`].
+///
+/// ```
+/// use kad_core::wire::body::{BodyReader, BodyWriter};
+///
+/// let mut body = BodyWriter::part();
+/// body.bytes(b"radio-7")?; // in `encode`
+/// assert_eq!(BodyReader::new(&body.into_part()).bytes()?, b"radio-7"); // in `decode`
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub trait EncodeAddress: Address {
     /// Appends the encoded address.
     ///

@@ -1,13 +1,14 @@
 //! The requests to the object storage.
 
+use std::collections::HashSet;
 use std::error::Error as _;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 use std::{fmt, iter};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, future};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Setting};
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt as _, RetryConfig};
 use tokio::sync::Semaphore;
@@ -22,6 +23,9 @@ const MAX_REQUESTS: usize = 32;
 const MAX_RETRIES: usize = 3;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Missing objects that are remembered. A further missing object counts as a failure of the bucket.
+const MAX_MISSING: usize = 16_384;
+
 /// The object that distinguishes a lost object from a wrong bucket.
 const MARKER: &str = "marker";
 
@@ -33,6 +37,8 @@ pub struct Bucket {
     prefix: Path,
     reads: Semaphore,
     writes: Semaphore,
+    /// The objects that were not found, and still have rows.
+    missing: Mutex<HashSet<Path>>,
 }
 
 /// An object in a listing.
@@ -74,6 +80,7 @@ impl Bucket {
             })
             // Objects are deleted one by one, for which a plain DELETE is enough.
             .with_disable_bulk_delete(true);
+        check_settings(&client).map_err(StoreError::backend)?;
         Ok(Self::new(Arc::new(client.build().map_err(describe)?), prefix))
     }
 
@@ -85,6 +92,7 @@ impl Bucket {
             prefix: prefix.into(),
             reads: Semaphore::new(MAX_REQUESTS),
             writes: Semaphore::new(MAX_REQUESTS),
+            missing: Mutex::default(),
         }
     }
 
@@ -126,12 +134,24 @@ impl Bucket {
             Err(Error::NotFound { .. }) => {
                 // The node discards damaged records. It must not discard all records while the whole bucket is missing.
                 self.check_marker().await?;
-                Err(StoreError::Corrupt {
-                    what: format!("the object {path} is missing"),
-                })
+                let (what, mut missing) = (format!("the object {path} is missing"), self.missing());
+                if missing.len() >= MAX_MISSING && !missing.contains(&path) {
+                    return Err(StoreError::backend(what));
+                }
+                missing.insert(path);
+                Err(StoreError::Corrupt { what })
             }
             response => response.map_err(describe)?.bytes().await.map_err(describe),
         }
+    }
+
+    /// Whether a read has missed this object since the last call.
+    pub(super) fn take_missing(&self, name: Id) -> bool {
+        self.missing().remove(&self.path(name))
+    }
+
+    fn missing(&self) -> MutexGuard<'_, HashSet<Path>> {
+        self.missing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Deletes an object, which may be missing.
@@ -168,6 +188,31 @@ impl fmt::Debug for Bucket {
             .field("prefix", &self.prefix)
             .finish_non_exhaustive()
     }
+}
+
+/// Refuses the settings with which the client would panic at its first request.
+fn check_settings(client: &AmazonS3Builder) -> Result<(), String> {
+    for setting in [
+        Setting::AccessKeyId,
+        Setting::Token,
+        Setting::Region,
+        Setting::Endpoint,
+    ] {
+        let (name, Some(value)) = (setting.as_ref().to_uppercase(), client.get_config_value(&setting)) else {
+            continue;
+        };
+        if !value.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(format!(
+                "{name} contains a space, a line break or another invalid character"
+            ));
+        }
+        if setting == Setting::Endpoint && !value.starts_with("https://") && !value.starts_with("http://") {
+            return Err(format!(
+                "{name} must begin with https://, or with http:// if AWS_ALLOW_HTTP is true"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Adds the root cause, such as an invalid certificate. Reduces the XML of a response to its code, because S3 repeats

@@ -172,3 +172,19 @@ async fn a_store_cannot_gain_or_lose_its_bucket() -> Result<(), StoreError> {
     ));
     Ok(())
 }
+
+#[tokio::test]
+async fn an_object_that_was_missing_for_a_while_is_not_deleted() -> Result<(), StoreError> {
+    let servers = Servers::default();
+    let backend = servers.open().await?.retention(Duration::ZERO);
+    write(&backend, 0, LARGE).await?;
+    let (object, away) = (servers.objects().await.remove(0), Path::from("away"));
+    servers.bucket.rename(&object, &away).await.unwrap();
+    assert!(matches!(read(&backend).await, Err(StoreError::Corrupt { .. })));
+    write(&backend, 1, 0).await?;
+
+    servers.bucket.rename(&away, &object).await.unwrap();
+    backend.maintain().await?;
+    assert!(servers.objects().await.contains(&object));
+    Ok(())
+}

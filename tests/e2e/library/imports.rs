@@ -93,7 +93,8 @@ fn find_files(root: &Path, folder: &Path, files: &mut BTreeMap<Module, PathBuf>)
     for entry in fs::read_dir(folder).expect("the crates are beside each other") {
         let path = entry.expect("the sources can be listed").path();
         let name = path.file_stem().and_then(|name| name.to_str()).expect("a name");
-        if name == "tests" || name == "bin" {
+        // Like `lib.rs`, `raw.rs` only re-exports items.
+        if name == "raw" || name == "tests" || name == "bin" {
             continue;
         }
         if path.is_dir() {

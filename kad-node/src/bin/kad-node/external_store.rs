@@ -1,6 +1,7 @@
 //! Opens a store in PostgreSQL and S3. Only this module depends on the features `postgres` and `s3`.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,12 @@ use serde::Serialize;
 
 use crate::config::Settings;
 use crate::failure::Failure;
+
+/// The embedded store in a data directory.
+pub(crate) const RECORDS_FILE: &str = "records.redb";
+
+/// The empty file in the data directory of a node with an external store.
+const MARKER_FILE: &str = "external-store";
 
 /// The time to open the database, and the time to open the bucket.
 #[cfg(feature = "postgres")]
@@ -90,6 +97,32 @@ impl fmt::Display for ExternalStore<'_> {
     }
 }
 
+/// Keeps a node from starting with an empty embedded store because `--store` was forgotten.
+pub(crate) fn check_not_used_by(data: &Path) -> Result<(), Failure> {
+    let marker = data.join(MARKER_FILE);
+    match marker.exists() {
+        true => Err(
+            Failure::usage("the records and pins of this node are in an external store").with_hint(format!(
+                "give --store, or delete {} to use the embedded store",
+                marker.display()
+            )),
+        ),
+        false => Ok(()),
+    }
+}
+
+/// Records that the node of this directory uses an external store.
+pub(crate) fn mark_used_by(data: &Path) {
+    if data.join(RECORDS_FILE).exists() {
+        tracing::warn!(
+            "the records and pins in {RECORDS_FILE} are not used with --store; 'kad-node store copy' moves them"
+        );
+    }
+    if let Err(error) = std::fs::write(data.join(MARKER_FILE), "") {
+        tracing::warn!(%error, "the data directory could not record that its store is external");
+    }
+}
+
 /// Counts the orphans that are older than `min_age`, and deletes them if `deletes` is set.
 #[cfg(feature = "s3")]
 pub(crate) async fn sweep(
@@ -131,7 +164,11 @@ async fn with_bucket(
     database: PostgresBackend,
     url: &str,
 ) -> Result<ObjectBackend<PostgresBackend>, Failure> {
-    opening(async { ObjectBackend::open(database, Bucket::from_url(url)?).await }).await
+    opening(ObjectBackend::open(
+        database,
+        Bucket::from_url(url).map_err(Failure::usage)?,
+    ))
+    .await
 }
 
 #[cfg(feature = "postgres")]

@@ -18,7 +18,7 @@ use crate::saved_network::SavedNetwork;
 #[command(after_help = "Example:\n  kad-node ping 192.0.2.7:4000")]
 pub(crate) struct Args {
     /// Address of the node
-    #[arg(value_name = "[ID@]HOST:PORT")]
+    #[arg(value_name = "[ID@]HOST:PORT", value_parser = parse_peer)]
     peer: Peer,
     #[command(flatten)]
     network: NetworkArgs,
@@ -34,6 +34,14 @@ struct Pinged {
     clock_difference_s: i64,
     stores: bool,
     storage_free_bytes: Option<u64>,
+}
+
+fn parse_peer(text: &str) -> Result<Peer, String> {
+    text.parse()
+        .map_err(|error| match text.parse::<kad_node::NodeId>() {
+            Ok(_) => format!("{error}; 'kad-node lookup' finds the address"),
+            Err(_) => error,
+        })
 }
 
 pub(crate) async fn execute(Args { peer, network }: Args) -> CommandResult {

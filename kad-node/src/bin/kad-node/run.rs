@@ -23,7 +23,7 @@ use self::listeners::Listeners;
 use self::shutdown::shut_down;
 use crate::config::Settings;
 use crate::data_directory::DataDirectory;
-use crate::external_store::ExternalStore;
+use crate::external_store::{self, ExternalStore};
 use crate::failure::{Failure, error_chain};
 use crate::key::random_secret;
 use crate::log::Log;
@@ -114,6 +114,8 @@ async fn spawn(args: &Args, settings: &mut Settings, data: Option<&DataDirectory
     let store = ExternalStore::of(settings);
     if let Some(store) = store {
         builder = builder.store(store.open(settings.object_retention).await?);
+    } else if let Some(data) = data {
+        external_store::check_not_used_by(&data.path)?;
     }
     if let Some(data) = data {
         builder = builder.data(&data.path);
@@ -127,6 +129,9 @@ async fn spawn(args: &Args, settings: &mut Settings, data: Option<&DataDirectory
     })?;
     if let Some(data) = data {
         SavedNetwork::of(&node, settings, standalone_secret).write(data);
+        if store.is_some() {
+            external_store::mark_used_by(&data.path);
+        }
     }
     Ok(node)
 }

@@ -11,15 +11,12 @@ use kad_node::api::types::Code;
 use kad_store::{Backend, RedbBackend, RedbConfig};
 use serde_json::json;
 
-use crate::external_store::{self, ExternalStore};
+use crate::external_store::{self, ExternalStore, RECORDS_FILE};
 use crate::failure::Failure;
 use crate::format::counted;
 use crate::output::{CommandResult, Output};
 use crate::parse::parse_duration;
 use crate::progress::Progress;
-
-/// The embedded store in a data directory.
-const RECORDS_FILE: &str = "records.redb";
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -83,6 +80,12 @@ async fn copy(args: CopyArgs) -> CommandResult {
         ));
     }
     let from = open(&args.from, args.from_object_store.as_deref()).await?;
+    let source = from.clone();
+    let version = tokio::task::spawn_blocking(move || source.version()).await;
+    if version.map_err(|error| Failure::new(Code::Internal, error))?? == 0 {
+        return Err(Failure::usage("no node has used the source")
+            .with_hint("check its path, or the schema in its URL"));
+    }
     let to = open(&args.to, args.to_object_store.as_deref()).await?;
     let copying = tokio::task::spawn_blocking(move || {
         let progress = Progress::bytes("copying and verifying", None);
