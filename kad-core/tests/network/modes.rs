@@ -52,7 +52,7 @@ fn after_ten_mode_changes_no_peer_routes_through_a_client() {
         let id = world.id(node);
         world.run_for(Duration::from_secs(4000));
         let knowing: Vec<u32> = (0..50).filter(|&other| knows(&world, other, id)).collect();
-        assert_eq!(knowing, [], "seed {seed}");
+        assert!(knowing.is_empty(), "seed {seed}: {knowing:?}");
         let target = world.rng.key();
         let Ok(outcome::Closest(closest)) = world.ask(node, Command::FindNode { target }).0 else {
             panic!("it does not find anybody")
