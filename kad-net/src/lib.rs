@@ -8,6 +8,7 @@
 //! - [`wire`] turns messages into frames and back, and verifies every record on the way in.
 //! - [`memory`] is a transport inside one process, `quic` (on by default) one over the internet.
 //! - [`mod@line`] has the access lines of the memory transport and of the simulator: rate, delay and queue.
+//! - [`membership`] has the certificates and revocations with which QUIC admits only the members of a network.
 //! - [`nat`] has the state machines for NAT traversal, without I/O; the module `peer` runs them over QUIC.
 //! - [`semaphore`] shares a limited number of permits fairly between address groups.
 //! - [`conformance`] tests any implementation of [`Transport`].
@@ -23,6 +24,7 @@ pub mod conformance;
 #[cfg(all(fuzzing, feature = "quic"))]
 pub mod fuzzing;
 pub mod line;
+pub mod membership;
 pub mod memory;
 mod mutex;
 pub mod nat;

@@ -82,6 +82,7 @@ use self::pool::Pool;
 use self::socket::{DemuxSocket, Socket};
 use self::state::{Queues, Request, TransportState};
 use self::tasks::TaskTracker;
+use crate::membership::Membership;
 use crate::mutex::Mutex;
 use crate::nat::reachability::Mode;
 use crate::nat::relay::RelayStats;
@@ -101,6 +102,8 @@ pub struct QuicConfig {
     /// The secret of a closed network: peers without it cannot connect. Use 32 random bytes, not a password, as
     /// other hosts can test secrets against what a node shows them. Default none.
     pub secret: Option<NetworkSecret>,
+    /// With a membership, only members of the same authority can connect or be dialled. Default none.
+    pub membership: Option<Membership>,
     /// Addresses to listen on: at most one of each address family. Port zero is any free port.
     pub listen: Vec<SocketAddr>,
     /// A custom socket to use instead of UDP; `listen` is then ignored. Default none.
@@ -119,6 +122,7 @@ impl QuicConfig {
             keypair,
             network,
             secret: None,
+            membership: None,
             listen,
             socket: None,
             limits: QuicLimits::default(),

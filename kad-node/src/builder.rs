@@ -4,6 +4,7 @@ mod assemble;
 mod bootstrap;
 mod local_network;
 mod mainline;
+mod membership;
 mod network_kind;
 mod open_store;
 mod recorded;
@@ -36,6 +37,7 @@ use crate::connectivity::join::CHECK_TIMEOUT;
 use crate::connectivity::mode::Reachability;
 use crate::connectivity::saved_contacts;
 use crate::files::Parity;
+use crate::members::join_file::JoinFile;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::OptionalValidator;
 use crate::storage::saved_state::Document;
@@ -65,13 +67,14 @@ impl<T> fmt::Debug for Opaque<T> {
 pub struct Builder {
     keypair: Option<Keypair>,
     network: String,
+    membership: Option<JoinFile>,
     network_secret: Option<NetworkSecret>,
     network_kind: Option<NetworkKind>,
     /// At the start of the node, it is removed unless the node is standalone.
     standalone_secret: Option<NetworkSecret>,
     parameters: Parameters,
     copies: Option<usize>,
-    parity: Parity,
+    parity: Option<Parity>,
     listen: Vec<SocketAddr>,
     default_port: u16,
     external_address: Option<SocketAddr>,
@@ -105,12 +108,13 @@ impl Default for Builder {
         Self {
             keypair: None,
             network: DEFAULT_NETWORK.to_owned(),
+            membership: None,
             network_secret: None,
             network_kind: None,
             standalone_secret: None,
             parameters: Parameters::default(),
             copies: None,
-            parity: Parity::default(),
+            parity: None,
             listen: Vec::new(),
             default_port: 0,
             external_address: None,
@@ -214,7 +218,7 @@ impl Builder {
     /// that a file has one key. Any node reads files with any parity.
     #[must_use]
     pub fn parity(mut self, parity: impl Into<Parity>) -> Self {
-        self.parity = parity.into();
+        self.parity = Some(parity.into());
         self
     }
 
@@ -475,6 +479,7 @@ impl Builder {
     }
 
     async fn spawn_quic(mut self) -> Result<Node, SpawnError> {
+        self.apply_membership();
         let files = self.data.as_deref().map(DataDirectory::open).transpose()?;
         let has_lasting_key = self.keypair.is_some() || files.is_some();
         let keypair = match (self.keypair.take(), &files) {
@@ -526,6 +531,7 @@ impl Builder {
         let store = self
             .open_store(has_lasting_key.then(|| keypair.node_id()), saved)
             .await?;
+        config.membership = store.membership.clone();
         let bound = match has_default_listen {
             true => bind_default(&mut config, self.default_port),
             false => QuicTransport::bind(config.clone()).map_err(SpawnError::from),
@@ -600,6 +606,11 @@ impl Builder {
         keypair: Keypair,
         transport: T,
     ) -> Result<Node<T::Address>, SpawnError> {
+        if self.membership.is_some() {
+            return Err(SpawnError::Parameters(
+                "a member needs the node's own QUIC transport",
+            ));
+        }
         let (local, own) = (transport.local().id, keypair.node_id());
         if local != own {
             return Err(SpawnError::OtherIdentity {
@@ -618,7 +629,10 @@ impl Builder {
     }
 
     fn network_id(&self) -> NetworkId {
-        NetworkId::new(&self.network, &self.parameters)
+        match &self.membership {
+            Some(file) => file.network_id(),
+            None => NetworkId::new(&self.network, &self.parameters),
+        }
     }
 
     /// The reachability settings of the QUIC transport. `has_contacts` says whether the last run has saved any.

@@ -57,6 +57,7 @@
 //! | `api` | the HTTP API, the gateway and the metrics (feature `api`) |
 //! | `builder` | configures a node, starts its tasks, and stops them |
 //! | [`pins`] | pins and names, and the task that maintains them |
+//! | [`members`] | networks of members: names, join files, revocations |
 //! | [`files`], [`crawl`] | files of any size; crawls of the network |
 //! | [`directory`] | directories as ZIP files |
 //! | `node` | the handle [`Node`] |
@@ -89,6 +90,7 @@ mod engine;
 mod error;
 pub mod files;
 pub mod identity;
+pub mod members;
 mod memory;
 mod name;
 mod node;

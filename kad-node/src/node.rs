@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use kad_core::raw::{Command, Config, Event, Kademlia, NetworkKind, QueryStats, Stats};
 use kad_core::{Contact, Key, Keypair, NetworkId, NodeId, Rules, outcome};
+use kad_net::membership::Membership;
 use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{QuicAddress, QuicTransport};
@@ -111,6 +112,8 @@ pub(crate) struct Inner<A> {
     pub(crate) external_address: Option<SocketAddr>,
     pub(crate) network_kind: NetworkKind,
     pub(crate) is_standalone: bool,
+    /// `None` outside a network of members.
+    pub(crate) membership: Option<Membership>,
     pub(crate) local: Contact<A>,
     pub(crate) events: broadcast::Sender<Event<A>>,
     pub(crate) join: Receiver<JoinState>,

@@ -3,3 +3,4 @@
 mod command;
 mod history;
 mod library;
+mod members;

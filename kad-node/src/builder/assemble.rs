@@ -76,6 +76,7 @@ impl Builder {
             reader,
             policy,
             saved,
+            membership,
             ..
         } = store;
 
@@ -215,7 +216,7 @@ impl Builder {
             network,
             rules,
             config: Config::clone(&config),
-            parity: self.parity,
+            parity: self.parity.unwrap_or_default(),
             mode,
             reachability,
             published,
@@ -227,6 +228,7 @@ impl Builder {
             external_address: self.external_address,
             network_kind: config.network_kind,
             is_standalone: self.standalone_secret.is_some(),
+            membership,
             events,
             join,
             storage,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kad_core::raw::NetworkKind;
 use kad_core::{NodeId, Rules};
+use kad_net::membership::Membership;
 use kad_store::{
     CallMonitor, Deadlines, Identity, Limits, Reader, RedbBackend, RedbConfig, Store, StoreError,
     TAKEOVER_DELAY,
@@ -12,6 +13,7 @@ use kad_store::{
 
 use super::Builder;
 use crate::files::purge::purge;
+use crate::members::join_file::JoinFile;
 use crate::storage::Storage;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::Policy;
@@ -25,6 +27,7 @@ pub(super) struct OpenStore {
     pub(super) policy: Arc<Policy>,
     pub(super) saved: SavedState,
     pub(super) identity: Identity,
+    pub(super) membership: Option<Membership>,
 }
 
 impl Builder {
@@ -63,6 +66,7 @@ impl Builder {
             .filter(|_| backend.is_none())
             .map(|files| files.path("records.redb"));
         let expected = (!self.reassign_store).then_some(identity);
+        let membership = self.membership.as_ref().map(JoinFile::membership);
         // Opening reads an index entry of each record, which takes a second for a million of them.
         blocking(move || {
             let (mut store, monitor) = match (backend, file.clone()) {
@@ -85,6 +89,7 @@ impl Builder {
                 policy,
                 saved,
                 identity,
+                membership,
             })
         })
         .await

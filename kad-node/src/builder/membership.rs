@@ -1,0 +1,40 @@
+//! The settings of a member.
+
+use kad_core::raw::NetworkKind;
+
+use super::Builder;
+use crate::ModePolicy;
+use crate::members::join_file::JoinFile;
+
+impl Builder {
+    /// Makes the node a [member](crate::members): it exchanges data only with nodes that the same authority has
+    /// certified. Default none. Only [`spawn`](Self::spawn) supports it.
+    ///
+    /// The file replaces [`keypair`](Self::keypair), [`network`](Self::network) and [`parameters`](Self::parameters),
+    /// adds bootstrap nodes, and has the defaults of [`copies`](Self::copies) and [`parity`](Self::parity). The kind of
+    /// network is [`NetworkKind::Own`]. The node stores for others only if its certificate says so.
+    ///
+    /// A store from before the membership keeps its files and pins, and its pinned records are signed again. The store
+    /// of a member with another name or network needs [`reassign_store`](Self::reassign_store).
+    #[must_use]
+    pub fn membership(mut self, file: JoinFile) -> Self {
+        self.membership = Some(file);
+        self
+    }
+
+    /// Applies the join file, whatever the order of the settings was.
+    pub(super) fn apply_membership(&mut self) {
+        let Some(file) = &self.membership else { return };
+        self.keypair = Some(file.keypair().clone());
+        self.parameters = file.parameters;
+        self.network_kind = Some(NetworkKind::Own);
+        self.copies
+            .get_or_insert(file.copies.min(file.parameters.k.into()));
+        self.parity.get_or_insert(file.parity);
+        self.stores &= file.certificate().stores();
+        self.peers.extend(file.bootstrap.iter().cloned());
+        if file.address.is_some() && self.mode == ModePolicy::Auto {
+            self.mode = ModePolicy::Server;
+        }
+    }
+}

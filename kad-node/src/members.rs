@@ -1,0 +1,103 @@
+//! Networks of members: an authority gives each node a name, and can revoke it. `docs/members.md` is the guide.
+
+pub(crate) mod join_file;
+pub(crate) mod reference;
+
+use kad_core::NodeId;
+use kad_net::WireAddress;
+use kad_net::membership::Membership;
+pub use kad_net::membership::{Certificate, InvalidMemberName, MAX_MEMBERS, MemberName};
+
+pub use self::join_file::{DEFAULT_COPIES, JoinFile};
+pub use self::reference::{NameOrId, ParseNameOrIdError, ResolveError};
+use crate::{Node, QuicAddress};
+
+/// The members of a node's network; see [`Node::members`]. Methods that are not `async` answer from memory.
+pub struct Members<'a, A = QuicAddress> {
+    node: &'a Node<A>,
+}
+
+impl<A: WireAddress> Node<A> {
+    /// Whether the node was started with a [membership](crate::Builder::membership).
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        self.inner.membership.is_some()
+    }
+
+    /// The members of this node's network. Other networks have no members.
+    #[must_use]
+    pub const fn members(&self) -> Members<'_, A> {
+        Members { node: self }
+    }
+}
+
+impl<A: WireAddress> Members<'_, A> {
+    fn membership(&self) -> Option<&Membership> {
+        self.node.inner.membership.as_ref()
+    }
+
+    /// The certificates of the members that are not revoked, including this node's.
+    #[must_use]
+    pub fn certificates(&self) -> Vec<Certificate> {
+        let mut all = self
+            .membership()
+            .map(Membership::certificates)
+            .unwrap_or_default();
+        all.retain(|certificate| !self.is_revoked(certificate.id()));
+        all
+    }
+
+    /// The id of the member that has this name now. [`resolve`](Self::resolve) says why there is none.
+    #[must_use]
+    pub fn id_of(&self, name: &MemberName) -> Option<NodeId> {
+        self.resolve(&name.clone().into()).ok()
+    }
+
+    /// The name in the certificate of a node. If the node is revoked, another member may have that name now.
+    #[must_use]
+    pub fn name_of(&self, id: NodeId) -> Option<MemberName> {
+        Some(self.membership()?.get(id)?.name().clone())
+    }
+
+    /// The name of a node, or else its id: for output.
+    #[must_use]
+    pub fn name_or_id(&self, id: NodeId) -> NameOrId {
+        self.name_of(id).map_or(id.into(), NameOrId::Name)
+    }
+
+    /// Whether this node has the revocation of that node.
+    #[must_use]
+    pub fn is_revoked(&self, id: NodeId) -> bool {
+        self.membership()
+            .is_some_and(|membership| membership.revocation(id).is_some())
+    }
+
+    /// The id for which a name stands. An id is returned unchanged, in any network.
+    ///
+    /// # Errors
+    /// [`ResolveError`] unless exactly one member that is not revoked has the name.
+    pub fn resolve(&self, node: &NameOrId) -> Result<NodeId, ResolveError> {
+        let name = match node {
+            NameOrId::Id(id) => return Ok(*id),
+            NameOrId::Name(name) => name.clone(),
+        };
+        let Some(all) = self.membership().map(Membership::certificates) else {
+            return Err(ResolveError::NoMembers(name));
+        };
+        let named = all.iter().filter(|certificate| *certificate.name() == name);
+        let (revoked, current): (Vec<_>, Vec<_>) =
+            named.map(Certificate::id).partition(|id| self.is_revoked(*id));
+        match current[..] {
+            [id] => Ok(id),
+            [] if revoked.is_empty() => Err(ResolveError::Unknown(name)),
+            [] => Err(ResolveError::Revoked(name)),
+            _ => Err(ResolveError::Ambiguous(name)),
+        }
+    }
+}
+
+impl<A: WireAddress> std::fmt::Debug for Members<'_, A> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Members").field(self.node).finish()
+    }
+}

@@ -1,0 +1,245 @@
+//! The file that makes a node a member.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+use std::str::FromStr;
+use std::time::Duration;
+
+use kad_core::{Key, Keypair, NetworkId, Parameters, PublicKey};
+use kad_net::membership::{Certificate, MemberName, Membership, Revocation};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use crate::atomic_file::{self, Existing};
+use crate::files::code::Parity;
+use crate::peer::Peer;
+
+/// The copies of a chunk in a new network of members.
+pub const DEFAULT_COPIES: usize = 3;
+
+/// A longer file cannot be parsed. The revocations of 4,096 members take 820 kB.
+const MAX_BYTES: u64 = 1 << 20;
+
+const SEED_CONTEXT: &str = "nautilus-kad 2026-12 mainline seed";
+
+/// All that one member needs to join its network, for [`Builder::membership`](crate::Builder::membership). It contains
+/// the member's private key, and serialises as JSON.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(try_from = "Fields", into = "Fields")]
+pub struct JoinFile {
+    /// The name of the network, for users. The authority and the parameters identify the network.
+    pub network: MemberName,
+    /// The parameters of the network.
+    pub parameters: Parameters,
+    /// The copies of each chunk; at most k are made. Default 3.
+    pub copies: usize,
+    /// The parity of new files. Default none.
+    pub parity: Parity,
+    /// Addresses of other members. Any member that answers there is accepted.
+    pub bootstrap: Vec<Peer>,
+    /// The address at which the other members dial this member, which then runs in server mode. Default none.
+    pub address: Option<Peer>,
+    /// The revocations at the time when the member was added.
+    pub(crate) revocations: Vec<Revocation>,
+    /// Determines where the members meet in the Mainline DHT. It admits no node.
+    pub(crate) mainline_seed: [u8; 32],
+    authority: PublicKey,
+    certificate: Certificate,
+    keypair: Keypair,
+}
+
+impl JoinFile {
+    /// Certifies `keypair` as the member `name` of the network of `authority`, with the default parameters. The first
+    /// call with a new authority creates a network. `stores` says whether the member holds copies for others.
+    #[must_use]
+    pub fn new(
+        authority: &Keypair,
+        network: MemberName,
+        name: MemberName,
+        keypair: Keypair,
+        stores: bool,
+    ) -> Self {
+        Self {
+            network,
+            parameters: Parameters::default(),
+            copies: DEFAULT_COPIES,
+            parity: Parity::None,
+            bootstrap: Vec::new(),
+            address: None,
+            revocations: Vec::new(),
+            mainline_seed: blake3::derive_key(SEED_CONTEXT, &authority.secret()),
+            authority: authority.public(),
+            certificate: Certificate::new(authority, name, keypair.public(), stores),
+            keypair,
+        }
+    }
+
+    /// Reads a file, and verifies its certificate. Blocks.
+    ///
+    /// # Errors
+    /// Errors of the operating system, and [`io::ErrorKind::InvalidData`] for any other content.
+    pub fn read(path: &Path) -> io::Result<Self> {
+        let mut bytes = Zeroizing::new(Vec::new());
+        File::open(path)?.take(MAX_BYTES).read_to_end(&mut bytes)?;
+        let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
+        // The parser's message could quote a private key.
+        let fields: Fields = serde_json::from_slice(&bytes)
+            .map_err(|_| invalid("it is incomplete, or not a join file".to_owned()))?;
+        fields.try_into().map_err(invalid)
+    }
+
+    /// Writes the file atomically, with mode 0600. Blocks.
+    ///
+    /// # Errors
+    /// Errors of the operating system; an existing file is then unchanged.
+    pub fn write(&self, path: &Path, existing: Existing) -> io::Result<()> {
+        let json = Zeroizing::new(serde_json::to_string_pretty(self)? + "\n");
+        atomic_file::write(path, json.as_bytes(), existing)
+    }
+
+    /// The public key of the network's authority.
+    #[must_use]
+    pub const fn authority(&self) -> PublicKey {
+        self.authority
+    }
+
+    /// The certificate of the member.
+    #[must_use]
+    pub const fn certificate(&self) -> &Certificate {
+        &self.certificate
+    }
+
+    /// The key pair of the member.
+    #[must_use]
+    pub const fn keypair(&self) -> &Keypair {
+        &self.keypair
+    }
+
+    /// The id of the network. Handshakes and mDNS show a part of it, so it does not depend on the network's name.
+    #[must_use]
+    pub fn network_id(&self) -> NetworkId {
+        NetworkId::new(&self.authority.to_string(), &self.parameters)
+    }
+
+    /// A new membership for a transport.
+    pub(crate) fn membership(&self) -> Membership {
+        let membership = Membership::new(self.authority, self.certificate.clone());
+        for revocation in &self.revocations {
+            membership.revoke(*revocation);
+        }
+        membership
+    }
+}
+
+/// Omits the key and the seed.
+impl fmt::Debug for JoinFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JoinFile")
+            .field("network", &self.network)
+            .field("member", self.certificate.name())
+            .finish_non_exhaustive()
+    }
+}
+
+/// The JSON object. Bytes are hexadecimal.
+#[derive(Serialize, Deserialize)]
+struct Fields {
+    network: String,
+    member: String,
+    bootstrap: Vec<String>,
+    address: Option<String>,
+    copies: usize,
+    parity: String,
+    k: u16,
+    max_lifetime_seconds: u64,
+    max_value: u32,
+    private_key: String,
+    authority: String,
+    mainline_seed: String,
+    certificate: String,
+    revocations: Vec<String>,
+}
+
+impl From<JoinFile> for Fields {
+    fn from(file: JoinFile) -> Self {
+        Self {
+            network: file.network.to_string(),
+            member: file.certificate.name().to_string(),
+            bootstrap: file.bootstrap.iter().map(Peer::to_string).collect(),
+            address: file.address.as_ref().map(Peer::to_string),
+            copies: file.copies,
+            parity: file.parity.to_string(),
+            k: file.parameters.k,
+            max_lifetime_seconds: file.parameters.max_lifetime.as_secs(),
+            max_value: file.parameters.max_value,
+            private_key: to_hex(&file.keypair.secret()),
+            authority: file.authority.to_string(),
+            mainline_seed: to_hex(&file.mainline_seed),
+            certificate: to_hex(&file.certificate.to_bytes()),
+            revocations: file
+                .revocations
+                .iter()
+                .map(|revocation| to_hex(&revocation.to_bytes()))
+                .collect(),
+        }
+    }
+}
+
+impl TryFrom<Fields> for JoinFile {
+    type Error = String;
+
+    fn try_from(fields: Fields) -> Result<Self, String> {
+        let authority = parse("authority", &fields.authority)?;
+        let keypair = Keypair::from_secret(&parse::<Key>("private_key", &fields.private_key)?.to_bytes());
+        let certificate = from_hex(&fields.certificate)
+            .and_then(|bytes| Some(Certificate::parse(&bytes)?.0))
+            .filter(|certificate| certificate.is_signed_by(&authority))
+            .ok_or("its certificate is not signed by the network's authority")?;
+        if certificate.key() != keypair.public() || certificate.name().as_str() != fields.member {
+            return Err("its certificate is for another key or name".to_owned());
+        }
+        let revocations = fields
+            .revocations
+            .iter()
+            .map(|text| Revocation::parse(&from_hex(text)?));
+        Ok(Self {
+            network: parse("network", &fields.network)?,
+            parameters: Parameters {
+                k: fields.k,
+                max_lifetime: Duration::from_secs(fields.max_lifetime_seconds),
+                max_value: fields.max_value,
+            },
+            copies: fields.copies,
+            parity: parse("parity", &fields.parity)?,
+            bootstrap: fields
+                .bootstrap
+                .iter()
+                .map(|peer| peer.parse())
+                .collect::<Result<_, _>>()?,
+            address: fields.address.map(|peer| peer.parse()).transpose()?,
+            revocations: revocations
+                .collect::<Option<_>>()
+                .ok_or("its field 'revocations' is invalid")?,
+            mainline_seed: parse::<Key>("mainline_seed", &fields.mainline_seed)?.to_bytes(),
+            authority,
+            certificate,
+            keypair,
+        })
+    }
+}
+
+fn parse<T: FromStr>(field: &str, text: &str) -> Result<T, String> {
+    text.parse()
+        .map_err(|_| format!("its field '{field}' is invalid"))
+}
+
+fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let byte = |index| u8::from_str_radix(text.get(index..index + 2)?, 16).ok();
+    (0..text.len()).step_by(2).map(byte).collect()
+}
