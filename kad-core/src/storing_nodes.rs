@@ -30,13 +30,18 @@ pub(crate) struct StoringNodes<A> {
     nodes: Vec<StoringNode<A>>,
     /// The number of storing nodes that a peer counts, and that peer.
     reported: Option<(usize, NodeId)>,
+    /// Whether a node at the address of another node says nothing about that other node.
+    pub(crate) share_addresses: bool,
 }
 
 impl<A: Address> StoringNodes<A> {
     pub(crate) fn new(mut nodes: Vec<StoringNode<A>>) -> Self {
         nodes.truncate(MAX_STORING_NODES);
-        let reported = None;
-        Self { nodes, reported }
+        Self {
+            nodes,
+            reported: None,
+            share_addresses: false,
+        }
     }
 
     pub(crate) fn all(&self) -> &[StoringNode<A>] {
@@ -58,7 +63,7 @@ impl<A: Address> StoringNodes<A> {
         let is_replaced = |node: &StoringNode<A>| {
             node.contact.id != from.id && node.contact.address.overlaps(&from.address)
         };
-        let has_replaced = self.remove(is_replaced);
+        let has_replaced = !self.share_addresses && self.remove(is_replaced);
         let seen = StoringNode {
             contact: from.clone(),
             last_seen: now,

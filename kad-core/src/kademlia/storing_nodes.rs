@@ -17,8 +17,18 @@ impl<A: Address> Kademlia<A> {
     #[must_use]
     pub fn with_storing_nodes(mut self, nodes: Vec<StoringNode<A>>) -> Self {
         if self.config.network_kind == NetworkKind::Own {
+            let share_addresses = self.storing_nodes.share_addresses;
             self.storing_nodes = StoringNodes::new(nodes);
+            self.storing_nodes.share_addresses = share_addresses;
         }
+        self
+    }
+
+    /// Sets whether several nodes may have one address, as behind NATs. A storing node then still counts after another
+    /// node has answered at its address. Default false.
+    #[must_use]
+    pub const fn with_shared_addresses(mut self, are_shared: bool) -> Self {
+        self.storing_nodes.share_addresses = are_shared;
         self
     }
 
@@ -103,7 +113,7 @@ impl<A: Address> Kademlia<A> {
         let is_replaced = |node: &StoringNode<A>| {
             node.contact.id == contact.id && node.contact.address.overlaps(&contact.address)
         };
-        if self.storing_nodes().iter().any(is_replaced) {
+        if !self.storing_nodes.share_addresses && self.storing_nodes().iter().any(is_replaced) {
             self.forget(contact.id);
             self.emit(Event::StoringNodeReplaced(contact.clone()));
         }
