@@ -199,6 +199,12 @@ pub enum Command<A> {
         /// Whether to count only pinned records, in up to 16 random regions of the key space.
         pins_only: bool,
     },
+    /// Fetches the entries of the [shared set](ReplicaClass::Shared) that a peer has and this node lacks. It does not wait
+    /// for a running repair. Ends in [`Event::Synchronized`](crate::raw::Event::Synchronized).
+    Synchronize {
+        /// The peer.
+        contact: Contact<A>,
+    },
 }
 
 impl<A> Command<A> {

@@ -190,6 +190,13 @@ pub struct Repaired {
     pub copies: Option<Copies>,
 }
 
+/// A complete comparison of the shared set with that of a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Synchronized {
+    /// Whether both nodes had the same entries from the start. Otherwise the peer may still lack entries.
+    pub was_same: bool,
+}
+
 /// The result of storing one of many records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement<A> {

@@ -193,6 +193,11 @@ pub enum Event<A> {
     Space(Finished<crate::raw::Space>),
     /// A [`Command::CountCopies`](crate::raw::Command::CountCopies) has ended.
     Counted(Finished<outcome::Copies>),
+    /// A [`Command::Synchronize`](crate::raw::Command::Synchronize) has ended.
+    Synchronized(Finished<outcome::Synchronized>),
+    /// A peer has sent the fingerprint of its [shared set](crate::raw::ReplicaClass::Shared). If the local fingerprint
+    /// differs, the driver should synchronize with the peer.
+    SharedSetSeen(NodeId, Fingerprint),
     /// A repair has ended.
     Repaired(outcome::Repaired),
     /// A node was added to the [storing nodes](crate::raw::Kademlia::storing_nodes) or removed, or has a new address.
@@ -277,7 +282,8 @@ outcomes! {
     Pong: outcome::Pong<A>,
     Contacts: outcome::Contacts<A>,
     Space: crate::raw::Space,
-    Counted: outcome::Copies
+    Counted: outcome::Copies,
+    Synchronized: outcome::Synchronized
 }
 
 /// A queue of outputs. The caller owns it, so that any number of nodes can share one.

@@ -78,16 +78,22 @@ pub enum ReplicaClass {
     All,
     /// [`Config::chunk_replicas`](crate::raw::Config::chunk_replicas) nodes, for the chunks of files.
     Chunk,
+    /// All nodes of a network of members, also those that store nothing else. These values form the *shared set*: they never
+    /// expire, and [`Command::Synchronize`](crate::raw::Command::Synchronize) spreads them. A write goes to k nodes.
+    Shared,
 }
 
 impl ReplicaClass {
     /// All classes.
-    pub const EACH: [Self; 2] = [Self::All, Self::Chunk];
+    pub const EACH: [Self; 3] = [Self::All, Self::Chunk, Self::Shared];
+
+    /// The classes whose holders depend on the key.
+    pub const PLACED: [Self; 2] = [Self::All, Self::Chunk];
 
     /// The number of replicas in a network with these settings: at least 1, and at most k.
     pub(crate) fn count(self, k: usize, chunk_replicas: usize) -> usize {
         match self {
-            Self::All => k,
+            Self::All | Self::Shared => k,
             Self::Chunk => chunk_replicas.max(1).min(k),
         }
     }
@@ -110,6 +116,9 @@ impl Content {
     /// A data chunk or a parity chunk of a file that has several chunks.
     pub const CHUNK: Self = Self::Plain(ReplicaClass::Chunk);
 
+    /// An entry of the [shared set](ReplicaClass::Shared).
+    pub const SHARED: Self = Self::Plain(ReplicaClass::Shared);
+
     /// The number in messages.
     #[must_use]
     pub const fn to_u8(self) -> u8 {
@@ -117,6 +126,7 @@ impl Content {
             Self::PLAIN => 0,
             Self::FileIndex => 1,
             Self::CHUNK => 2,
+            Self::SHARED => 3,
         }
     }
 
@@ -127,6 +137,7 @@ impl Content {
             0 => Some(Self::PLAIN),
             1 => Some(Self::FileIndex),
             2 => Some(Self::CHUNK),
+            3 => Some(Self::SHARED),
             _ => None,
         }
     }

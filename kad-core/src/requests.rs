@@ -9,6 +9,7 @@ pub(crate) use self::timeouts::{Deadlines, TimeoutEstimator};
 use crate::lookup::Referrers;
 use crate::raw::{Failure, Request, Response, Source, is_within_share};
 use crate::slab::{Handle, Slab};
+use crate::summary::is_shared_set;
 use crate::{Address, Contact, Duration, Instant, NodeId, QueryError};
 
 /// The uplink of this node has stalled if the transport reports no progress of a waiting request for this time.
@@ -231,8 +232,10 @@ pub(crate) enum RequestKind {
         entries: usize,
         fetches: bool,
     },
+    /// `is_shared`: whether it covers only the shared set, which also a node that stores nothing compares.
     Compare {
         parts: usize,
+        is_shared: bool,
     },
     Fetch,
     Space,
@@ -258,7 +261,10 @@ impl RequestKind {
                 entries: entries.len(),
                 fetches: entries.iter().any(|offered| !offered.holders.is_empty()),
             },
-            Request::Compare { parts } => Self::Compare { parts: parts.len() },
+            Request::Compare { parts } => Self::Compare {
+                parts: parts.len(),
+                is_shared: is_shared_set(parts),
+            },
             Request::Fetch { .. } => Self::Fetch,
             Request::Space | Request::Forget { .. } => Self::Space,
         }
@@ -299,7 +305,7 @@ impl RequestKind {
             (Self::Store { entries } | Self::Offer { entries, .. }, Response::Stored { verdicts, .. }) => {
                 verdicts.len() == *entries
             }
-            (Self::Compare { parts }, Response::Compared { differences }) => differences.len() == *parts,
+            (Self::Compare { parts, .. }, Response::Compared { differences }) => differences.len() == *parts,
             (_, _) => false,
         }
     }

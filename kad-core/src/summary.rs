@@ -221,6 +221,12 @@ impl From<Prefix> for Segment {
 }
 
 impl Segment {
+    /// The whole [shared set](ReplicaClass::Shared).
+    pub const SHARED: Self = Self {
+        replicas: ReplicaClass::Shared,
+        prefix: Prefix::ALL,
+    };
+
     /// Whether a record belongs to it.
     #[must_use]
     pub fn contains(&self, record: &Record) -> bool {
@@ -233,6 +239,13 @@ impl Segment {
         let parts = self.prefix.parts()?;
         Some(parts.map(|prefix| Self { prefix, ..self }))
     }
+}
+
+/// Whether a comparison covers only the shared set.
+pub(crate) fn is_shared_set(parts: &[(Segment, Fingerprint)]) -> bool {
+    parts
+        .iter()
+        .all(|(segment, _)| segment.replicas == ReplicaClass::Shared)
 }
 
 /// The position of a record in the tree of a [`Fingerprint`]: the first 64 bits of its key, then its mark.

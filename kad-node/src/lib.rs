@@ -100,6 +100,7 @@ mod observed;
 mod peer;
 pub mod pins;
 mod private;
+mod shared;
 mod storage;
 
 pub use self::builder::{Builder, DEFAULT_NETWORK, Mdns};

@@ -11,6 +11,8 @@ pub(crate) mod pins;
 pub(crate) mod policy;
 mod purge;
 pub(crate) mod saved_state;
+pub(crate) mod shared;
+pub(crate) mod table;
 mod writer;
 
 use std::io;
@@ -21,7 +23,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kad_core::raw::{Origin, Slot, Source, StoreEntry, StoreReply};
-use kad_core::{Key, Kind, NodeId, UnixTime};
+use kad_core::{Key, Kind, NodeId, Record, RecordError, UnixTime};
 use kad_store::{CallMonitor, Meta, Prefetch, Store, StoreError};
 use tokio::sync::{Semaphore, oneshot, watch};
 
@@ -29,6 +31,7 @@ use self::health::Health;
 pub use self::health::StorageStats;
 use self::policy::Policy;
 pub(crate) use self::purge::purge;
+use self::shared::SharedState;
 use self::writer::{Callback, Change, Write, Writer};
 use crate::error::NodeError;
 
@@ -45,7 +48,7 @@ const FULL_QUEUE_DELAY: Duration = Duration::from_millis(10);
 /// The longest wait for the last flush. Acknowledged writes are durable without it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-type StoreChange<T> = Box<dyn FnOnce(&mut Store) -> Result<T, StoreError> + Send>;
+type StoreChange<T> = Box<dyn FnOnce(&mut Writer) -> Result<T, StoreError> + Send>;
 
 /// Handle of the thread that writes to the store.
 pub(crate) struct Storage {
@@ -55,6 +58,7 @@ pub(crate) struct Storage {
     /// A permit for each of [`MAX_WAITING_BYTES`].
     waiting_bytes: Arc<Semaphore>,
     health: Arc<Health>,
+    pub(crate) shared: Arc<SharedState>,
     /// Closed when the thread ends, also by a panic.
     running: watch::Receiver<()>,
 }
@@ -70,7 +74,8 @@ impl Storage {
         let (writes, waiting) = sync_channel(MAX_WAITING);
         let (is_running, running) = watch::channel(());
         let health = Arc::new(Health::new(calls));
-        let writer = Writer::new(store, file, policy, health.clone());
+        let shared = Arc::<SharedState>::default();
+        let writer = Writer::new(store, file, policy, health.clone(), shared.clone());
         let (is_alive, thread) = sync_channel(0);
         std::thread::Builder::new()
             .name("kad-store".into())
@@ -84,6 +89,7 @@ impl Storage {
             thread: Mutex::new(Some(thread)),
             waiting_bytes: Arc::new(Semaphore::new(MAX_WAITING_BYTES)),
             health,
+            shared,
             running,
         })
     }
@@ -250,7 +256,23 @@ impl Storage {
         &self,
         change: impl FnOnce(&mut Store) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, NodeError> {
-        self.submit(Write::Removal, Box::new(change)).await.await
+        self.submit(Write::Removal, Box::new(|writer| change(&mut writer.store)))
+            .await
+            .await
+    }
+
+    /// Adds an entry to the shared set, and waits until it is durable.
+    pub(crate) async fn insert_shared(&self, entry: Record) -> Result<(), NodeError> {
+        let kind = |change, done| Write::Change(change, done, Prefetch::default());
+        let put = |writer: &mut Writer| Ok(writer.put(vec![entry.into()], Origin::Peer(Source::UNKNOWN)));
+        match self.submit(kind, Box::new(put)).await.await? {
+            StoreReply::Put(verdicts) if verdicts.iter().all(|verdict| verdict.is_acknowledgement()) => {
+                Ok(())
+            }
+            _ => Err(self
+                .error()
+                .map_or_else(|| RecordError::Denied.into(), NodeError::Store)),
+        }
     }
 
     /// Waits until a change is queued, so that later writes follow it. The returned future waits until it is durable.
@@ -259,7 +281,8 @@ impl Storage {
         change: impl FnOnce(&mut Store) -> Result<T, StoreError> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, NodeError>> {
         let kind = |change, done| Write::Change(change, done, Prefetch::default());
-        self.submit(kind, Box::new(change)).await
+        self.submit(kind, Box::new(|writer| change(&mut writer.store)))
+            .await
     }
 
     async fn submit<T: Send + 'static>(
@@ -269,7 +292,7 @@ impl Storage {
     ) -> BoxFuture<'_, Result<T, NodeError>> {
         let ((applied, result), (flushed, reply)) = (oneshot::channel(), oneshot::channel());
         // The caller may have dropped the future.
-        let apply = move |writer: &mut Writer| match change(&mut writer.store) {
+        let apply = move |writer: &mut Writer| match change(writer) {
             Ok(value) => {
                 drop(applied.send(Ok(value)));
                 Ok(StoreReply::Put(Vec::new()))

@@ -6,7 +6,7 @@ use crate::backend::OBJECT_STORE_KEY;
 use crate::{Backend, Meta, StoreError, Table};
 
 /// The version of the layout of keys and values, in any backend.
-const FORMAT: &str = "8";
+const FORMAT: &str = "9";
 
 const FORMAT_KEY: &str = "identity/format";
 const NODE_KEY: &str = "identity/node";

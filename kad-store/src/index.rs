@@ -41,6 +41,7 @@ struct Indexed {
     replicas: ReplicaClass,
     is_immutable: bool,
     is_pinned: bool,
+    is_retained: bool,
 }
 
 /// The expiries at which the listing of a record changes. By default all records are lasting.
@@ -78,6 +79,9 @@ impl Clock {
     /// ([`StoredRecord::with_valid_expiry`](crate::StoredRecord::with_valid_expiry)). No peer accepts an expired signed
     /// record, so that is not listed even if it is pinned.
     fn listing(self, record: &Indexed) -> Option<bool> {
+        if record.is_retained {
+            return Some(false);
+        }
         let is_served = record.expiry > self.now || (record.is_immutable && record.is_pinned);
         let is_expiring = record.expiry <= self.expiring_until || record.expiry > self.valid_until;
         is_served.then_some(record.is_immutable && is_expiring)
@@ -93,6 +97,7 @@ impl Indexed {
             replicas: entry.replicas,
             is_immutable: slot.kind == Kind::Immutable,
             is_pinned: entry.own.is_some(),
+            is_retained: entry.is_retained,
         }
     }
 

@@ -22,6 +22,9 @@ const IS_TOMBSTONE: u8 = 2;
 /// The flag of an index node of a file.
 const IS_FILE_INDEX: u8 = 4;
 
+/// The flag of a retained value.
+const IS_RETAINED: u8 = 64;
+
 /// The flag of a record that only a pin keeps.
 const IS_ONLY_PINNED: u8 = 128;
 
@@ -63,6 +66,7 @@ impl Entry {
     pub(crate) fn to_bytes(self) -> Bytes {
         let flags = (u8::from(self.own.is_some()) * OWN)
             | (u8::from(!self.is_held) * IS_ONLY_PINNED)
+            | (u8::from(self.is_retained) * IS_RETAINED)
             | (u8::from(self.is_tombstone) * IS_TOMBSTONE)
             | (u8::from(self.is_file_index) * IS_FILE_INDEX);
         let mut bytes = Vec::with_capacity(ENTRY_BYTES);
@@ -80,12 +84,15 @@ impl Entry {
         let (expiry, due) = (take_time(&mut bytes)?, take_time(&mut bytes)?);
         let [flags] = take(&mut bytes)?;
         let lifetime = Duration::from_secs(u32::from_be_bytes(take(&mut bytes)?).into());
-        let replicas = ReplicaClass::EACH.get(usize::from((flags & !IS_ONLY_PINNED) >> REPLICAS_SHIFT));
+        let replicas = ReplicaClass::EACH.get(usize::from(
+            (flags & !(IS_ONLY_PINNED | IS_RETAINED)) >> REPLICAS_SHIFT,
+        ));
         Ok(Self {
             expiry,
             due,
             own: (flags & OWN != 0).then_some(lifetime),
             is_held: flags & IS_ONLY_PINNED == 0,
+            is_retained: flags & IS_RETAINED != 0,
             is_tombstone: flags & IS_TOMBSTONE != 0,
             is_file_index: flags & IS_FILE_INDEX != 0,
             replicas: *replicas.ok_or_else(|| StoreError::Corrupt {
@@ -142,8 +149,8 @@ mod tests {
             let length = length.into();
             let own = own.map(|secs| Duration::from_secs(secs.into()));
             let replicas = ReplicaClass::EACH[class];
-            let is_held = mark % 2 == 0;
-            let entry = Entry { expiry: s, due: t, own, is_held, is_tombstone, is_file_index, replicas, length, mark, source };
+            let (is_held, is_retained) = (mark % 2 == 0, mark % 3 == 0);
+            let entry = Entry { expiry: s, due: t, own, is_held, is_retained, is_tombstone, is_file_index, replicas, length, mark, source };
             prop_assert_eq!(Entry::from_bytes(&entry.to_bytes()).unwrap(), entry);
         }
     }

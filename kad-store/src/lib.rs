@@ -99,7 +99,9 @@ pub use self::memory::MemoryBackend;
 pub use self::meta::Meta;
 pub use self::ownership::TAKEOVER_DELAY;
 pub use self::reader::{EntryPage, Reader};
-pub use self::record::{DiskBudget, Entry, Limits, MIN_COUNTED_BYTES, Put, Refusals, StoredRecord, Usage};
+pub use self::record::{
+    DiskBudget, Entry, Limits, MIN_COUNTED_BYTES, Put, RETAINED_LIFETIME, Refusals, StoredRecord, Usage,
+};
 #[cfg(feature = "redb")]
 pub use self::redb::{RedbBackend, RedbConfig};
 pub use self::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, Page, Scan};

@@ -54,6 +54,8 @@ pub struct StoredRecord {
     pub due: UnixTime,
     /// The lifetime of a record that this node publishes; `None` for records of other nodes.
     pub own: Option<Duration>,
+    /// Whether it is [retained](crate::Store::retain).
+    pub is_retained: bool,
     /// The address group that stored or last renewed it; [`Source::UNKNOWN`] for own records.
     pub source: Source,
 }
@@ -72,10 +74,14 @@ impl StoredRecord {
     ///
     /// The bytes of immutable values have no dates, so the expiry is the one that this node recorded. It may be in the
     /// past, as own values never expire, or further ahead than `max_lifetime` if the clock was wrong. In both cases it
-    /// becomes an hour from now, which lasts until the value is republished.
+    /// becomes an hour from now, which lasts until the value is republished. A retained value has at least
+    /// [`RETAINED_LIFETIME`] left.
     #[must_use]
     pub fn with_valid_expiry(self, max_lifetime: Duration, now: UnixTime) -> RawRecord {
         let Self { slot, raw, own, .. } = self;
+        if self.is_retained {
+            return raw.with_expiry(raw.expiry().max(now + RETAINED_LIFETIME).min(now + max_lifetime));
+        }
         let has_ended = own.is_some() && raw.expiry() <= now;
         let is_ahead = slot.kind == Kind::Immutable && raw.expiry() > now + max_lifetime;
         match has_ended || is_ahead {
@@ -96,6 +102,8 @@ pub struct Entry {
     pub own: Option<Duration>,
     /// Whether a write without a pin was acknowledged for it. It then stays until its expiry, also if a pin ends.
     pub is_held: bool,
+    /// Whether it is [retained](crate::Store::retain).
+    pub is_retained: bool,
     /// Whether it is a deletion or a withdrawal.
     pub is_tombstone: bool,
     /// Whether it is an [index node](kad_core::raw::Content::FileIndex) of a file.
@@ -113,10 +121,14 @@ pub struct Entry {
 /// The remaining lifetime of an immutable value whose recorded expiry is invalid.
 const FALLBACK_LIFETIME: Duration = Duration::from_secs(3600);
 
+/// The lifetime with which a [retained](crate::Store::retain) value is served: 24 h, or the longest lifetime of the network
+/// if that is shorter.
+pub const RETAINED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
 impl Entry {
-    /// Whether the record stays until it is removed, whatever its expiry: pinned records do, except for tombstones.
+    /// Whether the record stays until it is removed, whatever its expiry. A pinned tombstone does not.
     pub(crate) const fn is_permanent(&self) -> bool {
-        self.own.is_some() && !self.is_tombstone
+        self.is_retained || self.own.is_some() && !self.is_tombstone
     }
 
     /// Whether the record counts as absent at this time.
@@ -191,13 +203,13 @@ impl DiskBudget {
 /// Number and size of the records that have not expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Usage {
-    /// Records of all kinds, tombstones included.
+    /// Records of all kinds, tombstones included, without the entries of the shared set.
     pub records: u64,
     /// Their bytes.
     pub bytes: u64,
     /// Their bytes as they count towards [`Limits::max_bytes`].
     pub counted_bytes: u64,
-    /// The part of `counted_bytes` that is pinned.
+    /// The part of `counted_bytes` that is pinned or retained.
     pub pinned_bytes: u64,
 }
 

@@ -7,6 +7,7 @@ mod admission;
 mod pins;
 mod prefetch;
 mod recovery;
+mod retention;
 mod scrub;
 mod totals;
 
@@ -17,7 +18,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use bytes::Bytes;
 use kad_core::raw::{Content, Origin, RawRecord, Slot, Source};
 use kad_core::record::put_status;
-use kad_core::{Duration, Key, Kind, NodeId, Record, UnixTime, Verdict};
+use kad_core::{Duration, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict};
 
 use self::admission::Full;
 pub use self::prefetch::Prefetch;
@@ -92,6 +93,8 @@ pub struct Store {
     has_diverged: bool,
     rebuilds: u64,
     scrub: Scrub,
+    has_shared_set: bool,
+    is_deletion_suspended: bool,
 }
 
 /// A replacement for [`put_status`], for tests with nodes that break the rules. It receives the stored record, the new
@@ -163,6 +166,8 @@ impl Store {
             has_diverged: false,
             rebuilds: 0,
             scrub,
+            has_shared_set: false,
+            is_deletion_suspended: false,
         };
         store.load()?;
         Ok(store)
@@ -209,12 +214,16 @@ impl Store {
     /// | new, signed, and at most 2 KiB | the same, but it may use the reserve |
     /// | a later expiry, or a version that is not larger | a [share for renewals](kad_core::raw::Shares::admits_renewal) |
     /// | a tombstone for a stored record | nothing |
+    /// | an entry of the [shared set](Self::with_shared_set) | nothing |
     ///
     /// Shares apply only with [`Limits::has_shares`], and not to this node.
     ///
     /// # Errors
     /// [`StoreError::BatchFull`] requires a flush first; other errors come from the backend. The slot does not change.
     pub fn put(&mut self, put: Put<'_>) -> Result<Verdict, StoreError> {
+        if put.record.content() == Content::SHARED && !self.has_shared_set {
+            return Ok(Verdict::Refused(RecordError::Denied));
+        }
         let (slot, now) = (put.record.slot(), self.totals.now());
         if self.totals.stored_bytes() / 2 > self.limits.max_bytes {
             self.expire(now, EXPIRED_PER_PUT)?;
@@ -342,6 +351,7 @@ impl Store {
                     due,
                     own,
                     is_held,
+                    is_retained: raw.content() == Content::SHARED || old.is_some_and(|old| old.is_retained),
                     is_tombstone: raw.is_tombstone(),
                     is_file_index: raw.content() == Content::FileIndex,
                     replicas: raw.replicas(),
@@ -427,6 +437,9 @@ impl Store {
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn expire(&mut self, now: UnixTime, limit: usize) -> Result<usize, StoreError> {
+        if self.is_deletion_suspended {
+            return Ok(0);
+        }
         self.recover()?;
         let limit = match MAX_BATCH_SLOTS - self.changes.len() {
             0 if limit > 0 => return Err(StoreError::BatchFull),

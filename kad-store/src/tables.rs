@@ -169,13 +169,20 @@ impl Entry {
 impl SlotContent {
     /// The record for the caller of a reader; `None` if it is damaged.
     pub(crate) fn into_stored(self, slot: Slot) -> Option<StoredRecord> {
-        let Entry { due, own, source, .. } = self.entry;
+        let Entry {
+            due,
+            own,
+            is_retained,
+            source,
+            ..
+        } = self.entry;
         let raw = self.raw?;
         Some(StoredRecord {
             slot,
             raw,
             due,
             own,
+            is_retained,
             source,
         })
     }

@@ -189,6 +189,7 @@ impl Model {
             _ => return verdict,
         };
         let new = StoredRecord {
+            is_retained: false,
             slot,
             raw,
             due,

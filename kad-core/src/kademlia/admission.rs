@@ -27,11 +27,11 @@ use super::Kademlia;
 use super::store::{Deferred, PendingStore, Purpose};
 use crate::query::Task;
 use crate::raw::{
-    Fingerprint, MAX_OFFER_HOLDERS, MAX_RECORDS, NetworkKind, NetworkSize, Offered, Rejection, ReplyId,
-    Request, Response, Segment, Slot, Source, StoreEntry, StoreOp, StoreReply, is_within_share,
+    Fingerprint, MAX_OFFER_HOLDERS, MAX_RECORDS, NetworkKind, NetworkSize, Offered, Rejection, ReplicaClass,
+    ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreOp, StoreReply, is_within_share,
 };
 use crate::replication::{IncomingOffer, OfferedValue};
-use crate::summary::MAX_COMPARED;
+use crate::summary::{MAX_COMPARED, is_shared_set};
 use crate::{Address, Contact, Key, Kind, NodeId, Record, Verdict, holders};
 
 /// A node is not near a key if 8 times k nodes are expected to be closer.
@@ -65,8 +65,16 @@ impl<A: Address> Kademlia<A> {
             Request::Forget { .. } if self.config.network_kind == NetworkKind::Open => {
                 Some(Rejection::Unsupported)
             }
+            // Each node has the shared set, whether it stores other records or not.
+            Request::Compare { parts } if is_shared_set(parts) => {
+                malformed_unless(is_valid_comparison(parts))
+            }
             // A leaving node completes the transfers that it has begun.
-            Request::Fetch { .. } if !self.config.stores => Some(Rejection::StoresNothing),
+            Request::Fetch { segment, .. }
+                if !self.config.stores && segment.replicas != ReplicaClass::Shared =>
+            {
+                Some(Rejection::StoresNothing)
+            }
             Request::Compare { .. } | Request::Space | Request::Forget { .. } if !self.takes_records() => {
                 Some(Rejection::StoresNothing)
             }

@@ -19,7 +19,7 @@ use crate::raw::{
     Request, StoreOp, Want,
 };
 use crate::replication::replicas::Payload;
-use crate::replication::{CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish};
+use crate::replication::{AntiEntropy, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish};
 use crate::requests::{OFFER_TIMEOUT, RequestState};
 use crate::slab::Handle;
 use crate::task::{QueryAction, record_query};
@@ -101,6 +101,9 @@ impl<A: Address> Kademlia<A> {
             Command::Forget { contact, id } => (self.single(contact, Request::Forget { id }), None),
             Command::CountCopies { pins_only: true } => (self.census(CensusGoal::CountPins), None),
             Command::CountCopies { pins_only: false } => (self.census(CensusGoal::Count), None),
+            Command::Synchronize { contact } => {
+                (Task::AntiEntropy(AntiEntropy::of_shared_set(contact)), None)
+            }
         };
         self.start(Some(id), task, lookup);
     }
@@ -372,11 +375,11 @@ impl<A: Address> Kademlia<A> {
                     self.on_republished(republish);
                 }
             }
-            Task::AntiEntropy(task) => self.on_fetched(task),
+            Task::AntiEntropy(task) if is_own => self.on_fetched(task),
             Task::Census(task) => self.on_census(task),
             Task::IncomingOffer(task) => self.answer_offer(task),
             Task::Bootstrap(_) => self.on_bootstrap_ended(&query),
-            Task::FindNode(_) | Task::Store(_) | Task::Single(_) => {}
+            Task::FindNode(_) | Task::Store(_) | Task::AntiEntropy(_) | Task::Single(_) => {}
         }
         Some(query)
     }
@@ -400,6 +403,7 @@ fn too_many<A>(query: QueryId, command: &Command<A>) -> Event<A> {
         Command::QueryPeer { .. } => Event::Contacts(refused(query)),
         Command::QuerySpace { .. } | Command::Forget { .. } => Event::Space(refused(query)),
         Command::CountCopies { .. } => Event::Counted(refused(query)),
+        Command::Synchronize { .. } => Event::Synchronized(refused(query)),
     }
 }
 

@@ -200,7 +200,7 @@ impl<A: Address> Kademlia<A> {
         let mut stats = self.stats;
         for query in self.queries.values() {
             match &query.task {
-                Task::AntiEntropy(task) => {
+                Task::AntiEntropy(task) if query.is_repair() => {
                     stats.records_pulled += task.transferred();
                     stats.left_to_fetch = task.left_to_fetch();
                 }

@@ -131,7 +131,7 @@ impl<A: Address> Kademlia<A> {
                 self.timeouts.sample_peak(elapsed.saturating_sub(expected), now);
             }
         }
-        if !request.is_to_client {
+        if !request.is_to_client && !matches!(request.kind, RequestKind::Compare { is_shared: true, .. }) {
             self.track_storing_node(from, &response);
         }
         if let Response::Rejected(reason) = response {
@@ -141,7 +141,13 @@ impl<A: Address> Kademlia<A> {
                     verdicts: alloc::vec![Verdict::Wanted; entries],
                     closer: Vec::new(),
                 },
-                (Rejection::StoresNothing, RequestKind::Compare { parts }) => Response::Compared {
+                (
+                    Rejection::StoresNothing,
+                    RequestKind::Compare {
+                        parts,
+                        is_shared: false,
+                    },
+                ) => Response::Compared {
                     differences: alloc::vec![Difference::Listed(Vec::new()); parts],
                 },
                 (Rejection::ClientMode, _) => return Err(RequestEnd::ClientMode),

@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use super::store::{Deferred, Purpose};
 use crate::raw::{
-    Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output, Rejection, ReplyId, Request, Response,
-    Source, Space, StoreOp, StoreReply, Want,
+    Event, Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output, Rejection, ReplyId, Request,
+    Response, Segment, Source, Space, StoreOp, StoreReply, Want,
 };
 use crate::table::Entry;
 use crate::task::record_query;
@@ -59,7 +59,12 @@ impl<A: Address> Kademlia<A> {
             }
             Request::Store { entries } => return self.on_store_request(&from, reply_to, entries),
             Request::Offer { entries } => return self.on_offer(from, reply_to, entries),
-            Request::Compare { parts } => (Deferred::Compare, StoreOp::Compare { parts }),
+            Request::Compare { parts } => {
+                if let [(Segment::SHARED, fingerprint)] = parts[..] {
+                    self.emit(Event::SharedSetSeen(from.id, fingerprint));
+                }
+                (Deferred::Compare, StoreOp::Compare { parts })
+            }
             Request::Fetch { segment, mut marks } => {
                 marks.sort_unstable();
                 (Deferred::Fetch, StoreOp::Fetch { segment, marks })

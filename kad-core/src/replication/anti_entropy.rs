@@ -14,17 +14,19 @@
 //! keeps sending records.
 
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec;
 use alloc::vec::Vec;
 use core::mem;
 
 use crate::lookup::Lookup;
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
+use crate::outcome::Synchronized;
 use crate::raw::{
-    Difference, Fingerprint, MAX_RECORD, NetworkKind, Request, Response, Segment, StoreEntry, StoreOp,
+    Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Request, Response, Segment, StoreEntry, StoreOp,
     StoreReply,
 };
 use crate::summary::{MAX_COMPARED, PARTS, find_record};
-use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryTask};
+use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Contact, Duration, Instant, NodeId, Record, Verdict};
 
 /// Parts that wait to be compared: the 1,024 of one response for each of the 16 lengths of a prefix. Parts are compared
@@ -150,6 +152,11 @@ impl<A: Clone> AntiEntropy<A> {
             storing: None,
             transferred: 0,
         }
+    }
+
+    /// Compares the shared set with one peer.
+    pub(crate) fn of_shared_set(peer: Contact<A>) -> Self {
+        Self::new(NetworkKind::Own, vec![vec![(peer, vec![Segment::SHARED])]], true)
     }
 
     /// Adds rounds that run only if the earlier rounds transfer no record: their peers may all lie, or have no records.
@@ -339,6 +346,13 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
     /// Among one's own machines, each peer may be the only holder of a record.
     fn can_replace_peer(&self, _: NodeId, _: Option<&Lookup<A>>) -> bool {
         self.kind == NetworkKind::Open
+    }
+
+    fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
+        let was_same = self.confirmed && end.stats.requests == 1;
+        Some(Event::Synchronized(
+            end.with(self.is_complete().then_some(Synchronized { was_same })),
+        ))
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {

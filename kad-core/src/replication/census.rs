@@ -404,9 +404,9 @@ const fn is_empty(difference: &Difference) -> bool {
     matches!(difference, Difference::Listed(marks) if marks.is_empty())
 }
 
-/// The segments of all replica classes under a prefix.
+/// The segments under a prefix, without the shared set.
 fn segments_of(prefix: Prefix) -> Vec<Segment> {
-    ReplicaClass::EACH
+    ReplicaClass::PLACED
         .map(|replicas| Segment { replicas, prefix })
         .into()
 }

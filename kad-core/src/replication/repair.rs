@@ -41,7 +41,7 @@ impl<A: Address> Planner<'_, A> {
                 .into_iter();
             prefixes.map(move |prefix| Segment { replicas, prefix })
         };
-        ReplicaClass::EACH.into_iter().flat_map(of_class).collect()
+        ReplicaClass::PLACED.into_iter().flat_map(of_class).collect()
     }
 
     /// Fetches missing records from other holders. A `thorough` repair tries up to k of them, because the first peers

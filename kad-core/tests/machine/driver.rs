@@ -175,12 +175,13 @@ impl Choices<'_> {
             },
             Command::Renew { .. } => Command::Renew {
                 keys: (0..[0, 1, 3, 300][self.below(4)]).map(|_| self.key()).collect(),
-                replicas: ReplicaClass::EACH[self.below(2)],
+                replicas: ReplicaClass::EACH[self.below(3)],
                 expiry: UnixTime::from_secs([0, 1_086_400, u64::MAX][self.below(3)]),
             },
             Command::QuerySpace { .. } => Command::QuerySpace { contact: self.contact() },
             Command::Forget { .. } => Command::Forget { contact: self.contact(), id: self.id() },
             Command::CountCopies { .. } => Command::CountCopies { pins_only: self.below(2) == 0 },
+            Command::Synchronize { .. } => Command::Synchronize { contact: self.contact() },
         })
     }
 
@@ -207,7 +208,7 @@ impl Choices<'_> {
     fn segment(&mut self) -> Segment {
         let [bits, ..] = self.key().to_limbs();
         Segment {
-            replicas: ReplicaClass::EACH[self.below(2)],
+            replicas: ReplicaClass::EACH[self.below(3)],
             prefix: Prefix::new(bits, [0, 1, 4, 60, 64][self.below(5)]),
         }
     }

@@ -45,7 +45,7 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
     let mut world = Simulation::joined(801, 120, &Config::default());
     world.run_for(Duration::from_secs(60));
     let mut records = Vec::new();
-    for class in ReplicaClass::EACH {
+    for class in ReplicaClass::PLACED {
         for number in 0..20 {
             let record = record(&world, class, number);
             put(&mut world, 7, &record, false);

@@ -83,7 +83,7 @@ impl Tls {
         let provider = Arc::new(provider());
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Arc::new(Ed25519Only { algorithms, secret });
-        let requests = format!("nkad/7/{network}").into_bytes();
+        let requests = format!("nkad/8/{network}").into_bytes();
         let applications = [APPLICATION_PREFIX, network.to_string().as_bytes()].concat();
 
         let mut client = rustls::ClientConfig::builder_with_provider(provider.clone())

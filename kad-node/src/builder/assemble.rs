@@ -33,6 +33,7 @@ use crate::engine::membership::{JoinState, RecentContacts, TableState};
 use crate::engine::rpc::Rpc;
 use crate::node::{Inner, PeerConnector, Transfers, WithdrawRecord};
 use crate::pins::pinner;
+use crate::shared::gossip;
 use crate::{Mode, ModePolicy, Node, SpawnError};
 
 /// Commands that wait for the driver; further callers wait until there is space.
@@ -239,7 +240,9 @@ impl Builder {
             connector,
             running: Mutex::new(Some(running)),
         };
-        Ok(Node::new(inner, pinner::run))
+        Ok(Node::new(inner, |node| async move {
+            tokio::join!(pinner::run(node.clone()), gossip::run(&node));
+        }))
     }
 
     /// The configuration of the state machine.

@@ -65,6 +65,7 @@ impl Builder {
             .as_ref()
             .filter(|_| backend.is_none())
             .map(|files| files.path("records.redb"));
+        let has_shared_set = self.membership.is_some();
         let expected = (!self.reassign_store).then_some(identity);
         let membership = self.membership.as_ref().map(JoinFile::membership);
         // Opening reads an index entry of each record, which takes a second for a million of them.
@@ -76,6 +77,9 @@ impl Builder {
             };
             if let Some(put_rule) = put_rule {
                 store = store.with_put_rule(put_rule);
+            }
+            if has_shared_set {
+                store = store.with_shared_set();
             }
             let reader = store.reader();
             let storage = Storage::start(store, monitor, file, policy.clone()).map_err(SpawnError::System)?;

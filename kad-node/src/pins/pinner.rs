@@ -19,7 +19,8 @@ use super::{MAX_PAGE, PinFilter, PinKind};
 use crate::files::lease::Lease;
 use crate::storage::pins::leases::UNOWNED;
 use crate::storage::pins::names::NAMES;
-use crate::storage::pins::{Attempts, FILES, INCOMPLETE, PAGE_SIZE, Table, mark_incomplete};
+use crate::storage::pins::{Attempts, FILES, INCOMPLETE, PAGE_SIZE, mark_incomplete};
+use crate::storage::table::Table;
 use crate::{Name, Node, NodeError};
 
 /// Downloads that run or wait for their turn. Further files wait in the store.

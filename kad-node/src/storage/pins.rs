@@ -12,7 +12,6 @@
 
 pub(crate) mod leases;
 pub(crate) mod names;
-mod table;
 
 use kad_core::raw::Slot;
 use kad_core::{Key, Kind, NodeId, Record, UnixTime};
@@ -21,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use self::leases::LeaseId;
 use self::names::NAMES;
-pub(crate) use self::table::Table;
+use super::table::Table;
 use crate::as_text;
 use crate::name::Name;
 

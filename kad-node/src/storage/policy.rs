@@ -16,7 +16,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use kad_core::raw::{Found, Pinned, RawRecord, Request, Response, StoreReply};
+use kad_core::raw::{Content, Found, Pinned, RawRecord, Request, Response, StoreReply};
 use kad_core::record::precedence;
 use kad_core::summary::listed_mark;
 use kad_core::{Key, Record, RecordError, Rules, UnixTime};
@@ -152,12 +152,20 @@ impl Policy {
                 "the key or the publisher is on the deny list of this node",
             ));
         }
-        let Some(validator) = &self.validator.0 else {
+        let Some(validator) = self.validator_of(record) else {
             return Ok(());
         };
         let panicked = || Refusal::new("the validator panicked; see the log for the location");
         self.catch_panic(|| validator.admit(record))
             .ok_or_else(panicked)?
+    }
+
+    /// The entries of the shared set are not records of the application.
+    fn validator_of(&self, record: &Record) -> Option<&dyn Validator> {
+        self.validator
+            .0
+            .as_deref()
+            .filter(|_| record.content() != Content::SHARED)
     }
 
     /// Calls the validator; returns `None` if it panics, as a received record must end neither the verifying task nor
@@ -253,7 +261,7 @@ impl Policy {
         new: &Record,
         now: UnixTime,
     ) -> Result<(), UnixTime> {
-        let Some(validator) = &self.validator.0 else {
+        let Some(validator) = self.validator_of(new) else {
             return Ok(());
         };
         let wins = |held: &RawRecord| precedence(new.as_raw(), held).is_gt();

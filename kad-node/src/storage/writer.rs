@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use kad_core::raw::{MAX_RECORD, Origin, RawRecord, Slot, Source, StoreEntry, StoreReply};
+use kad_core::raw::{Content, MAX_RECORD, Origin, RawRecord, Slot, Source, StoreEntry, StoreReply};
 use kad_core::{Key, Kind, RecordError, UnixTime, Verdict};
 use kad_store::{Prefetch, Put, Reader, Store, StoreError};
 
 use self::upkeep::{FIRST_RETRY_DELAY, MAINTENANCE_INTERVAL};
 use super::health::Health;
 use super::policy::Policy;
+use super::shared::{self, Collection, SharedState};
 use super::{disk, pins};
 
 /// The most writes that share one flush, which limits how long the first one waits.
@@ -71,6 +72,9 @@ pub(super) struct Writer {
     has_warned: bool,
     policy: Arc<Policy>,
     health: Arc<Health>,
+    shared: Arc<SharedState>,
+    /// The collections that have new entries since the last flush.
+    unreported: Vec<Collection>,
     /// Records stored since the last flush, which `reader` does not see. Filled only if the
     /// application has a validator. The store flushes after [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS)
     /// slots, which limits its size.
@@ -85,7 +89,13 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(store: Store, file: Option<PathBuf>, policy: Arc<Policy>, health: Arc<Health>) -> Self {
+    pub(super) fn new(
+        store: Store,
+        file: Option<PathBuf>,
+        policy: Arc<Policy>,
+        health: Arc<Health>,
+        shared: Arc<SharedState>,
+    ) -> Self {
         let mut writer = Self {
             reader: store.reader(),
             store,
@@ -93,6 +103,8 @@ impl Writer {
             has_warned: false,
             policy,
             health,
+            shared,
+            unreported: Vec::new(),
             unflushed: HashMap::new(),
             undeletable: BTreeSet::new(),
             replies: Vec::new(),
@@ -226,7 +238,14 @@ impl Writer {
                 verdicts.push(Verdict::Refused(RecordError::Denied));
                 continue;
             }
+            let mut applied = None;
             let put_and_list = |store: &mut Store| {
+                // The rows come first, as a full batch may be flushed in between, and repair fetches only a missing entry.
+                if record.content() == Content::SHARED && store.has_shared_set() {
+                    applied = applied
+                        .take()
+                        .or(store.update_meta(|meta| shared::apply(meta, record))?);
+                }
                 let verdict = store.put(put)?;
                 if let (Origin::Pin { .. }, Verdict::Stored | Verdict::Unchanged) = (origin, verdict) {
                     store.update_meta(|meta| pins::on_pinned(meta, record))?;
@@ -236,6 +255,7 @@ impl Writer {
             if self.write(&mut verdicts, put_and_list) == Verdict::Stored {
                 self.track_change(record.slot(), record.as_raw());
             }
+            self.unreported.extend(applied);
         }
         StoreReply::Put(verdicts)
     }
@@ -269,7 +289,7 @@ impl Writer {
     fn write(
         &mut self,
         verdicts: &mut Vec<Verdict>,
-        write: impl Fn(&mut Store) -> Result<Verdict, StoreError>,
+        mut write: impl FnMut(&mut Store) -> Result<Verdict, StoreError>,
     ) -> Verdict {
         // After a failure, each further record of the operation could wait for a timeout.
         if self.retry.is_some() {
@@ -379,6 +399,9 @@ impl Writer {
         });
         self.update_stats();
         self.unflushed.clear();
+        for collection in self.unreported.drain(..) {
+            self.shared.changes[collection as usize].send_replace(());
+        }
         for (done, reply) in self.replies.drain(..) {
             done(if flushed { reply } else { StoreReply::Failed });
         }

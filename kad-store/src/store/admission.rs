@@ -1,7 +1,7 @@
 //! Decides whether a store has space for a record. An admitted record stays until it expires.
 
 use kad_core::Kind;
-use kad_core::raw::{MAX_RECORD, Shares, Slot, Source};
+use kad_core::raw::{MAX_RECORD, ReplicaClass, Shares, Slot, Source};
 
 use super::Store;
 use crate::{Entry, MIN_COUNTED_BYTES, Scan, StoreError};
@@ -51,6 +51,10 @@ impl Store {
     ) -> Result<Result<Obsolete, Full>, StoreError> {
         // A removal is never refused: a tombstone counts as no more than the record that it replaces.
         if new.is_tombstone && old.is_some_and(|old| !old.is_tombstone) {
+            return Ok(Ok(Vec::new()));
+        }
+        // Removals of pins and revocations are such entries, and have to reach a full node.
+        if new.replicas == ReplicaClass::Shared {
             return Ok(Ok(Vec::new()));
         }
         self.totals.replace(old, None);

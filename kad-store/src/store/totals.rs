@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::raw::{Shares, Source};
+use kad_core::raw::{ReplicaClass, Shares, Source};
 use kad_core::{Duration, UnixTime};
 
 use crate::{Entry, Usage};
@@ -95,10 +95,14 @@ impl Totals {
 
     fn change(&mut self, sign: Sign, entry: &Entry) {
         let amount = Usage {
-            records: 1,
+            records: (entry.replicas != ReplicaClass::Shared).into(),
             bytes: entry.length,
             counted_bytes: entry.counted_bytes(),
-            pinned_bytes: entry.own.map_or(0, |_| entry.counted_bytes()),
+            pinned_bytes: if entry.own.is_some() || entry.is_retained {
+                entry.counted_bytes()
+            } else {
+                0
+            },
         };
         sign.apply(&mut self.stored_bytes, amount.counted_bytes);
         if !entry.has_expired(self.now) {

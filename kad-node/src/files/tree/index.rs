@@ -43,7 +43,7 @@ impl Index {
             )),
             other => return Err(IndexError::Encryption(other)),
         };
-        let replicas = ReplicaClass::EACH.get(usize::from(replicas)).copied();
+        let replicas = ReplicaClass::PLACED.get(usize::from(replicas)).copied();
         let format = Format {
             code,
             commitment,

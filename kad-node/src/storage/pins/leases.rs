@@ -7,8 +7,8 @@ use kad_core::{Key, Kind};
 use kad_store::{Meta, Prefetch, Store, StoreError};
 
 use super::PAGE_SIZE;
-use super::table::Table;
 use crate::storage::slot;
+use crate::storage::table::Table;
 
 /// The random id of a lease.
 pub(crate) type LeaseId = Key;

@@ -8,10 +8,10 @@ use kad_store::{Meta, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::leases::LeaseId;
-use super::table::Table;
 use super::{FILES, INCOMPLETE, PAGE_SIZE, PINS, Reason};
 use crate::as_text;
 use crate::name::Name;
+use crate::storage::table::Table;
 
 /// The names by the key of their record.
 pub(crate) const NAMES: Table<1, NameRow> = Table::new("name/");

@@ -145,7 +145,7 @@ impl Clients {
         number: u64,
         to: &Contact<QuicAddress>,
     ) -> Result<quinn::Connection, quinn::ConnectionError> {
-        let mut config = nodes::client(Some(&key(number)), &format!("nkad/7/{}", network()));
+        let mut config = nodes::client(Some(&key(number)), &format!("nkad/8/{}", network()));
         config.transport_config(self.transport.clone());
         let address = kad_net::WireAddress::sockets(&to.address)[0];
         self.endpoint.connect_with(config, address, "nkad").unwrap().await

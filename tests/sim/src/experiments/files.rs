@@ -58,7 +58,7 @@ fn run(setup: &Setup<'_>) -> Report {
         Growth::default(),
     );
     world.run_for(Duration::from_secs(300));
-    let slots = ReplicaClass::EACH.map(|class| publish(&mut world, class, 2 * setup.nodes));
+    let slots = ReplicaClass::PLACED.map(|class| publish(&mut world, class, 2 * setup.nodes));
     let hours = if setup.nodes < EXPERIMENT.nodes {
         FEW_HOURS
     } else {

@@ -15,7 +15,7 @@ pub(crate) struct Table<const N: usize, V = ()> {
 }
 
 impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
-    pub(super) const fn new(prefix: &'static str) -> Self {
+    pub(crate) const fn new(prefix: &'static str) -> Self {
         Self {
             prefix,
             value: PhantomData,
@@ -59,12 +59,12 @@ impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
         meta.has_prefix(&self.row(&[first]))
     }
 
-    pub(super) fn insert(&self, meta: &mut Meta<'_>, key: [Key; N], value: &V) {
+    pub(crate) fn insert(&self, meta: &mut Meta<'_>, key: [Key; N], value: &V) {
         let value = serde_json::to_vec(value).expect("rows consist of numbers and text");
         meta.insert(self.row(&key), value);
     }
 
-    pub(super) fn remove(&self, meta: &mut Meta<'_>, key: [Key; N]) {
+    pub(crate) fn remove(&self, meta: &mut Meta<'_>, key: [Key; N]) {
         meta.remove(self.row(&key));
     }
 

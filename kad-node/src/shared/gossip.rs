@@ -1,0 +1,127 @@
+//! The background task that keeps the shared set equal on all members: push-pull anti-entropy (Demers et al. 1987).
+//!
+//! A comparison fetches entries from a peer, and shows the peer this node's fingerprint. So the node compares with a contact
+//! whenever either fingerprint has changed since their last comparison, and each change spreads in both directions.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures::future::select_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use kad_core::NodeId;
+use kad_core::raw::{Event, Fingerprint, Segment};
+use kad_net::WireAddress;
+use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::time::{Instant, sleep};
+
+use super::Collection;
+use crate::{Node, NodeError};
+
+/// Comparisons at a time. Further contacts wait.
+const MAX_COMPARISONS: usize = 16;
+
+/// The delay after a failed comparison.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The interval at which a contact is compared although nothing is known to have changed.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The pause after each comparison, so that a burst of entries causes few comparisons.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
+
+/// The state of the exchange with one contact.
+#[derive(Default)]
+struct Partner {
+    /// The latest fingerprint that the contact has sent.
+    theirs: Option<Fingerprint>,
+    /// The start of the last comparison with this node's fingerprint at that time; `None` if a comparison is due.
+    compared: Option<(Instant, Fingerprint)>,
+    is_comparing: bool,
+}
+
+impl Partner {
+    fn is_due(&self, own: Fingerprint) -> bool {
+        !self.is_comparing
+            && self
+                .compared
+                .is_none_or(|(at, sent)| sent != own || at.elapsed() >= IDLE_INTERVAL)
+    }
+}
+
+/// Runs until a member stops. Other nodes have no shared set.
+pub(crate) async fn run<A: WireAddress>(node: &Node<A>) {
+    if node.is_member() {
+        let Err(_stopped) = exchange(node).await;
+    }
+}
+
+async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeError> {
+    let (shared, mut events) = (node.shared(), node.events());
+    let mut changes = Collection::EACH.map(|collection| shared.changes(collection));
+    let (mut partners, mut comparisons) = (HashMap::<NodeId, Partner>::new(), FuturesUnordered::new());
+    loop {
+        let own = node
+            .inner
+            .reader
+            .fingerprint(Segment::SHARED)
+            .map_err(|_| NodeError::Stopped)?;
+        let mut peers = node.peers().await?;
+        peers.retain(|peer| peer.failures == 0);
+        partners
+            .retain(|id, partner| partner.is_comparing || peers.iter().any(|peer| peer.contact.id == *id));
+        if peers.is_empty() {
+            shared.set_current(false);
+        }
+        for peer in peers {
+            let (id, partner) = (peer.contact.id, partners.entry(peer.contact.id).or_default());
+            if partner.is_due(own) && comparisons.len() < MAX_COMPARISONS {
+                (partner.compared, partner.is_comparing) = (Some((Instant::now(), own)), true);
+                comparisons.push(async move {
+                    let is_complete = shared.compare(peer.contact).await.is_ok();
+                    sleep(if is_complete { BATCH_DELAY } else { RETRY_DELAY }).await;
+                    (id, is_complete)
+                });
+            }
+        }
+        tokio::select! {
+            Some((id, is_complete)) = comparisons.next() => {
+                let partner = partners.entry(id).or_default();
+                (partner.compared, partner.is_comparing) = (partner.compared.filter(|_| is_complete), false);
+            }
+            result = next_news(&mut events, &mut partners, own) => result?,
+            _ = select_all(changes.iter_mut().map(|changes| Box::pin(changes.changed()))) => {}
+            // No event reports that a failed contact answers again.
+            () = sleep(RETRY_DELAY) => {}
+        }
+    }
+}
+
+/// Waits until a contact is added, or has a new fingerprint that differs from `own`. Cancel-safe.
+async fn next_news<A: Clone>(
+    events: &mut broadcast::Receiver<Event<A>>,
+    partners: &mut HashMap<NodeId, Partner>,
+    own: Fingerprint,
+) -> Result<(), NodeError> {
+    loop {
+        match events.recv().await {
+            Ok(Event::ContactAdded(_)) => return Ok(()),
+            // A repeated fingerprint is ignored, or two nodes would compare without end if one of them refuses an entry.
+            Ok(Event::SharedSetSeen(id, theirs)) => {
+                if let Some(partner) = partners.get_mut(&id)
+                    && partner.theirs.replace(theirs) != Some(theirs)
+                    && theirs != own
+                {
+                    partner.compared = None;
+                    return Ok(());
+                }
+            }
+            Ok(_) => {}
+            Err(RecvError::Lagged(_)) => {
+                partners.values_mut().for_each(|partner| partner.compared = None);
+                return Ok(());
+            }
+            Err(RecvError::Closed) => return Err(NodeError::Stopped),
+        }
+    }
+}
