@@ -270,7 +270,8 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Whether this node takes records of others while it is a server.
-    fn takes_records(&self) -> bool {
+    #[must_use]
+    pub fn takes_records(&self) -> bool {
         self.config.stores && !self.is_leaving
     }
 

@@ -89,6 +89,8 @@ pub struct Located<A> {
 pub struct Found<A> {
     /// At most one record, except for providers; none for [`Read::CountReplicas`](crate::raw::Read::CountReplicas).
     pub records: Vec<Record>,
+    /// The withdrawals of providers, which are not among `records`.
+    pub withdrawals: Vec<Record>,
     /// The nodes that reported a replica.
     pub holders: Vec<Holder<A>>,
 }

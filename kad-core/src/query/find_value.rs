@@ -347,9 +347,10 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         let is_withdrawn = |record: &Record| self.request.kind == Kind::Provider && record.is_tombstone();
         let has_answer =
             !self.holders.is_empty() || lookup.is_some_and(|lookup| lookup.results().next().is_some());
-        let records = self.records.iter().filter(|record| !is_withdrawn(record));
+        let (withdrawals, records) = self.records.iter().cloned().partition(is_withdrawn);
         let outcome = has_answer.then(|| outcome::Found {
-            records: records.cloned().collect(),
+            records,
+            withdrawals,
             holders: self.holders.clone(),
         });
         Some(Event::Found(end.with(outcome)))

@@ -226,7 +226,7 @@ fn a_count_of_replicas_transfers_no_records() {
         kind: Kind::Mutable,
         read: Read::CountReplicas,
     };
-    let Ok(outcome::Found { records, holders }) = world.ask(33, command).0 else {
+    let Ok(outcome::Found { records, holders, .. }) = world.ask(33, command).0 else {
         panic!("nothing found");
     };
     assert_eq!(records, []);

@@ -138,7 +138,7 @@ impl Trace {
                 }
             }
             Event::Found(Finished {
-                result: Ok(outcome::Found { records, holders }),
+                result: Ok(outcome::Found { records, holders, .. }),
                 ..
             }) => self.fold((records.len() << 16 | holders.len()) as u64),
             Event::Stored(Finished {
