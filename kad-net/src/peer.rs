@@ -36,6 +36,8 @@
 //!      └─► reachability ┘
 //! ```
 //!
+//! Members of one's own network keep their paths, and send DHT requests over them too (`connect/links.rs`).
+//!
 //! All packets share the UDP port of the DHT transport, where `sideband` separates them. The transport knows this
 //! module only as an [`Extension`].
 
@@ -53,19 +55,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 
-use kad_core::{Instant, Keypair};
+use kad_core::{Instant, Keypair, NodeId};
 use quinn::udp::RecvMeta;
 use quinn::{AsyncUdpSocket, ClientConfig, Endpoint};
 use tokio::sync::mpsc;
 use tokio::time::Sleep;
 
 use self::connect::Connector;
-
+use self::connect::links::{self, Links};
 use self::reachability::ReachabilityHandle;
 use self::reachability::circuits::CircuitTable;
 use self::reachability::service::Service;
 use self::session::SessionTable;
 use self::session::header::ConnectionId;
+use self::session::path::{PathKind, PathReport};
 use self::sideband::Sideband;
 use self::virtual_socket::EndpointFactory;
 use crate::mutex::Mutex;
@@ -76,6 +79,7 @@ use crate::quic::clock::Clock;
 use crate::quic::counters::SocketCounters;
 use crate::quic::error::code;
 use crate::quic::extension::{Extension, InboundConnection, SendNow};
+use crate::quic::pool::PooledConnection;
 use crate::quic::state::{Request, TransportState};
 use crate::quic::tasks::TaskToken;
 use crate::quic::{accept, tls};
@@ -94,6 +98,8 @@ pub(crate) struct PeerNetwork {
     circuits: CircuitTable,
     pub(crate) sessions: Arc<SessionTable>,
     pub(crate) connector: Connector,
+    /// `None` outside a network of members.
+    pub(crate) links: Option<Links>,
     /// Limits the paths that peers opened.
     inbound_paths: Arc<FairSemaphore>,
     /// [`EndpointFactory::server`] and [`EndpointFactory::relayed`]; empty once the transport is closed.
@@ -114,7 +120,18 @@ impl PeerNetwork {
         let path_config = endpoint::path_client_config(&transport.setup);
         let factory = EndpointFactory::new(&transport.setup, path_config.clone(), extension.sideband.clone());
         let server = factory.server(endpoint::server_config(&transport.setup))?;
-        let relayed = factory.relayed()?;
+        let relayed = factory.relayed(config.links_members.then(|| transport.setup.server.clone()))?;
+        if config.links_members {
+            tokio::spawn(accept::listen(
+                transport.clone(),
+                relayed.clone(),
+                None,
+                alive.clone(),
+            ));
+            if let Some(limit) = &transport.setup.max_upload {
+                extension.sideband.relay_limit.get_or_init(|| limit.clone());
+            }
+        }
         let (circuits, closed_circuits) = CircuitTable::new();
         let mode = config
             .reachability
@@ -128,6 +145,7 @@ impl PeerNetwork {
             reachability: ReachabilityHandle::new(mode, config.scope),
             circuits,
             connector: Connector::new(&config),
+            links: config.links_members.then(Links::new),
             endpoints: Mutex::new(vec![server.clone(), relayed]),
         });
         // Each transport has an extension of its own.
@@ -149,6 +167,36 @@ impl PeerNetwork {
     /// The endpoint that dials virtual addresses.
     pub(crate) fn relayed_endpoint(&self) -> Option<Endpoint> {
         self.endpoints.lock().last().cloned()
+    }
+
+    /// The path of DHT requests to a peer, unless it is known to be silent.
+    pub(crate) fn path_to(&self, peer: &NodeId) -> Option<PathReport> {
+        if let Some(session) = self.links.as_ref().and_then(|links| links.session(peer)) {
+            let report = session.report().borrow().clone();
+            // The first connection to a member may precede the first path.
+            if report.changes > 0 {
+                let best = session
+                    .best()
+                    .borrow()
+                    .clone()
+                    .filter(|best| !best.is_suspect())?;
+                return Some(PathReport {
+                    rtt: Some(best.connection.rtt()),
+                    ..report
+                });
+            }
+        }
+        let pooled = self
+            .transport
+            .pool
+            .get(peer)
+            .filter(|pooled| !is_virtual(pooled.address.ip()))?;
+        Some(PathReport {
+            kind: Some(PathKind::of_address(pooled.address)),
+            remote: Some(pooled.address),
+            rtt: Some(pooled.connection.rtt()),
+            ..PathReport::without_path("connected for DHT requests", 1)
+        })
     }
 
     /// The local network has changed: existing paths may be dead, and new ones may exist.
@@ -247,8 +295,8 @@ impl Extension for PeerExtension {
             session::accept::accept_path(&network, connection, peer, path);
             return None;
         }
-        if is_virtual(from.ip()) {
-            // DHT requests go only to nodes that can be dialled.
+        if is_virtual(from.ip()) && network.links.is_none() {
+            // DHT requests go only to members, and to nodes that can be dialled.
             network.transport.counters.refused.fetch_add(1, Relaxed);
             connection.close(code::UNUSED, b"");
             return None;
@@ -259,6 +307,12 @@ impl Extension for PeerExtension {
     fn dialled(&self, host: IpAddr) {
         if let Some(network) = self.network() {
             network.reachability.on_dialled(host);
+        }
+    }
+
+    fn pooled(&self, pooled: &Arc<PooledConnection>) {
+        if let Some(network) = self.network() {
+            links::on_connection(&network, pooled);
         }
     }
 

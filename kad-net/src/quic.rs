@@ -36,7 +36,7 @@ pub(crate) mod extension;
 mod frame;
 mod gauge;
 pub(crate) mod pool;
-mod rate_limit;
+pub(crate) mod rate_limit;
 pub(crate) mod rpc;
 pub(crate) mod socket;
 pub(crate) mod state;
@@ -54,7 +54,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, NetworkId, NodeId};
 use quinn::Endpoint;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, broadcast, mpsc};
 
 pub use self::address::{ParseQuicAddressError, QuicAddress};
 pub use self::config::QuicLimits;
@@ -168,7 +168,14 @@ impl QuicTransport {
     ///
     /// # Errors
     /// If a socket cannot be opened. Nothing stays open.
-    pub fn bind(config: QuicConfig) -> Result<Self, BindError> {
+    pub fn bind(mut config: QuicConfig) -> Result<Self, BindError> {
+        config.nat.links_members &= config.membership.is_some();
+        if config.nat.links_members {
+            config
+                .limits
+                .keep_alive
+                .get_or_insert(config.limits.idle_timeout / 3);
+        }
         tokio::runtime::Handle::try_current().map_err(|_| BindError::NoRuntime)?;
         let opened = match &config.socket {
             Some(socket) => vec![Socket::custom(socket.clone())],
@@ -305,6 +312,20 @@ impl QuicTransport {
         peer::connect::update(&self.peers, peer, peer_record, hints);
     }
 
+    /// The path that DHT requests to a peer take, with its current round-trip time. `None` without a connection, and for
+    /// a member whose path has fallen silent. It sends nothing.
+    #[must_use]
+    pub fn path_to(&self, peer: &NodeId) -> Option<PathReport> {
+        self.peers.path_to(peer)
+    }
+
+    /// The peer of each new DHT connection from now on; `None` without [`NatConfig::links_members`]. A receiver that lags
+    /// by more than 64 connections misses the oldest.
+    #[must_use]
+    pub fn member_connections(&self) -> Option<broadcast::Receiver<Contact<QuicAddress>>> {
+        Some(self.peers.links.as_ref()?.connected.subscribe())
+    }
+
     /// Reports a change of the local network. Existing paths may be dead, so new ones are tried and preferred until
     /// an old one answers.
     pub fn network_changed(&self) {
@@ -402,7 +423,7 @@ impl Transport for QuicTransport {
         }
         let (state, mut may_retry) = (&self.state, true);
         loop {
-            let (pooled, reused) = dial::get_or_dial(state, to).await?;
+            let (pooled, reused) = peer::connect::links::get_or_dial(&self.peers, to, progress).await?;
             match rpc::request_with_progress(state, &pooled, rpc::STREAM_RPC, frame.clone(), progress).await {
                 Ok((frame, rtt)) => {
                     return Ok(Answer { frame, reused, rtt });

@@ -645,7 +645,9 @@ impl Builder {
             relay: (self.nat && self.relay).then(RelayConfig::default),
             // With the Mainline DHT, a node is the first only after it has found no other there.
             is_first_node: self.peers.is_empty() && !has_contacts && self.mainline.entry_points().is_empty(),
-            is_passive: !self.nat,
+            // Members need neither proofs nor reservations.
+            is_passive: !self.nat || self.membership.is_some(),
+            links_members: self.membership.is_some(),
             ..NatConfig::default()
         }
     }

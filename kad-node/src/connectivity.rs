@@ -8,6 +8,7 @@ pub(crate) mod join;
 pub(crate) mod mainline;
 #[cfg(feature = "mdns")]
 pub(crate) mod mdns;
+pub(crate) mod mesh;
 pub(crate) mod mode;
 pub(crate) mod peer_record;
 #[cfg(feature = "port-mapping")]

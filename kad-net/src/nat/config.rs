@@ -22,6 +22,10 @@ pub struct NatConfig {
     pub is_first_node: bool,
     /// Whether it skips all checks and reservations, as a short-lived client should. Default no.
     pub is_passive: bool,
+    /// Whether all peers are members of one's own network. The node then keeps a path to each of up to 64 peers, sends
+    /// DHT requests over it, and relays for them without reservations and without the limits of [`relay`](Self::relay).
+    /// It has no effect without a membership. Default no.
+    pub links_members: bool,
     /// Interval of refreshes at relays. Default 15 seconds: Linux forgets an unanswered UDP flow after 30 seconds, and
     /// routers that follow RFC 4787 (REQ-5) after at least two minutes.
     pub refresh_interval: Duration,
@@ -35,6 +39,7 @@ impl Default for NatConfig {
             relay: Some(RelayConfig::default()),
             is_first_node: false,
             is_passive: false,
+            links_members: false,
             refresh_interval: Duration::from_secs(15),
         }
     }

@@ -58,9 +58,14 @@ impl Coordinator {
             return Err(NatRefusal::Busy);
         }
         self.pairs.take(now, pair);
-        let longest = one_rtt.max(other_rtt);
-        Ok([one_rtt, other_rtt].map(|rtt| ((longest - rtt) / 2).min(LONGEST_WAIT)))
+        Ok(waits(one_rtt, other_rtt))
     }
+}
+
+/// How long two peers with these round-trip times wait before their first punches.
+pub(super) fn waits(one_rtt: Duration, other_rtt: Duration) -> [Duration; 2] {
+    let longest = one_rtt.max(other_rtt);
+    [one_rtt, other_rtt].map(|rtt| ((longest - rtt) / 2).min(LONGEST_WAIT))
 }
 
 #[cfg(test)]

@@ -47,6 +47,9 @@ const MAX_OPENED_TO_PEER: usize = 60;
 
 const RATE_WINDOW: Duration = Duration::from_secs(60);
 
+/// Time without a datagram after which a circuit between members is closed. Paths have keep-alives every 5 s.
+const MEMBER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Counters of a relay.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -138,6 +141,8 @@ pub struct Relay {
     opened: RateLimiter<([NodeId; 2], Source)>,
     bucket: TokenBucket,
     stats: RelayStats,
+    /// Whether circuits last while they are used, and may be opened at any rate.
+    serves_members: bool,
 }
 
 impl Relay {
@@ -152,7 +157,30 @@ impl Relay {
             closed: Vec::new(),
             opened: RateLimiter::new(RATE_WINDOW, MAX_OPENED),
             stats: RelayStats::default(),
+            serves_members: false,
             config,
+        }
+    }
+
+    /// A relay for the members of one's own network. It limits the number of circuits, but not their bytes or rates,
+    /// and closes a circuit only after a minute without a datagram. The seed must be secret.
+    #[must_use]
+    pub fn for_members(seed: &[u8; 32]) -> Self {
+        let config = RelayConfig {
+            reservations: MAX_RESERVATIONS,
+            reservation_duration: MEMBER_IDLE_TIMEOUT,
+            circuits: MAX_CIRCUITS,
+            circuits_per_pair: MAX_CIRCUITS,
+            circuits_per_opener: MAX_CIRCUITS,
+            circuits_per_target: MAX_CIRCUITS,
+            circuit_duration: MEMBER_IDLE_TIMEOUT,
+            circuit_bytes: u64::MAX,
+            circuit_rate: u64::MAX,
+            rate: u64::MAX,
+        };
+        Self {
+            serves_members: true,
+            ..Self::new(config, seed)
         }
     }
 
@@ -330,6 +358,9 @@ impl Relay {
         self.bucket.take(now, size);
         circuit.used[side] += size;
         circuit.last_used = now;
+        if self.serves_members {
+            circuit.until = now + MEMBER_IDLE_TIMEOUT;
+        }
         Ok(circuit.addresses[1 - side])
     }
 
@@ -379,7 +410,7 @@ impl Relay {
             return Err(NatRefusal::Same);
         }
         let host = Source::of_host(address.ip());
-        if !self.is_within_rates(now, peers, host) {
+        if !self.serves_members && !self.is_within_rates(now, peers, host) {
             return Err(NatRefusal::Busy);
         }
         self.free_circuit_slot(peers, address)?;
@@ -398,7 +429,9 @@ impl Relay {
             bucket: per_second(self.config.circuit_rate),
         };
         self.circuits.insert(id, circuit);
-        self.opened.take(now, (peers, host));
+        if !self.serves_members {
+            self.opened.take(now, (peers, host));
+        }
         Ok(id)
     }
 

@@ -23,6 +23,7 @@ mod direct;
 mod error;
 mod hole_punch;
 mod limits;
+pub(crate) mod links;
 mod relay_selection;
 mod relayed;
 mod search;
@@ -32,7 +33,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use kad_core::{Instant, NodeId};
+use kad_core::{Duration, Instant, NodeId};
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::search::update;
@@ -70,6 +71,8 @@ pub struct AddressHints {
 pub(crate) struct Connector {
     /// Whether this node is in the public internet, as far as it knows.
     public: AtomicBool,
+    /// Whether the peers are members, which may name any address.
+    trusts_peers: bool,
     /// The search for each peer, at most one for each session.
     searches: Mutex<HashMap<NodeId, Arc<Search>>>,
 
@@ -85,6 +88,7 @@ impl Connector {
     pub(crate) fn new(config: &NatConfig) -> Self {
         Self {
             public: AtomicBool::new(config.scope == Scope::Global),
+            trusts_peers: config.links_members,
             searches: Mutex::default(),
 
             dials: Mutex::new(dial_limiter()),
@@ -97,7 +101,7 @@ impl Connector {
 
     /// Which addresses are accepted.
     pub(crate) fn scope(&self) -> Scope {
-        match self.public.load(Ordering::Relaxed) {
+        match self.public.load(Ordering::Relaxed) && !self.trusts_peers {
             true => Scope::Global,
             false => Scope::Any,
         }
@@ -155,11 +159,20 @@ pub(crate) async fn connect(
     let guard = network.sessions.get_or_open(to)?;
     // The search lasts while the session has connections.
     let connection = guard.session().new_connection(protocol)?;
-    let mut pending = search::start(network, to, peer_record, hints)?;
+    let named = peer_record.candidates.iter().map(|candidate| candidate.address);
+    let addresses: Vec<_> = named.chain(hints.local.iter().copied()).collect();
+    let failed = async {
+        Ok(
+            match links::get_or_open(network, to, &addresses, Duration::ZERO) {
+                Some(link) => link.failed(network.transport.limits.handshake_timeout).await,
+                None => search::start(network, to, peer_record, hints)?.failed().await,
+            },
+        )
+    };
     tokio::select! {
         biased;
         opened = guard.session().open(&connection) => opened.map(|()| connection),
-        reason = pending.failed() => Err(ConnectError::Unreachable { reason }),
+        reason = failed => reason.and_then(|reason| Err(ConnectError::Unreachable { reason })),
     }
 }
 

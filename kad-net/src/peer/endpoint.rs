@@ -8,7 +8,7 @@ use quinn::{ClientConfig, MtuDiscoveryConfig, NoneTokenStore, ServerConfig, Tran
 
 use super::congestion::PerPathFactory;
 use super::session::windows::STREAM_WINDOW;
-use super::sideband::inboxes::SERVER_ENDPOINT;
+use super::sideband::inboxes::{RELAYED_ENDPOINT, SERVER_ENDPOINT};
 use crate::quic::endpoint::{
     CONNECTION_WINDOW, CRYPTO_BUFFER, DATAGRAM_BUFFER, INITIAL_RTT, RandomIds, SEND_WINDOW, Setup,
 };
@@ -19,6 +19,13 @@ pub(crate) fn path_client_config(setup: &Setup) -> ClientConfig {
     config.transport_config(Arc::new(path_transport()));
     config.token_store(Arc::new(NoneTokenStore));
     config.initial_dst_cid_provider(Arc::new(|| RandomIds::new(Some(SERVER_ENDPOINT)).first()));
+    config
+}
+
+/// Dials DHT connections through relays.
+pub(crate) fn relayed_dht_config(setup: &Setup) -> ClientConfig {
+    let mut config = setup.client.clone();
+    config.initial_dst_cid_provider(Arc::new(|| RandomIds::new(Some(RELAYED_ENDPOINT)).first()));
     config
 }
 

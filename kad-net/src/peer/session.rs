@@ -43,7 +43,7 @@ use self::windows::Windows;
 use crate::mutex::Mutex;
 use crate::quic::error::code;
 
-pub(crate) use self::path_selection::Path;
+pub(crate) use self::path_selection::{Path, Traffic};
 pub(crate) use self::table::SessionTable;
 pub(crate) use self::windows::Window;
 
@@ -133,6 +133,11 @@ impl PeerSession {
         }
         inner.guards += 1;
         Some(SessionGuard(self.clone()))
+    }
+
+    /// Whether it accepts no more paths. [`best`](Self::best) signals a change when a session with a guard ends.
+    pub(crate) fn is_ended(&self) -> bool {
+        self.inner.lock().ended
     }
 
     /// The best path and its changes; `None` while there is none.

@@ -48,6 +48,7 @@ use crate::quic::address::{canonical, is_virtual};
 use crate::quic::clock::Clock;
 use crate::quic::counters::{Count, SocketCounters};
 use crate::quic::extension::SendNow;
+use crate::quic::rate_limit::RateLimit;
 
 /// Queued probes and inbound connections. A node requests 60 probes per minute and gets three for each. Full: dropped
 /// and counted; the check is repeated.
@@ -82,6 +83,8 @@ pub(crate) struct Sideband {
     /// Hosts that this node has dialled, or that have proven their address.
     contacted: Mutex<ContactedHosts>,
     relay: OnceLock<Mutex<Relay>>,
+    /// The upload limit of the node, if forwarded datagrams count against it.
+    pub(crate) relay_limit: OnceLock<Arc<RateLimit>>,
     pub(crate) routes: Arc<RouteTable>,
     pub(crate) punches: Arc<PunchTable>,
     probe_sender: mpsc::Sender<ReceivedProbe>,
@@ -109,6 +112,7 @@ impl Sideband {
             quic_sockets: [const { OnceLock::new() }; 2],
             contacted: Mutex::default(),
             relay: OnceLock::new(),
+            relay_limit: OnceLock::new(),
             probe_sender,
             probes: Mutex::new(Some(probes)),
             expected_probe: Mutex::default(),
@@ -311,6 +315,13 @@ impl Sideband {
             .relay()
             .map(|relay| relay.lock().forward(now, circuit, from, size));
         if let Some(Ok(to)) = verdict {
+            if self
+                .relay_limit
+                .get()
+                .is_some_and(|limit| !limit.try_pay(whole.len()))
+            {
+                return self.counters.count(Count::Lost);
+            }
             self.counters.count(Count::Forwarded);
             self.transmit(to, whole);
         } else {

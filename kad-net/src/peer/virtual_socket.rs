@@ -24,7 +24,7 @@ use quinn::{AsyncUdpSocket, ClientConfig, Endpoint, ServerConfig, UdpPoller};
 
 use super::endpoint::application_transport;
 use super::sideband::Sideband;
-use super::sideband::inboxes::{Inbox, LONG_HEADER, SERVER_ENDPOINT};
+use super::sideband::inboxes::{Inbox, LONG_HEADER, RELAYED_ENDPOINT, SERVER_ENDPOINT};
 use super::sideband::routes::PEER_ADDRESS;
 
 use crate::quic::address::canonical;
@@ -177,11 +177,12 @@ impl EndpointFactory {
     }
 
     /// The endpoint that dials paths through relays. A client accepts packets only from the address that it dialled, so
-    /// it cannot share the endpoint whose source addresses change after an outage.
-    pub(crate) fn relayed(&self) -> io::Result<Endpoint> {
-        let (number, inbox) = self.sideband.inboxes.open()?;
+    /// it cannot share the endpoint whose source addresses change after an outage. Among members it also dials DHT
+    /// connections through relays, and accepts them with the configuration `dht`.
+    pub(crate) fn relayed(&self, dht: Option<ServerConfig>) -> io::Result<Endpoint> {
+        let inbox = self.sideband.inboxes.relayed();
         let socket = VirtualSocket::new(inbox, self.sideband.clone(), None);
-        self.reset.endpoint_over(socket, None, Some(number))
+        self.reset.endpoint_over(socket, dht, Some(RELAYED_ENDPOINT))
     }
 
     /// Creates the endpoint of one application connection, whose packets go to this address first.

@@ -131,6 +131,7 @@ async fn connected(state: Arc<TransportState>, inbound: InboundConnection) {
 
 /// Accepts requests of one peer until its connection ends or has drained.
 pub(super) async fn serve(state: Arc<TransportState>, pooled: Arc<PooledConnection>, _open: GaugeGuard) {
+    state.extension.pooled(&pooled);
     loop {
         let linger = async {
             pooled.draining_started().await;

@@ -1,7 +1,7 @@
 //! The address of a node: up to four socket addresses, which are dialled in parallel.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -41,6 +41,18 @@ impl QuicAddress {
         list.dedup();
         list.truncate(Self::MAX_SOCKETS);
         (!list.is_empty()).then(|| Self(list.into()))
+    }
+
+    /// The placeholder for a member that is known only through a relay.
+    pub(crate) fn relayed() -> Self {
+        SocketAddr::from((Ipv6Addr::from_bits(VIRTUAL_PREFIX), 1)).into()
+    }
+
+    /// Whether this is the placeholder for a member that is known only through a relay. Requests to such a contact
+    /// reach the member by its id, but the address cannot be dialled.
+    #[must_use]
+    pub fn is_relayed(&self) -> bool {
+        self.0.iter().all(|socket| is_virtual(socket.ip()))
     }
 
     /// The order in which they are dialled: address families alternate (RFC 8305, section 4), beginning with `first`.

@@ -100,6 +100,16 @@ pub(crate) async fn dial(
     if let Some(other) = address.socket_of(Family::of(remote.ip()).other()) {
         state.address_book.claim(now, peer, other);
     }
+    add_to_pool(state, connection, peer)
+}
+
+/// Serves a connection that this node has dialled, and returns the connection to use for its peer.
+pub(crate) fn add_to_pool(
+    state: &Arc<TransportState>,
+    connection: quinn::Connection,
+    peer: NodeId,
+) -> Result<ConnectionGuard, QuicError> {
+    let remote = canonical(connection.remote_address());
     let pooled = PooledConnection::new(peer, connection, remote, true, Source::UNKNOWN);
     if state.tasks.is_closed() {
         return Err(QuicError::Closed);

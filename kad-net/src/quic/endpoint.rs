@@ -33,8 +33,8 @@ pub(crate) struct Setup {
     pub(crate) reset: ResetKey,
     /// Paces large requests of all DHT connections.
     pub(crate) uplink: Arc<Uplink>,
-    pub(super) max_upload: Option<RateLimit>,
-    pub(super) max_download: Option<RateLimit>,
+    pub(crate) max_upload: Option<Arc<RateLimit>>,
+    pub(super) max_download: Option<Arc<RateLimit>>,
 }
 
 impl Setup {
@@ -83,8 +83,8 @@ impl Setup {
             application_tls: tls.application,
             reset: ResetKey(hash(Domain::ConnectionReset, &[&keypair.secret()])),
             uplink,
-            max_upload: limits.max_upload.map(RateLimit::new),
-            max_download: limits.max_download.map(RateLimit::new),
+            max_upload: limits.max_upload.map(RateLimit::new).map(Arc::new),
+            max_download: limits.max_download.map(RateLimit::new).map(Arc::new),
         })
     }
 

@@ -9,6 +9,8 @@ use kad_core::NodeId;
 use quinn::AsyncUdpSocket;
 use quinn::udp::RecvMeta;
 
+use super::pool::PooledConnection;
+
 /// Sends one datagram at once, without the runtime.
 pub(crate) type SendNow = dyn Fn(&[u8], SocketAddr) -> io::Result<()> + Send + Sync;
 
@@ -51,6 +53,9 @@ pub(crate) trait Extension: Send + Sync + 'static {
 
     /// The pool has a new connection that this node dialled.
     fn dialled(&self, _host: IpAddr) {}
+
+    /// The pool has a new connection, whichever end has dialled it.
+    fn pooled(&self, _pooled: &Arc<PooledConnection>) {}
 
     /// A connection of the pool is closed.
     fn disconnected(&self) {}

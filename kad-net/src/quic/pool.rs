@@ -22,7 +22,7 @@ use kad_core::raw::{Source, eviction_victim};
 use kad_core::{Contact, NodeId};
 use tokio::sync::{SetOnce, watch};
 
-use super::address::{QuicAddress, canonical};
+use super::address::{QuicAddress, canonical, is_virtual};
 use super::config::{QuicLimits, SMALL_POOL};
 use super::error::{QuicError, code};
 use super::gauge::Gauge;
@@ -112,6 +112,14 @@ impl PooledConnection {
             upload_turn: Turn::default(),
             download_turn: Turn::default(),
         })
+    }
+
+    /// The address of the peer for routing tables.
+    pub(crate) fn contact_address(&self) -> QuicAddress {
+        match is_virtual(self.address.ip()) {
+            true => QuicAddress::relayed(),
+            false => self.address.into(),
+        }
     }
 
     /// Marks one request as in progress until the guard is dropped.
@@ -421,6 +429,8 @@ impl Pool {
 
     fn keeps_old(&self, old: &PooledConnection, new: &PooledConnection) -> bool {
         let is_simultaneous = old.dialled != new.dialled && old.opened.elapsed() <= SIMULTANEOUS_OPEN_WINDOW;
-        is_simultaneous && old.dialled == (self.local < old.peer)
+        // A direct connection often follows a relayed one at once.
+        let is_same_kind = is_virtual(old.address.ip()) == is_virtual(new.address.ip());
+        is_simultaneous && is_same_kind && old.dialled == (self.local < old.peer)
     }
 }

@@ -15,6 +15,9 @@ use crate::mutex::Mutex;
 /// Unused time that may be made up for, so that late timers do not lower the rate.
 const BURST: Duration = Duration::from_millis(100);
 
+/// How far ahead datagrams may reserve time: beyond the pieces of several connections, which would starve them otherwise.
+const DATAGRAM_ADVANCE: Duration = Duration::from_millis(100);
+
 /// A piece takes 10 ms, or two packets if that is longer.
 const PIECES_PER_SECOND: u64 = 100;
 
@@ -53,12 +56,26 @@ impl RateLimit {
         }
     }
 
-    async fn reserve(&self, bytes: usize) {
+    /// Reserves the time of a datagram that cannot wait. Returns false if too much time is reserved already.
+    pub(crate) fn try_pay(&self, bytes: usize) -> bool {
+        let (now, mut reserved) = (Instant::now(), self.reserved_until.lock());
+        let is_allowed = *reserved <= now + DATAGRAM_ADVANCE;
+        if is_allowed {
+            *reserved = self.extended(*reserved, now, bytes);
+        }
+        is_allowed
+    }
+
+    fn extended(&self, reserved: Instant, now: Instant, bytes: usize) -> Instant {
         let duration = Duration::from_secs_f64(bytes as f64 / self.rate.get() as f64);
+        now.checked_sub(BURST).unwrap_or(now).max(reserved) + duration
+    }
+
+    async fn reserve(&self, bytes: usize) {
         let now = Instant::now();
         let until = {
             let mut reserved = self.reserved_until.lock();
-            *reserved = now.checked_sub(BURST).unwrap_or(now).max(*reserved) + duration;
+            *reserved = self.extended(*reserved, now, bytes);
             *reserved
         };
         if until > now {

@@ -10,7 +10,6 @@ use kad_core::Contact;
 use quinn::{ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
 use tokio::time::{timeout, timeout_at};
 
-use super::address::QuicAddress;
 use super::error::{QuicError, code};
 use super::frame::{FrameSender, PROGRESS_INTERVAL, ReadFrameError, read_frame, read_part};
 use super::pool::ConnectionGuard;
@@ -164,8 +163,8 @@ pub(super) async fn request_with_progress(
 }
 
 /// The rate limit that applies to a frame of this size.
-fn limit_for(limit: &Option<RateLimit>, size: usize) -> Option<&RateLimit> {
-    limit.as_ref().filter(|_| size > LARGE_FRAME)
+fn limit_for(limit: &Option<Arc<RateLimit>>, size: usize) -> Option<&RateLimit> {
+    limit.as_deref().filter(|_| size > LARGE_FRAME)
 }
 
 /// Reports progress during a wait for a rate limit, which is no fault of the peer.
@@ -272,7 +271,7 @@ async fn read_request(
 /// the DHT is never full, as it has capacity for all admitted requests.
 fn deliver(is_nat: bool, frame: Bytes, reply: QuicReply) {
     let (state, pooled) = (&reply.state, &reply.pooled);
-    let (counters, mut address) = (&state.counters, QuicAddress::from(pooled.address));
+    let (counters, mut address) = (&state.counters, pooled.contact_address());
     state.pool.mark_used(pooled);
     counters.bytes_received.fetch_add(frame.len() as u64, Relaxed);
     state.on_frame(pooled, frame.len());

@@ -98,7 +98,7 @@ pub(crate) struct Counters {
 impl TransportState {
     /// Whether a dial to this address would fail for lack of a route.
     pub(crate) fn is_unroutable(&self, to: IpAddr) -> bool {
-        self.is_udp && super::dual_stack::is_unroutable(to)
+        is_virtual(to) || self.is_udp && super::dual_stack::is_unroutable(to)
     }
 
     /// The queue for requests about NAT traversal, or that for the DHT; `None` once the transport is closed.
@@ -148,6 +148,9 @@ impl TransportState {
         let &[socket] = address.sockets() else {
             return address;
         };
+        if address.is_relayed() {
+            return address;
+        }
         let both = self.address_book.address(self.clock.now(), peer, socket);
         both.unwrap_or(address)
     }

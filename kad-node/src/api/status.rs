@@ -148,7 +148,12 @@ pub(super) fn mode_of(node: &Node) -> Mode {
 }
 
 pub(super) fn addresses(address: &QuicAddress) -> Vec<String> {
-    address.sockets().iter().map(ToString::to_string).collect()
+    let sockets = if address.is_relayed() {
+        &[]
+    } else {
+        address.sockets()
+    };
+    sockets.iter().map(ToString::to_string).collect()
 }
 
 impl From<&crate::Contact<QuicAddress>> for Contact {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use kad_core::raw::{Config, Kademlia, NetworkKind};
 use kad_core::table::GroupLimits;
-use kad_core::{Keypair, Rules};
+use kad_core::{Contact, Keypair, Rules};
 use kad_net::Transport;
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
@@ -18,13 +18,13 @@ use super::local_network::LocalNetwork;
 use super::open_store::OpenStore;
 use super::shutdown::Supervisor;
 use crate::clock::Clock;
-use crate::connectivity::firewall;
 use crate::connectivity::join::{Joiner, ReachabilityCheck};
 #[cfg(feature = "mainline")]
 use crate::connectivity::mainline::{Dht, Rendezvous, Search};
 use crate::connectivity::mode::{Reachability, initial_mode, update_mode};
 use crate::connectivity::peer_record::{MIN_WRITE_INTERVAL, PeerRecordPublisher};
 use crate::connectivity::saved_contacts;
+use crate::connectivity::{firewall, mesh};
 use crate::engine::address_filter::AddressFilter;
 use crate::engine::claims::Claims;
 use crate::engine::driver::{Driver, DriverParts};
@@ -87,12 +87,22 @@ impl Builder {
         let (table_state_sender, table_state) = watch::channel(TableState::Empty);
         let (join_sender, join) = watch::channel(JoinState::Joining);
         let (mode_sender, mode) = watch::channel(initial_mode);
-        let recent_contacts = RecentContacts::new(saved_contacts::load(&saved, &network));
         let repair_bytes = Arc::new(AtomicU64::new(0));
         let storing_nodes = saved_contacts::load_storing_nodes(&saved, &network);
+        let recent_contacts = RecentContacts::new(saved_contacts::load(&saved, &network));
+        let member_connections = quic.as_ref().and_then(|quic| quic.member_connections());
+        let links_members = member_connections.is_some();
+        if links_members {
+            // Storing nodes are saved at each change, and contacts only every few minutes.
+            for node in &storing_nodes {
+                recent_contacts.push(Contact::clone(&node.contact));
+            }
+        }
         let supervisor_events = events.subscribe();
         let driver = tokio::spawn(Driver::run(DriverParts {
-            machine: Kademlia::new(id, config.clone(), seed, clock.now()).with_storing_nodes(storing_nodes),
+            machine: Kademlia::new(id, config.clone(), seed, clock.now())
+                .with_storing_nodes(storing_nodes)
+                .with_shared_addresses(links_members),
             clock,
             rpc: Arc::new(Rpc {
                 transport: transport.clone(),
@@ -115,6 +125,9 @@ impl Builder {
             join: join.clone(),
         };
         let engine = DriverHandle::new(command_sender, Some(startup));
+        if let Some(connections) = member_connections {
+            tokio::spawn(mesh::add_connected_members(connections, engine.downgrade(), id));
+        }
 
         let local_network = match &quic {
             Some(quic) => {
@@ -184,7 +197,9 @@ impl Builder {
                 ));
             }
         }
-        let publisher = reachability.clone().filter(|_| self.peer_record);
+        let publisher = reachability
+            .clone()
+            .filter(|_| self.peer_record && !links_members);
         let publisher = publisher.map(|reachability| PeerRecordPublisher {
             keypair: keypair.clone(),
             rules,

@@ -3,8 +3,8 @@
 use kad_core::raw::NetworkKind;
 
 use super::Builder;
-use crate::ModePolicy;
 use crate::members::join_file::JoinFile;
+use crate::{ModePolicy, Scope};
 
 impl Builder {
     /// Makes the node a [member](crate::members): it exchanges data only with nodes that the same authority has
@@ -13,6 +13,10 @@ impl Builder {
     /// The file replaces [`keypair`](Self::keypair), [`network`](Self::network) and [`parameters`](Self::parameters),
     /// adds bootstrap nodes, and has the defaults of [`copies`](Self::copies) and [`parity`](Self::parity). The kind of
     /// network is [`NetworkKind::Own`]. The node stores for others only if its certificate says so.
+    ///
+    /// Members reach each other by id, also behind NATs. So [`ModePolicy::Auto`] is server mode, no peer record is
+    /// published, the default [`scope`](Self::scope) is [`Scope::Any`], and the node [relays](Self::relay) without limits
+    /// other than `QuicLimits::max_upload`.
     ///
     /// A store from before the membership keeps its files and pins, and its pinned records are signed again. The store
     /// of a member with another name or network needs [`reassign_store`](Self::reassign_store).
@@ -33,7 +37,8 @@ impl Builder {
         self.parity.get_or_insert(file.parity);
         self.stores &= file.certificate().stores();
         self.peers.extend(file.bootstrap.iter().cloned());
-        if file.address.is_some() && self.mode == ModePolicy::Auto {
+        self.scope.get_or_insert(Scope::Any);
+        if self.mode == ModePolicy::Auto {
             self.mode = ModePolicy::Server;
         }
     }

@@ -241,7 +241,6 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
     }
 
     /// Whether a peer answers a PING. It then becomes a contact, if the routing table has space.
-    #[cfg(any(feature = "mainline", feature = "mdns"))]
     pub(crate) async fn ping(&self, contact: Contact<A>) -> bool {
         let pong: Result<outcome::Pong<A>, _> = self.ask(Command::Ping { contact }).await;
         pong.is_ok()

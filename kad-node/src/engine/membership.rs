@@ -48,7 +48,7 @@ impl<A: Clone> RecentContacts<A> {
     }
 
     /// Adds a contact, and drops all but the latest [`MAX_SEEDS`].
-    pub(super) fn push(&self, contact: Contact<A>) {
+    pub(crate) fn push(&self, contact: Contact<A>) {
         let mut contacts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         contacts.retain(|known| known.id != contact.id);
         contacts.push_back(contact);

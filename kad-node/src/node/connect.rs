@@ -196,7 +196,8 @@ impl PeerRecordCache {
 impl Node<QuicAddress> {
     /// Connects to a peer over the best path, and moves the connection to better paths as they are found, without
     /// interrupting it. Both ends verify the other's id, and the connection is encrypted end to end. A peer record that
-    /// was read in the last minute is reused, and read again if it does not help.
+    /// was read in the last minute is reused, and read again if it does not help. Members need no peer record, as
+    /// they keep their paths to each other; a connection to a member fails after 5 s without a path.
     ///
     /// A [`Provider`] can be given instead of an id: its announced address is tried during the lookup.
     ///
@@ -215,6 +216,18 @@ impl Node<QuicAddress> {
     ) -> Result<Connection, ConnectError> {
         let Destination { id: peer, address } = peer.into();
         let connector = self.connector_for(peer)?;
+        if self.is_member() {
+            let known = self
+                .inner
+                .engine
+                .inspect(move |machine| Some(machine.table().get(peer)?.contact.clone()));
+            let contact = address
+                .map(|address| Contact::new(peer, address))
+                .or(known.await?);
+            let record =
+                with_known_addresses(PeerRecord::default(), contact, &(connector.mdns_addresses)(&peer));
+            return Ok(connector.transport.connect(peer, &record, protocol).await?);
+        }
         let cached = connector.peer_records().get(&peer, Instant::now());
         if let Some(found) = &cached {
             match self.dial(connector, peer, found, &protocol).await {
@@ -252,6 +265,13 @@ impl Node<QuicAddress> {
             connector.peer_records().remove(&peer);
         }
         Ok(connection?)
+    }
+
+    /// The path that requests to a peer take, with its current round-trip time. `None` without a connection, and for a
+    /// member whose path has fallen silent, which takes up to 9 s to detect. It sends nothing.
+    #[must_use]
+    pub fn path_to(&self, peer: NodeId) -> Option<PathReport> {
+        self.inner.quic.as_ref()?.path_to(&peer)
     }
 
     /// Connects to a peer at the addresses that were found, and monitors the path to it.

@@ -3,6 +3,7 @@
 use kad_core::{Instant, NodeId};
 
 use super::{Action, Agent, Connection, Event};
+use crate::nat::coordinator::waits;
 use crate::nat::reachability::Mode;
 use crate::nat::relay::{CircuitId, ClosedCircuit, Relay};
 use crate::wire::nat::{CircuitLimits, NatRefusal, NatRequest, NatResponse};
@@ -17,7 +18,7 @@ impl Agent {
         out: &mut Vec<Action>,
     ) -> Result<NatResponse, NatRefusal> {
         // A peer with a reservation or circuit may have moved since its last request.
-        if request.depends_on_address() && relay.has_client(from.peer) {
+        if request.depends_on_address() && relay.has_client(from.peer) && !from.is_relayed {
             relay.update_address(now, from.peer, from.address);
             notify_closed(relay, None, out);
         }
@@ -90,9 +91,13 @@ impl Agent {
             _ => return Err(NatRefusal::NoCircuit),
         };
         let rtt = *self.client_rtts.get(&peer).ok_or(NatRefusal::NoCircuit)?;
-        let [own_wait, wait] = self
-            .coordinator
-            .introduce(now, (from.peer, from.rtt), (peer, rtt))?;
+        let [own_wait, wait] = match self.config.links_members {
+            // A member that has restarted or moved needs a new round at once.
+            true => waits(from.rtt, rtt),
+            false => self
+                .coordinator
+                .introduce(now, (from.peer, from.rtt), (peer, rtt))?,
+        };
         let request = NatRequest::Sync { circuit, wait };
         out.push(Action::Request { peer, request });
         Ok(NatResponse::Sync { wait: own_wait })

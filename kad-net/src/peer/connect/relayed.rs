@@ -49,7 +49,11 @@ pub(crate) async fn open(
         // The peer refused it or is gone.
         () = circuit.closed() => return Err(failed(RelayError::PeerSilent)),
     };
-    if session.is_healthy() {
+    // If both ends have opened a circuit at the same time, they must not both close theirs.
+    let best = session.best().borrow().clone();
+    let has_priority = network.transport.local < session.peer
+        && best.is_some_and(|best| best.kind() == PathKind::Relayed && best.connection.side().is_server());
+    if session.is_healthy() && !has_priority {
         // Another path was faster.
         relayed.close(code::UNUSED, b"");
         return Ok(());

@@ -101,8 +101,11 @@ impl Circuit {
         info: CircuitInfo,
     ) -> Option<Arc<Self>> {
         let (circuits, relay) = (&network.circuits, pooled.peer);
-        // Outbound circuits have other limits.
-        if info.side == Side::Responder && circuits.count_at(relay) >= MAX_PER_RELAY {
+        // Outbound circuits have other limits, and one member may relay for all others.
+        if info.side == Side::Responder
+            && network.links.is_none()
+            && circuits.count_at(relay) >= MAX_PER_RELAY
+        {
             return None;
         }
         let Some(route) = network.sideband.routes.add(pooled.address, info.id) else {

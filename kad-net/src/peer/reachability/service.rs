@@ -118,7 +118,10 @@ impl Service {
         if let Some(mut relay) = config.relay.clone() {
             // Each reservation keeps a connection open, and half of the pool is for other uses.
             relay.reservations = relay.reservations.min(network.transport.limits.connections / 2);
-            network.sideband.serve_relay(Relay::new(relay, &seed));
+            network.sideband.serve_relay(match config.links_members {
+                true => Relay::for_members(&seed),
+                false => Relay::new(relay, &seed),
+            });
         }
         let (refresh_interval, idle_timeout) =
             (config.refresh_interval, network.transport.limits.idle_timeout);
@@ -274,9 +277,11 @@ impl Service {
                 }
                 Action::NetworkChanged => self.network.network_changed(),
                 Action::EnteredGlobalScope => {
-                    tracing::info!(
-                        "this node has connected to nodes of the internet, and now checks whether others can reach it there"
-                    );
+                    if self.network.links.is_none() {
+                        tracing::info!(
+                            "this node has connected to nodes of the internet, and now checks whether others can reach it there"
+                        );
+                    }
                     self.network.connector.enter_global_scope();
                 }
                 Action::Mode(mode) => tracing::info!(?mode, "the reachability checks have chosen the mode"),

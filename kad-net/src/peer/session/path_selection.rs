@@ -48,6 +48,11 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
+    /// Whether frames were sent since an earlier reading, and nothing has arrived.
+    pub(crate) const fn is_unanswered_since(self, earlier: Self) -> bool {
+        self.received == earlier.received && self.ack_eliciting != earlier.ack_eliciting
+    }
+
     /// Adds the counters of one connection.
     pub(crate) fn plus(mut self, stats: &quinn::ConnectionStats) -> Self {
         let sent = stats.frame_tx;

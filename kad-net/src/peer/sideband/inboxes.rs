@@ -35,6 +35,9 @@ const ENDPOINT_BIT: u16 = 1 << 15;
 /// The number of the endpoint for inbound connections.
 pub(crate) const SERVER_ENDPOINT: u16 = ENDPOINT_BIT;
 
+/// The number of the endpoint that dials through relays, and accepts the relayed DHT connections of members.
+pub(crate) const RELAYED_ENDPOINT: u16 = SERVER_ENDPOINT + 1;
+
 /// The bit of long headers, which only handshakes have.
 pub(crate) const LONG_HEADER: u8 = 0x80;
 
@@ -96,10 +99,15 @@ impl Inboxes {
         true
     }
 
+    /// The inbox of [`RELAYED_ENDPOINT`].
+    pub(crate) fn relayed(&self) -> Arc<Inbox> {
+        self.dialled.lock().entry(RELAYED_ENDPOINT).or_default().clone()
+    }
+
     /// Creates an inbox with an unused number.
     pub(crate) fn open(&self) -> io::Result<(u16, Arc<Inbox>)> {
         let mut dialled = self.dialled.lock();
-        let mut numbers = SERVER_ENDPOINT + 1..=u16::MAX;
+        let mut numbers = RELAYED_ENDPOINT + 1..=u16::MAX;
         let number = numbers
             .find(|n| !dialled.contains_key(n))
             .ok_or(io::ErrorKind::QuotaExceeded)?;

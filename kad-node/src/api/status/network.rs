@@ -33,6 +33,7 @@ impl ApiOptions {
             .find(|candidate| candidate.kind == CandidateKind::Verified);
         let mode = *node.mode().borrow();
         match (self.mode, mode, verified, self.external_address) {
+            (_, Mode::Server, ..) if node.is_member() => member_paths(node),
             (ModePolicy::Server | ModePolicy::Client, ..) => "by configuration".to_owned(),
             (_, Mode::Server, Some(verified), _) => format!("peers have reached it at {}", verified.address),
             (_, Mode::Server, None, Some(address)) => {
@@ -48,6 +49,19 @@ impl ApiOptions {
                 let interfaces: Vec<_> = interfaces.iter().map(if_addrs::Interface::ip).collect();
                 client_advice(node.local().address.sockets()[0], &interfaces)
             }
+        }
+    }
+}
+
+/// How the other members reach this member.
+fn member_paths(node: &Node) -> String {
+    let members = node.members().certificates().into_iter();
+    let paths = members.filter_map(|member| node.path_to(member.id()));
+    let (relayed, direct): (Vec<_>, Vec<_>) = paths.partition(|path| path.relay.is_some());
+    match (direct.len(), relayed.len()) {
+        (0, 0) => "it is a member, and has no path to another member".to_owned(),
+        (direct, relayed) => {
+            format!("it is a member; paths to other members: {direct} direct, {relayed} relayed")
         }
     }
 }

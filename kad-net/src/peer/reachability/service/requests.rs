@@ -56,6 +56,10 @@ impl Service {
                 circuit.on_closed_by_relay();
                 Ok(())
             }
+            NatRequest::Open { to } if self.network.links.is_some() => match self.reserve_for(to) {
+                Some(()) => return self.ask_agent(inbound, request),
+                None => Err(NatRefusal::NoReservation),
+            },
             _ => return self.ask_agent(inbound, request),
         };
         match result {
@@ -64,9 +68,29 @@ impl Service {
         }
     }
 
-    /// Accepts a circuit that a peer has opened, if this node has a reservation at its relay.
+    /// Makes a reservation on behalf of a member; `None` without a working direct connection to that member.
+    fn reserve_for(&mut self, member: NodeId) -> Option<()> {
+        let (network, mut out) = (self.network.clone(), Vec::new());
+        network.path_to(&member)?;
+        let pooled = network.transport.pool.get(&member)?;
+        let (mut relay, from) = (network.sideband.relay()?.lock(), connection(&pooled));
+        let response = self.agent.answer(
+            network.now(),
+            Some(&mut relay),
+            &from,
+            &NatRequest::Reserve,
+            0,
+            &mut out,
+        );
+        drop(relay);
+        self.perform(out);
+        matches!(response, Response::Ready(NatResponse::Reserved { .. }))
+            .then(|| drop(self.clients.insert(member, pooled)))
+    }
+
+    /// Accepts a circuit that a peer has opened, if its relay is a member or has a reservation of this node.
     fn accept_circuit(&self, pooled: &ConnectionGuard, info: CircuitInfo) -> Result<(), NatRefusal> {
-        if !self.relays.contains_key(&pooled.peer) {
+        if self.network.links.is_none() && !self.relays.contains_key(&pooled.peer) {
             return Err(NatRefusal::NoReservation);
         }
         let circuit = Circuit::register(&self.network, pooled, info).ok_or(NatRefusal::Full)?;
