@@ -22,6 +22,7 @@ router.py        the kinds of NAT as rules of nftables; port mapping by miniupnp
 topology.py      the internet, homes, and moves from one home to another
 nodes.py         kad-node in the lab: the public network, daemons and commands
 pairs.py         a node that connects to another one, which echoes a megabyte
+members.py       a network of members: a server, and machines in homes
 requirements.py  the programs and privileges that the lab needs
 results.py       statistics and tables of measurements
 punch.py         hole punching without kad-node, to test the lab itself

@@ -11,9 +11,9 @@ EXAMPLES = "run `cargo build --workspace --examples`, and add target/debug/examp
 REMEDIES = {
     "kad-node": "run `cargo build --release`, and add target/release to PATH",
     **dict.fromkeys(("public_network", "response_times", "lookups_during_put", "mainline"), EXAMPLES),
-    **dict.fromkeys(("ip", "tc", "nft"), "run `.ci/setup`"),
+    **dict.fromkeys(("ip", "tc", "nft", "ssh", "scp", "sshd"), "run `.ci/setup`"),
     **dict.fromkeys(("miniupnpd", "aria2c", "node"), "run `.ci/setup long`"),
-    **dict.fromkeys(("ssh", "scp", "sshd", "iperf3"), "run `.ci/setup speed`"),
+    "iperf3": "run `.ci/setup speed`",
 }
 
 
