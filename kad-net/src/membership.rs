@@ -143,4 +143,14 @@ impl Membership {
     pub fn version(&self, id: NodeId) -> Option<String> {
         self.members.borrow().get(&id)?.version.clone()
     }
+
+    #[cfg(feature = "quic")]
+    pub(crate) fn set_version(&self, id: NodeId, version: String) {
+        self.members.send_if_modified(|members| {
+            members
+                .entry(id)
+                .and_modify(|member| member.version = Some(version));
+            false
+        });
+    }
 }

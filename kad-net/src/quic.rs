@@ -22,6 +22,7 @@
 
 pub(crate) mod accept;
 pub(crate) mod address;
+pub(crate) mod admission;
 pub(crate) mod clock;
 pub(crate) mod config;
 pub(crate) mod counters;
@@ -62,7 +63,6 @@ pub use self::counters::SocketStats;
 pub use self::datagram_socket::DatagramSocket;
 pub use self::error::{BindError, QuicError};
 pub use self::state::QuicReply;
-pub use self::tls::NetworkSecret;
 pub use crate::nat::NatConfig;
 pub use crate::peer::connect::AddressHints;
 pub use crate::peer::krpc_socket::KrpcSocket;
@@ -99,9 +99,6 @@ pub struct QuicConfig {
     pub keypair: Keypair,
     /// The network; members of another one cannot connect.
     pub network: NetworkId,
-    /// The secret of a closed network: peers without it cannot connect. Use 32 random bytes, not a password, as
-    /// other hosts can test secrets against what a node shows them. Default none.
-    pub secret: Option<NetworkSecret>,
     /// With a membership, only members of the same authority can connect or be dialled. Default none.
     pub membership: Option<Membership>,
     /// Addresses to listen on: at most one of each address family. Port zero is any free port.
@@ -121,7 +118,6 @@ impl QuicConfig {
         Self {
             keypair,
             network,
-            secret: None,
             membership: None,
             listen,
             socket: None,
@@ -185,7 +181,7 @@ impl QuicTransport {
 
         let (keypair, limits) = (&config.keypair, config.limits);
         let id = keypair.node_id();
-        let setup = Setup::new(keypair, config.network, config.secret, &limits)?;
+        let setup = Setup::new(keypair, config.network, &limits)?;
         let (sockets, clock, tasks) = (
             Arc::new(SocketCounters::default()),
             Clock::new(),
@@ -208,6 +204,7 @@ impl QuicTransport {
         let (nat, nat_requests) = mpsc::channel(peer::MAX_NAT_REQUESTS);
         let state = Arc::new(TransportState {
             local: id,
+            membership: config.membership,
             pool: Pool::new(id, &limits),
             validated_handshakes: FairSemaphore::new(limits.pending_handshakes),
             unvalidated_handshakes: FairSemaphore::new(limits.pending_handshakes),

@@ -61,6 +61,9 @@ use crate::{ModePolicy, Node};
 /// The OpenAPI 3.1 document of the API, in JSON. A test generates it from [`types`].
 pub const OPENAPI: &str = include_str!("../openapi.json");
 
+/// The file in the [data directory](ApiOptions::data) with the node's [`JoinFile`](crate::members::JoinFile).
+pub const MEMBER_FILE: &str = "member.json";
+
 /// What the API cannot learn from its [`Node`].
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -77,8 +80,6 @@ pub struct ApiOptions {
     pub mode: ModePolicy,
     /// The configured external address, which the status explains.
     pub external_address: Option<SocketAddr>,
-    /// Whether the network has a secret. Without a secret, the status warns of trusted peers at public addresses.
-    pub has_secret: bool,
 }
 
 impl ApiOptions {
@@ -120,12 +121,6 @@ impl ApiOptions {
             ..self
         }
     }
-
-    /// Sets `has_secret`.
-    #[must_use]
-    pub fn has_secret(self, has_secret: bool) -> Self {
-        Self { has_secret, ..self }
-    }
 }
 
 /// The routers of one node. Clones share the limits on transfers, and keep the node running.
@@ -146,6 +141,7 @@ struct Shared {
     leave_turn: Mutex<()>,
     leaving: watch::Sender<Leaving>,
     has_left: watch::Sender<bool>,
+    has_created_network: watch::Sender<bool>,
 }
 
 impl Api {
@@ -162,6 +158,7 @@ impl Api {
             leave_turn: Mutex::default(),
             leaving: watch::Sender::default(),
             has_left: watch::Sender::default(),
+            has_created_network: watch::Sender::default(),
         });
         Self { node, shared }
     }
@@ -196,6 +193,18 @@ impl Api {
             .has_left
             .subscribe()
             .wait_for(|has_left| *has_left)
+            .await;
+    }
+
+    /// Waits until a request has created a network of members. The owner of the node then starts it again, with the
+    /// [`MEMBER_FILE`] as its membership.
+    pub async fn network_created(&self) {
+        // This value has the sender.
+        let _ = self
+            .shared
+            .has_created_network
+            .subscribe()
+            .wait_for(|has_created| *has_created)
             .await;
     }
 

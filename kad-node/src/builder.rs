@@ -20,9 +20,7 @@ use futures::future::BoxFuture;
 use kad_core::raw::{Config, NetworkKind};
 use kad_core::{Keypair, NetworkId, Parameters};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
-use kad_net::quic::{
-    DatagramSocket, NatConfig, NetworkSecret, QuicAddress, QuicConfig, QuicLimits, QuicTransport,
-};
+use kad_net::quic::{DatagramSocket, NatConfig, QuicAddress, QuicConfig, QuicLimits, QuicTransport};
 use kad_net::wire::Scope;
 use kad_net::{Transport, WireAddress as _};
 use kad_store::store::PutRule;
@@ -68,10 +66,11 @@ pub struct Builder {
     keypair: Option<Keypair>,
     network: String,
     membership: Option<JoinFile>,
-    network_secret: Option<NetworkSecret>,
+    /// The key of the standalone node that this node is, or joins.
+    local_authority: Option<Keypair>,
     network_kind: Option<NetworkKind>,
     /// At the start of the node, it is removed unless the node is standalone.
-    standalone_secret: Option<NetworkSecret>,
+    standalone_key: Option<Keypair>,
     parameters: Parameters,
     copies: Option<usize>,
     parity: Option<Parity>,
@@ -109,9 +108,9 @@ impl Default for Builder {
             keypair: None,
             network: DEFAULT_NETWORK.to_owned(),
             membership: None,
-            network_secret: None,
+            local_authority: None,
             network_kind: None,
-            standalone_secret: None,
+            standalone_key: None,
             parameters: Parameters::default(),
             copies: None,
             parity: None,
@@ -168,18 +167,10 @@ impl Builder {
         self
     }
 
-    /// A secret of the network: nodes without it can neither join nor send requests. Default none. Used only by
-    /// [`spawn`](Self::spawn); another transport decides itself which peers it accepts.
-    #[must_use]
-    pub fn network_secret(mut self, secret: NetworkSecret) -> Self {
-        self.network_secret = Some(secret);
-        self
-    }
-
     /// Whether the peers are one's own machines, which may use the whole store, or strangers, which get shares. A data
     /// directory records the kind at the first start, and only this setting changes it.
     ///
-    /// Default: [`NetworkKind::Own`] with a [secret](Self::network_secret), or if the network has a name, a bootstrap
+    /// Default: [`NetworkKind::Own`] with a [membership](Self::membership), or if the network has a name, a bootstrap
     /// node or a listening address, and all its addresses are private. A wildcard address counts as the addresses of
     /// the machine. Otherwise, and with [`spawn_with`](Self::spawn_with), [`NetworkKind::Open`].
     #[must_use]
@@ -189,11 +180,18 @@ impl Builder {
     }
 
     /// Makes the node standalone, unless a setting or the data directory selects a network. A standalone node listens on
-    /// loopback, uses no mDNS, and accepts only nodes with this secret, which it trusts with its whole store. It records
-    /// no kind of network. Default: such a node is a member of the open network [`DEFAULT_NETWORK`].
+    /// loopback, uses no mDNS, and accepts only nodes that [join it](Self::join_standalone) with this key. It trusts them
+    /// with its whole store, and records no kind of network. Default: such a node is in the open network [`DEFAULT_NETWORK`].
     #[must_use]
-    pub fn standalone_by_default(mut self, secret: NetworkSecret) -> Self {
-        self.standalone_secret = Some(secret);
+    pub fn standalone_by_default(mut self, key: Keypair) -> Self {
+        self.standalone_key = Some(key);
+        self
+    }
+
+    /// Connects only to the [standalone](Self::standalone_by_default) node with this key, as another process on its machine.
+    #[must_use]
+    pub fn join_standalone(mut self, key: Keypair) -> Self {
+        self.local_authority = Some(key);
         self
     }
 
@@ -435,7 +433,7 @@ impl Builder {
 
     /// Whether to find members through BitTorrent's Mainline DHT when no known node answers, and to announce this node
     /// there. Default false: firewalls of offices take this traffic for file sharing, and anyone who knows the name of
-    /// a network without a secret learns the addresses of its members. `docs/mainline.md` has the details.
+    /// a network without certificates learns the addresses of its nodes. `docs/mainline.md` has the details.
     #[cfg(feature = "mainline")]
     #[must_use]
     pub fn mainline(mut self, mainline: bool) -> Self {
@@ -521,7 +519,6 @@ impl Builder {
                 false => Scope::Any,
             };
         let mut config = QuicConfig {
-            secret: self.network_secret.clone(),
             socket: self.socket.clone(),
             limits: self.quic.clone(),
             nat: self.nat_config(scope, !contacts.is_empty()),
@@ -531,7 +528,10 @@ impl Builder {
         let store = self
             .open_store(has_lasting_key.then(|| keypair.node_id()), saved)
             .await?;
-        config.membership = store.membership.clone();
+        config.membership = store
+            .membership
+            .clone()
+            .or_else(|| self.local_membership(&keypair));
         let bound = match has_default_listen {
             true => bind_default(&mut config, self.default_port),
             false => QuicTransport::bind(config.clone()).map_err(SpawnError::from),
@@ -548,12 +548,9 @@ impl Builder {
         // A start that fails at a wrong listening address records nothing.
         if let Some(kind) = kind_to_record {
             recorded.record_network_kind(&store.saved, kind);
-            // The store does not keep the secret, and a start without the secret must not trust strangers.
-            if self.network_secret.is_none() || kind == NetworkKind::Open {
-                store
-                    .saved
-                    .write_row(&store.storage, Document::Defaults, &recorded);
-            }
+            store
+                .saved
+                .write_row(&store.storage, Document::Defaults, &recorded);
         }
         if let Some(address) = self.external_address {
             transport.reachability().set_mapped(vec![address]);
@@ -575,10 +572,14 @@ impl Builder {
     ) -> Option<NetworkKind> {
         self.network_kind = self.network_kind.or_else(|| recorded.network_kind());
         if self.has_chosen_network(contacts) {
-            self.standalone_secret = None;
+            self.standalone_key = None;
         }
-        if let Some(secret) = &self.standalone_secret {
-            (self.network_secret, self.network_kind) = (Some(secret.clone()), Some(NetworkKind::Own));
+        if self.membership.is_some() {
+            // A later start without the membership must not trust strangers.
+            return None;
+        }
+        if let Some(key) = &self.standalone_key {
+            (self.local_authority, self.network_kind) = (Some(key.clone()), Some(NetworkKind::Own));
             self.listen = vec![(Ipv4Addr::LOCALHOST, 0).into()];
             return None;
         }
@@ -587,7 +588,7 @@ impl Builder {
         }
         let kind = self.default_network_kind(bootstrap, contacts, &network_kind::interfaces());
         self.network_kind = Some(kind);
-        let is_final = kind == NetworkKind::Open || self.network_secret.is_some() || !bootstrap.is_incomplete;
+        let is_final = kind == NetworkKind::Open || !bootstrap.is_incomplete;
         is_final.then_some(kind)
     }
 
@@ -624,7 +625,7 @@ impl Builder {
         {
             return Err(SpawnError::OtherNetwork);
         }
-        self.standalone_secret = None;
+        self.standalone_key = None;
         self.spawn_on(keypair, Arc::new(transport), None).await
     }
 

@@ -58,6 +58,12 @@ pub enum SpawnError {
         "the transport belongs to another network; open it with the name and the parameters of the builder"
     )]
     OtherNetwork,
+    /// The store belongs to a member with another name or network.
+    #[error("the store belongs to the member {recorded}")]
+    OtherMember {
+        /// The name of that member, and the id of its network.
+        recorded: String,
+    },
     /// The parameters of the network are invalid.
     #[error("invalid network parameters: {0}")]
     Parameters(&'static str),

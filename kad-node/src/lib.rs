@@ -147,7 +147,7 @@ pub use kad_net::peer_record::PeerRecord;
 pub use kad_net::quic::ConnectError as DialError;
 pub use kad_net::quic::{
     BindError, Connection, ConnectionError, DatagramError, DatagramSocket, InvalidProtocol, ListenError,
-    Listener, NetworkSecret, PathKind, PathReport, Protocol, QuicAddress, QuicLimits, Stream, StreamError,
+    Listener, PathKind, PathReport, Protocol, QuicAddress, QuicLimits, Stream, StreamError,
 };
 pub use kad_net::wire::Scope;
 pub use kad_net::{Answer, Transport, TransportStats, WireAddress};

@@ -1,15 +1,42 @@
 //! Networks of members: an authority gives each node a name, and can revoke it. `docs/members.md` is the guide.
+//!
+//! ```
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use kad_node::members::{JoinFile, MemberOptions};
+//! use kad_node::{Node, identity};
+//!
+//! // An application saves the key with `identity::write_new`, and each file with `JoinFile::write`.
+//! let authority = identity::generate()?;
+//! let file = JoinFile::new(&authority, "family".parse()?, "server".parse()?, identity::generate()?, true);
+//! let server = Node::builder().listen("127.0.0.1:0".parse()?).membership(file).spawn().await?;
+//!
+//! let file = server.members().add(&authority, "home".parse()?, MemberOptions::default()).await?;
+//! let home = Node::builder().listen("127.0.0.1:0".parse()?).membership(file).spawn().await?;
+//! home.joined().await?;
+//! assert_eq!(home.members().id_of(&"server".parse()?), Some(server.id()));
+//!
+//! server.members().revoke(&authority, &"home".parse()?).await?;
+//! assert!(server.members().is_revoked(home.id()));
+//! # Ok(())
+//! # }
+//! ```
 
+mod authority;
+pub(crate) mod entries;
 pub(crate) mod join_file;
 pub(crate) mod reference;
+mod status;
+pub(crate) mod upkeep;
 
 use kad_core::NodeId;
 use kad_net::WireAddress;
 use kad_net::membership::Membership;
 pub use kad_net::membership::{Certificate, InvalidMemberName, MAX_MEMBERS, MemberName};
 
+pub use self::authority::{MemberError, MemberOptions, Revoked};
 pub use self::join_file::{DEFAULT_COPIES, JoinFile};
 pub use self::reference::{NameOrId, ParseNameOrIdError, ResolveError};
+pub use self::status::MemberStatus;
 use crate::{Node, QuicAddress};
 
 /// The members of a node's network; see [`Node::members`]. Methods that are not `async` answer from memory.
@@ -34,6 +61,12 @@ impl<A: WireAddress> Node<A> {
 impl<A: WireAddress> Members<'_, A> {
     fn membership(&self) -> Option<&Membership> {
         self.node.inner.membership.as_ref()
+    }
+
+    /// The name of the network.
+    #[must_use]
+    pub fn network(&self) -> Option<&MemberName> {
+        Some(&self.node.inner.join_file.as_ref()?.network)
     }
 
     /// The certificates of the members that are not revoked, including this node's.

@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kad_core::raw::{Command, Config, Event, Kademlia, NetworkKind, QueryStats, Stats};
-use kad_core::{Contact, Key, Keypair, NetworkId, NodeId, Rules, outcome};
+use kad_core::{Contact, Key, Keypair, NetworkId, NodeId, Parameters, Rules, outcome};
 use kad_net::membership::Membership;
 use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
@@ -62,6 +62,7 @@ use crate::engine::membership::JoinState;
 use crate::error::{JoinError, NodeError};
 use crate::files::code::Parity;
 use crate::files::purge::purge;
+use crate::members::join_file::JoinFile;
 use crate::peer::Peer;
 use crate::storage::deny::DenyList;
 use crate::storage::policy::Policy;
@@ -114,6 +115,12 @@ pub(crate) struct Inner<A> {
     pub(crate) is_standalone: bool,
     /// `None` outside a network of members.
     pub(crate) membership: Option<Membership>,
+    pub(crate) join_file: Option<JoinFile>,
+    /// Held while a member is added, so that two concurrent calls cannot give one name.
+    pub(crate) adding_member: tokio::sync::Mutex<()>,
+    pub(crate) parameters: Parameters,
+    /// The requested listening addresses, which may be wildcards.
+    pub(crate) listen: Vec<SocketAddr>,
     pub(crate) local: Contact<A>,
     pub(crate) events: broadcast::Sender<Event<A>>,
     pub(crate) join: Receiver<JoinState>,

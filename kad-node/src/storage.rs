@@ -3,6 +3,7 @@
 //! An acknowledged record is durable, and a flush takes as long for one record as for a hundred, so the records of a
 //! batch share one (group commit). Reads do not pass through this thread; they see the state of the last flush.
 
+pub(crate) mod adoption;
 pub(crate) mod data_directory;
 pub(crate) mod deny;
 mod disk;

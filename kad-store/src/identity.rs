@@ -49,6 +49,15 @@ impl Identity {
         Ok(())
     }
 
+    /// The node that a store has recorded.
+    ///
+    /// # Errors
+    /// Errors of the backend.
+    pub fn recorded_node(meta: &Meta<'_>) -> Result<Option<NodeId>, StoreError> {
+        let row = meta.get(NODE_KEY.as_bytes())?;
+        Ok(row.and_then(|row| str::from_utf8(&row).ok()?.parse().ok()))
+    }
+
     /// Records the format, and the fields that are not `None`; for [`Store::update_meta`](crate::Store::update_meta).
     /// Only rows that differ are written.
     ///

@@ -19,6 +19,7 @@ mod hostile;
 mod isolation;
 mod load;
 mod machines;
+mod members;
 mod network_kind;
 mod outcome;
 mod pinning;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use kad_core::NodeId;
 use quinn::{Connection, Endpoint, Incoming, ServerConfig};
+use tokio::time::{Instant, timeout};
 
 use super::error::code;
 use super::extension::InboundConnection;
@@ -14,7 +15,7 @@ use super::gauge::GaugeGuard;
 use super::pool::PooledConnection;
 use super::state::TransportState;
 use super::tasks::TaskToken;
-use super::{rpc, tls};
+use super::{admission, rpc, tls};
 use crate::semaphore::Permit;
 
 /// Concurrent handshakes from one host above which a Retry must validate the address. A node opens one or two at once,
@@ -90,7 +91,7 @@ fn admit(state: &TransportState, incoming: Incoming) -> Option<(Incoming, Permit
     Some((incoming, permit))
 }
 
-/// Completes the handshake within its timeout and authenticates the peer.
+/// Completes the handshake within its timeout and authenticates the peer. A stranger gets no further.
 async fn handshake(
     state: &TransportState,
     incoming: Incoming,
@@ -100,10 +101,22 @@ async fn handshake(
         Some(config) => incoming.accept_with(config),
         None => incoming.accept(),
     };
-    let connecting = tokio::time::timeout(state.limits.handshake_timeout, connecting.ok()?);
-    let connection = connecting.await.ok()?.ok()?;
+    let started = Instant::now();
+    let connection = timeout(state.limits.handshake_timeout, connecting.ok()?)
+        .await
+        .ok()?
+        .ok()?;
     match tls::peer_id(&connection) {
-        Some(peer) if peer != state.local => return Some((connection, peer)),
+        Some(peer) if peer != state.local => {
+            if let Some(membership) = &state.membership {
+                let left = state.limits.handshake_timeout.saturating_sub(started.elapsed());
+                timeout(left, admission::admit(membership, &connection))
+                    .await
+                    .ok()?
+                    .ok()?;
+            }
+            return Some((connection, peer));
+        }
         Some(local) => state.duplicates.check(&connection, local, &state.tasks),
         None => {}
     }
@@ -132,6 +145,14 @@ async fn connected(state: Arc<TransportState>, inbound: InboundConnection) {
 /// Accepts requests of one peer until its connection ends or has drained.
 pub(super) async fn serve(state: Arc<TransportState>, pooled: Arc<PooledConnection>, _open: GaugeGuard) {
     state.extension.pooled(&pooled);
+    if let Some(membership) = state.membership.clone() {
+        // Reservations and circuits end with the connection.
+        state.tasks.spawn(admission::close_on_revocation(
+            membership,
+            pooled.connection.clone(),
+            pooled.peer,
+        ));
+    }
     loop {
         let linger = async {
             pooled.draining_started().await;

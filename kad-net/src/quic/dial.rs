@@ -11,13 +11,13 @@ use kad_core::raw::Source;
 use kad_core::{Contact, NodeId};
 use quinn::{ClientConfig, Endpoint};
 
-use super::accept;
 use super::address::{QuicAddress, canonical};
 use super::dual_stack;
 use super::error::{QuicError, code};
 use super::pool::{ConnectionGuard, PoolEntry, PooledConnection};
 use super::state::TransportState;
 use super::tls;
+use super::{accept, admission};
 use crate::nat::prefix::Family;
 use crate::transport::WireAddress as _;
 
@@ -32,6 +32,11 @@ pub(crate) async fn get_or_dial(
 ) -> Result<(ConnectionGuard, bool), QuicError> {
     if to.id == state.local {
         return Err(QuicError::SelfDial);
+    }
+    if let Some(membership) = &state.membership
+        && let Some(revocation) = admission::revocation(membership, to.id)
+    {
+        return Err(QuicError::Revoked { id: revocation.id() });
     }
     let mut receiver = match state.pool.lookup(to)? {
         PoolEntry::Open(open) => return Ok((open, true)),
@@ -201,7 +206,7 @@ pub(crate) async fn race<T: Copy, C, E, F: Future<Output = Result<C, E>>>(
     }
 }
 
-/// One handshake, without a timeout. Fails if the peer is not the expected one, or is this node.
+/// One handshake, without a timeout. Fails if the peer is not the expected one, is this node, or is not admitted.
 pub(crate) async fn handshake(
     state: &TransportState,
     endpoint: Option<Endpoint>,
@@ -233,7 +238,12 @@ pub(crate) async fn handshake(
             QuicError::SelfDial
         }
         Some(expected) if found != expected => QuicError::WrongIdentity { expected, found },
-        _ => return Ok((connection, found)),
+        _ => {
+            if let Some(membership) = &state.membership {
+                admission::admit(membership, &connection).await?;
+            }
+            return Ok((connection, found));
+        }
     };
     connection.close(code::WRONG_IDENTITY, b"");
     state.counters.wrong_identity.fetch_add(1, Relaxed);
@@ -245,7 +255,7 @@ const fn specificity(error: &QuicError) -> u8 {
     match error {
         QuicError::Busy => 4,
         QuicError::WrongIdentity { .. } => 3,
-        QuicError::OtherNetwork => 2,
+        QuicError::OtherNetwork | QuicError::Revoked { .. } => 2,
         QuicError::NoSocket => 0,
         _ => 1,
     }

@@ -17,7 +17,7 @@ use quinn::{
 use super::config::QuicLimits;
 use super::error::BindError;
 use super::rate_limit::RateLimit;
-use super::tls::{NetworkSecret, Tls};
+use super::tls::Tls;
 use super::uplink::Uplink;
 use crate::transport::MAX_FRAME;
 
@@ -38,13 +38,8 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
-    pub(crate) fn new(
-        keypair: &Keypair,
-        network: NetworkId,
-        secret: Option<NetworkSecret>,
-        limits: &QuicLimits,
-    ) -> Result<Self, BindError> {
-        let tls = Tls::new(keypair, network, secret).map_err(|e| BindError::Certificate {
+    pub(crate) fn new(keypair: &Keypair, network: NetworkId, limits: &QuicLimits) -> Result<Self, BindError> {
+        let tls = Tls::new(keypair, network).map_err(|e| BindError::Certificate {
             reason: e.to_string(),
         })?;
         let uplink = Uplink::new(limits.limit_loopback);

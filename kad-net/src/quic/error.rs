@@ -53,6 +53,12 @@ pub enum QuicError {
         /// The code.
         code: u64,
     },
+    /// The authority has revoked this node or the peer.
+    #[error("the member {id} is revoked")]
+    Revoked {
+        /// The revoked node.
+        id: NodeId,
+    },
     /// There was no answer in time.
     #[error("no answer: {reason}")]
     Unreachable {
@@ -80,7 +86,7 @@ impl TransportError for QuicError {
                 Failure::Local
             }
             Self::Lost { .. } | Self::Unreachable { .. } => Failure::Unreachable,
-            Self::OtherNetwork | Self::WrongIdentity { .. } => Failure::WrongIdentity,
+            Self::OtherNetwork | Self::Revoked { .. } | Self::WrongIdentity { .. } => Failure::WrongIdentity,
             Self::AnswerTooLarge | Self::Refused { .. } => Failure::Malformed,
         }
     }
@@ -117,6 +123,7 @@ impl QuicError {
     pub(crate) fn from_connection(error: &ConnectionError) -> Self {
         match error {
             ApplicationClosed(close) if close.error_code == code::BUSY => Self::Busy,
+            ApplicationClosed(close) if close.error_code == code::NOT_A_MEMBER => Self::OtherNetwork,
             ApplicationClosed(close) => {
                 Self::lost(format!("the peer closed it with code {}", close.error_code))
             }
@@ -157,6 +164,10 @@ pub(crate) mod code {
     pub(crate) const WRONG_IDENTITY: VarInt = VarInt::from_u32(6);
     /// The node shuts down.
     pub(crate) const SHUTDOWN: VarInt = VarInt::from_u32(7);
+    /// The peer has presented no valid member certificate.
+    pub(crate) const NOT_A_MEMBER: VarInt = VarInt::from_u32(8);
+    /// One end is revoked. The reason phrase is the revocation.
+    pub(crate) const REVOKED: VarInt = VarInt::from_u32(9);
 
     // For application connections.
 
@@ -171,7 +182,7 @@ pub(crate) mod code {
 /// CRYPTO_ERROR (RFC 9001, section 4.8) of the alert `no_application_protocol` (RFC 7301, section 3.2).
 const TLS_NO_APPLICATION_PROTOCOL: u64 = 0x100 + 120;
 
-/// CRYPTO_ERROR of the alert `access_denied` (RFC 8446, section 6.2): the two nodes have different network secrets.
+/// CRYPTO_ERROR of the alert `access_denied` (RFC 8446, section 6.2): a certificate chain was refused.
 const TLS_ACCESS_DENIED: u64 = 0x100 + 49;
 
 fn is_other_network(code: TransportErrorCode) -> bool {

@@ -24,6 +24,7 @@ use super::frame::FrameSender;
 use super::gauge::{Gauge, GaugeGuard};
 use super::pool::{ConnectionGuard, Pool, PooledConnection};
 use super::tasks::TaskTracker;
+use crate::membership::Membership;
 use crate::mutex::Mutex;
 use crate::semaphore::FairSemaphore;
 use crate::transport::{Inbound, WireAddress as _};
@@ -48,6 +49,8 @@ pub(crate) struct Queues {
 /// The state of a DHT transport.
 pub(crate) struct TransportState {
     pub(crate) local: NodeId,
+    /// `None` if any node of the network is admitted.
+    pub(crate) membership: Option<Membership>,
     pub(crate) limits: QuicLimits,
     /// Whether the sockets are UDP sockets, so that the routes of the operating system apply.
     pub(crate) is_udp: bool,

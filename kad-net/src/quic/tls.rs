@@ -1,7 +1,7 @@
 //! Mutual authentication: TLS 1.3 with one Ed25519 key on each side.
 //!
 //! Only the key in the self-signed certificate counts, not names, dates or chains, because the id of a node is a hash
-//! of its key. In a network with a secret, a second certificate entry proves membership. Resumption and 0-RTT are off,
+//! of its key. Members exchange their certificates afterwards (`admission.rs`). Resumption and 0-RTT are off,
 //! as they allow replays before the identity is proven.
 
 use std::sync::Arc;
@@ -25,41 +25,6 @@ pub(crate) const SERVER_NAME: &str = "nkad";
 /// Prefix of the ALPN protocol name of application connections; the network follows.
 const APPLICATION_PREFIX: &[u8] = b"nkad-app/1/";
 
-/// A secret that all members of a network share.
-///
-/// Each member sends a keyed hash of its own public key beside its certificate. TLS 1.3 encrypts both, and the hash is
-/// useless without the private key.
-#[derive(Clone)]
-pub struct NetworkSecret([u8; 32]);
-
-impl NetworkSecret {
-    /// A secret of 32 random bytes.
-    #[must_use]
-    pub const fn new(secret: [u8; 32]) -> Self {
-        Self(secret)
-    }
-
-    /// Bytes that only members of a network with this secret know, and that do not reveal the secret. They determine
-    /// where members meet in the Mainline DHT.
-    #[must_use]
-    pub fn rendezvous_seed(&self, network: NetworkId) -> [u8; 32] {
-        // The input is longer than that of `membership`, so the two never coincide.
-        blake3::keyed_hash(&self.0, &[b"mainline", &network.as_bytes()[..]].concat()).into()
-    }
-
-    /// Proves that the node with this key has the secret.
-    fn membership(&self, key: &PublicKey) -> blake3::Hash {
-        blake3::keyed_hash(&self.0, key.as_bytes())
-    }
-}
-
-/// Omits the secret.
-impl std::fmt::Debug for NetworkSecret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("NetworkSecret")
-    }
-}
-
 /// The TLS configurations of a node: as client of DHT requests and of applications, and as server of both.
 pub(crate) struct Tls {
     pub(crate) client: Arc<QuicClientConfig>,
@@ -68,21 +33,13 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    pub(crate) fn new(
-        keypair: &Keypair,
-        network: NetworkId,
-        secret: Option<NetworkSecret>,
-    ) -> Result<Self, Box<dyn std::error::Error>> {
+    pub(crate) fn new(keypair: &Keypair, network: NetworkId) -> Result<Self, Box<dyn std::error::Error>> {
         let pkcs8 = pkcs8(keypair);
-        let certificate = certificate(&pkcs8)?;
-        let membership = secret
-            .as_ref()
-            .map(|secret| CertificateDer::from(secret.membership(&keypair.public()).as_bytes().to_vec()));
-        let chain: Vec<_> = [certificate].into_iter().chain(membership).collect();
+        let chain = vec![certificate(&pkcs8)?];
         let key = || PrivateKeyDer::Pkcs8(pkcs8.clone_key());
         let provider = Arc::new(provider());
         let algorithms = provider.signature_verification_algorithms;
-        let verifier = Arc::new(Ed25519Only { algorithms, secret });
+        let verifier = Arc::new(Ed25519Only { algorithms });
         let requests = format!("nkad/8/{network}").into_bytes();
         let applications = [APPLICATION_PREFIX, network.to_string().as_bytes()].concat();
 
@@ -116,12 +73,15 @@ impl Tls {
 
 /// The authenticated peer of a connection, after the handshake.
 pub(crate) fn peer_id(connection: &quinn::Connection) -> Option<NodeId> {
+    peer_key(connection).as_ref().map(NodeId::from_public_key)
+}
+
+pub(super) fn peer_key(connection: &quinn::Connection) -> Option<PublicKey> {
     let identity = connection
         .peer_identity()?
         .downcast::<Vec<CertificateDer<'static>>>()
         .ok()?;
-    let key = public_key(identity.first()?).ok()?;
-    Some(NodeId::from_public_key(&key))
+    public_key(identity.first()?).ok()
 }
 
 /// The server name that the client requested.
@@ -174,24 +134,17 @@ pub(crate) fn certificate(pkcs8: &PrivatePkcs8KeyDer<'_>) -> Result<CertificateD
     Ok(parameters.self_signed(&key)?.der().clone())
 }
 
-/// Accepts any certificate with an Ed25519 key whose private key the peer has, and with the membership proof if the
-/// network has a secret. The id is compared after the handshake, where the expected one is known.
+/// Accepts any certificate with an Ed25519 key whose private key the peer has. The id is compared after the handshake,
+/// where the expected one is known.
 #[derive(Debug)]
 struct Ed25519Only {
     algorithms: WebPkiSupportedAlgorithms,
-    secret: Option<NetworkSecret>,
 }
 
 impl Ed25519Only {
-    fn check(&self, certificate: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
-        let key = public_key(certificate)?;
-        let is_member = match (&self.secret, chain) {
-            (None, []) => true,
-            // Hashes are compared in constant time.
-            (Some(secret), [proof]) => secret.membership(&key) == *proof.as_ref(),
-            _ => false,
-        };
-        match is_member {
+    fn check(certificate: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+        public_key(certificate)?;
+        match chain.is_empty() {
             true => Ok(()),
             // The peer receives the alert `access_denied`.
             false => Err(Error::InvalidCertificate(
@@ -224,7 +177,7 @@ impl ServerCertVerifier for Ed25519Only {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(end_entity, intermediates)?;
+        Self::check(end_entity, intermediates)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -262,7 +215,7 @@ impl ClientCertVerifier for Ed25519Only {
         intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check(end_entity, intermediates)?;
+        Self::check(end_entity, intermediates)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -319,44 +272,14 @@ mod tests {
             .unwrap()
             .der()
             .clone();
-        let verifier = verifier(None);
-        assert!(verifier.check(&der, &[]).is_err());
-        assert!(
-            verifier
-                .check(&CertificateDer::from(vec![0x30, 3, 1, 2, 3]), &[])
-                .is_err()
-        );
-    }
-
-    fn verifier(secret: Option<[u8; 32]>) -> Ed25519Only {
-        Ed25519Only {
-            algorithms: provider().signature_verification_algorithms,
-            secret: secret.map(NetworkSecret::new),
-        }
-    }
-
-    #[test]
-    fn a_network_with_a_secret_admits_only_the_keys_of_members() {
-        let keypair = Keypair::from_secret(&[7; 32]);
-        let one = certificate(&pkcs8(&keypair)).unwrap();
-        let shows = |secret, key: &Keypair| {
-            let hash = NetworkSecret::new(secret).membership(&key.public());
-            [CertificateDer::from(hash.as_bytes().to_vec())]
-        };
-        let member = shows([1; 32], &keypair);
-        assert!(verifier(Some([1; 32])).check(&one, &member).is_ok());
-        assert!(verifier(Some([1; 32])).check(&one, &[]).is_err());
-        assert!(verifier(Some([2; 32])).check(&one, &member).is_err());
-        assert!(verifier(None).check(&one, &member).is_err());
-        let copied = shows([1; 32], &Keypair::from_secret(&[8; 32]));
-        assert!(verifier(Some([1; 32])).check(&one, &copied).is_err());
+        assert!(Ed25519Only::check(&der, &[]).is_err());
+        assert!(Ed25519Only::check(&CertificateDer::from(vec![0x30, 3, 1, 2, 3]), &[]).is_err());
     }
 
     #[test]
     fn chains_are_refused() {
         let one = certificate(&pkcs8(&Keypair::from_secret(&[7; 32]))).unwrap();
-        let verifier = verifier(None);
-        assert!(verifier.check(&one, &[]).is_ok());
-        assert!(verifier.check(&one, std::slice::from_ref(&one)).is_err());
+        assert!(Ed25519Only::check(&one, &[]).is_ok());
+        assert!(Ed25519Only::check(&one, std::slice::from_ref(&one)).is_err());
     }
 }

@@ -157,7 +157,7 @@ pub(super) const fn join_remedy(error: &JoinError) -> &'static str {
             "give a node of that DHT with --mainline-entry IP:PORT, or a member with --bootstrap HOST:PORT"
         }
         JoinError::NoMemberFound => {
-            "check that a member is running with --mainline and the same network name and secret, or give one with \
+            "check that a member is running with --mainline and the same network, or give one with \
              --bootstrap HOST:PORT"
         }
         JoinError::Stopped => "start it again",

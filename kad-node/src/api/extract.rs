@@ -16,6 +16,7 @@ use kad_core::raw::ID_BYTES;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+use super::Api;
 use super::types::{Code, Problem};
 use crate::Name;
 
@@ -31,6 +32,9 @@ pub(super) struct Query<T>(pub(super) T);
 
 /// The only parameter of a path.
 pub(super) struct Path<T>(pub(super) T);
+
+/// The path parameter of a signed record, in which the name of a member stands for its id: `NAME@MEMBER`.
+pub(super) struct RecordPath<T>(pub(super) T);
 
 /// A file or record, by its key or its name.
 pub(super) enum Target {
@@ -56,6 +60,18 @@ impl<T: FromStr<Err: Display>, S: Send + Sync> FromRequestParts<S> for Path<T> {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
         let text = extract::Path::<String>::from_request_parts(parts, state).await;
         parse("path", &text.map_err(Problem::invalid)?).map(Self)
+    }
+}
+
+impl<T: FromStr<Err: Display>> FromRequestParts<Api> for RecordPath<T> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
+        let Path::<String>(mut text) = Path::from_request_parts(parts, api).await?;
+        if let Some((name, owner)) = text.split_once('@') {
+            text = format!("{name}@{}", api.node.members().resolve(&parse("owner", owner)?)?);
+        }
+        parse("path", &text).map(Self)
     }
 }
 

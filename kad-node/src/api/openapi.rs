@@ -8,6 +8,8 @@ use super::types::*;
 
 const KEY: &str = "^[0-9a-fA-F]{64}$";
 const NAME: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$";
+const MEMBER: &str = "^[a-z0-9][a-z0-9_-]{0,62}$";
+const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
 
 #[derive(OpenApi)]
 #[openapi(components(schemas(
@@ -19,6 +21,9 @@ const NAME: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$";
     Lifetime,
     Listing,
     Lookup,
+    Member,
+    Members,
+    Membership,
     NameVersion,
     Peers,
     Pin,
@@ -28,6 +33,7 @@ const NAME: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$";
     Problem,
     Providers,
     Record,
+    Revoked,
     Status,
     StoredFile,
     Unpinned,
@@ -50,6 +56,13 @@ fn operations() -> Vec<Operation> {
             .json::<Alive>(200),
         op("get /v1/peers", "listPeers", "List the routing table").json::<Peers>(200),
         op("delete /v1/peers/{id}", "forgetPeer", "Stop counting a machine that is gone for good").json::<Forgotten>(200),
+        op("post /v1/network", "createNetwork", "Create a network of members with a new authority key, and restart as its first member")
+            .authority().query::<NewNetworkQuery>().json::<Membership>(200),
+        op("get /v1/members", "listMembers", "Ask all members for their state").json::<Members>(200),
+        op("get /v1/members/{member}", "getMember", "Ask one member for its state").json::<Member>(200),
+        op("post /v1/members/{member}", "addMember", "Add a member; the response is its join file")
+            .authority().query::<AddMemberQuery>().content(200, "application/json", json!({ "type": "object" })),
+        op("delete /v1/members/{member}", "revokeMember", "Revoke a member").authority().json::<Revoked>(200),
         op("post /v1/leave", "leave", "Hand all chunks over to the other nodes, and stop")
             .query::<LeaveQuery>().json::<Left>(200),
         op("get /v1/events", "watchNode", "Events: status (Status), peers (Peers), pin (PinChange), leaving (Leaving)")
@@ -119,6 +132,8 @@ impl Operation {
             KEY.trim_matches(['^', '$']),
             NAME.trim_matches(['^', '$'])
         );
+        let [record, key_or_record] = [NAME, &key_or_name]
+            .map(|pattern| pattern.replace("(@", &format!("(@{}|@", MEMBER.trim_matches(['^', '$']))));
         let names = path
             .split('/')
             .filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
@@ -131,10 +146,19 @@ impl Operation {
             },
             |operation, name| {
                 let (description, pattern) = match (name, method) {
-                    ("id", _) => ("A node id.", Some(KEY)),
+                    ("member", "post") => ("The name of the new member.", Some(MEMBER)),
+                    ("id" | "member", _) => ("A node id, or the name of a member.", Some(NODE)),
+                    ("key", _) if id == "lookup" => {
+                        ("A key, a node id, or the name of a member.", Some(NODE))
+                    }
+                    ("record", "get") => (
+                        "A key, `NAME`, `NAME@MEMBER` or `NAME@OWNER_ID`.",
+                        Some(&*key_or_record),
+                    ),
+                    ("record", _) => ("`NAME`, `NAME@MEMBER` or `NAME@OWNER_ID`.", Some(&*record)),
                     ("key", _) => ("A key.", Some(KEY)),
-                    ("file" | "record", "get") => ("A key, `NAME` or `NAME@OWNER_ID`.", Some(&*key_or_name)),
-                    ("name" | "record", _) => ("`NAME` or `NAME@OWNER_ID`.", Some(NAME)),
+                    ("file", "get") => ("A key, `NAME` or `NAME@OWNER_ID`.", Some(&*key_or_name)),
+                    ("name", _) => ("`NAME` or `NAME@OWNER_ID`.", Some(NAME)),
                     ("path", _) => ("A path in the directory. Its slashes need not be encoded.", None),
                     ("topic", _) => ("A key, or any other text as a topic.", None),
                     _ => panic!("{name} has no description"),
@@ -160,6 +184,15 @@ impl Operation {
         self.parameters
             .extend(parameters.iter().map(|parameter| json!(parameter)));
         self
+    }
+
+    fn authority(self) -> Self {
+        self.parameter(
+            "header",
+            "Kad-Authority",
+            "The content of the authority's key file.",
+            Some(KEY),
+        )
     }
 
     fn body(mut self) -> Self {

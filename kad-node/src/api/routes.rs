@@ -3,6 +3,7 @@
 mod events;
 mod files;
 mod lookups;
+mod members;
 mod node;
 mod pins;
 mod providers;
@@ -43,6 +44,9 @@ pub(super) fn all() -> Router<Api> {
         .route("/v1/alive", get(node::alive))
         .route("/v1/peers", get(node::peers))
         .route("/v1/peers/{id}", delete(node::forget))
+        .route("/v1/network", post(members::create_network))
+        .route("/v1/members", get(members::list))
+        .route("/v1/members/{member}", get(members::get).post(members::add).delete(members::revoke))
         .route("/v1/leave", post(node::leave))
         .route("/v1/events", get(node::events))
         .route("/v1/files", post(files::put).put(files::put))

@@ -8,12 +8,14 @@ use kad_net::WireAddress as _;
 
 pub(super) use self::health::HealthCache;
 use super::Api;
-use super::types::{Contact, Health, HealthState, IgnoredAddress, Mode, NetworkKind, Status, Storage};
+use super::types::{
+    Contact, Health, HealthState, IgnoredAddress, Membership, Mode, NetworkKind, Status, Storage,
+};
 use crate::{DiskSpace, Node, NodeError, NodeStats, QuicAddress, StorageStats};
 
 /// What the status says about a node that belongs to no network.
-pub const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, restart \
-    this node with --listen 0.0.0.0:4000, and start the other one with --bootstrap and an address of this machine";
+pub const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, run \
+    'kad-node network new NAME', and then 'kad-node member add NAME'";
 
 /// Clocks that differ by more seconds get a warning. Records of a clock ten minutes ahead are refused.
 const CLOCK_WARNING_SECS: u64 = 60;
@@ -39,13 +41,13 @@ impl Api {
                 returned_by: ignored.returned_by.to_string(),
             });
         Ok(Status {
-            warnings: [
-                self.warnings(&health, &stats),
-                options.network_warnings(node).await?,
-            ]
-            .concat(),
+            warnings: [self.warnings(&health, &stats), network::warnings(node).await?].concat(),
             health,
             id: node.id().to_string(),
+            membership: node.members().network().map(|network| Membership {
+                network: network.to_string(),
+                member: node.members().name_or_id(node.id()).to_string(),
+            }),
             mode: mode_of(node),
             mode_reason: options.mode_reason(node),
             network_kind: match node.network_kind() {
@@ -108,6 +110,9 @@ impl Api {
     fn second_node_hint(&self) -> &'static str {
         match self.node.is_standalone() {
             true => STANDALONE_HINT,
+            false if self.node.is_member() => {
+                "start another member that holds copies, or add a member with 'kad-node member add NAME'"
+            }
             false => {
                 "start a second node with --bootstrap and an address of this one; it must be a server, which this \
                       node can reach"
@@ -156,10 +161,19 @@ pub(super) fn addresses(address: &QuicAddress) -> Vec<String> {
     sockets.iter().map(ToString::to_string).collect()
 }
 
+/// A contact with its name as a member.
+pub(super) fn named(node: &Node, contact: &crate::Contact<QuicAddress>) -> Contact {
+    Contact {
+        name: node.members().name_of(contact.id).map(|name| name.to_string()),
+        ..contact.into()
+    }
+}
+
 impl From<&crate::Contact<QuicAddress>> for Contact {
     fn from(contact: &crate::Contact<QuicAddress>) -> Self {
         Self {
             id: contact.id.to_string(),
+            name: None,
             addresses: addresses(&contact.address),
         }
     }

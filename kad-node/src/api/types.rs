@@ -3,12 +3,14 @@
 //! Keys and node ids are 64 hexadecimal digits, and sizes are bytes. Later versions may add fields.
 
 mod files;
+mod members;
 mod node;
 mod problem;
 mod records;
 mod time;
 
 pub use self::files::*;
+pub use self::members::*;
 pub use self::node::*;
 pub use self::problem::*;
 pub use self::records::*;
@@ -16,6 +18,9 @@ pub use self::time::*;
 
 /// The request header with the secret of an encrypted file: the 64 digits after the `#` of its reference.
 pub const SECRET_HEADER: &str = "kad-secret";
+
+/// The request header with the private key of a network's authority: the 64 digits of its key file.
+pub const AUTHORITY_HEADER: &str = "kad-authority";
 
 /// The request header with the expected bytes of an upload without `Content-Length`, for the early check of space.
 pub const SIZE_HEADER: &str = "kad-size";

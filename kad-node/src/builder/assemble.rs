@@ -31,6 +31,7 @@ use crate::engine::driver::{Driver, DriverParts};
 use crate::engine::handle::{DriverHandle, Startup};
 use crate::engine::membership::{JoinState, RecentContacts, TableState};
 use crate::engine::rpc::Rpc;
+use crate::members::upkeep;
 use crate::node::{Inner, PeerConnector, Transfers, WithdrawRecord};
 use crate::pins::pinner;
 use crate::shared::gossip;
@@ -147,7 +148,10 @@ impl Builder {
                 let (sender, bootstrap_failed) = watch::channel(false);
                 let search = Search {
                     dht: Dht::start(socket, scope, entry_points, file).map_err(SpawnError::System)?,
-                    rendezvous: Rendezvous::new(network, self.network_secret.as_ref()),
+                    rendezvous: Rendezvous::new(
+                        network,
+                        self.membership.as_ref().map(|file| file.mainline_seed),
+                    ),
                     announces: self.mainline.announces,
                     operators: self.mainline.operators,
                     keypair: self.peer_record.then(|| keypair.clone()),
@@ -243,7 +247,11 @@ impl Builder {
             addresses,
             external_address: self.external_address,
             network_kind: config.network_kind,
-            is_standalone: self.standalone_secret.is_some(),
+            is_standalone: self.standalone_key.is_some(),
+            join_file: self.membership,
+            adding_member: tokio::sync::Mutex::default(),
+            parameters: self.parameters,
+            listen: self.listen,
             membership,
             events,
             join,
@@ -256,7 +264,7 @@ impl Builder {
             running: Mutex::new(Some(running)),
         };
         Ok(Node::new(inner, |node| async move {
-            tokio::join!(pinner::run(node.clone()), gossip::run(&node));
+            tokio::join!(pinner::run(node.clone()), gossip::run(&node), upkeep::run(&node));
         }))
     }
 

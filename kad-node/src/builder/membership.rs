@@ -1,6 +1,8 @@
 //! The settings of a member.
 
+use kad_core::Keypair;
 use kad_core::raw::NetworkKind;
+use kad_net::membership::{Certificate, Membership};
 
 use super::Builder;
 use crate::members::join_file::JoinFile;
@@ -24,6 +26,19 @@ impl Builder {
     pub fn membership(mut self, file: JoinFile) -> Self {
         self.membership = Some(file);
         self
+    }
+
+    /// The membership with which the transports of a standalone node and of its local clients admit each other. Each of
+    /// them has the authority's key, and certifies itself.
+    pub(super) fn local_membership(&self, keypair: &Keypair) -> Option<Membership> {
+        let (authority, name) = (
+            self.local_authority.as_ref()?,
+            "local".parse().expect("the name is valid"),
+        );
+        Some(Membership::new(
+            authority.public(),
+            Certificate::new(authority, name, keypair.public(), true),
+        ))
     }
 
     /// Applies the join file, whatever the order of the settings was.

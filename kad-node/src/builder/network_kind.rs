@@ -20,7 +20,6 @@ impl Builder {
     /// be commands.
     pub(super) fn has_chosen_network(&self, contacts: &[SocketAddr]) -> bool {
         self.has_named_network()
-            || self.network_secret.is_some()
             || self.network_kind.is_some()
             || self.socket.is_some()
             || self.mainline.is_used()
@@ -54,7 +53,7 @@ impl Builder {
             && !bootstrap.is_public
             && !contacts.iter().chain(&self.external_address).any(is_public)
             && !listen.iter().any(is_exposed);
-        match self.network_secret.is_some() || is_private && self.has_named_network() {
+        match is_private && self.has_named_network() {
             true => NetworkKind::Own,
             false => NetworkKind::Open,
         }
@@ -72,7 +71,6 @@ pub(super) fn interfaces() -> Vec<IpAddr> {
 #[cfg(test)]
 mod tests {
     use NetworkKind::{Open, Own};
-    use kad_net::quic::NetworkSecret;
 
     use super::*;
 
@@ -96,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn any_public_address_makes_a_network_without_a_secret_open() {
+    fn any_public_address_makes_a_network_open() {
         let named = || Builder::default().network("home");
         let dual_stack = ["192.168.1.7", "2001:db8::7"];
         assert_eq!(kind(&named(), &dual_stack), Open);
@@ -116,7 +114,5 @@ mod tests {
             named().default_network_kind(&private, &[at("8.8.8.8:4000")], &[]),
             Open
         );
-        let closed = Builder::default().network_secret(NetworkSecret::new([1; 32]));
-        assert_eq!(closed.default_network_kind(&public, &[], &[]), Own);
     }
 }

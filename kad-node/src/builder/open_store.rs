@@ -13,11 +13,12 @@ use kad_store::{
 
 use super::Builder;
 use crate::files::purge::purge;
+use crate::members::entries::Entries;
 use crate::members::join_file::JoinFile;
-use crate::storage::Storage;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::Policy;
 use crate::storage::saved_state::SavedState;
+use crate::storage::{Storage, adoption};
 use crate::{Mode, SpawnError, private};
 
 /// A store that belongs to the starting node.
@@ -49,7 +50,7 @@ impl Builder {
     ) -> Result<OpenStore, SpawnError> {
         // Invalid settings must not leave a claim behind.
         self.core_config(Mode::Server)?;
-        let network = self.standalone_secret.is_none().then(|| self.network_id());
+        let network = self.standalone_key.is_none().then(|| self.network_id());
         let identity = Identity { node, network };
         let rules = Rules::new(self.network_id(), &self.parameters);
         let deny_list = self.deny_list.take().unwrap_or_default();
@@ -66,13 +67,22 @@ impl Builder {
             .filter(|_| backend.is_none())
             .map(|files| files.path("records.redb"));
         let has_shared_set = self.membership.is_some();
-        let expected = (!self.reassign_store).then_some(identity);
+        let (join_file, may_reassign) = (self.membership.clone(), self.reassign_store);
         let membership = self.membership.as_ref().map(JoinFile::membership);
         // Opening reads an index entry of each record, which takes a second for a million of them.
         blocking(move || {
+            let claim = |backend: Deadlines| {
+                match &join_file {
+                    _ if may_reassign => {}
+                    Some(file) => adoption::check(&backend, file)?,
+                    None => identity.check(&backend)?,
+                }
+                let monitor = backend.monitor();
+                Ok::<_, SpawnError>((Store::claim(backend, limits, TAKEOVER_DELAY)?, monitor))
+            };
             let (mut store, monitor) = match (backend, file.clone()) {
-                (Some(backend), _) => claim(Deadlines::new(backend), expected, limits)?,
-                (None, Some(path)) => claim(Deadlines::new(open_redb(path)?), expected, limits)?,
+                (Some(backend), _) => claim(Deadlines::new(backend))?,
+                (None, Some(path)) => claim(Deadlines::new(open_redb(path)?))?,
                 (None, None) => (Store::in_memory(limits), CallMonitor::default()),
             };
             if let Some(put_rule) = put_rule {
@@ -82,6 +92,11 @@ impl Builder {
                 store = store.with_shared_set();
             }
             let reader = store.reader();
+            if let (Some(file), Some(membership)) = (&join_file, &membership) {
+                adoption::adopt(&mut store, file, &rules)?;
+                // The revocations apply before the transport accepts a connection.
+                reader.read_meta(|meta| Entries::load(meta, membership))?;
+            }
             let storage = Storage::start(store, monitor, file, policy.clone()).map_err(SpawnError::System)?;
             let removed = purge(&reader, &storage, &policy, &rules)?;
             if removed > 0 {
@@ -110,18 +125,6 @@ impl OpenStore {
             tracing::warn!(%error, "the store could not record its node and network; the next start tries again");
         }
     }
-}
-
-fn claim(
-    backend: Deadlines,
-    expected: Option<Identity>,
-    limits: Limits,
-) -> Result<(Store, CallMonitor), StoreError> {
-    if let Some(identity) = expected {
-        identity.check(&backend)?;
-    }
-    let monitor = backend.monitor();
-    Ok((Store::claim(backend, limits, TAKEOVER_DELAY)?, monitor))
 }
 
 async fn blocking<T: Send + 'static>(

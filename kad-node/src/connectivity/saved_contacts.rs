@@ -116,10 +116,12 @@ fn read<A: WireAddress>(
     let Some(snapshot) = state.read::<Snapshot>(document)? else {
         return Ok(Vec::new());
     };
-    if snapshot.version != VERSION || snapshot.network != network.to_string() {
-        return Err(io::Error::other(
-            "the file is from another version or another network",
-        ));
+    if snapshot.version != VERSION {
+        return Err(io::Error::other("the file is from another version"));
+    }
+    if snapshot.network != network.to_string() {
+        // The node has moved to another network.
+        return Ok(Vec::new());
     }
     let saved = snapshot.contacts.iter().take(MAX_CONTACTS);
     let parse = |saved: &SavedContact| {

@@ -39,7 +39,7 @@ pub struct JoinFile {
     pub parity: Parity,
     /// Addresses of other members. Any member that answers there is accepted.
     pub bootstrap: Vec<Peer>,
-    /// The address at which the other members dial this member, which then runs in server mode. Default none.
+    /// The address at which the other members dial this member. Default none.
     pub address: Option<Peer>,
     /// The revocations at the time when the member was added.
     pub(crate) revocations: Vec<Revocation>,

@@ -51,6 +51,8 @@ pub enum HealthState {
 pub enum Problem<A> {
     /// The store fails with this error.
     StoreFails(String),
+    /// The authority has revoked this member.
+    Revoked,
     /// The node has no peers, because joining failed.
     NotJoined(JoinError),
     /// The node is [leaving](Node::leave).
@@ -83,7 +85,7 @@ impl<A> Health<A> {
     pub fn state(&self) -> HealthState {
         match self.problems.first() {
             None => HealthState::Healthy,
-            Some(Problem::StoreFails(_) | Problem::NotJoined(_)) => HealthState::Unhealthy,
+            Some(Problem::StoreFails(_) | Problem::Revoked | Problem::NotJoined(_)) => HealthState::Unhealthy,
             Some(_) => HealthState::Degraded,
         }
     }
@@ -104,6 +106,7 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
         match self {
             Self::StoreFails(error) => write!(f, "the store fails: {error}"),
             Self::NotJoined(error) => write!(f, "the node has no peers: {error}"),
+            Self::Revoked => f.write_str("this member was revoked, and the other members refuse it"),
             Self::Leaving => f.write_str("the node is leaving"),
             Self::OneCopy(1) => f.write_str("1 chunk has no copy on another node"),
             Self::OneCopy(chunks) => write!(f, "{chunks} chunks have no copy on another node"),
@@ -151,6 +154,13 @@ impl<A: WireAddress> Node<A> {
             });
         }
         let has_joined = timeout(CHECK_TIMEOUT, self.joined()).await.is_ok();
+        if self.members().is_revoked(self.id()) {
+            return Ok(Health {
+                problems: vec![Problem::Revoked],
+                copies: Copies::default(),
+                left_to_fetch: 0,
+            });
+        }
         let (copies, is_complete) = self.compare().await?;
         let (stats, unreachable, is_leaving) = self
             .inner

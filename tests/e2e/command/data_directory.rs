@@ -66,10 +66,9 @@ fn a_default_port_in_use_is_replaced_with_a_warning() {
 #[test]
 fn a_directory_remembers_its_network_and_refuses_another() {
     let dir = tempfile::tempdir().unwrap();
-    let [data, config, secret] = ["data", "node.toml", "secret"].map(|name| dir.path().join(name));
-    run(&["key", "new", "--out", path(&secret)]).text();
+    let [data, config] = ["data", "node.toml"].map(|name| dir.path().join(name));
     let network = "network = 'mine'\ncopies = 2\nparity = '2+1'\n[parameters]\nk = 4";
-    fs::write(&config, format!("network_secret_file = {secret:?}\n{network}")).unwrap();
+    fs::write(&config, network).unwrap();
     let first = Daemon::start(&["--config", path(&config)]);
     let daemon = Daemon::start_in(&data, &["--config", path(&config), &first.bootstrap()]);
     let assert_member = |daemon: Daemon| {
@@ -81,16 +80,10 @@ fn a_directory_remembers_its_network_and_refuses_another() {
         daemon.stop(Signal::SIGTERM);
     };
     fs::write(&config, "a typo").unwrap();
-    fs::remove_file(&secret).unwrap();
     assert_member(daemon);
 
     fs::write(&config, "[parameters]\nk = 5").unwrap();
-    run(&["key", "new", "--out", path(&secret)]).text();
-    for other in [
-        ["--network", "nautilus"],
-        ["--config", path(&config)],
-        ["--network-secret-file", path(&secret)],
-    ] {
+    for other in [["--network", "nautilus"], ["--config", path(&config)]] {
         let error = finish(kad_node().args(["run", "--data", path(&data)]).args(other)).failure(2);
         assert!(
             error.contains("belongs to") && error.contains("network.json"),

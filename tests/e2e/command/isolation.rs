@@ -17,31 +17,6 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn a_network_with_a_secret_is_closed_to_nodes_without_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let [secret, other] = ["secret", "other"].map(|name| {
-        let file = dir.path().join(name);
-        run(&["key", "new", "--out", path(&file)]).text();
-        format!("--network-secret-file={}", file.display())
-    });
-    let closed = Daemon::start(&[&secret]);
-    let open = Daemon::start::<&str>(&[]);
-    run(&["ping", &closed.address, &secret]).text();
-    run(&["ping", &open.address]).text();
-    for refused in [
-        &["ping", &closed.address][..],
-        &["ping", &closed.address, &other],
-        &["ping", &open.address, &secret],
-    ] {
-        let refused = run(refused);
-        assert!(
-            !refused.status.success() && refused.stderr.contains("another network"),
-            "{refused:?}"
-        );
-    }
-}
-
-#[test]
 fn only_the_owner_can_read_a_data_directory_and_an_exposed_key_gives_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");

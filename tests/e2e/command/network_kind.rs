@@ -39,17 +39,20 @@ fn the_kind_of_network_is_recorded_and_only_the_setting_changes_it() {
 }
 
 #[test]
-fn a_public_bootstrap_node_makes_a_network_open_unless_it_has_a_secret() {
+fn a_public_bootstrap_node_makes_a_network_open_unless_it_has_members() {
     let dir = tempfile::tempdir().unwrap();
-    let secret = dir.path().join("secret");
-    run(&["key", "new", "--out", path(&secret)]).text();
-    for (kind, options) in [
-        ("open", vec![]),
-        ("own", vec!["--network-secret-file", path(&secret)]),
-    ] {
+    run(&[
+        "network",
+        "new",
+        "family",
+        "--member=server",
+        "--data",
+        path(&dir.path().join("own")),
+    ])
+    .text();
+    for kind in ["open", "own"] {
         let data = dir.path().join(kind);
-        let _daemon =
-            Daemon::start(&[vec!["--data", path(&data), "--bootstrap=192.0.2.7:4000"], options].concat());
+        let _daemon = Daemon::start(&["--data", path(&data), "--bootstrap=192.0.2.7:4000"]);
         assert_eq!(status(&data)["network_kind"], kind);
     }
 }

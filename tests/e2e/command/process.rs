@@ -208,6 +208,37 @@ impl Daemon {
         Self::start(&[&["--data", path(data)], arguments].concat())
     }
 
+    /// Creates the network "family", and starts its first member with the data directory `root/name`.
+    pub(crate) fn first_member(root: &Path, name: &str) -> Self {
+        run(&[
+            "network",
+            "new",
+            "family",
+            "--member",
+            name,
+            "--data",
+            path(&root.join(name)),
+        ])
+        .text();
+        Self::start_in(&root.join(name), &[])
+    }
+
+    /// Adds a member with these options of `member add`, and waits until it has joined. Its data directory is `root/name`,
+    /// and its join file `root/name.join`.
+    pub(crate) fn add_member(&mut self, root: &Path, name: &str, options: &[&str]) -> Self {
+        let file = root.join(format!("{name}.join"));
+        fs::write(
+            &file,
+            self.run(&[&["member", "add", "--quiet", name], options].concat())
+                .bytes(),
+        )
+        .unwrap();
+        let mut member = Self::start_in(&root.join(name), &["--join", path(&file)]);
+        self.wait_for_contact(&member.id);
+        member.wait_for_log("joined the network");
+        member
+    }
+
     /// Starts a prepared command.
     pub(crate) fn spawn(command: &mut Command) -> Self {
         let mut child = command

@@ -129,7 +129,7 @@ fn another_network_and_another_node() {
     let at = daemon.address.as_str();
     refused(
         &["lookup", KEY, "--bootstrap", at, "--network", "other"],
-        &[at, "another network", "--network-secret-file"],
+        &[at, "another network", "--join"],
     );
     let wrong = format!("{KEY}@{at}");
     refused(

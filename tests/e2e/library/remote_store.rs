@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use kad_node::files::PutFileOptions;
 use kad_node::pins::PinState;
 use kad_node::{
-    Builder, HealthState, Key, Keypair, NetworkKind, NetworkSecret, Node, PutOptions, SpawnError,
-    WireAddress as _,
+    Builder, HealthState, Key, Keypair, NetworkKind, Node, PutOptions, SpawnError, WireAddress as _,
 };
 use kad_store::{Backend as _, Change, Commit, Limits, Store, StoreError, TAKEOVER_DELAY, Table};
 use tokio::io::AsyncWriteExt as _;
@@ -333,7 +332,7 @@ async fn a_store_belongs_to_its_first_node_and_network_until_it_is_reassigned() 
         let member = |key, network| node(key).network(network).listen("127.0.0.1:0".parse().unwrap());
         let run =
             async |builder: Builder| Ok::<_, SpawnError>(builder.spawn().await?.shutdown().await.unwrap());
-        run(node(1).standalone_by_default(NetworkSecret::new([1; 32])))
+        run(node(1).standalone_by_default(Keypair::from_secret(&[9; 32])))
             .await
             .unwrap();
         run(member(1, "first")).await.unwrap();

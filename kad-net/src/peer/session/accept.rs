@@ -16,6 +16,7 @@ use super::header::{Answer, ConnectionId, Header, STREAM_APPLICATION, read_array
 use super::path::PathInfo;
 use super::{Path, PeerSession};
 use crate::peer::PeerNetwork;
+use crate::quic::admission;
 use crate::quic::error::code;
 use crate::quic::rpc::STREAM_NAT;
 
@@ -77,6 +78,13 @@ pub(crate) fn accept_path(
 /// Serves a path until it ends.
 pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<Path>) {
     let connection = path.connection.clone();
+    if let Some(membership) = session.all.membership.clone() {
+        session.all.tasks.spawn(admission::close_on_revocation(
+            membership,
+            connection.clone(),
+            session.peer,
+        ));
+    }
     loop {
         tokio::select! {
             accepted = connection.accept_bi() => {

@@ -17,6 +17,7 @@ use super::header::ConnectionId;
 use super::listener::ListenError;
 use super::windows::Windows;
 use super::{PeerSession, SessionGuard};
+use crate::membership::Membership;
 use crate::mutex::Mutex;
 use crate::peer::virtual_socket::EndpointFactory;
 use crate::quic::config::QuicLimits;
@@ -37,6 +38,7 @@ const MAX_LISTENERS: usize = 256;
 /// The sessions of a transport.
 pub(crate) struct SessionTable {
     pub(crate) local: NodeId,
+    pub(crate) membership: Option<Membership>,
     pub(crate) limits: QuicLimits,
     inner: Mutex<Inner>,
     pub(crate) nat_handler: NatHandler,
@@ -77,6 +79,7 @@ impl SessionTable {
     ) -> Arc<Self> {
         Arc::new(Self {
             local: transport.local,
+            membership: transport.membership.clone(),
             limits: transport.limits.clone(),
             inner: Mutex::default(),
             nat_handler,

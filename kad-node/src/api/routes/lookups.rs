@@ -10,14 +10,16 @@ use kad_net::nat::observation::NatMapping;
 use super::{Reply, millis};
 use crate::api::Api;
 use crate::api::extract::Path;
-use crate::api::status::addresses;
+use crate::api::status::{addresses, named};
 use crate::api::types::{
     Candidate, Contact, FoundNode, Lookup, Mode, RequestOutcome, Timestamp, TracedRequest,
 };
-use crate::{NodeAddresses, QuicAddress};
+use crate::members::NameOrId;
+use crate::{Node, NodeAddresses, QuicAddress};
 
-pub(super) async fn lookup(State(api): State<Api>, Path(key): Path<Key>) -> Reply<Lookup> {
+pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<NameOrId>) -> Reply<Lookup> {
     let node = &api.node;
+    let key = node.members().resolve(&target)?.to_key();
     let (traced, stats) = node.trace(key).await?;
     // If no peer has answered, the trace is the result.
     let (found, files, records) = match traced.closest.is_empty() {
@@ -36,19 +38,23 @@ pub(super) async fn lookup(State(api): State<Api>, Path(key): Path<Key>) -> Repl
         .map(|holder| holder.contact.map_or_else(|| node.id(), |contact| contact.id));
     Ok(Json(Lookup {
         key: key.to_string(),
-        closest: traced.closest.iter().map(Contact::from).collect(),
+        closest: traced
+            .closest
+            .iter()
+            .map(|contact| named(node, contact))
+            .collect(),
         holders: holders.map(|id| id.to_string()).collect(),
         node: found.as_ref().and_then(describe_node),
         trace: traced
             .requests
             .iter()
-            .map(|request| describe_request(key, request))
+            .map(|request| describe_request(node, key, request))
             .collect(),
         elapsed_ms: millis(stats.elapsed),
     }))
 }
 
-fn describe_request(key: Key, request: &outcome::TracedRequest<QuicAddress>) -> TracedRequest {
+fn describe_request(node: &Node, key: Key, request: &outcome::TracedRequest<QuicAddress>) -> TracedRequest {
     use outcome::RequestOutcome::{Abandoned, Answered, Failed};
     let (outcome, contacts) = match request.outcome {
         Answered { contacts } => (RequestOutcome::Answered, contacts),
@@ -57,7 +63,7 @@ fn describe_request(key: Key, request: &outcome::TracedRequest<QuicAddress>) -> 
         Abandoned => (RequestOutcome::Abandoned, 0),
     };
     TracedRequest {
-        peer: Contact::from(&request.peer),
+        peer: named(node, &request.peer),
         prefix_bits: request.peer.id.distance(key).leading_zeros(),
         named_by: request.referrer.map(|id| id.to_string()),
         sent_ms: millis(request.sent),

@@ -8,20 +8,20 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytesize::ByteSize;
 use futures::stream::{self, StreamExt as _};
-use kad_core::NodeId;
 use kad_core::raw::{Event, NetworkKind};
 use tokio::time::sleep;
 
 use super::events::{self, event};
-use super::{Reply, millis};
+use super::{Reply, members, millis};
 use crate::api::Api;
 use crate::api::extract::{Path, Query};
 use crate::api::server::Connection;
-use crate::api::status::{mode_of, short_of_space_warning};
+use crate::api::status::{mode_of, named, short_of_space_warning};
 use crate::api::types::{
-    Alive, Code, Forgotten, Health, HealthState, LeaveQuery, Leaving, Left, Peer, Peers, PinChange, Problem,
-    Status,
+    Alive, Code, Forgotten, Health, HealthState, LeaveQuery, Leaving, Left, MemberState, Peer, Peers,
+    PinChange, Problem, Status,
 };
+use crate::members::NameOrId;
 use crate::pins::PinFilter;
 use crate::{ForgetError, LeaveError, Node, NodeError};
 
@@ -54,25 +54,33 @@ pub(super) async fn alive(State(Api { node, .. }): State<Api>) -> Reply<Alive> {
         return Err(NodeError::Store(error).into());
     }
     Ok(Json(Alive {
-        node: node.local().into(),
+        node: named(&node, node.local()),
         mode: mode_of(&node),
         storage: node.stats().await?.storage.into(),
     }))
 }
 
 pub(super) async fn peers(State(api): State<Api>) -> Reply<Peers> {
-    Ok(Json(peers_of(&api.node).await?))
+    let mut peers = peers_of(&api.node).await?;
+    if api.node.is_member() {
+        peers.members = members::describe_all(&api.node).await?;
+        peers
+            .members
+            .retain(|member| !member.this_node && member.state != MemberState::Revoked);
+    }
+    Ok(Json(peers))
 }
 
 async fn peers_of(node: &Node) -> Result<Peers, NodeError> {
     let peers = node.peers().await?.into_iter().map(|peer| Peer {
-        contact: (&peer.contact).into(),
+        contact: named(node, &peer.contact),
         prefix_bits: peer.contact.id.distance(node.id().to_key()).leading_zeros(),
         round_trip_ms: peer.rtt.map(millis),
         failures: peer.failures,
     });
     Ok(Peers {
         peers: peers.collect(),
+        members: Vec::new(),
     })
 }
 
@@ -128,19 +136,21 @@ pub(super) async fn events(State(api): State<Api>, connection: Connection) -> Re
     )
 }
 
-pub(super) async fn forget(State(api): State<Api>, Path(id): Path<NodeId>) -> Reply<Forgotten> {
+pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -> Reply<Forgotten> {
+    let id = api.node.members().resolve(&peer)?;
     let notified = api.node.forget(id).await.map_err(|error| match error {
-        ForgetError::Unknown(_) => {
-            Problem::new(Code::UnknownPeer, error).with_hint(match api.node.network_kind() {
-                NetworkKind::Open => {
-                    "an open network counts only nodes that answer, so there is nothing to forget"
-                }
-                NetworkKind::Own => "'kad-node status' lists the nodes that do not answer",
-            })
-        }
-        ForgetError::Answers(_) => {
-            Problem::new(Code::Conflict, error).with_hint("to retire it, run 'kad-node leave' on its machine")
-        }
+        ForgetError::Unknown(_) => Problem::new(
+            Code::UnknownPeer,
+            format!("{peer} is not one of the storing nodes that this node counts"),
+        )
+        .with_hint(match api.node.network_kind() {
+            NetworkKind::Open => {
+                "an open network counts only nodes that answer, so there is nothing to forget"
+            }
+            NetworkKind::Own => "'kad-node status' lists the nodes that do not answer",
+        }),
+        ForgetError::Answers(_) => Problem::new(Code::Conflict, format!("node {peer} still answers"))
+            .with_hint("to retire it, run 'kad-node leave' on its machine"),
         ForgetError::Node(error) => error.into(),
     })?;
     Ok(Json(Forgotten {

@@ -19,7 +19,7 @@ use crate::api::status::addresses;
 use crate::api::types::{
     Problem, Provider, Providers, ProvidersQuery, Timestamp, Value, WriteQuery, Written,
 };
-use crate::{DEFAULT_LIFETIME, topic_key};
+use crate::{DEFAULT_LIFETIME, Node, topic_key};
 
 /// A topic names a service, whose provider should leave the list soon after its node has died.
 const TOPIC_LIFETIME: Duration = Duration::from_secs(600);
@@ -38,7 +38,12 @@ pub(super) async fn list(
     Query(query): Query<ProvidersQuery>,
 ) -> Reply<Providers> {
     let ((key, _), limit) = (parse(&topic), extract::limit(query.limit)?);
-    Ok(Json(describe(key, api.node.providers(key, limit).await?, limit)))
+    Ok(Json(describe(
+        &api.node,
+        key,
+        api.node.providers(key, limit).await?,
+        limit,
+    )))
 }
 
 pub(super) async fn watch(
@@ -49,11 +54,12 @@ pub(super) async fn watch(
 ) -> Result<Response, Problem> {
     let ((key, _), limit) = (parse(&topic), extract::limit(query.limit)?);
     let lists = api.node.watch_providers(key, limit);
+    let node = api.node.clone();
     events::respond(
         &api,
         connection,
         lists
-            .map_ok(move |list| event("providers", &describe(key, list, limit)))
+            .map_ok(move |list| event("providers", &describe(&node, key, list, limit)))
             .boxed(),
     )
 }
@@ -82,9 +88,10 @@ pub(super) async fn remove(State(api): State<Api>, Path(topic): Path<String>) ->
     Ok(Json(api.written(&stored, api.signer().node_id(), false)))
 }
 
-fn describe(key: Key, providers: Vec<crate::Provider>, limit: usize) -> Providers {
+fn describe(node: &Node, key: Key, providers: Vec<crate::Provider>, limit: usize) -> Providers {
     let providers = providers.into_iter().take(limit).map(|provider| Provider {
         id: provider.id.to_string(),
+        name: node.members().name_of(provider.id).map(|name| name.to_string()),
         addresses: provider.address.as_ref().map(addresses).unwrap_or_default(),
         payload: Value::new(&provider.payload),
         expires: Timestamp(provider.expires),

@@ -17,7 +17,7 @@ use super::events::{self, event};
 use super::{ATTACHMENT, Reply};
 use crate::api::Api;
 use crate::api::content::is_unmodified;
-use crate::api::extract::{Path, Query, Target, header, parse, small_body};
+use crate::api::extract::{Query, RecordPath, Target, header, parse, small_body};
 use crate::api::server::Connection;
 use crate::api::types::{
     Code, EXPIRES_HEADER, KEY_HEADER, Problem, Record, Timestamp, Value, WriteQuery, Written,
@@ -30,7 +30,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn get(
     State(api): State<Api>,
-    Path(target): Path<Target>,
+    RecordPath(target): RecordPath<Target>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let key = key_of(&api, &target);
@@ -60,7 +60,7 @@ pub(super) async fn get(
 
 pub(super) async fn watch(
     State(api): State<Api>,
-    Path(target): Path<Target>,
+    RecordPath(target): RecordPath<Target>,
     connection: Connection,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -95,7 +95,7 @@ pub(super) async fn watch(
 
 pub(super) async fn put(
     State(api): State<Api>,
-    Path(name): Path<Name>,
+    RecordPath(name): RecordPath<Name>,
     Query(query): Query<WriteQuery>,
     headers: HeaderMap,
     body: Body,
@@ -106,7 +106,7 @@ pub(super) async fn put(
 
 pub(super) async fn delete(
     State(api): State<Api>,
-    Path(name): Path<Name>,
+    RecordPath(name): RecordPath<Name>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     write(&api, &name, None, &WriteQuery::default(), &headers).await
@@ -149,7 +149,11 @@ async fn write(
         node.pins().stop_renewing_record(&name).await?;
     }
     let written = Written {
-        name: Some(name.to_string()),
+        name: Some(format!(
+            "{}@{}",
+            name.salt(),
+            node.members().name_or_id(signer.node_id())
+        )),
         ..api.written(&stored, signer.node_id(), put.pin && value.is_some())
     };
     Ok(([(ETAG, etag(stored.seq))], Json(written)).into_response())

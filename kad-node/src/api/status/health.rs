@@ -43,7 +43,16 @@ impl Api {
         });
         let unreachable: Vec<String> = unreachable.collect();
         let is_alone = unreachable.is_empty() && self.node.contacts().await?.is_empty();
-        let describe = |problem| {
+        let describe = |problem: &Problem<QuicAddress>| {
+            if let Problem::Unreachable(node) = problem
+                && let Some(name) = self.node.members().name_of(node.contact.id)
+            {
+                return format!(
+                    "the member {name} does not answer; it last did at {}; start it, or run 'kad-node member revoke {name}' \
+                     if it is gone for good",
+                    Timestamp(node.last_seen)
+                );
+            }
             format!(
                 "{problem}; {}",
                 self.remedy(problem, is_alone, !unreachable.is_empty())
@@ -99,6 +108,9 @@ impl Api {
         let remedy = match problem {
             Problem::StoreFails(_) => STORE_REMEDY,
             Problem::NotJoined(error) => join_remedy(error),
+            Problem::Revoked => {
+                "to join again, run 'kad-node member add' with this name on a member, and restart this node with --join FILE"
+            }
             Problem::Leaving => "wait for 'kad-node leave' to end, or interrupt it",
             Problem::IncompletePins { error: None, .. } => {
                 "wait for the download, which 'kad-node pin ls' shows"
@@ -113,6 +125,9 @@ impl Api {
                  space, so raise --max-storage, or use --network-kind own if all machines are yours"
             }
             Problem::OneCopy(_) if is_alone => self.second_node_hint(),
+            Problem::OneCopy(_) | Problem::UnderReplicated(_) if has_unreachable && self.node.is_member() => {
+                "start the members that do not answer"
+            }
             Problem::OneCopy(_) | Problem::UnderReplicated(_) if has_unreachable => {
                 "start the nodes that do not answer, or run 'kad-node forget ID' for one that is gone for good"
             }

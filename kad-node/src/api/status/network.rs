@@ -8,23 +8,23 @@ use kad_net::nat::candidates::CandidateKind;
 use crate::api::ApiOptions;
 use crate::{IgnoredAddress, Mode, ModePolicy, NetworkKind, Node, NodeError, Scope};
 
-impl ApiOptions {
-    pub(super) async fn network_warnings(&self, node: &Node) -> Result<Vec<String>, NodeError> {
-        let mut warnings = Vec::new();
-        if node.network_kind() == NetworkKind::Own && !self.has_secret {
-            let contacts = node.contacts().await?;
-            let mut sockets = contacts.iter().flat_map(|(_, contact)| contact.address.sockets());
-            warnings.extend(sockets.find(|socket| is_public(socket.ip())).map(|public| {
+pub(super) async fn warnings(node: &Node) -> Result<Vec<String>, NodeError> {
+    let mut warnings = Vec::new();
+    if node.network_kind() == NetworkKind::Own && !node.is_member() {
+        let contacts = node.contacts().await?;
+        let mut sockets = contacts.iter().flat_map(|(_, contact)| contact.address.sockets());
+        warnings.extend(sockets.find(|socket| is_public(socket.ip())).map(|public| {
                 format!(
-                    "the network has no secret, and peers at public addresses such as {public} may use all the space; \
-                     give all nodes --network-secret-file, or restart with --network-kind open"
+                    "any node can join the network, and peers at public addresses such as {public} may use all the space; \
+                     admit only members with 'kad-node network new NAME', or restart with --network-kind open"
                 )
             }));
-        }
-        warnings.extend(ignored_warning(&node.ignored_addresses()));
-        Ok(warnings)
     }
+    warnings.extend(ignored_warning(&node.ignored_addresses()));
+    Ok(warnings)
+}
 
+impl ApiOptions {
     /// Why the node is in its mode, and how to change that.
     pub(super) fn mode_reason(&self, node: &Node) -> String {
         let candidates = node.reachability().unwrap_or_default().candidates;

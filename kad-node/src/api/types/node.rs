@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Timestamp;
+use super::{Member, Membership, Timestamp};
 
 /// The state of a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -15,6 +15,8 @@ pub struct Status {
     pub warnings: Vec<String>,
     /// The id of the node.
     pub id: String,
+    /// Its name and its network, if it is a member.
+    pub membership: Option<Membership>,
     /// Server or client.
     pub mode: Mode,
     /// Why it has this mode, and how to change that.
@@ -177,6 +179,9 @@ pub struct Alive {
 pub struct Contact {
     /// Its id.
     pub id: String,
+    /// Its name, in a network of members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// Its UDP addresses.
     pub addresses: Vec<String>,
 }
@@ -187,6 +192,9 @@ pub struct Contact {
 pub struct Peers {
     /// Its contacts.
     pub peers: Vec<Peer>,
+    /// The other members that are not revoked, in a network of members. Events omit them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<Member>,
 }
 
 /// A contact of the routing table.

@@ -46,6 +46,8 @@ pub enum Code {
     NotPinned,
     /// 404: this node does not count a storing node with this id.
     UnknownPeer,
+    /// 404: the name or id stands for no member.
+    UnknownMember,
     /// 404: no route has this path.
     UnknownRoute,
     /// 405: the route has other methods.
@@ -110,9 +112,12 @@ impl Code {
             Self::InvalidRequest => 400,
             Self::Unauthorized => 401,
             Self::Forbidden | Self::NotOwner | Self::WrongSecret => 403,
-            Self::NotFound | Self::NoSuchEntry | Self::NotPinned | Self::UnknownPeer | Self::UnknownRoute => {
-                404
-            }
+            Self::NotFound
+            | Self::NoSuchEntry
+            | Self::NotPinned
+            | Self::UnknownPeer
+            | Self::UnknownMember
+            | Self::UnknownRoute => 404,
             Self::UnknownMethod => 405,
             Self::ClientTooSlow => 408,
             Self::VersionConflict

@@ -110,6 +110,9 @@ pub struct Providers {
 pub struct Provider {
     /// Its id.
     pub id: String,
+    /// Its name, in a network of members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// Its UDP addresses, if it is a server.
     pub addresses: Vec<String>,
     /// The payload of its announcement.

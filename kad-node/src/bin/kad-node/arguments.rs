@@ -11,7 +11,6 @@ use crate::bootstrap::Bootstrap;
 use crate::config::{KindSetting, Settings, given_or};
 use crate::data_directory::DataDirectory;
 use crate::failure::{EXIT_USAGE, Failure};
-use crate::key::read_secret;
 use crate::parse::{parse_count, parse_parity};
 
 /// Selects a data directory.
@@ -33,19 +32,16 @@ pub(crate) struct NetworkArgs {
     /// Name of the network [default: nautilus]
     #[arg(long, value_name = "NAME", env = "KAD_NETWORK", hide_env_values = true)]
     network: Option<String>,
-    /// Secret of a closed network, which only nodes with the same file can join; make one with 'kad-node key new'
-    #[arg(long, value_name = "FILE")]
-    network_secret_file: Option<PathBuf>,
-    /// Whose machines the peers are; a data directory records it [default: own with a secret, or in a private network
+    /// Whose machines the peers are; a data directory records it [default: own for members, or in a private network
     /// that has a name, a bootstrap node or a listening address; else open]
     #[arg(long, value_enum, value_name = "KIND")]
     network_kind: Option<KindSetting>,
     /// Copies of each chunk of a file, or one on each node of a smaller network; give all nodes the same number
-    /// [default: 5]
+    /// [default: 5; 3 for members]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     copies: Option<usize>,
     /// Parity of new files: 20+5 adds 5 parity chunks to every 20, and any 20 of the 25 restore the data; or none
-    /// [default: 20+5, or that of the running node]
+    /// [default: 20+5, none for members, or that of the running node]
     #[arg(long, value_name = "DATA+PARITY", value_parser = parse_parity)]
     pub(crate) parity: Option<Parity>,
     /// Use private addresses that peers at public addresses return; such peers can then direct packets at your local
@@ -64,8 +60,8 @@ pub(crate) struct JoinArgs {
     /// [default: KAD_BOOTSTRAP]
     #[arg(long, value_name = "[ID@]HOST:PORT", value_delimiter = ',')]
     bootstrap: Vec<Bootstrap>,
-    /// Find members through BitTorrent's Mainline DHT, without bootstrap nodes. Corporate firewalls may flag this as
-    /// BitTorrent traffic, and the name of a network without a secret is enough to find and join it
+    /// Find nodes through BitTorrent's Mainline DHT, without bootstrap nodes. Corporate firewalls may flag this as
+    /// BitTorrent traffic, and the name of a network without members is enough to find and join it
     #[arg(long)]
     mainline: bool,
     /// Node of the Mainline DHT to ask first; repeat the flag for more than one [default: dht.libtorrent.org and other
@@ -99,7 +95,7 @@ pub(crate) struct CopiesArgs {
 
 impl NodeArgs {
     /// The config file, or the defaults.
-    fn settings(&self) -> Result<Settings, Failure> {
+    pub(crate) fn settings(&self) -> Result<Settings, Failure> {
         Ok(self
             .config
             .as_deref()
@@ -130,18 +126,6 @@ impl NetworkArgs {
         settings.allow_private_addresses |= self.allow_private_addresses;
         settings.copies = self.copies.or(settings.copies);
         settings.parity = self.parity.or(settings.parity);
-        if let Some(path) = self
-            .network_secret_file
-            .as_ref()
-            .or(settings.network_secret_file.as_ref())
-        {
-            let keypair = read_secret(path).map_err(|error| {
-                Failure::new(Code::LocalFile, error)
-                    .with_hint("give the file that all nodes of the network have with --network-secret-file")
-                    .with_hint("for a new network, make the file with 'kad-node key new --out FILE'")
-            })?;
-            settings.secret = Some(keypair.secret());
-        }
         Ok(settings)
     }
 }

@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::ValueEnum;
-use kad_core::Parameters;
 use kad_core::raw::{Config, MAX_CLOSER, MAX_VALUE};
-use kad_net::quic::{NetworkSecret, QuicLimits};
+use kad_core::{Keypair, Parameters};
+use kad_net::quic::QuicLimits;
 use kad_node::files::Parity;
+use kad_node::members::JoinFile;
 use kad_node::{Builder, DEFAULT_NETWORK, Mdns, ModePolicy, NetworkKind, Node, Peer, Scope};
 use kad_store::Limits;
 use serde::{Deserialize, Serialize};
@@ -54,14 +55,17 @@ pub(crate) struct Settings {
     pub(crate) data: Option<PathBuf>,
     pub(crate) identity: Option<PathBuf>,
     pub(crate) network: Option<String>,
-    pub(crate) network_secret_file: Option<PathBuf>,
+    pub(crate) join: Option<PathBuf>,
     pub(crate) network_kind: Option<KindSetting>,
     pub(crate) copies: Option<usize>,
     #[serde(deserialize_with = "values::parity")]
     pub(crate) parity: Option<Parity>,
-    /// The content of the secret file, or the secret that the data directory has saved.
+    /// The content of a daemon's join file.
     #[serde(skip)]
-    pub(crate) secret: Option<[u8; 32]>,
+    pub(crate) membership: Option<JoinFile>,
+    /// The key with which a command joins its standalone node.
+    #[serde(skip)]
+    pub(crate) standalone_key: Option<Keypair>,
     #[serde(deserialize_with = "values::max_storage")]
     pub(crate) max_storage: Option<u64>,
     #[serde(deserialize_with = "values::rate")]
@@ -109,11 +113,12 @@ impl Default for Settings {
             data: None,
             identity: None,
             network: None,
-            network_secret_file: None,
+            join: None,
             network_kind: None,
             copies: None,
             parity: None,
-            secret: None,
+            membership: None,
+            standalone_key: None,
             max_storage: None,
             max_upload: None,
             max_download: None,
@@ -300,6 +305,39 @@ impl Settings {
         self.network.as_deref().unwrap_or(DEFAULT_NETWORK)
     }
 
+    /// Takes the network from the join file, if there is one. Settings from before the membership must not stop the node.
+    pub(crate) fn apply_membership(&mut self) {
+        let Some(file) = &self.membership else { return };
+        let ignored = [
+            (
+                "--network",
+                self.network
+                    .as_ref()
+                    .is_some_and(|name| name != file.network.as_str()),
+            ),
+            ("--network-kind", self.network_kind == Some(KindSetting::Open)),
+            ("--identity", self.identity.take().is_some()),
+            (
+                "[parameters]",
+                self.has_parameters() && self.parameters != file.parameters,
+            ),
+            (
+                "--join with a missing file",
+                self.join.as_ref().is_some_and(|path| !path.exists()),
+            ),
+        ];
+        for (setting, _) in ignored.iter().filter(|(_, is_given)| *is_given) {
+            tracing::warn!(
+                "{setting} has no effect, as the node is a member of the network {}",
+                file.network
+            );
+        }
+        (self.network, self.parameters) = (Some(file.network.to_string()), file.parameters);
+        self.copies
+            .get_or_insert(file.copies.min(file.parameters.k.into()));
+        self.parity.get_or_insert(file.parity);
+    }
+
     pub(crate) fn has_parameters(&self) -> bool {
         self.parameters != Parameters::default()
     }
@@ -329,8 +367,13 @@ impl Settings {
         if self.allow_private_addresses {
             builder = builder.scope(Scope::Any);
         }
-        if let Some(secret) = self.secret {
-            builder = builder.network_secret(NetworkSecret::new(secret));
+        if let Some(key) = &self.standalone_key {
+            builder = builder.join_standalone(key.clone());
+        }
+        if let Some(file) = &self.membership {
+            builder = builder
+                .membership(file.clone())
+                .copies(self.core().chunk_replicas);
         }
         Ok(builder)
     }

@@ -55,8 +55,8 @@ impl<'a> ExternalStore<'a> {
             (_, Some(_)) if !cfg!(feature = "s3") => return Err(unsupported("S3")),
             (Some(_), _) if !cfg!(feature = "postgres") => return Err(unsupported("PostgreSQL")),
             (None, Some(_)) => ("--object-store needs a database", "give its URL with --store"),
-            (Some(_), _) if settings.identity.is_none() => (
-                "--store needs --identity, because a store belongs to one node id",
+            (Some(_), _) if settings.identity.is_none() && settings.membership.is_none() => (
+                "--store needs --identity or --join, because a store belongs to one node id",
                 "make a key file with 'kad-node key new', or give the file 'key' of a data directory",
             ),
             (Some(_), _) if settings.max_storage.is_none() => (

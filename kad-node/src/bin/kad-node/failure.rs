@@ -101,6 +101,7 @@ impl From<Problem> for Failure {
             | Code::InvalidRecord
             | Code::Forbidden
             | Code::NotOwner
+            | Code::UnknownMember
             | Code::Denied
             | Code::WrongSecret
             | Code::WrongKind

@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use clap::Args;
-use kad_core::NodeId;
 use kad_node::api::types::{Alive, Code, Forgotten, LeaveQuery, Leaving, Left, Pin, Status};
+use kad_node::members::NameOrId;
 use serde::Serialize;
 
 use crate::arguments::NodeArgs;
@@ -13,7 +13,6 @@ use crate::client::events::Events;
 use crate::failure::Failure;
 use crate::format::counted;
 use crate::output::{CommandResult, Output, notice, warn};
-use crate::parse::parse_node_id;
 use crate::pin::list::{self, Filter};
 use crate::progress::{NOTICE_INTERVAL, Progress, alongside};
 use crate::session::running_node;
@@ -28,9 +27,9 @@ pub(crate) const LEAVE_HELP: &str = "Example:\n  kad-node leave --data /var/lib/
                   Puts and 'kad-node status' count a machine that does not answer for a week. Run this command on one of \
                   the others if the machine is gone for good. If it returns, it counts again.")]
 pub(crate) struct ForgetArgs {
-    /// Id of the node, as 'kad-node status' prints it
-    #[arg(value_name = "ID", value_parser = parse_node_id)]
-    id: NodeId,
+    /// Name or id of the node, as 'kad-node status' prints it
+    #[arg(value_name = "NAME|ID")]
+    id: NameOrId,
     #[command(flatten)]
     node: NodeArgs,
 }

@@ -2,12 +2,14 @@
 
 use kad_core::{Key, NodeId};
 use kad_node::api::types::{Code, FoundNode, Lookup, RequestOutcome, TracedRequest};
+use kad_node::members::NameOrId;
 
 use crate::arguments::JoinArgs;
+use crate::client::invalid_response;
 use crate::failure::Failure;
 use crate::format::{self, Columns, counted};
 use crate::output::{CommandResult, Output};
-use crate::parse::parse_key;
+use crate::parse::{parse_key, without_secret};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -19,9 +21,9 @@ Examples:
 The closer a node is, the more leading bits its id shares with the key. Exit status 0: a peer has answered, even if \
 nothing was found.")]
 pub(crate) struct Args {
-    /// Key of a file or a record, or id of a node
-    #[arg(value_name = "KEY|ID", value_parser = parse_key)]
-    key: Key,
+    /// Key of a file or a record, id of a node, or name of a member
+    #[arg(value_name = "KEY|ID|NAME", value_parser = parse_target)]
+    key: NameOrId,
     /// Show each request of the lookup
     #[arg(long)]
     trace: bool,
@@ -29,8 +31,15 @@ pub(crate) struct Args {
     join: JoinArgs,
 }
 
+fn parse_target(text: &str) -> Result<NameOrId, String> {
+    without_secret(text)
+        .parse()
+        .map_err(|_| "give a key or an id of 64 hexadecimal digits, or the name of a member".to_owned())
+}
+
 pub(crate) async fn execute(args: Args) -> CommandResult {
     let session = Session::open(&args.join).await?;
+    session.check_resolves(&args.key)?;
     session
         .run(async |client| {
             let lookup: Lookup = client.get(format!("/v1/lookups/{}", args.key)).json().await?;
@@ -42,10 +51,13 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
                 return Err(Failure::new(Code::NoAnswer, "no peer has answered")
                     .with_hint("check this machine's connection, and that other nodes are running"));
             }
-            let parts: Vec<String> = [summary(&lookup), closest(args.key, &lookup)]
-                .into_iter()
-                .chain(trace)
-                .collect();
+            let parts: Vec<String> = [
+                summary(&lookup),
+                closest(parse_key(&lookup.key).map_err(invalid_response)?, &lookup),
+            ]
+            .into_iter()
+            .chain(trace)
+            .collect();
             Ok(Output::new(lookup, parts.join("\n\n")))
         })
         .await
@@ -99,7 +111,7 @@ fn closest(key: Key, lookup: &Lookup) -> String {
             "-"
         };
         table.row([
-            peer.id.as_str(),
+            peer.name.as_deref().unwrap_or(&peer.id),
             &bits.to_string(),
             copy,
             &peer.addresses.join(", "),
@@ -118,6 +130,12 @@ fn trace(requests: &[TracedRequest]) -> String {
         "result",
         "addresses",
     ]);
+    let label = |id: &str| {
+        let asked = requests.iter().find(|request| request.peer.id == id);
+        asked
+            .and_then(|request| request.peer.name.clone())
+            .unwrap_or_else(|| format!("{id:.8}"))
+    };
     for request in requests {
         table.row([
             format!("{:.1} ms", request.sent_ms),
@@ -125,9 +143,9 @@ fn trace(requests: &[TracedRequest]) -> String {
                 || "-".to_owned(),
                 |ended| format!("{:.1} ms", ended - request.sent_ms),
             ),
-            format!("{:.8}", request.peer.id),
+            label(&request.peer.id),
             request.prefix_bits.to_string(),
-            format!("{:.8}", request.named_by.as_deref().unwrap_or("-")),
+            label(request.named_by.as_deref().unwrap_or("-")),
             match request.outcome {
                 RequestOutcome::Answered => counted(request.contacts as u64, "contact"),
                 RequestOutcome::Unreachable => "no answer".to_owned(),

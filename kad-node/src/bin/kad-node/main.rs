@@ -23,6 +23,9 @@ mod location;
 mod log;
 mod lookup;
 mod ls;
+mod member;
+mod member_files;
+mod network;
 mod output;
 mod own_node;
 mod parse;
@@ -70,11 +73,12 @@ struct Cli {
 }
 
 /// The commands in the order of the help, which clap cannot group.
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Node",
         &["run", "status", "peers", "token", "leave", "forget", "store"],
     ),
+    ("Members", &["network", "member"]),
     ("Files", &["put", "get", "ls", "pin"]),
     ("Records", &["record", "provide", "providers"]),
     ("Connections", &["listen", "connect", "forward"]),
@@ -117,6 +121,12 @@ enum Command {
     /// List the peers in the routing table of a running node
     #[command(after_help = status::PEERS_HELP)]
     Peers(NodeArgs),
+    /// Create a network of your own machines
+    #[command(subcommand)]
+    Network(network::Command),
+    /// Add, list or revoke the members of that network
+    #[command(subcommand)]
+    Member(member::Command),
     /// Add, list or remove pins, which keep files from expiring
     #[command(subcommand)]
     Pin(pin::Command),
@@ -146,7 +156,7 @@ enum Command {
     Provide(provide::ProvideArgs),
     /// List the providers of a topic or a key
     Providers(provide::ProvidersArgs),
-    /// Find a node by its id, or the holders and the closest nodes of a key
+    /// Find a node by its name or id, or the holders and the closest nodes of a key
     Lookup(lookup::Args),
     /// Check that a node answers, and measure the round trip
     Ping(ping::Args),
@@ -247,6 +257,8 @@ impl Command {
             Self::Completions { shell } => return Ok(completions(shell)),
             Self::Status(args) => interruptible(status::execute(args)),
             Self::Peers(args) => interruptible(status::peers(args)),
+            Self::Network(command) => interruptible(network::execute(command)),
+            Self::Member(command) => interruptible(member::execute(command)),
             Self::Leave(args) => interruptible(leave::leave(args)),
             Self::Forget(args) => interruptible(leave::forget(args)),
             Self::Store(command) => interruptible(store::execute(command)),

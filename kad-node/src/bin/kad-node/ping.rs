@@ -1,25 +1,28 @@
-//! `ping`: checks one node, without joining its network.
+//! `ping`: checks a member through the running node, or any other node without joining its network.
 
 use indicatif::DecimalBytes;
 use kad_core::{QueryError, UnixTime};
-use kad_node::api::types::{Code, Contact};
+use kad_node::api::types::{Code, Contact, Member, MemberState};
+use kad_node::members::NameOrId;
 use kad_node::{Mdns, Node, NodeError, Peer, WireAddress as _};
 use serde::Serialize;
 
 use crate::arguments::NetworkArgs;
+use crate::client::Client;
 use crate::failure::Failure;
 use crate::format::{Columns, millis};
 use crate::key::client_key;
+use crate::member;
 use crate::output::{CommandResult, Output};
 use crate::own_node::{self, client};
 use crate::saved_network::SavedNetwork;
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  kad-node ping 192.0.2.7:4000")]
+#[command(after_help = "Examples:\n  kad-node ping home\n  kad-node ping 192.0.2.7:4000")]
 pub(crate) struct Args {
-    /// Address of the node
-    #[arg(value_name = "[ID@]HOST:PORT", value_parser = parse_peer)]
-    peer: Peer,
+    /// Name or id of a member, or address of any other node
+    #[arg(value_name = "MEMBER|[ID@]HOST:PORT", value_parser = parse_target)]
+    target: Target,
     #[command(flatten)]
     network: NetworkArgs,
 }
@@ -36,24 +39,40 @@ struct Pinged {
     storage_free_bytes: Option<u64>,
 }
 
-fn parse_peer(text: &str) -> Result<Peer, String> {
-    text.parse()
-        .map_err(|error| match text.parse::<kad_node::NodeId>() {
-            Ok(_) => format!("{error}; 'kad-node lookup' finds the address"),
-            Err(_) => error,
-        })
+#[derive(Debug, Clone)]
+enum Target {
+    Member(NameOrId),
+    Address(Peer),
 }
 
-pub(crate) async fn execute(Args { peer, network }: Args) -> CommandResult {
-    let resolved = peer.resolve().await;
-    resolved.map_err(|reason| Failure::usage(reason).with_hint("check the name, or give an IP address"))?;
+fn parse_target(text: &str) -> Result<Target, String> {
+    text.parse()
+        .map(Target::Member)
+        .or_else(|_| text.parse().map(Target::Address))
+}
+
+pub(crate) async fn execute(Args { target, network }: Args) -> CommandResult {
     let mut settings = network.settings()?;
     if let Some(data) = network.node.directory(&settings)
-        && let Some(saved) =
-            SavedNetwork::read(&data)?.filter(|saved| !saved.standalone && saved.matches(&settings))
+        && let Some(saved) = SavedNetwork::read(&data)?
+            .filter(|saved| saved.standalone_key().is_none() && saved.matches(&settings))
     {
+        if saved.is_member() {
+            return ping_member(&Client::Daemon(data), target).await;
+        }
         saved.apply_to_command(&mut settings, &data)?;
     }
+    let peer = match target {
+        Target::Address(peer) => peer,
+        Target::Member(node) => {
+            return Err(Failure::usage(format!(
+                "only a member can ping {node} without an address and a port"
+            ))
+            .with_hint("give HOST:PORT; 'kad-node lookup' finds the address of an id"));
+        }
+    };
+    let resolved = peer.resolve().await;
+    resolved.map_err(|reason| Failure::usage(reason).with_hint("check the name, or give an IP address"))?;
     let node = client(settings.network_builder()?, client_key(None)?)
         .mdns(Mdns::Off)
         .spawn()
@@ -61,9 +80,24 @@ pub(crate) async fn execute(Args { peer, network }: Args) -> CommandResult {
     own_node::run(&node, async |node| ping(node, &peer).await).await
 }
 
+async fn ping_member(client: &Client, target: Target) -> CommandResult {
+    let Target::Member(name) = target else {
+        return Err(Failure::usage("a member pings other members by name")
+            .with_hint("'kad-node member ls' lists the names"));
+    };
+    let found: Member = client.get(format!("/v1/members/{name}")).json().await?;
+    match found.state {
+        MemberState::Online => Ok(Output::new(&found, member::table(std::slice::from_ref(&found)))),
+        _ => Err(
+            Failure::new(Code::NoAnswer, format!("the member {name} does not answer"))
+                .with_hint("run 'kad-node status' on both machines"),
+        ),
+    }
+}
+
 async fn ping(node: &Node, peer: &Peer) -> CommandResult {
     // The handshake comes first, so that the ping takes one round trip.
-    let hint = "check the address, that the node is running, and that --network and its secret are the same";
+    let hint = "check the address, that the node is running, and that --network is the same; a member answers only members";
     let contact = node
         .identify(peer)
         .await

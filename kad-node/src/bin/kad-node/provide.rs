@@ -123,7 +123,16 @@ fn table(found: &Providers) -> String {
     if found.providers.is_empty() {
         return "no providers".to_owned();
     }
-    let mut table = Columns::with_head(&["node id", "addresses", "expires in", "payload"]);
+    let mut table = Columns::with_head(&[
+        if found.providers[0].name.is_some() {
+            "member"
+        } else {
+            "node id"
+        },
+        "addresses",
+        "expires in",
+        "payload",
+    ]);
     for provider in &found.providers {
         let addresses = if provider.addresses.is_empty() {
             "-".to_owned()
@@ -131,7 +140,12 @@ fn table(found: &Providers) -> String {
             provider.addresses.join(", ")
         };
         let payload = Untrusted(&provider.payload.to_bytes().unwrap_or_default()).to_string();
-        table.row([&provider.id, &addresses, &time_left(provider.expires), &payload]);
+        table.row([
+            provider.name.as_ref().unwrap_or(&provider.id),
+            &addresses,
+            &time_left(provider.expires),
+            &payload,
+        ]);
     }
     table.to_string()
 }

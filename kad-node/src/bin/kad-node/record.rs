@@ -1,12 +1,15 @@
 //! `record`: small signed values that their owner can update (BEP 44).
 
+use std::fmt::{self, Display};
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
+use std::str::FromStr;
 
 use axum::http::header::{ETAG, IF_MATCH};
 use kad_core::raw::MAX_MUTABLE_VALUE;
 use kad_node::Name;
 use kad_node::api::types::{Code, EXPIRES_HEADER, KEY_HEADER, Record, Value, Written};
+use kad_node::members::NameOrId;
 
 use crate::arguments::JoinArgs;
 use crate::client::events::Watch;
@@ -64,7 +67,7 @@ pub(crate) enum Command {
 #[derive(Debug, clap::Args)]
 pub(crate) struct WriteArgs {
     /// Name of the record
-    name: Name,
+    name: WithOwner<Name>,
     /// Write only if N is the current version; 0 if there is none
     #[arg(long, value_name = "N")]
     expected: Option<u64>,
@@ -74,11 +77,42 @@ pub(crate) struct WriteArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReadArgs {
-    /// Name or key of the record; a record of another node is NAME@OWNER_ID
+    /// Name or key of the record; a record of another node is NAME@MEMBER or NAME@OWNER_ID
     #[arg(value_name = "NAME|KEY")]
-    target: Target,
+    target: WithOwner<Target>,
     #[command(flatten)]
     join: JoinArgs,
+}
+
+/// A record, and the owner after its `@`. The node resolves the name of a member.
+#[derive(Debug, Clone)]
+struct WithOwner<T> {
+    record: T,
+    owner: Option<NameOrId>,
+}
+
+impl<T: FromStr<Err: Display>> FromStr for WithOwner<T> {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (record, owner) = text
+            .split_once('@')
+            .map_or((text, None), |(record, owner)| (record, Some(owner)));
+        Ok(Self {
+            record: record.parse().map_err(|error: T::Err| error.to_string())?,
+            owner: owner
+                .map(str::parse)
+                .transpose()
+                .map_err(|error| format!("after the @: {error}"))?,
+        })
+    }
+}
+
+impl<T: Display> Display for WithOwner<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.record.fmt(f)?;
+        self.owner.iter().try_for_each(|owner| write!(f, "@{owner}"))
+    }
 }
 
 pub(crate) async fn execute(command: Command) -> CommandResult {
@@ -149,9 +183,14 @@ impl WriteArgs {
 impl ReadArgs {
     async fn with_url(&self, work: impl AsyncFnOnce(&Client, String) -> CommandResult) -> CommandResult {
         let session = Session::open(&self.join).await?;
+        if let Some(owner) = &self.target.owner {
+            session.check_resolves(owner)?;
+        }
         session
             .run(async |client| {
-                check_owner(client, &self.target)?;
+                if self.target.owner.is_none() {
+                    check_owner(client, &self.target.record)?;
+                }
                 work(client, format!("/v1/records/{}", self.target)).await
             })
             .await

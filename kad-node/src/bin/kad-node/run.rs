@@ -5,13 +5,15 @@ mod arguments;
 mod listeners;
 mod shutdown;
 
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{env, process};
 
 use futures::FutureExt as _;
 use kad_node::api::types::Code;
 use kad_node::api::{Api, ApiOptions, STANDALONE_HINT, serve};
-use kad_node::{DenyList, JoinError, NetworkSecret, Node, SpawnError};
+use kad_node::{DenyList, JoinError, Node, SpawnError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::task::JoinSet;
@@ -25,8 +27,9 @@ use crate::config::Settings;
 use crate::data_directory::DataDirectory;
 use crate::external_store::{self, ExternalStore};
 use crate::failure::{Failure, error_chain};
-use crate::key::random_secret;
+use crate::key::client_key;
 use crate::log::Log;
+use crate::member_files;
 use crate::output::{CommandResult, Output};
 use crate::saved_network::SavedNetwork;
 use crate::signals::{Signals, catch_signal};
@@ -34,15 +37,23 @@ use crate::signals::{Signals, catch_signal};
 /// Open files for four listeners with 2,048 connections each, the store and tunnels. macOS allows no more.
 const OPEN_FILES: u16 = 10_240;
 
-/// The time for the response to `leave`, before the node begins to stop.
+/// The time for the response to `leave` or `network new`, before the node begins to stop.
 const RESPONSE_DELAY: Duration = Duration::from_millis(200);
 
 /// How long a stopped node waits for the reader of its standard output.
 const PRINT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Why the node stops.
+#[derive(PartialEq)]
+enum Stop {
+    Signal,
+    Left,
+    Restart,
+}
+
 pub(crate) async fn execute(args: Args) -> CommandResult {
     let mut settings = args.settings()?;
-    let _log = Log::for_daemon(settings.log_format, &settings.log)?;
+    let log = Log::for_daemon(settings.log_format, &settings.log)?;
     let mut signals = Signals::for_daemon()?;
     let hangup = catch_signal(SignalKind::hangup())?;
     // With this signal caught, a write beyond the limit on file sizes fails instead of ending the process.
@@ -75,11 +86,21 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
 
     let stop = async {
         tokio::select! {
-            _ = signals.recv() => false,
-            () = api.left() => true,
+            _ = signals.recv() => Stop::Signal,
+            () = api.left() => Stop::Left,
+            () = api.network_created() => Stop::Restart,
         }
     };
-    let has_left = wait_for_stop(&node, stop).await?;
+    let stop = wait_for_stop(&node, stop).await?;
+    if stop == Stop::Restart {
+        tracing::info!("restarting as the first member of a new network");
+        sleep(RESPONSE_DELAY).await;
+        tasks.shutdown().await;
+        node.shutdown().await?;
+        drop((socket_guard, log));
+        return Err(restart());
+    }
+    let has_left = stop == Stop::Left;
     tracing::info!("stopping; a second signal ends the process at once");
     match has_left {
         // The socket stays open, because `leave` takes its end for the release of the directory.
@@ -99,18 +120,29 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     Ok(Output::default())
 }
 
+/// Runs the same command again in this process, whose id a service manager watches. Returns only if that fails.
+fn restart() -> Failure {
+    let error = match env::current_exe() {
+        Ok(program) => process::Command::new(program).args(env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    };
+    Failure::new(Code::Internal, format!("the node cannot restart itself: {error}"))
+        .with_hint("start it again")
+}
+
 /// Starts the node in the network of its data directory, and saves that network.
 async fn spawn(args: &Args, settings: &mut Settings, data: Option<&DataDirectory>) -> Result<Node, Failure> {
-    let mut standalone_secret = random_secret()?;
+    let mut standalone_key = client_key(None)?;
     if let Some(data) = data
         && let Some(saved) = SavedNetwork::read(data)?
     {
-        standalone_secret = saved.standalone_secret().unwrap_or(standalone_secret);
+        standalone_key = saved.standalone_key().unwrap_or(standalone_key);
         saved.apply_to_daemon(settings, data)?;
     }
+    settings.apply_membership();
     let mut builder = args
         .builder(settings)?
-        .standalone_by_default(NetworkSecret::new(standalone_secret));
+        .standalone_by_default(standalone_key.clone());
     let store = ExternalStore::of(settings);
     if let Some(store) = store {
         builder = builder.store(store.open(settings.object_retention).await?);
@@ -128,7 +160,13 @@ async fn spawn(args: &Args, settings: &mut Settings, data: Option<&DataDirectory
         error => error.into(),
     })?;
     if let Some(data) = data {
-        SavedNetwork::of(&node, settings, standalone_secret).write(data);
+        if let Some(file) = settings.membership.as_ref().filter(|_| settings.join.is_some())
+            && let Err(error) = member_files::save(file, data)
+        {
+            // A node has to start on a full disk.
+            tracing::warn!("{error}; give --join again at the next start");
+        }
+        SavedNetwork::of(&node, settings, &standalone_key).write(data);
         if store.is_some() {
             external_store::mark_used_by(&data.path);
         }
@@ -142,7 +180,6 @@ fn api_options(settings: &Settings, data: Option<&DataDirectory>) -> ApiOptions 
     options.external_store = ExternalStore::of(settings).map(|store| store.to_string());
     options.mode = settings.mode.into();
     options.external_address = settings.external_address;
-    options.has_secret = settings.secret.is_some();
     options
 }
 

@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::{fs, io};
 
-use kad_core::Parameters;
+use kad_core::{Keypair, Parameters};
+use kad_node::api::MEMBER_FILE;
 use kad_node::api::types::Code;
 use kad_node::atomic_file::{self, Existing};
 use kad_node::files::Parity;
@@ -22,9 +23,10 @@ pub(crate) struct SavedNetwork {
     network: String,
     #[serde(with = "ParametersTable")]
     parameters: Parameters,
-    /// The secret of a closed network, or the secret with which a standalone node admits its commands.
-    secret: Option<[u8; 32]>,
-    pub(crate) standalone: bool,
+    /// The key with which a standalone node admits its commands; `None` for other nodes.
+    standalone_key: Option<[u8; 32]>,
+    /// The public key of the authority, if the node is a member.
+    authority: Option<String>,
     network_kind: KindSetting,
     copies: usize,
     #[serde(serialize_with = "values::optional_text", deserialize_with = "values::parity")]
@@ -40,15 +42,15 @@ pub(crate) struct SavedNetwork {
 }
 
 impl SavedNetwork {
-    pub(crate) fn of(node: &Node, settings: &Settings, standalone_secret: [u8; 32]) -> Self {
+    pub(crate) fn of(node: &Node, settings: &Settings, standalone_key: &Keypair) -> Self {
         Self {
             network: settings.network().to_owned(),
             parameters: settings.parameters,
-            secret: node
-                .is_standalone()
-                .then_some(standalone_secret)
-                .or(settings.secret),
-            standalone: node.is_standalone(),
+            standalone_key: node.is_standalone().then(|| standalone_key.secret()),
+            authority: settings
+                .membership
+                .as_ref()
+                .map(|file| file.authority().to_string()),
             network_kind: node.network_kind().into(),
             copies: settings.core().chunk_replicas,
             parity: Some(settings.parity.unwrap_or_default()),
@@ -83,8 +85,12 @@ impl SavedNetwork {
         }
     }
 
-    pub(crate) fn standalone_secret(&self) -> Option<[u8; 32]> {
-        self.secret.filter(|_| self.standalone)
+    pub(crate) fn standalone_key(&self) -> Option<Keypair> {
+        self.standalone_key.as_ref().map(Keypair::from_secret)
+    }
+
+    pub(crate) const fn is_member(&self) -> bool {
+        self.authority.is_some()
     }
 
     /// Whether the settings name no other network, and no other way to join it.
@@ -104,10 +110,6 @@ impl SavedNetwork {
             _ if given.has_parameters() && given.parameters != self.parameters => (
                 "a network with other parameters".to_owned(),
                 "[parameters] in the config file",
-            ),
-            _ if given.secret.is_some() && given.secret != self.secret => (
-                "a network without this secret".to_owned(),
-                "--network-secret-file",
             ),
             _ => return Ok(()),
         };
@@ -132,29 +134,45 @@ impl SavedNetwork {
             );
         }
         self.fill(settings);
-        settings.secret = self.secret;
+        settings.standalone_key = self.standalone_key();
         settings.network_kind = Some(self.network_kind);
         settings.allow_private_addresses |= self.allow_private_addresses;
         Ok(())
     }
 
-    /// Completes the settings of a daemon. A standalone node may join any network, and a network may get its first secret.
+    /// Completes the settings of a daemon. A standalone node may join any network, and any node may become a member.
     pub(crate) fn apply_to_daemon(
         mut self,
         settings: &mut Settings,
         data: &DataDirectory,
     ) -> Result<(), Failure> {
-        if !self.standalone {
-            self.secret = self.secret.or(settings.secret);
+        if let Some(file) = &settings.membership {
+            if self.authority == Some(file.authority().to_string()) {
+                settings.copies.get_or_insert(self.copies);
+                settings.parity = settings.parity.or(self.parity);
+            } else {
+                self.bootstrap.clear();
+            }
+        } else if self.is_member() {
+            return Err(Failure::usage(format!(
+                "the data directory {data} belongs to a member of {}, but has no {MEMBER_FILE}",
+                self.network
+            ))
+            .with_hint("give the member's join file with --join")
+            .with_hint(format!(
+                "or, to leave that network, delete {FILE_NAME} there, and start once with --reassign-store"
+            )));
+        } else if self.standalone_key.is_none() {
             let hint = format!(
                 "to move this node to the other network, delete {}, and start it once with --reassign-store",
                 data.path.join(FILE_NAME).display()
             );
             self.check(settings, &format!("the data directory {data}"))
                 .map_err(|failure| failure.with_hint(hint))?;
-            settings.secret = self.secret;
         }
-        self.fill(settings);
+        if settings.membership.is_none() {
+            self.fill(settings);
+        }
         // No flag turns these settings off, so a start with addresses replaces all of them.
         if settings.listen.is_empty() && !settings.has_bootstrap() {
             (settings.bootstrap, settings.mainline) = (self.bootstrap, self.mainline);
@@ -167,7 +185,7 @@ impl SavedNetwork {
     }
 
     /// Fills in the settings that all nodes of a network share.
-    fn fill(&self, settings: &mut Settings) {
+    pub(crate) fn fill(&self, settings: &mut Settings) {
         settings.network.get_or_insert_with(|| self.network.clone());
         settings.parity = settings.parity.or(self.parity);
         if !settings.has_parameters() {

@@ -10,8 +10,9 @@
 use std::path::Path;
 
 use kad_core::Keypair;
-use kad_node::api::types::{Alive, Code, Mode, Peers};
+use kad_node::api::types::{Alive, Code, Mode, Peers, Problem};
 use kad_node::api::{Api, ApiOptions};
+use kad_node::members::{NameOrId, ResolveError};
 
 use crate::arguments::{JoinArgs, NodeArgs};
 use crate::client::Client;
@@ -108,8 +109,12 @@ impl Session {
             mut settings, daemon, ..
         } = self;
         if let Some(daemon) = daemon {
-            let Peers { peers } = daemon.get("/v1/peers").json().await?;
             let alive = daemon.get("/v1/alive").json::<Alive>().await.ok();
+            if alive.as_ref().is_some_and(|alive| alive.node.name.is_some()) {
+                return Err(Failure::usage("this command needs a temporary node, which a network of members does not admit")
+.with_hint("members use 'member ls' instead of 'crawl', services instead of 'listen', and their own key instead of --sign-with"));
+            }
+            let Peers { peers, .. } = daemon.get("/v1/peers").json().await?;
             let server = alive
                 .filter(|alive| alive.mode == Mode::Server)
                 .map(|alive| alive.node);
@@ -130,6 +135,14 @@ impl Session {
             }
         }
         Ok(settings)
+    }
+
+    /// Fails for the name of a member unless a running node can resolve it.
+    pub(crate) fn check_resolves(&self, node: &NameOrId) -> Result<(), Failure> {
+        match (node, &self.daemon) {
+            (NameOrId::Name(name), None) => Err(Problem::from(ResolveError::NoMembers(name.clone())).into()),
+            _ => Ok(()),
+        }
     }
 
     /// Runs `work` with the API of the chosen node.

@@ -11,6 +11,7 @@ use crate::arguments::NodeArgs;
 use crate::client::Client;
 use crate::failure::{EXIT_FAILURE, Failure};
 use crate::format::{self, Columns, counted};
+use crate::member;
 use crate::output::{CommandResult, Output, notice};
 use crate::progress::NOTICE_INTERVAL;
 use crate::session::running_node;
@@ -113,10 +114,18 @@ fn describe(status: &Status) -> String {
     text.field(
         "network",
         match status.network_kind {
+            _ if status.membership.is_some() => "own: only members are admitted, and may use all the space",
             _ if status.standalone => "own: standalone, so only the commands of this machine use it",
             NetworkKind::Own => "own: peers are your own machines, and may use all the space",
             NetworkKind::Open => "open: peers are strangers, and each subnet gets a share of the space",
         },
+    );
+    text.fields(
+        "member",
+        status
+            .membership
+            .iter()
+            .map(|own| format!("{} of {}", own.member, own.network)),
     );
     text.field("node id", &status.id);
     text.field("addresses", status.addresses.join(", "));
@@ -181,6 +190,9 @@ fn describe_storage(storage: &Storage) -> String {
 
 pub(crate) async fn peers(args: NodeArgs) -> CommandResult {
     let found: Peers = ask(&running_node(&args)?, "/v1/peers", STATUS_TIMEOUT).await?;
+    if !found.members.is_empty() {
+        return Ok(Output::new(&found, member::table(&found.members)));
+    }
     if found.peers.is_empty() {
         return Ok(Output::new(
             found,

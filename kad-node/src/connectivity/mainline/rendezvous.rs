@@ -3,7 +3,6 @@
 use kad_core::crypto::{self, Domain};
 use kad_core::mainline::Id;
 use kad_core::{Key, NetworkId, UnixTime};
-use kad_net::quic::NetworkSecret;
 
 const DAY: u64 = 24 * 3600;
 
@@ -15,13 +14,13 @@ const SALT_BYTES: usize = 16;
 
 /// Derives info hashes and the salt, which Mainline nodes see, from what only members know.
 pub(crate) struct Rendezvous {
-    /// The id of the network, or a keyed hash of it if the network has a secret.
+    /// The id of the network, or the seed from the join file of a member.
     seed: [u8; 32],
 }
 
 impl Rendezvous {
-    pub(crate) fn new(network: NetworkId, secret: Option<&NetworkSecret>) -> Self {
-        let seed = secret.map_or(*network.as_bytes(), |secret| secret.rendezvous_seed(network));
+    pub(crate) fn new(network: NetworkId, seed: Option<[u8; 32]>) -> Self {
+        let seed = seed.unwrap_or(*network.as_bytes());
         Self { seed }
     }
 
@@ -57,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn info_hash_and_salt_depend_on_all_of_the_name_all_of_the_id_and_the_secret() {
+    fn info_hash_and_salt_depend_on_all_of_the_name_all_of_the_id_and_the_seed() {
         let name = "a name that only members know";
         let mut all = vec![Rendezvous::new(network(name), None)];
         for index in 0..name.len() {
@@ -69,8 +68,8 @@ mod tests {
             seed[index] ^= 1;
             all.push(Rendezvous { seed });
         }
-        for secret in [[1; 32], [2; 32]] {
-            all.push(Rendezvous::new(network(name), Some(&NetworkSecret::new(secret))));
+        for seed in [[1; 32], [2; 32]] {
+            all.push(Rendezvous::new(network(name), Some(seed)));
         }
         let hashes: BTreeSet<_> = all.iter().map(|one| one.info_hashes(NOW)[0]).collect();
         let salts: BTreeSet<_> = all.iter().map(Rendezvous::salt).collect();

@@ -61,6 +61,9 @@ pub enum ConnectionError {
     /// The peer does not know it, because it restarted or had no path for too long.
     #[error("the peer does not know the connection any more: it was restarted, or had given it up")]
     Reset,
+    /// The authority of the network has revoked this node or the peer.
+    #[error("this node or the peer is no longer a member")]
+    Revoked,
     /// The last path was lost, and no other one was found in time.
     #[error("the peer was lost, and not found again within {waited:?}")]
     NoPath {
@@ -79,6 +82,7 @@ impl From<ConnectionError> for io::Error {
             ConnectionError::LocallyClosed | ConnectionError::TransportClosed => {
                 io::ErrorKind::ConnectionAborted
             }
+            ConnectionError::Revoked => io::ErrorKind::PermissionDenied,
             ConnectionError::NoPath { .. } => io::ErrorKind::TimedOut,
         };
         Self::new(kind, error)

@@ -20,6 +20,7 @@ use crate::peer::virtual_socket::MigratingEndpoint;
 
 use crate::quic::error::code;
 use crate::quic::tasks::TaskToken;
+use crate::quic::{admission, tls};
 
 /// Open streams of each end. Full: opening waits.
 pub(crate) const MAX_STREAMS: usize = 64;
@@ -175,7 +176,11 @@ impl ConnectionState {
     /// Moves the connection to the best path until it ends. An inbound one goes to its listener through `permit`.
     pub(crate) async fn run(self: Arc<Self>, alive: TaskToken, permit: Option<OwnedPermit<Connection>>) {
         let mut migrating = None;
-        if let Err(error) = self.follow_paths(&mut migrating, permit).await {
+        let ended = tokio::select! {
+            ended = self.follow_paths(&mut migrating, permit) => ended,
+            _ = admission::revoked(self.session.all.membership.as_ref(), self.session.peer) => Err(ConnectionError::Revoked),
+        };
+        if let Err(error) = ended {
             self.session.close_connection(&self, error);
         }
         if let Some(migrating) = migrating {
@@ -260,7 +265,9 @@ impl ConnectionState {
         permit: Option<OwnedPermit<Connection>>,
     ) -> Result<(), ConnectionError> {
         if let Some(connecting) = connecting {
-            self.set_quic(connecting.await.map_err(|error| self.on_quic_error(&error))?);
+            let quic = connecting.await.map_err(|error| self.on_quic_error(&error))?;
+            self.authenticate(&quic).await?;
+            self.set_quic(quic);
         }
         let established = tokio::time::timeout(self.session.all.limits.stream_deadline, self.quic());
         let quic = established.await.map_err(|_| ConnectionError::ClosedByPeer)??;
@@ -279,6 +286,20 @@ impl ConnectionState {
                 self.undelivered
                     .send_if_modified(|undelivered| undelivered.remove(&stream).is_some());
             }
+        }
+    }
+
+    /// Checks the peer of a dialled connection: a relay or another host on the path could have answered the handshake.
+    async fn authenticate(&self, quic: &quinn::Connection) -> Result<(), ConnectionError> {
+        if tls::peer_id(quic) != Some(self.session.peer) {
+            quic.close(code::WRONG_IDENTITY, b"");
+            return Err(ConnectionError::Reset);
+        }
+        match &self.session.all.membership {
+            Some(membership) => admission::admit(membership, quic)
+                .await
+                .map_err(|_| ConnectionError::ClosedByPeer),
+            None => Ok(()),
         }
     }
 

@@ -46,14 +46,14 @@ impl From<JoinError> for Failure {
                 "start a node with 'kad-node run', or name the directory of a running node with --data DIR",
             )
             .with_hint("or join a network with --bootstrap HOST:PORT, KAD_BOOTSTRAP or --mainline"),
-            JoinError::Unreachable(_) => Self::new(
-                Code::NoPeers,
-                format!("no bootstrap node can be used: {error}"),
-            )
-            .with_hint(
-                "if it belongs to another network, give its --network, --network-secret-file and parameters",
-            )
-            .with_hint("if it does not answer, check that it is running, and that no firewall blocks UDP"),
+            JoinError::Unreachable(_) => {
+                Self::new(Code::NoPeers, format!("no bootstrap node can be used: {error}"))
+                    .with_hint("if it belongs to another network, give its --network and parameters")
+                    .with_hint("a network of members admits only nodes that run with --join FILE")
+                    .with_hint(
+                        "if it does not answer, check that it is running, and that no firewall blocks UDP",
+                    )
+            }
             _ => Problem::from(error).into(),
         };
         failure.with_status(EXIT_USAGE)
@@ -67,6 +67,9 @@ impl From<SpawnError> for Failure {
             SpawnError::Bind(_) => "; give another address with --listen (port 0 is any free port)",
             SpawnError::Store(StoreError::OtherNode { .. } | StoreError::OtherNetwork { .. }) => {
                 "; or start once with --reassign-store"
+            }
+            SpawnError::OtherMember { .. } => {
+                "; give another directory with --data, or start once with --reassign-store"
             }
             SpawnError::Store(_) => "; move it away, or give another directory with --data",
             SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => io_hint(source),

@@ -18,6 +18,7 @@ use crate::output::Output;
 #[derive(Serialize)]
 struct Started {
     id: String,
+    member: Option<String>,
     addresses: Vec<String>,
     listen: Vec<String>,
     network: String,
@@ -56,6 +57,7 @@ pub(super) fn announce(
     let is_in_mainline = settings.mainline && settings.peer_record && settings.mode != ModeSetting::Client;
     let started = Started {
         id: node.id().to_string(),
+        member: node.members().name_of(node.id()).map(|name| name.to_string()),
         addresses: texts(reachable(requested, sockets, &own_addresses())),
         listen: texts(bound(requested, sockets)),
         network: settings.network().to_owned(),
@@ -76,6 +78,7 @@ pub(super) fn announce(
 
 fn describe(started: &Started) -> String {
     let mut text = Columns::new();
+    text.fields("member", &started.member);
     text.field("node id", &started.id);
     text.field("address", started.addresses.join(", "));
     text.field("listens", started.listen.join(", "));

@@ -15,6 +15,7 @@ use crate::failure::Failure;
 use crate::forward::serve::ForwardPolicy;
 use crate::key::read_key;
 use crate::log::LogFormat;
+use crate::member_files;
 use crate::parse::{parse_duration, parse_external_address, parse_listen, parse_max_storage, parse_rate};
 
 /// The UDP port without `--listen`.
@@ -24,12 +25,13 @@ const DEFAULT_PORT: u16 = 4000;
 #[command(after_help = "\
 Examples:
   kad-node run
+  kad-node run --join home.join
   kad-node run --listen 0.0.0.0:4000 --data /var/lib/kad-node
   kad-node run --bootstrap 192.0.2.7:4000 --api 127.0.0.1:4080 --gateway 127.0.0.1:8080
   kad-node run --mainline --network NAME
   kad-node run --config /etc/kad-node.toml --log-format json
 
-Without --listen, --bootstrap, --network or a secret, a new node serves only the commands of this machine. The data \
+Without --listen, --bootstrap, --network or a membership, a new node serves only the commands of this machine. The data \
 directory remembers the network and its addresses, so a later 'kad-node run' joins it again.
 
 SIGINT or SIGTERM stops the node, which saves its data and says how many chunks no other node holds; a second signal \
@@ -37,6 +39,9 @@ ends it at once. To retire the node, run 'kad-node leave'. SIGHUP reloads the de
 standard output has the id, the addresses and the network, and the last line has what was saved, and which records \
 were refused.")]
 pub(crate) struct Args {
+    /// Join a network of members with the file from 'kad-node member add'; the data directory keeps a copy
+    #[arg(long = "join", value_name = "FILE")]
+    join_file: Option<PathBuf>,
     /// Address to listen on, at most one IPv4 and one IPv6; port 0 is any free port [default: 0.0.0.0:4000 and [::]:4000]
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     listen: Vec<SocketAddr>,
@@ -71,7 +76,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     deny: Option<PathBuf>,
     /// Keep records and pins in PostgreSQL: postgres://USER@HOST/DATABASE?schema=NAME, with the password in PGPASSWORD;
-    /// needs --identity and --max-storage [default: the data directory]
+    /// needs --max-storage, and --join or --identity [default: the data directory]
     #[arg(long, value_name = "URL", help_heading = "External store")]
     store: Option<String>,
     /// Keep large records in s3://BUCKET/PREFIX, with the endpoint and the credentials in AWS_* variables
@@ -141,6 +146,9 @@ impl Args {
         settings.store_url = self.store.clone().or(settings.store_url);
         settings.object_store = self.object_store.clone().or(settings.object_store);
         settings.object_retention = self.object_retention.or(settings.object_retention);
+        settings.join = self.join_file.clone().or(settings.join);
+        let data = self.join.network.node.directory(&settings);
+        settings.membership = member_files::read(settings.join.as_deref(), data.as_ref())?;
         ExternalStore::check(&settings)?;
         Ok(settings)
     }

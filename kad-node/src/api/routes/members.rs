@@ -1,0 +1,194 @@
+//! `/v1/network` and `/v1/members`. The node uses the authority's key for one request, and does not keep it.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use kad_core::{Key, Keypair};
+
+use super::{Reply, millis};
+use crate::api::extract::{Path, Query, header, parse};
+use crate::api::types::{
+    AUTHORITY_HEADER, AddMemberQuery, Code, Member, MemberState, Members, Membership, NewNetworkQuery,
+    Problem, Revoked,
+};
+use crate::api::{Api, MEMBER_FILE};
+use crate::atomic_file::Existing;
+use crate::members::{
+    JoinFile, MemberError, MemberName, MemberOptions, MemberStatus, NameOrId, ResolveError,
+};
+use crate::{Node, Peer};
+
+pub(super) async fn create_network(
+    State(Api { node, shared }): State<Api>,
+    Query(query): Query<NewNetworkQuery>,
+    headers: HeaderMap,
+) -> Reply<Membership> {
+    if query.confirm.parse() != Ok(node.id()) {
+        return Err(Problem::new(
+            Code::Conflict,
+            "the parameter confirm is not the id of this node",
+        ));
+    }
+    let Some(path) = shared.options.data.as_ref().map(|data| data.join(MEMBER_FILE)) else {
+        return Err(Problem::new(
+            Code::Conflict,
+            "a node needs a data directory to create a network",
+        ));
+    };
+    let (network, name) = (parse("network", &query.network)?, parse("member", &query.member)?);
+    let mut file = node
+        .members()
+        .create_network(&authority(&headers)?, network, name)?;
+    file.address = address(query.address.as_deref())?;
+    // The restart follows the file, even if the client disconnects.
+    let saved = tokio::task::spawn_blocking(move || {
+        file.write(&path, Existing::Keep)
+            .map(|()| shared.has_created_network.send_replace(true))
+    });
+    let saved = saved.await.unwrap_or_else(|error| Err(error.into()));
+    saved.map_err(|error| Problem::new(Code::Internal, format!("cannot write {MEMBER_FILE}: {error}")))?;
+    Ok(Json(Membership {
+        network: query.network,
+        member: query.member,
+    }))
+}
+
+pub(super) async fn list(State(Api { node, .. }): State<Api>) -> Reply<Members> {
+    Ok(Json(Members {
+        network: node
+            .members()
+            .network()
+            .ok_or(MemberError::NotAMember)?
+            .to_string(),
+        members: describe_all(&node).await?,
+    }))
+}
+
+pub(super) async fn get(State(Api { node, .. }): State<Api>, Path(member): Path<NameOrId>) -> Reply<Member> {
+    Ok(Json(describe(&node, node.members().status(&member).await?)))
+}
+
+pub(super) async fn add(
+    State(Api { node, .. }): State<Api>,
+    Path(name): Path<MemberName>,
+    Query(query): Query<AddMemberQuery>,
+    headers: HeaderMap,
+) -> Reply<JoinFile> {
+    if !node.is_member() {
+        return Err(MemberError::NotAMember.into());
+    }
+    let authority = authority(&headers)?;
+    let options = MemberOptions::default()
+        .stores(!query.no_store)
+        .address(address(query.address.as_deref())?);
+    Ok(Json(node.members().add(&authority, name, options).await?))
+}
+
+pub(super) async fn revoke(
+    State(Api { node, .. }): State<Api>,
+    Path(member): Path<NameOrId>,
+    headers: HeaderMap,
+) -> Reply<Revoked> {
+    let members = node.members();
+    let revoked = members.revoke(&authority(&headers)?, &member).await?;
+    let has_others = members
+        .certificates()
+        .iter()
+        .any(|other| other.stores() && other.id() != node.id());
+    Ok(Json(Revoked {
+        revoked: members.name_or_id(revoked.id).to_string(),
+        id: revoked.id.to_string(),
+        notified: revoked.notified,
+        warning: (has_others && revoked.notified == 0).then(|| {
+            "no other member has confirmed the revocation; keep this node running until another member is online".to_owned()
+        }),
+    }))
+}
+
+fn authority(headers: &HeaderMap) -> Result<Keypair, Problem> {
+    let missing = || {
+        Problem::new(
+            Code::Forbidden,
+            "this request needs the authority's key in the header Kad-Authority",
+        )
+    };
+    let secret: Key = parse(
+        "Kad-Authority",
+        header(headers, AUTHORITY_HEADER).ok_or_else(missing)?,
+    )?;
+    Ok(Keypair::from_secret(&secret.to_bytes()))
+}
+
+fn address(text: Option<&str>) -> Result<Option<Peer>, Problem> {
+    text.map(|text| parse("address", text)).transpose()
+}
+
+pub(super) async fn describe_all(node: &Node) -> Result<Vec<Member>, MemberError> {
+    let all = node.members().list().await?;
+    Ok(all.into_iter().map(|status| describe(node, status)).collect())
+}
+
+fn describe(node: &Node, status: MemberStatus) -> Member {
+    let (certificate, path) = (&status.certificate, status.path.as_ref());
+    Member {
+        name: certificate.name().to_string(),
+        id: certificate.id().to_string(),
+        state: match (status.is_revoked, status.is_online) {
+            (true, _) => MemberState::Revoked,
+            (false, true) => MemberState::Online,
+            (false, false) => MemberState::Offline,
+        },
+        this_node: certificate.id() == node.id(),
+        stores: certificate.stores(),
+        path: path.and_then(|path| Some(path.kind?.to_string())),
+        relay: path.and_then(|path| Some(node.members().name_or_id(path.relay?).to_string())),
+        round_trip_ms: status.rtt.map(millis),
+        version: status.version,
+        storage_free_bytes: status.free_bytes,
+    }
+}
+
+impl From<ResolveError> for Problem {
+    fn from(error: ResolveError) -> Self {
+        Self::new(Code::UnknownMember, &error).with_hint(match error {
+            ResolveError::NoMembers(_) => "'kad-node status' on a machine prints its id",
+            ResolveError::Ambiguous(_) => {
+                "give the id that 'kad-node member ls --json' prints, and revoke the other member by its id"
+            }
+            _ => "'kad-node member ls' lists the members",
+        })
+    }
+}
+
+impl From<MemberError> for Problem {
+    fn from(error: MemberError) -> Self {
+        let (code, hint) = match error {
+            MemberError::Resolve(error) => return error.into(),
+            MemberError::Node(error) => return error.into(),
+            MemberError::Key(_) => return Self::new(Code::Internal, error),
+            MemberError::NotAMember => (
+                Code::Conflict,
+                "create a network with 'kad-node network new NAME', or join one with 'kad-node run --join FILE'",
+            ),
+            MemberError::AlreadyAMember(_) => (
+                Code::Conflict,
+                "for another network, give another directory with --data",
+            ),
+            MemberError::Revoked | MemberError::OwnRevocation => (
+                Code::Conflict,
+                "run the command on another member, with --authority FILE",
+            ),
+            MemberError::WrongAuthority(_) => (
+                Code::Forbidden,
+                "give the file that 'kad-node network new' wrote with --authority FILE",
+            ),
+            MemberError::NameTaken(_) => (
+                Code::Conflict,
+                "choose another name, or free this name with 'kad-node member revoke'",
+            ),
+            MemberError::TooMany => (Code::Conflict, "create a new network"),
+            MemberError::UnknownId(_) => (Code::UnknownMember, "'kad-node member ls' lists the members"),
+        };
+        Self::new(code, error).with_hint(hint)
+    }
+}

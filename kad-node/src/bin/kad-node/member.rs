@@ -1,0 +1,216 @@
+//! `member add`, `member ls` and `member revoke`.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use indicatif::DecimalBytes;
+use kad_node::api::types::{AUTHORITY_HEADER, AddMemberQuery, Code, Member, MemberState, Members, Revoked};
+use kad_node::members::{JoinFile, MemberName, NameOrId};
+use kad_node::{Key, Peer};
+use serde_json::json;
+
+use crate::arguments::NodeArgs;
+use crate::client::Client;
+use crate::failure::{EXIT_USAGE, Failure};
+use crate::format::{Columns, counted};
+use crate::key::read_secret;
+use crate::member_files::authority_path;
+use crate::output::{CommandResult, Output, notice, warn};
+use crate::session::running_node;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Add a member, and print the file with which its machine joins
+    #[command(after_help = "\
+Examples:
+  kad-node member add home > home.join
+  kad-node member add laptop --no-store --out laptop.join
+  kad-node member add server2 --address 192.0.2.8:4000 --authority authority.key > server2.join
+
+Copy the file to the new machine, and run 'kad-node run --join FILE' there. It contains the member's private key.")]
+    Add(AddArgs),
+    /// List the members: which are online, with path, round trip, version and free space
+    #[command(after_help = "Example:\n  kad-node member ls")]
+    Ls(NodeArgs),
+    /// Remove a member for good, and close its connections
+    #[command(after_help = "Example:\n  kad-node member revoke laptop\n\n\
+        Its pins and names remain, and its name can be given again. To retire a working machine, run 'kad-node leave' on it first.")]
+    Revoke {
+        /// Name or id of the member
+        #[arg(value_name = "NAME")]
+        member: NameOrId,
+        #[command(flatten)]
+        authority: AuthorityArgs,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AddArgs {
+    /// Name of the new member
+    name: MemberName,
+    /// The member holds no copies for others, as for a laptop
+    #[arg(long)]
+    no_store: bool,
+    /// Address at which the members dial the new member; needed if it can reach none of them
+    #[arg(long, value_name = "HOST:PORT")]
+    address: Option<Peer>,
+    /// Write the join file to this new file [default: standard output]
+    #[arg(short, long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    #[command(flatten)]
+    authority: AuthorityArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AuthorityArgs {
+    /// Key file that 'kad-node network new' wrote [default: authority.key in the data directory]
+    #[arg(long, value_name = "FILE")]
+    authority: Option<PathBuf>,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+pub(crate) async fn execute(command: Command) -> CommandResult {
+    let result = match command {
+        Command::Add(args) => match &args.out {
+            Some(path) => args.add_to_file(path).await,
+            None => args.add_to_stdout().await,
+        },
+        Command::Ls(node) => list(&node).await,
+        Command::Revoke { member, authority } => revoke(&member, &authority).await,
+    };
+    result.map_err(|failure| match failure.code() {
+        Some(Code::Conflict) => failure.with_status(EXIT_USAGE),
+        _ => failure,
+    })
+}
+
+impl AuthorityArgs {
+    /// The client of the running node, and the authority's private key.
+    async fn open(&self) -> Result<(Client, Key), Failure> {
+        let data = self.node.required_directory()?;
+        let authority = read_secret(&authority_path(self.authority.as_deref(), &data));
+        let client = Client::Daemon(data);
+        match authority {
+            Ok(authority) => Ok((client, Key::from_bytes(authority.secret()))),
+            Err(error) => {
+                // A node that is not a member has the better explanation.
+                client.get("/v1/members").send().await?;
+                Err(Failure::new(Code::LocalFile, error)
+                    .with_hint("give the key file that 'kad-node network new' wrote with --authority FILE"))
+            }
+        }
+    }
+}
+
+impl AddArgs {
+    async fn add(&self) -> Result<JoinFile, Failure> {
+        let (client, authority) = self.authority.open().await?;
+        let query = AddMemberQuery {
+            no_store: self.no_store,
+            address: self.address.as_ref().map(Peer::to_string),
+        };
+        let request = client.post(format!("/v1/members/{}", self.name)).query(&query);
+        request.header(AUTHORITY_HEADER, Some(authority)).json().await
+    }
+
+    async fn add_to_stdout(&self) -> CommandResult {
+        let file = self.add().await?;
+        // A shell creates files that other users can read. A file system without modes is not an error.
+        if let Ok(stdout) = io::stdout().as_fd().try_clone_to_owned().map(File::from)
+            && stdout.metadata().is_ok_and(|metadata| metadata.is_file())
+        {
+            let _ = stdout.set_permissions(Permissions::from_mode(0o600));
+        }
+        notice(&instructions(&file));
+        Ok(Output::new(&file, to_text(&file)))
+    }
+
+    async fn add_to_file(&self, path: &Path) -> CommandResult {
+        // The file is created first, so that a wrong path takes no name.
+        let unwritable =
+            |error| Failure::unwritable(path.display(), error).with_hint("give a new file with --out");
+        let mut out = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path)
+            .map_err(unwritable)?;
+        let file = self.add().await.inspect_err(|_| drop(fs::remove_file(path)))?;
+        writeln!(out, "{}", to_text(&file))
+            .and_then(|()| out.sync_all())
+            .map_err(unwritable)?;
+        let id = file.certificate().id().to_string();
+        Ok(Output::new(
+            json!({ "member": self.name.as_str(), "id": id, "file": path.display().to_string() }),
+            instructions(&file),
+        ))
+    }
+}
+
+fn to_text(file: &JoinFile) -> String {
+    serde_json::to_string_pretty(file).expect("a join file consists of numbers and text")
+}
+
+fn instructions(file: &JoinFile) -> String {
+    let addresses: Vec<_> = file.bootstrap.iter().map(Peer::to_string).collect();
+    let contact = match &file.address {
+        Some(address) => format!("the members will dial it at {address}"),
+        None => format!("it will dial {}", addresses.join(", ")),
+    };
+    format!(
+        "added {}; {contact}; copy its join file, which is secret, to that machine, and run 'kad-node run --join FILE' there",
+        file.certificate().name()
+    )
+}
+
+async fn list(node: &NodeArgs) -> CommandResult {
+    let found: Members = running_node(node)?.get("/v1/members").json().await?;
+    Ok(Output::new(&found, table(&found.members)))
+}
+
+async fn revoke(member: &NameOrId, args: &AuthorityArgs) -> CommandResult {
+    let (client, authority) = args.open().await?;
+    let request = client.delete(format!("/v1/members/{member}"));
+    let revoked: Revoked = request.header(AUTHORITY_HEADER, Some(authority)).json().await?;
+    if let Some(warning) = &revoked.warning {
+        warn(warning);
+    }
+    let text = format!(
+        "revoked {}, and notified {}",
+        revoked.revoked,
+        counted(revoked.notified as u64, "other member")
+    );
+    Ok(Output::new(revoked, text))
+}
+
+/// The table of `member ls`, `peers` and `ping`.
+pub(crate) fn table(members: &[Member]) -> String {
+    let mut table = Columns::with_head(&["member", "state", "path", "round trip", "version", "free space"]);
+    for member in members {
+        let state = match member.state {
+            MemberState::Online => "online",
+            MemberState::Offline => "offline",
+            MemberState::Revoked => "revoked",
+        };
+        let path = match &member.relay {
+            _ if member.this_node => Some("this node".to_owned()),
+            Some(relay) => Some(format!("relayed by {relay}")),
+            None => member.path.clone(),
+        };
+        let free = match member.stores {
+            true => member
+                .storage_free_bytes
+                .map(|bytes| DecimalBytes(bytes).to_string()),
+            false => Some("holds no copies".to_owned()),
+        };
+        let round_trip = member.round_trip_ms.map(|time| format!("{time:.1} ms"));
+        let details = [&path, &round_trip, &member.version, &free].map(|cell| cell.as_deref().unwrap_or("-"));
+        table.row([member.name.as_str(), state].into_iter().chain(details));
+    }
+    table.to_string()
+}

@@ -1,0 +1,36 @@
+//! The files of a member: its join file, and the key of the authority.
+
+use std::path::{Path, PathBuf};
+
+use kad_node::api::MEMBER_FILE;
+use kad_node::atomic_file::Existing;
+use kad_node::members::JoinFile;
+
+use crate::data_directory::DataDirectory;
+use crate::failure::Failure;
+
+/// The file of `--authority`, or else the default in the data directory.
+pub(crate) fn authority_path(given: Option<&Path>, data: &DataDirectory) -> PathBuf {
+    given.map_or_else(|| data.path.join("authority.key"), Path::to_owned)
+}
+
+/// Reads the given join file, or else the copy in the data directory. The given file may be deleted once that copy exists.
+pub(crate) fn read(given: Option<&Path>, data: Option<&DataDirectory>) -> Result<Option<JoinFile>, Failure> {
+    let saved = data
+        .map(|data| data.path.join(MEMBER_FILE))
+        .filter(|path| path.exists());
+    let Some(path) = given.filter(|path| path.exists()).or(saved.as_deref()).or(given) else {
+        return Ok(None);
+    };
+    JoinFile::read(path).map(Some).map_err(|error| {
+        Failure::unreadable(path.display(), error)
+            .with_hint("give --join the file that 'kad-node member add NAME' prints on a member")
+    })
+}
+
+/// Keeps a copy of the join file for later starts.
+pub(crate) fn save(file: &JoinFile, data: &DataDirectory) -> Result<(), Failure> {
+    let path = data.path.join(MEMBER_FILE);
+    file.write(&path, Existing::Replace)
+        .map_err(|error| Failure::unwritable(path.display(), error))
+}

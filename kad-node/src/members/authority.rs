@@ -1,0 +1,285 @@
+//! The operations that need the authority's key: creating a network, and adding and revoking members.
+
+use std::net::{IpAddr, SocketAddr};
+
+use kad_core::{Keypair, NodeId};
+use kad_net::WireAddress as _;
+use kad_net::membership::{MAX_MEMBERS, MemberName, Membership, Revocation};
+use kad_net::wire::Scope;
+
+use super::entries::{Entries, certificate_entry};
+use super::join_file::JoinFile;
+use super::reference::{NameOrId, ResolveError};
+use super::{Members, upkeep};
+use crate::identity::{self, KeyFileError};
+use crate::shared::Collection;
+use crate::{NodeError, Peer};
+
+/// The addresses in a join file. The first member that answers supplies the other members.
+const MAX_BOOTSTRAP: usize = 16;
+
+/// The options of [`Members::add`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct MemberOptions {
+    /// Whether the member holds copies for others. Default true.
+    pub stores: bool,
+    /// The address at which the other members dial the member while it is absent. Default none: the member dials them.
+    pub address: Option<Peer>,
+}
+
+impl Default for MemberOptions {
+    fn default() -> Self {
+        Self {
+            stores: true,
+            address: None,
+        }
+    }
+}
+
+impl MemberOptions {
+    /// Sets `stores`.
+    #[must_use]
+    pub fn stores(self, stores: bool) -> Self {
+        Self { stores, ..self }
+    }
+
+    /// Sets `address`.
+    #[must_use]
+    pub fn address(self, address: impl Into<Option<Peer>>) -> Self {
+        Self {
+            address: address.into(),
+            ..self
+        }
+    }
+}
+
+/// The result of [`Members::revoke`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Revoked {
+    /// The revoked node.
+    pub id: NodeId,
+    /// The other storing members that have acknowledged the revocation. The rest get it from any member that has it.
+    pub notified: usize,
+}
+
+/// Why an operation on the members failed. Nothing has changed, except perhaps after [`MemberError::Node`].
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MemberError {
+    /// The node was started without a membership.
+    #[error("this node does not belong to a network of members")]
+    NotAMember,
+    /// The node is a member of this network.
+    #[error("this node is already a member of the network {0}")]
+    AlreadyAMember(MemberName),
+    /// This node is revoked, so no member would get the change.
+    #[error("this member was revoked")]
+    Revoked,
+    /// The key is not the authority of this network.
+    #[error("this key is not the authority of the network {0}")]
+    WrongAuthority(MemberName),
+    /// A member that is not revoked has the name.
+    #[error("a member is already named {0}")]
+    NameTaken(MemberName),
+    /// The network has had [`MAX_MEMBERS`] members.
+    #[error("member limit reached ({MAX_MEMBERS}, including revoked members)")]
+    TooMany,
+    /// A revoked node could not spread its own revocation.
+    #[error("a member cannot revoke itself")]
+    OwnRevocation,
+    /// This node knows no certificate for the id.
+    #[error("no member has the id {0}")]
+    UnknownId(NodeId),
+    /// The name stands for no member.
+    #[error(transparent)]
+    Resolve(#[from] ResolveError),
+    /// No key could be generated.
+    #[error(transparent)]
+    Key(#[from] KeyFileError),
+    /// The node has stopped, or its store fails.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
+
+impl Members<'_> {
+    /// The join file of this node as the first member of a new network, with its present key and parameters. Nothing
+    /// changes until the node is started again with [`Builder::membership`](crate::Builder::membership).
+    ///
+    /// # Errors
+    /// [`MemberError::AlreadyAMember`].
+    pub fn create_network(
+        &self,
+        authority: &Keypair,
+        network: MemberName,
+        name: MemberName,
+    ) -> Result<JoinFile, MemberError> {
+        if let Some(network) = self.network() {
+            return Err(MemberError::AlreadyAMember(network.clone()));
+        }
+        Ok(self.certify(
+            authority,
+            network,
+            name,
+            self.node.keypair().clone(),
+            self.node.inner.config.stores,
+        ))
+    }
+
+    /// Adds a member with a new key, and returns its join file. No other copy of that key exists. The file has this node's
+    /// copies and parity, and up to 16 addresses of members. No other member needs to be online.
+    ///
+    /// # Errors
+    /// [`MemberError::WrongAuthority`], [`MemberError::NameTaken`], and the other [`MemberError`]s.
+    ///
+    /// # Cancel safety
+    /// The member may have been added. Revoke it to use its name again.
+    pub async fn add(
+        &self,
+        authority: &Keypair,
+        name: MemberName,
+        options: MemberOptions,
+    ) -> Result<JoinFile, MemberError> {
+        let (node, (membership, own)) = (self.node, self.authorize(authority)?);
+        node.shared().synchronize().await?;
+        let _turn = node.inner.adding_member.lock().await;
+        let entries = upkeep::load(node, membership).await?;
+        if self
+            .certificates()
+            .iter()
+            .any(|certificate| *certificate.name() == name)
+        {
+            return Err(MemberError::NameTaken(name));
+        }
+        if entries.certified.len() >= MAX_MEMBERS {
+            return Err(MemberError::TooMany);
+        }
+        let mut file = self.certify(
+            authority,
+            own.network.clone(),
+            name,
+            identity::generate()?,
+            options.stores,
+        );
+        (file.copies, file.parity) = (node.inner.config.chunk_replicas, node.inner.parity);
+        file.revocations = membership.revocations();
+        file.address = options.address;
+        for address in self.addresses(own, &entries).await? {
+            if !file.bootstrap.contains(&address) && file.address.as_ref() != Some(&address) {
+                file.bootstrap.push(address);
+            }
+        }
+        file.bootstrap.truncate(MAX_BOOTSTRAP);
+        node.shared()
+            .insert(Collection::Certificates, &certificate_entry(&file))
+            .await?;
+        membership.insert(file.certificate().clone());
+        Ok(file)
+    }
+
+    /// Revokes a member for good. Each member that gets the revocation closes its connections with that member, and no
+    /// longer counts its copies. Its pins and names remain. Revoking an id again is not an error.
+    ///
+    /// # Errors
+    /// [`MemberError::WrongAuthority`], [`MemberError::OwnRevocation`], and the other [`MemberError`]s.
+    ///
+    /// # Cancel safety
+    /// The member may have been revoked; the revocation then spreads in the background.
+    pub async fn revoke(&self, authority: &Keypair, member: &NameOrId) -> Result<Revoked, MemberError> {
+        let (node, (membership, _)) = (self.node, self.authorize(authority)?);
+        node.shared().synchronize().await?;
+        upkeep::load(node, membership).await?;
+        let id = self.certificate_of(member)?.id();
+        if id == node.id() {
+            return Err(MemberError::OwnRevocation);
+        }
+        let revocation = Revocation::new(authority, id);
+        membership.revoke(revocation);
+        upkeep::drop_revoked(node).await?;
+        let holders = node
+            .shared()
+            .insert(Collection::Revocations, &revocation.to_bytes())
+            .await?;
+        Ok(Revoked {
+            id,
+            notified: holders.saturating_sub(1),
+        })
+    }
+
+    fn authorize(&self, authority: &Keypair) -> Result<(&Membership, &JoinFile), MemberError> {
+        match self.membership().zip(self.node.inner.join_file.as_ref()) {
+            None => Err(MemberError::NotAMember),
+            Some((_, own)) if own.authority() != authority.public() => {
+                Err(MemberError::WrongAuthority(own.network.clone()))
+            }
+            Some(_) if self.is_revoked(self.node.id()) => Err(MemberError::Revoked),
+            Some(both) => Ok(both),
+        }
+    }
+
+    /// A join file with the parameters of this node.
+    fn certify(
+        &self,
+        authority: &Keypair,
+        network: MemberName,
+        name: MemberName,
+        keypair: Keypair,
+        stores: bool,
+    ) -> JoinFile {
+        let mut file = JoinFile::new(authority, network, name, keypair, stores);
+        file.parameters = self.node.inner.parameters;
+        file
+    }
+
+    /// The addresses at which a new member may reach a member: those that the operator has given, then public addresses,
+    /// then private addresses.
+    async fn addresses(&self, own: &JoinFile, entries: &Entries) -> Result<Vec<Peer>, NodeError> {
+        let node = self.node;
+        let mut sockets = Vec::from_iter(node.inner.external_address);
+        for peer in node
+            .peers()
+            .await?
+            .iter()
+            .filter(|peer| !peer.contact.address.is_relayed())
+        {
+            sockets.extend(peer.contact.address.sockets());
+        }
+        sockets.extend(self.listening_addresses());
+        sockets.sort_by_key(|socket| !Scope::Global.admits_host(socket.ip()));
+        let given = own
+            .address
+            .iter()
+            .chain(entries.addresses().map(|(_, address)| address));
+        let found = sockets.into_iter().map(Peer::from);
+        Ok(given
+            .cloned()
+            .chain(found)
+            .chain(own.bootstrap.iter().cloned())
+            .collect())
+    }
+
+    /// The bound addresses. A wildcard stands for the addresses of the machine, or for loopback if it has none.
+    fn listening_addresses(&self) -> Vec<SocketAddr> {
+        let mut interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+        interfaces.retain(|interface| !interface.is_loopback() && !interface.is_link_local());
+        let mut addresses = Vec::new();
+        for bound in self.node.local().address.sockets() {
+            let has_family = |ip: &IpAddr| ip.is_ipv4() == bound.is_ipv4();
+            let mut requested = self
+                .node
+                .inner
+                .listen
+                .iter()
+                .map(SocketAddr::ip)
+                .filter(has_family);
+            if requested.any(|ip| ip.is_unspecified()) && !interfaces.is_empty() {
+                let ips = interfaces.iter().map(if_addrs::Interface::ip).filter(has_family);
+                addresses.extend(ips.map(|ip| SocketAddr::new(ip, bound.port())));
+            } else {
+                addresses.push(*bound);
+            }
+        }
+        addresses
+    }
+}

@@ -1,0 +1,53 @@
+//! Certificates and revocations as entries of the shared set.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kad_core::NodeId;
+use kad_net::membership::{Certificate, Membership, Revocation};
+use kad_store::{Meta, StoreError};
+
+use super::join_file::JoinFile;
+use crate::peer::Peer;
+use crate::storage::shared::{self, Collection};
+
+/// The valid entries of a store.
+#[derive(Default)]
+pub(crate) struct Entries {
+    /// The certified nodes, each with the address with which it was added.
+    pub(super) certified: BTreeMap<NodeId, Option<Peer>>,
+    pub(super) revoked: BTreeSet<NodeId>,
+}
+
+impl Entries {
+    /// Reads the entries, and passes them to `membership`, which verifies the new entries.
+    pub(crate) fn load(meta: &Meta<'_>, membership: &Membership) -> Result<Self, StoreError> {
+        let mut entries = Self::default();
+        for entry in shared::list(meta, Collection::Revocations)? {
+            let revocation = Revocation::parse(&entry).filter(|revocation| membership.revoke(*revocation));
+            entries.revoked.extend(revocation.as_ref().map(Revocation::id));
+        }
+        for entry in shared::list(meta, Collection::Certificates)? {
+            if let Some((certificate, address)) = Certificate::parse(&entry)
+                && membership.insert(certificate.clone())
+            {
+                let known = entries.certified.entry(certificate.id()).or_default();
+                *known = known
+                    .take()
+                    .or_else(|| str::from_utf8(address).ok()?.parse().ok());
+            }
+        }
+        Ok(entries)
+    }
+
+    /// The addresses of the members that are not revoked.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
+        let current = self.certified.iter().filter(|(id, _)| !self.revoked.contains(id));
+        current.filter_map(|(id, address)| Some((*id, address.as_ref()?)))
+    }
+}
+
+/// A certificate, followed by the member's address if it has one. The address is only a hint, and is not signed.
+pub(super) fn certificate_entry(file: &JoinFile) -> Vec<u8> {
+    let address = file.address.as_ref().map(Peer::to_string).unwrap_or_default();
+    [file.certificate().to_bytes(), address.into_bytes()].concat()
+}

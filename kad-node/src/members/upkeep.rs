@@ -1,0 +1,159 @@
+//! The task of a member: it keeps the transport, the store and the storing nodes in agreement about the members, and dials
+//! the members that have an address.
+
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt as _};
+use kad_core::raw::Input;
+use kad_net::WireAddress;
+use kad_net::membership::Membership;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::entries::{Entries, certificate_entry};
+use super::join_file::JoinFile;
+use crate::shared::Collection;
+use crate::{Node, NodeError, Peer};
+
+/// The pause between two rounds of dials, and after a failure of the store.
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// Addresses that are dialled at once.
+const MAX_DIALS: usize = 16;
+
+/// The wait for the failure of a request to a revoked member.
+const REMOVAL_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Runs until the node stops or is revoked. Returns at once outside a network of members.
+pub(crate) async fn run<A: WireAddress>(node: &Node<A>) {
+    let (Some(membership), Some(file)) = (&node.inner.membership, &node.inner.join_file) else {
+        return;
+    };
+    let entries = watch::Sender::default();
+    let connect = async {
+        loop {
+            sleep(RETRY_DELAY).await;
+            // A response that was under way during a revocation makes its member count again.
+            let _ = drop_revoked(node).await;
+            dial(node, file, &entries).await;
+        }
+    };
+    tokio::select! {
+        () = follow_changes(node, membership, file, &entries) => {}
+        () = connect => {}
+        () = node.stopped() => {}
+    }
+}
+
+async fn follow_changes<A: WireAddress>(
+    node: &Node<A>,
+    membership: &Membership,
+    file: &JoinFile,
+    entries: &watch::Sender<Entries>,
+) {
+    let [mut certificates, mut revocations] = [Collection::Certificates, Collection::Revocations]
+        .map(|collection| node.shared().changes(collection));
+    let mut logged = membership.revocations();
+    loop {
+        let (learned, is_revoked) = (membership.changed(), node.members().is_revoked(node.id()));
+        // The store reports its own failures.
+        let result = reconcile(node, membership, file)
+            .await
+            .map(|new| entries.send_replace(new));
+        if is_revoked {
+            tracing::error!("this member was revoked, and the other members refuse it");
+            return;
+        }
+        let before = std::mem::replace(&mut logged, membership.revocations());
+        for new in logged.iter().filter(|revocation| !before.contains(revocation)) {
+            tracing::info!(member = %node.members().name_or_id(new.id()), "a member was revoked");
+        }
+        tokio::select! {
+            () = learned => {}
+            Ok(()) = certificates.changed() => {}
+            Ok(()) = revocations.changed() => {}
+            () = sleep(RETRY_DELAY), if result.is_err() => {}
+        }
+    }
+}
+
+/// Loads the entries of the store, and saves what the node knows only from its join file or from a closed connection.
+async fn reconcile<A: WireAddress>(
+    node: &Node<A>,
+    membership: &Membership,
+    file: &JoinFile,
+) -> Result<Entries, NodeError> {
+    let entries = load(node, membership).await?;
+    drop_revoked(node).await?;
+    for revocation in membership.revocations() {
+        if !entries.revoked.contains(&revocation.id()) {
+            node.shared()
+                .insert_locally(Collection::Revocations, &revocation.to_bytes())
+                .await?;
+        }
+    }
+    if !entries.certified.contains_key(&node.id()) {
+        node.shared()
+            .insert_locally(Collection::Certificates, &certificate_entry(file))
+            .await?;
+    }
+    Ok(entries)
+}
+
+pub(super) async fn load<A: WireAddress>(
+    node: &Node<A>,
+    membership: &Membership,
+) -> Result<Entries, NodeError> {
+    let membership = membership.clone();
+    node.read_meta(move |meta| Entries::load(meta, &membership)).await
+}
+
+/// Removes the revoked members from the storing nodes and from the routing table.
+pub(super) async fn drop_revoked<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError> {
+    for storing in node.storing_nodes().await? {
+        let id = storing.contact.id;
+        if node.members().is_revoked(id) {
+            node.inner.engine.feed(Input::Forget { id }).await?;
+        }
+    }
+    for peer in node.peers().await? {
+        if node.members().is_revoked(peer.contact.id) {
+            // The transport refuses the request, which removes the contact.
+            let _ = timeout(REMOVAL_TIMEOUT, node.ping(peer.contact)).await;
+        }
+    }
+    Ok(())
+}
+
+/// Dials the absent members that were added with an address, as a new server cannot dial a member behind a NAT. A member
+/// without peers also dials the addresses of its join file, where a new server may have replaced a lost server.
+async fn dial<A: WireAddress>(node: &Node<A>, file: &JoinFile, entries: &watch::Sender<Entries>) {
+    let mut online = node.peers().await.unwrap_or_default();
+    online.retain(|peer| peer.failures == 0);
+    let is_absent = |id| id != node.id() && online.iter().all(|peer| peer.contact.id != id);
+    let mut targets = if online.is_empty() {
+        file.bootstrap.clone()
+    } else {
+        Vec::new()
+    };
+    for (id, address) in entries.borrow().addresses() {
+        if is_absent(id) && !targets.contains(address) {
+            targets.push(address.clone());
+        }
+    }
+    let in_use = &online
+        .iter()
+        .flat_map(|peer| peer.contact.address.sockets().to_vec())
+        .collect::<Vec<_>>();
+    let join = |target: Peer| async move {
+        // Another member may have taken over the address.
+        let is_free = target
+            .resolve()
+            .await
+            .is_ok_and(|sockets| !sockets.iter().any(|socket| in_use.contains(socket)));
+        if is_free && let Err(error) = node.bootstrap(&[target]).await {
+            tracing::trace!(%error, "a member was not reached at its address");
+        }
+    };
+    stream::iter(targets).for_each_concurrent(MAX_DIALS, join).await;
+}
