@@ -165,6 +165,11 @@ pub struct Inbound<A, R> {
 pub trait Reply: Send + fmt::Debug + 'static {
     /// Sends the answer. It is not an error if the peer is gone.
     fn send(self, frame: Bytes) -> impl Future<Output = ()> + Send;
+
+    /// Announces that the answer may take up to [`MAX_WAIT`](crate::wire::watch::MAX_WAIT). The caller limits such
+    /// requests itself, so this request should no longer count towards the transport's limit on pending requests. The
+    /// default does nothing.
+    fn defer(&mut self) {}
 }
 
 /// An error of a transport.

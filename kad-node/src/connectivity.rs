@@ -1,6 +1,6 @@
 //! How a node reaches its network, and how others reach it.
 
-mod backoff;
+pub(crate) mod backoff;
 pub(crate) mod firewall;
 pub(crate) mod interfaces;
 pub(crate) mod join;

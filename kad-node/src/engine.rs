@@ -6,3 +6,4 @@ pub(crate) mod driver;
 pub(crate) mod handle;
 pub(crate) mod membership;
 pub(crate) mod rpc;
+pub(crate) mod watchers;

@@ -52,6 +52,7 @@ pub(crate) use self::renew::Renewed;
 pub use self::results::{Closest, MutableValue, PeerContacts, PeerInfo, Pong, Provider, Stored, Value};
 pub(crate) use self::transfers::{LeaseUse, Transfers};
 pub(crate) use self::version_cache::VersionCache;
+pub(crate) use self::watch::Subscriptions;
 pub use self::watch::{Change, Watch, WatchOptions};
 pub use self::write::PutOptions;
 use crate::connectivity::mode::Reachability;
@@ -106,6 +107,7 @@ pub(crate) struct Inner<A> {
     pub(crate) withdraw_record: Option<WithdrawRecord>,
     /// The newest versions of mutable records that this node has read or written.
     pub(crate) version_cache: Mutex<VersionCache>,
+    pub(crate) subscriptions: Subscriptions,
     pub(crate) transfers: Transfers,
     pub(crate) policy: Arc<Policy>,
     pub(crate) addresses: Arc<AddressFilter>,

@@ -4,6 +4,7 @@
 //! batch share one (group commit). Reads do not pass through this thread; they see the state of the last flush.
 
 pub(crate) mod adoption;
+pub(crate) mod change_log;
 pub(crate) mod data_directory;
 pub(crate) mod deny;
 mod disk;
@@ -28,6 +29,7 @@ use kad_core::{Key, Kind, NodeId, Record, RecordError, UnixTime};
 use kad_store::{CallMonitor, Meta, Prefetch, Store, StoreError};
 use tokio::sync::{Semaphore, oneshot, watch};
 
+use self::change_log::ChangeLog;
 use self::health::Health;
 pub use self::health::StorageStats;
 use self::policy::Policy;
@@ -62,6 +64,8 @@ pub(crate) struct Storage {
     pub(crate) shared: Arc<SharedState>,
     /// Closed when the thread ends, also by a panic.
     running: watch::Receiver<()>,
+    /// The signed records that readers see since the latest flushes.
+    pub(crate) change_log: watch::Receiver<ChangeLog>,
 }
 
 impl Storage {
@@ -77,6 +81,7 @@ impl Storage {
         let health = Arc::new(Health::new(calls));
         let shared = Arc::<SharedState>::default();
         let writer = Writer::new(store, file, policy, health.clone(), shared.clone());
+        let change_log = writer.change_log.subscribe();
         let (is_alive, thread) = sync_channel(0);
         std::thread::Builder::new()
             .name("kad-store".into())
@@ -92,6 +97,7 @@ impl Storage {
             health,
             shared,
             running,
+            change_log,
         })
     }
 

@@ -218,7 +218,7 @@ pub(super) async fn receive(
                 let reply = QuicReply {
                     sender,
                     pooled,
-                    _permit: permit,
+                    permit: Some(permit),
                     state,
                 };
                 return deliver(is_nat, Bytes::from(bytes).slice(1..), reply);
@@ -292,6 +292,10 @@ fn deliver(is_nat: bool, frame: Bytes, reply: QuicReply) {
 }
 
 impl Reply for QuicReply {
+    fn defer(&mut self) {
+        self.permit.take();
+    }
+
     /// Sends the answer. A frame that is too large is refused as busy instead. Sending stops if the peer reads
     /// less than 64 KiB of its connection within the deadline for streams.
     ///

@@ -191,7 +191,8 @@ impl TransportState {
 pub struct QuicReply {
     pub(super) sender: FrameSender,
     pub(crate) pooled: ConnectionGuard,
-    pub(super) _permit: RequestPermit,
+    /// `None` once the answer is deferred.
+    pub(super) permit: Option<RequestPermit>,
     pub(super) state: Arc<TransportState>,
 }
 

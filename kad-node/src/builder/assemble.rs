@@ -31,8 +31,9 @@ use crate::engine::driver::{Driver, DriverParts};
 use crate::engine::handle::{DriverHandle, Startup};
 use crate::engine::membership::{JoinState, RecentContacts, TableState};
 use crate::engine::rpc::Rpc;
+use crate::engine::watchers::{ChangeFeed, Watchers};
 use crate::members::upkeep;
-use crate::node::{Inner, PeerConnector, Transfers, WithdrawRecord};
+use crate::node::{Inner, PeerConnector, Subscriptions, Transfers, WithdrawRecord};
 use crate::pins::pinner;
 use crate::shared::gossip;
 use crate::{Mode, ModePolicy, Node, SpawnError};
@@ -100,6 +101,20 @@ impl Builder {
             }
         }
         let supervisor_events = events.subscribe();
+        let startup = Startup {
+            table_state: table_state.clone(),
+            join: join.clone(),
+        };
+        let engine = DriverHandle::new(command_sender, Some(startup));
+        let feed = || ChangeFeed::new(storage.clone(), reader.clone());
+        let watchers = Watchers {
+            feed: feed(),
+            engine: engine.downgrade(),
+            codec: codec.clone(),
+            k: config.k,
+            connections: self.quic.connections,
+        };
+        let subscriptions = Subscriptions::new(feed(), &self.quic);
         let driver = tokio::spawn(Driver::run(DriverParts {
             machine: Kademlia::new(id, config.clone(), seed, clock.now())
                 .with_storing_nodes(storing_nodes)
@@ -112,6 +127,7 @@ impl Builder {
                 claims: Claims::default(),
                 policy: policy.clone(),
                 repair_bytes: repair_bytes.clone(),
+                watchers: watchers.start(),
             }),
             storage: storage.clone(),
             reader: reader.clone(),
@@ -121,11 +137,6 @@ impl Builder {
             recent_contacts: recent_contacts.clone(),
             keypair: keypair.clone(),
         }));
-        let startup = Startup {
-            table_state: table_state.clone(),
-            join: join.clone(),
-        };
-        let engine = DriverHandle::new(command_sender, Some(startup));
         if let Some(connections) = member_connections {
             tokio::spawn(mesh::add_connected_members(connections, engine.downgrade(), id));
         }
@@ -243,6 +254,7 @@ impl Builder {
             withdraw_record,
             policy,
             transfers: Transfers::default(),
+            subscriptions,
             version_cache: Mutex::default(),
             addresses,
             external_address: self.external_address,

@@ -4,28 +4,28 @@ use std::time::Duration;
 
 /// A delay that doubles with each use, up to a maximum.
 #[derive(Debug)]
-pub(super) struct Backoff {
+pub(crate) struct Backoff {
     min: Duration,
     max: Duration,
     delay: Duration,
 }
 
 impl Backoff {
-    pub(super) const fn new(min: Duration, max: Duration) -> Self {
+    pub(crate) const fn new(min: Duration, max: Duration) -> Self {
         Self { min, max, delay: min }
     }
 
-    pub(super) const fn delay(&self) -> Duration {
+    pub(crate) const fn delay(&self) -> Duration {
         self.delay
     }
 
     /// Returns the delay, and doubles it for the next call.
-    pub(super) fn next_delay(&mut self) -> Duration {
+    pub(crate) fn next_delay(&mut self) -> Duration {
         let doubled = (2 * self.delay).min(self.max);
         std::mem::replace(&mut self.delay, doubled)
     }
 
-    pub(super) const fn reset(&mut self) {
+    pub(crate) const fn reset(&mut self) {
         self.delay = self.min;
     }
 }

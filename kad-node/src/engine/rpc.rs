@@ -8,6 +8,7 @@ use std::time::Duration;
 use kad_core::raw::{Failure, Request, Response};
 use kad_core::{Contact, UnixTime};
 use kad_net::wire::Codec;
+use kad_net::wire::watch::Watch;
 use kad_net::{Inbound, Reply as _, Transport, TransportError as _, WireAddress as _};
 use tokio::sync::{Semaphore, mpsc};
 
@@ -16,7 +17,7 @@ use super::claims::Claims;
 use crate::storage::policy::Policy;
 
 /// A transport that carries messages instead of frames. The policy filters the records in them.
-pub(crate) struct Rpc<T> {
+pub(crate) struct Rpc<T: Transport> {
     pub(crate) transport: Arc<T>,
     /// Decodes all addresses; `addresses` filters them.
     pub(crate) codec: Codec,
@@ -25,6 +26,8 @@ pub(crate) struct Rpc<T> {
     pub(crate) policy: Arc<Policy>,
     /// Counts the bytes of comparisons and of the resulting fetches.
     pub(crate) repair_bytes: Arc<AtomicU64>,
+    /// Takes the WATCH requests, which the state machine does not see.
+    pub(crate) watchers: mpsc::Sender<Inbound<T::Address, T::Reply>>,
 }
 
 /// A decoded request of a peer.
@@ -111,6 +114,9 @@ impl<T: Transport> Rpc<T> {
                     let _permit = verifications.acquire().await;
                     rpc.decode(inbound, &driver).await;
                 });
+            } else if Watch::is_kind_of(&inbound.frame) {
+                // If the node has stopped, the reply is dropped, which notifies the peer.
+                let _ = self.watchers.send(inbound).await;
             } else {
                 self.decode(inbound, &driver).await;
             }

@@ -232,7 +232,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 
     /// Remembers this version, and returns the newest one remembered.
-    fn remember(&self, key: Key, found: Option<Record>) -> Option<Record> {
+    pub(super) fn remember(&self, key: Key, found: Option<Record>) -> Option<Record> {
         let max_lifetime = self.inner.rules.max_lifetime;
         self.version_cache()
             .newest(key, found, max_lifetime, UnixTime::system())

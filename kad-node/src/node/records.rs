@@ -80,18 +80,23 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Query`] if no node is known or none answered.
     pub async fn providers(&self, key: Key, count: usize) -> Result<Vec<Provider<A>>, NodeError> {
         let (found, _) = self.find(key, Kind::Provider, Read::Providers(count)).await?;
-        let provider = |record: Record| {
-            let public_key = record.author()?;
-            let (address, payload) = split_address(&record.value(), self.scope());
-            Some(Provider {
-                id: NodeId::from_public_key(&public_key),
-                address,
-                public_key,
-                payload,
-                expires: record.expiry(),
-            })
-        };
-        Ok(found.records.into_iter().filter_map(provider).collect())
+        Ok(found
+            .records
+            .iter()
+            .filter_map(|record| self.provider_of(record))
+            .collect())
+    }
+
+    pub(super) fn provider_of(&self, announcement: &Record) -> Option<Provider<A>> {
+        let public_key = announcement.author()?;
+        let (address, payload) = split_address(&announcement.value(), self.scope());
+        Some(Provider {
+            id: NodeId::from_public_key(&public_key),
+            address,
+            public_key,
+            payload,
+            expires: announcement.expiry(),
+        })
     }
 
     /// The replicas of a record, with their versions. Asks all k closest nodes.

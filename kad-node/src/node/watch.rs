@@ -1,64 +1,53 @@
-//! Watching a mutable record: a stream of its newer versions.
+//! Watches of mutable records and of providers.
+//!
+//! ```text
+//!   refresh: lookup, subscribe, read ──►┌──────┐
+//!   subscriptions at three holders ────►│ view │──► the application's stream
+//!   subscription at this node's store ─►└──────┘
+//! ```
+
+mod refresh;
+mod subscriptions;
+mod view;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::future::ready;
+use std::hash::{BuildHasher as _, RandomState};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
-use kad_core::{Key, Record};
+use kad_core::{Key, Kind, Record, UnixTime};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 
+use self::refresh::Refresher;
+pub(crate) use self::subscriptions::Subscriptions;
+use self::view::{View, is_live};
 use super::mutable::NewestVersion;
 use super::{MutableValue, Node, Provider};
 use crate::NodeError;
 
+/// The longest wait for an expiry. Timers do not follow the wall clock when it is set, or while the machine sleeps.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Options of a watch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WatchOptions {
     /// Report only versions greater than this. Default 0: the current version comes first.
     pub after: u64,
-    /// The wait before the next read after a change. Default 1 s; at least 100 ms.
-    pub min_interval: Duration,
-    /// The longest wait: it doubles with each read that finds no change. Default 60 s, which is one quorum read, about
-    /// ten requests, a minute.
-    pub max_interval: Duration,
-}
-
-impl Default for WatchOptions {
-    fn default() -> Self {
-        Self {
-            after: 0,
-            min_interval: Duration::from_secs(1),
-            max_interval: Duration::from_secs(60),
-        }
-    }
 }
 
 impl WatchOptions {
     /// Sets `after`.
     #[must_use]
     pub fn after(self, after: u64) -> Self {
-        Self { after, ..self }
-    }
-
-    /// Sets `min_interval` and `max_interval`.
-    #[must_use]
-    pub fn intervals(self, min_interval: Duration, max_interval: Duration) -> Self {
-        Self {
-            min_interval,
-            max_interval,
-            ..self
-        }
+        Self { after }
     }
 }
-
-/// The shortest wait between two reads, to limit the load on the holders.
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The wait between two reads of watched providers.
-const PROVIDERS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A change of a watched record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,8 +80,8 @@ impl Change {
     }
 }
 
-/// The newer versions of a mutable record, in order; see [`Node::watch`]. It reads only while the next item is awaited,
-/// so a slow consumer may miss intermediate versions, but never the newest one.
+/// The newer versions of a mutable record, in order; see [`Node::watch`]. It starts when the first item is awaited.
+/// A slow consumer or a fast writer may skip intermediate versions, but never the newest version.
 pub struct Watch(BoxStream<'static, Result<Change, NodeError>>);
 
 impl Watch {
@@ -119,17 +108,6 @@ impl std::fmt::Debug for Watch {
     }
 }
 
-/// The state of a watch.
-struct WatchState<A> {
-    node: Node<A>,
-    key: Key,
-    options: WatchOptions,
-    /// The last version that was reported.
-    last: Option<Record>,
-    /// The wait before the next read.
-    wait: Duration,
-}
-
 impl<A: kad_net::WireAddress> Node<A> {
     /// Like [`get_mutable`](Self::get_mutable), by the [key](crate::Name::key) of the record. It also reports a deletion.
     ///
@@ -141,17 +119,25 @@ impl<A: kad_net::WireAddress> Node<A> {
         ))
     }
 
-    /// Watches up to about `count` providers of a key: yields the list at once, and again whenever a provider, an address or
-    /// a payload changes. It polls every 5 s while an item is awaited, continues after errors, and ends with the node.
+    /// Watches the providers of a key: yields the current list, and another list as soon as a provider appears, withdraws,
+    /// expires, or changes its address or payload. Of more than `count` providers, it lists a random but stable choice.
+    ///
+    /// It works like [`watch`](Self::watch), continues after errors, and ends with the node. Dropping the future of an
+    /// item loses no change.
     pub fn watch_providers(
         &self,
         key: Key,
         count: usize,
     ) -> BoxStream<'static, Result<Vec<Provider<A>>, NodeError>> {
-        let lists = stream::unfold((self.clone(), Duration::ZERO), move |(node, wait)| async move {
-            tokio::time::sleep(wait).await;
-            let found = node.providers(key, count).await;
-            (!matches!(found, Err(NodeError::Stopped))).then_some((found, (node, PROVIDERS_INTERVAL)))
+        let order = RandomState::new();
+        let lists = self.observe(key, Kind::Provider, move |node, view, now| {
+            let live = view
+                .records()
+                .filter(|record| is_live(record, now) && !node.inner.policy.denied().has_record(record));
+            let mut providers: Vec<_> = live.filter_map(|record| node.provider_of(record)).collect();
+            providers.sort_by_cached_key(|provider| order.hash_one(provider.id));
+            providers.truncate(count);
+            Some(providers)
         });
         let mut last = None;
         let changes = lists.try_filter(move |providers| {
@@ -167,9 +153,11 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// salt): reports the current version, then each newer one, deletions included. A version that is only signed again
     /// with another expiry is no change.
     ///
-    /// The node polls a quorum of the holders: soon after a change, and less often while there is none. Holders keep no
-    /// list of subscribers, which an attacker could fill. The watch keeps the node alive until it is dropped, and ends
-    /// after a [`shutdown`](Self::shutdown).
+    /// The record need not exist yet. A request waits at three of its holders, and the first holder that stores a new
+    /// version sends it. All watches of a node share one request for each holder, and at most half of its connections. If
+    /// no holder is available, the node logs a warning, and reads the record at least once a minute.
+    ///
+    /// The watch keeps the node alive until it is dropped, and ends after a [`shutdown`](Self::shutdown).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -186,51 +174,99 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// ```
     #[must_use]
     pub fn watch(&self, key: Key, options: WatchOptions) -> Watch {
-        let state = WatchState {
-            node: self.clone(),
-            key,
-            options,
-            last: None,
-            wait: Duration::ZERO,
+        let mut last: Option<Record> = None;
+        let version = |record: &Record| (record.seq(), record.is_tombstone(), record.value());
+        Watch(self.observe(key, Kind::Mutable, move |node, view, now| {
+            // A later read through this node must not return an older version.
+            let record = node.remember(key, view.records().next().cloned())?;
+            let is_new = match &last {
+                Some(last) if view.is_obsolete(last, now) => version(&record) != version(last),
+                Some(last) => version(&record) > version(last),
+                None => record.seq() > options.after,
+            };
+            if !is_new || node.inner.policy.admit(&record).is_err() {
+                return None;
+            }
+            let (holders, stats) = view.read?;
+            let change = Change::of(&NewestVersion {
+                record: Some(record.clone()),
+                holders: holders.max(1),
+                stats,
+            })?;
+            last = Some(record);
+            Some(change)
+        }))
+    }
+
+    /// Yields what `report` returns after each change or expiry of the records under a key.
+    fn observe<T: Send + 'static>(
+        &self,
+        key: Key,
+        kind: Kind,
+        report: impl FnMut(&Self, &View, UnixTime) -> Option<T> + Send + 'static,
+    ) -> BoxStream<'static, Result<T, NodeError>> {
+        let node = self.clone();
+        let start = async move {
+            stream::unfold(
+                (Observer::start(node, key, kind), report),
+                |(mut observer, mut report)| async move {
+                    let item = observer.next(&mut report).await?;
+                    Some((item, (observer, report)))
+                },
+            )
         };
-        let changes = stream::unfold(state, |mut state| async {
-            let change = state.next().await?;
-            Some((change, state))
-        });
-        Watch(changes.boxed())
+        stream::once(start).flatten().boxed()
     }
 }
 
-impl<A: kad_net::WireAddress> WatchState<A> {
-    async fn next(&mut self) -> Option<Result<Change, NodeError>> {
-        loop {
-            tokio::time::sleep(self.wait).await;
-            let found = self
-                .node
-                .newest(self.key, self.node.inner.config.read_quorum())
-                .await;
-            let max = self.options.max_interval.max(MIN_POLL_INTERVAL);
-            let min = self.options.min_interval.clamp(MIN_POLL_INTERVAL, max);
-            self.wait = (2 * self.wait).clamp(min, max);
-            let newest = match found {
-                Ok(newest) => newest,
-                Err(NodeError::Stopped) => return None,
-                Err(error) => return Some(Err(error)),
-            };
-            if let Some(change) = self.change(&newest) {
-                (self.last, self.wait) = (newest.record, min);
-                return Some(Ok(change));
-            }
+/// The consumer's end of a running watch.
+struct Observer<A> {
+    node: Node<A>,
+    view: watch::Receiver<View>,
+    errors: mpsc::Receiver<NodeError>,
+    next_expiry: Option<UnixTime>,
+    _task: JoinSet<Infallible>,
+}
+
+impl<A: kad_net::WireAddress> Observer<A> {
+    fn start(node: Node<A>, key: Key, kind: Kind) -> Self {
+        let (sender, view) = watch::channel(View::new(key, kind, node.rules().max_lifetime));
+        let ((error_sender, errors), mut task) = (mpsc::channel(1), JoinSet::new());
+        task.spawn(Refresher::new(node.clone(), sender).run(error_sender));
+        Self {
+            node,
+            view,
+            errors,
+            next_expiry: None,
+            _task: task,
         }
     }
 
-    fn change(&self, newest: &NewestVersion) -> Option<Change> {
-        let record = newest.record.as_ref()?;
-        let version = |record: &Record| (record.seq(), record.is_tombstone(), record.value());
-        let is_newer = match &self.last {
-            Some(last) => version(record) > version(last),
-            None => record.seq() > self.options.after,
-        };
-        Change::of(newest).filter(|_| is_newer)
+    async fn next<T>(
+        &mut self,
+        report: &mut impl FnMut(&Node<A>, &View, UnixTime) -> Option<T>,
+    ) -> Option<Result<T, NodeError>> {
+        loop {
+            let until_expiry = self.next_expiry.map_or(Duration::MAX, |expiry| {
+                Duration::from_secs(expiry.as_secs())
+                    .saturating_sub(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
+            });
+            tokio::select! {
+                biased;
+                () = self.node.stopped() => return None,
+                error = self.errors.recv() => return error.filter(|error| !matches!(error, NodeError::Stopped)).map(Err),
+                changed = self.view.changed() => changed.ok()?,
+                () = tokio::time::sleep(until_expiry.min(CLOCK_CHECK_INTERVAL)) => {}
+            }
+            let (view, now) = (self.view.borrow_and_update(), UnixTime::system());
+            self.next_expiry = view
+                .records()
+                .map(|record| record.expiry())
+                .filter(|expiry| *expiry > now)
+                .min();
+            if let Some(item) = view.read.and_then(|_| report(&self.node, &view, now)) {
+                return Some(Ok(item));
+            }
+        }
     }
 }

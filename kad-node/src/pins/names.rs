@@ -221,8 +221,8 @@ impl<A: WireAddress> Names<'_, A> {
         }
     }
 
-    /// Mirrors a name, and waits until its current version is pinned. From then on the node checks the name every
-    /// 10 s, and pins each new version completely before it serves that version. `keep` is as for [`put`](Self::put).
+    /// Mirrors a name, and waits until its current version is pinned. From then on the node watches the name,
+    /// and pins each new version completely before it serves that version. `keep` is as for [`put`](Self::put).
     ///
     /// # Errors
     /// As for [`resolve`](Self::resolve) and [`Pins::add`](super::Pins::add).

@@ -2,6 +2,7 @@
 //!
 //! All its work is listed in the store, so it continues after a restart.
 
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
@@ -15,13 +16,13 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{MAX_PAGE, PinFilter, PinKind};
+use super::{MAX_PAGE, PinError, PinFilter, PinKind};
 use crate::files::lease::Lease;
 use crate::storage::pins::leases::UNOWNED;
 use crate::storage::pins::names::NAMES;
 use crate::storage::pins::{Attempts, FILES, INCOMPLETE, PAGE_SIZE, mark_incomplete};
 use crate::storage::table::Table;
-use crate::{Name, Node, NodeError};
+use crate::{Name, Node, NodeError, WatchOptions};
 
 /// Downloads that run or wait for their turn. Further files wait in the store.
 const MAX_DOWNLOADS: usize = 32;
@@ -34,8 +35,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// The shortest interval between two looks at the tables.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The interval at which followed names are read, and the number of reads at a time.
-const FOLLOW_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest interval between two looks at the table of names, and the number of own names that are read at a time.
+const NAMES_INTERVAL: Duration = Duration::from_secs(10);
 const PARALLEL_NAMES: usize = 8;
 
 /// This node's own names are read after the start and then once an hour, unless a write was interrupted.
@@ -52,7 +53,12 @@ pub(crate) async fn run<A: WireAddress>(node: Node<A>) {
     let work = async {
         // If joining fails, the downloads report that.
         let _ = node.joined().await;
-        tokio::join!(complete_pins(&node), follow_names(&node), count_copies(&node))
+        tokio::join!(
+            complete_pins(&node),
+            follow_names(&node),
+            settle_names(&node),
+            count_copies(&node)
+        )
     };
     tokio::select! {
         () = node.stopped() => {}
@@ -157,11 +163,58 @@ async fn download<A: WireAddress>(node: &Node<A>, key: Key, before: Attempts) ->
     Ok(())
 }
 
+/// Runs one task for each followed name.
 async fn follow_names<A: WireAddress>(node: &Node<A>) -> Infallible {
+    let mut tasks = HashMap::<Key, JoinSet<()>>::new();
+    loop {
+        let mut changed_pins = node.inner.transfers.changed_pins.subscribe();
+        let names = rows(node, &NAMES).map_ok(|([key], row)| (key, row.name));
+        // The store reports its own failures.
+        if let Ok(mut names) = names.try_collect::<HashMap<_, _>>().await {
+            names.retain(|_, name| !name.belongs_to(node.id()));
+            tasks.retain(|key, _| names.contains_key(key));
+            for (key, name) in names {
+                tasks
+                    .entry(key)
+                    .or_insert_with(|| JoinSet::from_iter([follow(node.clone(), name)]));
+            }
+        }
+        sleep(MIN_INTERVAL).await;
+        let _ = timeout(NAMES_INTERVAL, changed_pins.recv()).await;
+    }
+}
+
+/// Updates a name after each change of its record, and again while a version is incomplete or the update fails.
+async fn follow<A: WireAddress>(node: Node<A>, name: Name) {
+    let key = name.key(node.id());
+    let is_complete = || async {
+        let row = node.read_meta(move |meta| NAMES.get(meta, [key])).await;
+        row.is_ok_and(|row| row.is_none_or(|row| row.proposed.is_none()))
+    };
+    let (mut changes, mut delay) = (node.watch(key, WatchOptions::default()), Duration::MAX);
+    loop {
+        delay = match timeout(delay, changes.next()).await {
+            Ok(Some(Ok(_))) => MIN_INTERVAL,
+            Ok(Some(Err(_))) => continue,
+            Ok(None) => return,
+            Err(_) => delay.saturating_mul(2).min(NAMES_INTERVAL),
+        };
+        let was_complete = is_complete().await;
+        match node.names().update(&name).await {
+            Err(PinError::Node(error)) => tracing::debug!(%name, %error, "a name could not be read"),
+            _ if was_complete && is_complete().await => delay = Duration::MAX,
+            _ => {}
+        }
+    }
+}
+
+/// Makes the pins of this node's own names agree with their records.
+async fn settle_names<A: WireAddress>(node: &Node<A>) -> Infallible {
     let mut round = 0;
     loop {
         let updates = rows(node, &NAMES).try_for_each_concurrent(PARALLEL_NAMES, |(_, row)| async move {
-            if (round == 0 || row.proposed.is_some() || !row.name.belongs_to(node.id()))
+            if (round == 0 || row.proposed.is_some())
+                && row.name.belongs_to(node.id())
                 && let Err(error) = node.names().update(&row.name).await
             {
                 tracing::debug!(name = %row.name, %error, "a name could not be read");
@@ -170,7 +223,7 @@ async fn follow_names<A: WireAddress>(node: &Node<A>) -> Infallible {
         });
         // The store reports its own failures.
         let _ = updates.await;
-        sleep(FOLLOW_INTERVAL).await;
+        sleep(NAMES_INTERVAL).await;
         round = (round + 1) % ROUNDS_PER_OWN_NAME;
     }
 }

@@ -277,10 +277,6 @@ impl Policy {
         }
     }
 
-    pub(crate) const fn has_validator(&self) -> bool {
-        self.validator.0.is_some()
-    }
-
     /// Whether the deny list has a key.
     pub(crate) fn denies_key(&self, key: Key) -> bool {
         self.denied().contains_key(key)

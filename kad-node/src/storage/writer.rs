@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 use kad_core::raw::{Content, MAX_RECORD, Origin, RawRecord, Slot, Source, StoreEntry, StoreReply};
 use kad_core::{Key, Kind, RecordError, UnixTime, Verdict};
 use kad_store::{Prefetch, Put, Reader, Store, StoreError};
+use tokio::sync::watch;
 
 use self::upkeep::{FIRST_RETRY_DELAY, MAINTENANCE_INTERVAL};
+use super::change_log::ChangeLog;
 use super::health::Health;
 use super::policy::Policy;
 use super::shared::{self, Collection, SharedState};
@@ -75,10 +77,10 @@ pub(super) struct Writer {
     shared: Arc<SharedState>,
     /// The collections that have new entries since the last flush.
     unreported: Vec<Collection>,
-    /// Records stored since the last flush, which `reader` does not see. Filled only if the
-    /// application has a validator. The store flushes after [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS)
-    /// slots, which limits its size.
+    /// Signed records stored since the last flush, which `reader` does not see. The store flushes after
+    /// [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS) slots, which limits its size.
     unflushed: HashMap<Slot, RawRecord>,
+    pub(super) change_log: watch::Sender<ChangeLog>,
     undeletable: BTreeSet<Slot>,
     /// Writes that are answered after the next flush.
     replies: Vec<(Callback, StoreReply)>,
@@ -106,6 +108,7 @@ impl Writer {
             shared,
             unreported: Vec::new(),
             unflushed: HashMap::new(),
+            change_log: watch::Sender::default(),
             undeletable: BTreeSet::new(),
             replies: Vec::new(),
             retry: None,
@@ -338,7 +341,7 @@ impl Writer {
 
     fn track_change(&mut self, slot: Slot, record: &RawRecord) {
         // Immutable records have a single version.
-        if self.policy.has_validator() && slot.kind != Kind::Immutable {
+        if slot.kind != Kind::Immutable {
             self.unflushed.insert(slot, record.clone());
         }
     }
@@ -398,6 +401,10 @@ impl Writer {
             stats.failures += if flushed { 0 } else { self.replies.len() as u64 };
         });
         self.update_stats();
+        if flushed && !self.unflushed.is_empty() {
+            self.change_log
+                .send_modify(|log| self.unflushed.keys().for_each(|slot| log.push(*slot)));
+        }
         self.unflushed.clear();
         for collection in self.unreported.drain(..) {
             self.shared.changes[collection as usize].send_replace(());

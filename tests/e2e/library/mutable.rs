@@ -275,8 +275,7 @@ async fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
     let nodes = nodes(9, 0).await;
     let owner = Keypair::from_secret(&[96; 32]);
     let key = mutable_key(owner.node_id(), b"a");
-    let often = WatchOptions::default().intervals(Duration::from_millis(100), Duration::from_millis(200));
-    let mut watch = nodes[7].watch(key, often);
+    let mut watch = nodes[7].watch(key, WatchOptions::default());
     let put = |value: &'static str| nodes[1].put_mutable(&owner, b"a", value, MutableOptions::default());
     put("one").await.unwrap();
     assert_eq!(written(watch.next().await), (1, b"one".to_vec()));
@@ -290,8 +289,8 @@ async fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
     put("four").await.unwrap();
     assert_eq!(written(watch.next().await), (4, b"four".to_vec()));
 
-    let mut late = nodes[5].watch(key, often.after(4));
-    let mut slow = nodes[6].watch(key, often);
+    let mut late = nodes[5].watch(key, WatchOptions::default().after(4));
+    let mut slow = nodes[6].watch(key, WatchOptions::default());
     put("five").await.unwrap();
     put("six").await.unwrap();
     let (seq, _) = written(late.next().await);
@@ -304,24 +303,4 @@ async fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
 
     nodes[7].shutdown().await.unwrap();
     assert!(watch.next().await.is_none(), "the node has stopped");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_without_changes_backs_off() {
-    let nodes = nodes(9, 0).await;
-    let owner = Keypair::from_secret(&[95; 32]);
-    nodes[1]
-        .put_mutable(&owner, b"a", "one", MutableOptions::default())
-        .await
-        .unwrap();
-    let key = mutable_key(owner.node_id(), b"a");
-    let often = WatchOptions::default().intervals(Duration::from_millis(100), Duration::from_secs(100));
-    let mut watch = nodes[7].watch(key, often);
-    assert_eq!(written(watch.next().await).0, 1);
-    let before = nodes[7].stats().await.unwrap().core.requests_sent;
-    let nothing = tokio::time::timeout(Duration::from_secs(5), watch.next()).await;
-    assert!(nothing.is_err());
-    // After 0.1, 0.3, 0.7, 1.5 and 3.1 seconds, and a read asks at most 8 holders and two more on the way.
-    let asked = nodes[7].stats().await.unwrap().core.requests_sent - before;
-    assert!((10..=70).contains(&asked), "{asked} requests");
 }

@@ -1,7 +1,5 @@
 //! `/v1/records`: signed records. The entity tag of a record is its version.
 
-use std::time::Duration;
-
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
@@ -24,9 +22,6 @@ use crate::api::types::{
 };
 use crate::pins::PinError;
 use crate::{Change, DEFAULT_LIFETIME, MutableOptions, Name, NodeError, WatchOptions};
-
-/// The longest wait between two reads of a watched record, as for watched providers.
-const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn get(
     State(api): State<Api>,
@@ -68,14 +63,7 @@ pub(super) async fn watch(
     let after = parse("Last-Event-ID", header(&headers, "last-event-id").unwrap_or("0"))?;
     let changes = api
         .node
-        .watch(
-            key,
-            WatchOptions {
-                after,
-                max_interval: WATCH_INTERVAL,
-                ..WatchOptions::default()
-            },
-        )
+        .watch(key, WatchOptions::default().after(after))
         .map_ok(move |change| {
             let (value, expires) = match &change {
                 Change::Written(record) => (Value::new(&record.value), Some(Timestamp(record.expires))),

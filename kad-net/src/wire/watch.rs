@@ -1,0 +1,139 @@
+//! WATCH and CHANGES: a read that a holder answers when it has stored something new (`docs/protocol.md`, section 7).
+//!
+//! A holder numbers the signed records that it stores. A watcher names its keys and the number up to which it is
+//! informed, as in the blocking queries of Consul and the watches of etcd. So a holder remembers nothing about a watcher
+//! between two requests, and one request serves all watches of a node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kad_core::raw::MAX_RECORDS;
+use kad_core::{Key, Kind};
+
+use super::body::{self, BodyReader, BodyWriter};
+use super::{DecodeError, EncodeError};
+
+const WATCH: u8 = 0x10;
+const CHANGES: u8 = 0x90;
+
+/// The time after which a holder answers without records. The answer and the next request keep a NAT mapping alive,
+/// which some routers drop after 20 s.
+pub const MAX_WAIT: Duration = Duration::from_secs(18);
+
+/// Most filters in a request: 36 KiB.
+pub const MAX_FILTERS: usize = 4096;
+
+/// Selects the records of one kind whose keys begin with the same 8 bytes. Each request repeats all filters, so they are
+/// shorter than keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Filter(Kind, [u8; 8]);
+
+impl Filter {
+    /// The filter that selects the records of this kind under this key.
+    #[must_use]
+    pub const fn new(kind: Kind, key: Key) -> Self {
+        Self(kind, key.to_limbs()[0].to_be_bytes())
+    }
+}
+
+/// The request WATCH.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Watch {
+    /// The cursor of the holder's previous answer. Without a cursor, the holder answers at once and without records.
+    pub cursor: Option<u64>,
+    /// At most [`MAX_FILTERS`].
+    pub filters: Vec<Filter>,
+}
+
+/// The answer CHANGES.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Changes {
+    /// The cursor for the next request.
+    pub cursor: u64,
+    /// The leading bits that the holder's id shares with its k/2 closest contacts. If it grows, new nodes may have taken
+    /// over the holder's keys.
+    pub depth: u8,
+    /// The bytes of at most [`MAX_RECORDS`] signed records. They are not verified.
+    pub records: Vec<Bytes>,
+}
+
+impl Watch {
+    /// Whether a frame claims to be this request. The frame may still be invalid.
+    #[must_use]
+    pub fn is_kind_of(frame: &[u8]) -> bool {
+        frame.get(1) == Some(&WATCH)
+    }
+
+    /// Encodes the request.
+    ///
+    /// # Errors
+    /// If it has too many filters.
+    pub fn encode(&self) -> Result<Bytes, EncodeError> {
+        if self.filters.len() > MAX_FILTERS {
+            return Err(EncodeError::TooManyElements("filters"));
+        }
+        let mut body = BodyWriter::new(WATCH, 0, size_of_val(&self.filters[..]));
+        body.value(&self.cursor)?;
+        body.count(self.filters.len())?;
+        for &Filter(kind, prefix) in &self.filters {
+            body.value(&(kind as u8, prefix))?;
+        }
+        body.finish()
+    }
+
+    /// Decodes a request.
+    ///
+    /// # Errors
+    /// If the frame is not a valid WATCH; answer with [`DecodeError::rejection`].
+    pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
+        let mut body = open(frame, WATCH)?;
+        let cursor = body.value()?;
+        let filters = (0..body.count("filters", MAX_FILTERS, size_of::<Filter>())?).map(|_| {
+            let kind = Kind::from_u8(body.value()?).ok_or(DecodeError::UnknownValue("kind of record"))?;
+            Ok(Filter(kind, body.value()?))
+        });
+        let filters = filters.collect::<Result<_, _>>()?;
+        body.finish().map(|()| Self { cursor, filters })
+    }
+}
+
+impl Changes {
+    /// Encodes the answer.
+    ///
+    /// # Errors
+    /// If its records are too many, or do not fit into a frame.
+    pub fn encode(&self) -> Result<Bytes, EncodeError> {
+        if self.records.len() > MAX_RECORDS {
+            return Err(EncodeError::TooManyElements("records"));
+        }
+        let mut body = BodyWriter::new(CHANGES, 0, 0);
+        body.value(&(self.cursor, self.depth))?;
+        body.count(self.records.len())?;
+        self.records.iter().try_for_each(|record| body.bytes(record))?;
+        body.finish()
+    }
+
+    /// Decodes an answer. The records are copied, as a watcher may keep one of them for long.
+    ///
+    /// # Errors
+    /// If the frame is not a valid CHANGES, for instance REJECTED.
+    pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
+        let mut body = open(frame, CHANGES)?;
+        let (cursor, depth) = body.value()?;
+        let records =
+            (0..body.count("records", MAX_RECORDS, 1)?).map(|_| body.bytes().map(Bytes::copy_from_slice));
+        let records = records.collect::<Result<_, _>>()?;
+        body.finish().map(|()| Self {
+            cursor,
+            depth,
+            records,
+        })
+    }
+}
+
+fn open(frame: &Bytes, kind: u8) -> Result<BodyReader<'_>, DecodeError> {
+    match body::open(frame)? {
+        (header, body) if header.kind == kind => Ok(body),
+        (header, _) => Err(DecodeError::UnknownKind(header.kind)),
+    }
+}
