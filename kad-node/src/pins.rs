@@ -28,6 +28,7 @@ mod error;
 mod list;
 mod names;
 pub(crate) mod pinner;
+mod secrets;
 
 use kad_core::{Key, NodeId};
 use kad_net::WireAddress;

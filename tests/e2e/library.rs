@@ -21,3 +21,4 @@ mod ranges;
 mod refusals;
 mod remote_store;
 mod slow_uplink;
+mod watches;

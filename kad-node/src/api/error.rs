@@ -251,6 +251,12 @@ impl From<PinError> for Problem {
                 .with_hint(format!("a name of another node is {name}@OWNER_ID")),
             PinError::UnknownName(_) => Self::new(Code::NotFound, error),
             PinError::NotAName(_) => Self::new(Code::WrongKind, error),
+            PinError::OtherSecret(_) => Self::new(Code::WrongSecret, error).with_hint(
+                "give the saved secret with --secret-file, or in the header Kad-Secret; for another secret or none, use another name",
+            ),
+            PinError::UnknownSecret { ref name, .. } => Self::new(Code::Incomplete, &error).with_hint(format!(
+                "start the nodes that hold it, use another name, or remove all versions with 'kad-node pin rm {name}'"
+            )),
             PinError::NotOwner(_) => Self::new(Code::NotOwner, error),
             PinError::Unconfirmed { ref file, ref source } => Self {
                 reference: Some(file.reveal().as_str().into()),

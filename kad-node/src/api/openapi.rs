@@ -46,6 +46,7 @@ fn operations() -> Vec<Operation> {
     let op = Operation::new;
     let upload = |route, id| op(route, id, "Store the body as a file; a ZIP file is also a directory")
         .parameter("header", "Kad-Size", "The expected bytes of a chunked body, for an early check of space.", None)
+        .parameter("header", "Kad-Secret", "Encrypts the file with this secret: 32 random bytes.", Some(KEY))
         .query::<PutFileQuery>().body().json::<StoredFile>(201);
     vec![
         op("get /v1/status", "getStatus", "Compare the data with the peers now, and report the state of the node")

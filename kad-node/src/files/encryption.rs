@@ -10,9 +10,8 @@
 //! ```
 //!
 //! So decryption detects chunks that are reordered, removed from the end or appended: they have another nonce. Each
-//! file has a new secret and hence another key, so no pair of key and nonce occurs twice.
-//!
-//! Callers cannot choose the secret, because two files with the same secret would reveal each other's content.
+//! file has a random salt, and its key is derived from the secret and the salt. So no pair of key and nonce occurs twice,
+//! however many files have one secret. Callers cannot choose the salt.
 
 use std::fmt;
 use std::io;
@@ -31,8 +30,11 @@ pub(super) const TAG_BYTES: usize = 16;
 /// Bytes of the last chunk besides its content and the zeros: the end mark and the tag.
 pub(super) const OVERHEAD_OF_LAST_CHUNK: u64 = 1 + TAG_BYTES as u64;
 
-/// Length of a commitment in bytes.
-pub(super) const COMMITMENT_BYTES: usize = 32;
+/// Length of the salt of a file in bytes.
+const SALT_BYTES: usize = 32;
+
+/// Length of a commitment in bytes: the salt and a hash.
+pub(super) const COMMITMENT_BYTES: usize = SALT_BYTES + blake3::OUT_LEN;
 
 /// The beginning of every nonce.
 const NONCE_PREFIX: [u8; 15] = *b"nautilus file 1";
@@ -43,21 +45,25 @@ const COMMITMENT_CONTEXT: &str = "nautilus-kad 2026-11 file seal commitment";
 /// The first byte of the padding after the content.
 const PADDING_MARKER: u8 = 0x80;
 
-/// Decrypts an encrypted file. It is generated when the file is stored, and the network never sees it.
+/// Encrypts and decrypts any number of files. The network never sees it. Its text has 64 hexadecimal digits.
 ///
 /// It is erased from memory when it is dropped, and `Debug` does not print it;
-/// [`Reference::reveal`](super::Reference::reveal) does.
+/// [`reveal`](Self::reveal) does.
 #[derive(Clone)]
 pub struct Secret(Zeroizing<[u8; SECRET_BYTES]>);
 
-/// A hash of a file's secret, stored in its index nodes. It reveals whether a secret belongs to the file and nothing
-/// else about it. It also makes the secret unique, which authentication tags do not guarantee.
+/// The salt of a file and a hash of its secret and salt, stored in its index nodes. It reveals whether a secret belongs to
+/// the file, but not whether two files have the same secret.
+/// It also makes the secret unique, which authentication tags do not guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Commitment(pub(super) [u8; COMMITMENT_BYTES]);
 
 impl Secret {
     /// Generates a secret from the operating system's entropy.
-    pub(super) fn generate() -> Result<Self, io::Error> {
+    ///
+    /// # Errors
+    /// If the operating system provides no random bytes.
+    pub fn generate() -> Result<Self, io::Error> {
         let mut secret = Zeroizing::new([0; SECRET_BYTES]);
         getrandom::fill(secret.as_mut()).map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Self(secret))
@@ -70,10 +76,45 @@ impl Secret {
     pub(super) fn bytes(&self) -> &[u8; SECRET_BYTES] {
         &self.0
     }
+}
 
-    /// The commitment in the index nodes of a file with this secret.
+/// A secret with the salt of one file.
+#[derive(Clone)]
+pub(super) struct SaltedSecret {
+    pub(super) secret: Secret,
+    pub(super) salt: [u8; SALT_BYTES],
+}
+
+impl SaltedSecret {
+    /// Draws the salt of a new file.
+    pub(super) fn generate(secret: Secret) -> Result<Self, io::Error> {
+        let mut salt = [0; SALT_BYTES];
+        getrandom::fill(&mut salt).map_err(|error| io::Error::other(error.to_string()))?;
+        Ok(Self { secret, salt })
+    }
+
+    /// The commitment in the index nodes of the file.
     pub(super) fn commitment(&self) -> Commitment {
-        Commitment(blake3::derive_key(COMMITMENT_CONTEXT, self.0.as_ref()))
+        let mut commitment = [0; COMMITMENT_BYTES];
+        commitment[..SALT_BYTES].copy_from_slice(&self.salt);
+        commitment[SALT_BYTES..].copy_from_slice(self.derive(COMMITMENT_CONTEXT).as_ref());
+        Commitment(commitment)
+    }
+
+    fn derive(&self, context: &str) -> Zeroizing<[u8; blake3::OUT_LEN]> {
+        let material = Zeroizing::new([&self.secret.0[..], &self.salt].concat());
+        Zeroizing::new(blake3::derive_key(context, &material))
+    }
+}
+
+impl Commitment {
+    /// The cipher of the file; `None` if the file has another secret.
+    pub(super) fn open(&self, secret: &Secret) -> Option<Cipher> {
+        let salted = SaltedSecret {
+            secret: secret.clone(),
+            salt: *self.0.first_chunk()?,
+        };
+        (salted.commitment() == *self).then(|| Cipher::new(&salted))
     }
 }
 
@@ -102,8 +143,8 @@ impl fmt::Debug for Cipher {
 }
 
 impl Cipher {
-    pub(super) fn new(secret: &Secret) -> Self {
-        let key = Zeroizing::new(blake3::derive_key(KEY_CONTEXT, secret.0.as_ref()));
+    pub(super) fn new(secret: &SaltedSecret) -> Self {
+        let key = secret.derive(KEY_CONTEXT);
         Self(XChaCha20Poly1305::new(&(*key).into()))
     }
 
@@ -159,9 +200,12 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// A predictable secret.
-    pub(crate) fn secret(byte: u8) -> Secret {
-        Secret(Zeroizing::new([byte; SECRET_BYTES]))
+    /// A predictable secret and salt.
+    pub(crate) fn secret(byte: u8) -> SaltedSecret {
+        SaltedSecret {
+            secret: Secret(Zeroizing::new([byte; SECRET_BYTES])),
+            salt: [6; SALT_BYTES],
+        }
     }
 
     fn encrypted(secret_byte: u8, chunk: u64, last: bool, content: &[u8]) -> Vec<u8> {
@@ -174,7 +218,7 @@ pub(super) mod tests {
     fn secrets_are_unique_and_debug_does_not_print_them() {
         let secret = Secret::generate().unwrap();
         assert_eq!(
-            format!("{secret:?} {:?}", Cipher::new(&secret)),
+            format!("{secret:?} {:?}", Cipher::new(&self::secret(1))),
             "Secret(..) Cipher(..)"
         );
         assert!(secret != Secret::generate().unwrap() && secret == secret.clone());

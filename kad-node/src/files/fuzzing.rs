@@ -22,7 +22,7 @@ use kad_core::record::{Content, immutable_key};
 use zeroize::Zeroizing;
 
 use self::faulty::Map;
-use super::encryption::{Cipher, Secret};
+use super::encryption::{Cipher, SaltedSecret, Secret};
 use super::tree::SizeLimits;
 use super::{ErasureCode, GetFileOptions, Plan, Progress, PutFileOptions, Reference, get, put};
 
@@ -31,8 +31,11 @@ const MAX_BYTES: u64 = 16 * 1024;
 
 const PLACEHOLDER: [u8; ID_BYTES - 1] = [b'#'; ID_BYTES - 1];
 
-fn secret() -> Secret {
-    Secret::from_bytes(Zeroizing::new([1; 32]))
+fn secret() -> SaltedSecret {
+    SaltedSecret {
+        secret: Secret::from_bytes(Zeroizing::new([1; 32])),
+        salt: [2; 32],
+    }
 }
 
 fn plan(max_value: u8) -> Plan {
@@ -74,7 +77,7 @@ pub async fn check_file(input: &[u8]) -> bool {
         rest = tail;
     }
     let Some(&key) = keys.last() else { return false };
-    let secret = (encrypted & 1 == 1).then(secret);
+    let secret = (encrypted & 1 == 1).then(|| secret().secret);
     let (plan, file) = (plan(max_value), Reference { key, secret });
     let (whole, restored) = (
         fetch(&complete, plan, &file).await,
@@ -125,7 +128,7 @@ pub fn check_chunk(bytes: &[u8]) {
 /// # Panics
 /// If a file cannot be stored.
 pub async fn seeds() -> Vec<Vec<u8>> {
-    const MAX_VALUE: u8 = 174;
+    const MAX_VALUE: u8 = 206;
     let mut seeds = Vec::new();
     for length in [200, 1000] {
         for code in [None, ErasureCode::new(2, 1).ok()] {

@@ -61,6 +61,12 @@ impl<A: WireAddress> Files<'_, A> {
         let plan = self.plan(options.parallel);
         fetch_to(self.node, plan, options, &file.into(), path.as_ref(), progress).await
     }
+
+    /// Checks that a reference has the secret of its file, or that neither has a secret. Fetches only the root.
+    pub(crate) async fn check_secret(self, file: &Reference) -> Result<(), GetFileError> {
+        let root = Root::fetch(self.node, self.plan(1), file.key).await?;
+        cipher(root.shape().and_then(|shape| shape.format.commitment), file).map(drop)
+    }
 }
 
 pub(super) async fn fetch_to(
@@ -148,9 +154,8 @@ pub(super) fn cipher(
         (None, None) => Ok(None),
         (None, Some(_)) => Err(GetFileError::NotEncrypted),
         (Some(_), None) => Err(GetFileError::Encrypted),
-        (Some(commitment), Some(secret)) if secret.commitment() != commitment => {
-            Err(GetFileError::WrongSecret)
+        (Some(commitment), Some(secret)) => {
+            commitment.open(secret).map(Some).ok_or(GetFileError::WrongSecret)
         }
-        (Some(_), Some(secret)) => Ok(Some(Cipher::new(secret))),
     }
 }

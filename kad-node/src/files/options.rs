@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::{DEFAULT_PARALLEL, GetFileError, Parity};
+use super::{DEFAULT_PARALLEL, GetFileError, Parity, Secret};
 use crate::PutOptions;
 
 /// Options for storing a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PutFileOptions {
     /// How each record is stored: time to live, needed copies, and with `pin` whether this node pins the file, that is, holds
@@ -18,6 +18,9 @@ pub struct PutFileOptions {
     /// Whether the file is encrypted with a new secret, which [`StoredFile::secret`](super::StoredFile::secret) returns
     /// and the network never sees. Default false. Holders of an encrypted file learn its size, rounded up to 32 KiB.
     pub encrypt: bool,
+    /// Encrypts the file with this secret instead of a new secret, also without `encrypt`. Default `None`. Any number of
+    /// files may have one secret, such as the versions of a name; holders cannot tell that they do.
+    pub secret: Option<Secret>,
     /// Parity chunks, which restore lost ones. Default `None`: [the network's parity](crate::Builder::parity). Other parity
     /// gives the file another key. A file of one chunk has k copies and no parity, and a file of one stripe has no more
     /// parity chunks than data chunks.
@@ -34,6 +37,7 @@ impl Default for PutFileOptions {
             put: PutOptions::default(),
             parallel: DEFAULT_PARALLEL,
             encrypt: false,
+            secret: None,
             parity: None,
             size: None,
         }
@@ -85,6 +89,13 @@ impl PutFileOptions {
     #[must_use]
     pub fn encrypt(self, encrypt: bool) -> Self {
         Self { encrypt, ..self }
+    }
+
+    /// Sets or removes the secret that encrypts the file.
+    #[must_use]
+    pub fn secret(mut self, secret: impl Into<Option<Secret>>) -> Self {
+        self.secret = secret.into();
+        self
     }
 
     /// Sets the parity of this file, instead of the network's.

@@ -14,7 +14,6 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 use tokio::sync::Mutex;
 
 pub use self::resumable::ResumableFile;
-use super::encryption::Cipher;
 use super::tree::{Position, Shape};
 use super::{GetFileError, Reference, Secret};
 use crate::atomic_file::{self, Existing, directory_of};
@@ -89,8 +88,8 @@ impl PartialFile {
             return Ok(None);
         }
         let file = File::open(&self.path).await.map_err(GetFileError::Write)?;
-        let (file, cipher) = (Mutex::new(file), secret.map(Cipher::new));
-        Ok(Some(PartialContent { file, cipher }))
+        let (file, secret) = (Mutex::new(file), secret.cloned());
+        Ok(Some(PartialContent { file, secret }))
     }
 
     /// Flushes the file to disk and renames it to its target, which replaces an existing file atomically. After that it
@@ -131,7 +130,7 @@ impl Drop for PartialFile {
 pub(super) struct PartialContent {
     file: Mutex<File>,
     /// The file holds decrypted content, which is encrypted again for the comparison with its key.
-    cipher: Option<Cipher>,
+    secret: Option<Secret>,
 }
 
 impl PartialContent {
@@ -139,7 +138,7 @@ impl PartialContent {
     /// encrypted file, because its length is unknown.
     pub(super) async fn chunk(&self, at: &Position, shape: Shape) -> Option<Bytes> {
         let index = at.offset / shape.chunk;
-        let (offset, length) = match self.cipher {
+        let (offset, length) = match self.secret {
             Some(_) => (index * shape.payload(), shape.payload()),
             None => (at.offset, at.length),
         };
@@ -148,7 +147,8 @@ impl PartialContent {
         file.seek(io::SeekFrom::Start(offset)).await.ok()?;
         file.read_exact(&mut bytes).await.ok()?;
         drop(file);
-        if let Some(cipher) = &self.cipher {
+        if let Some(secret) = &self.secret {
+            let cipher = shape.format.commitment?.open(secret)?;
             cipher.encrypt(index, false, bytes.len(), &mut bytes);
         }
         (immutable_key(shape.format.chunks(), &bytes) == at.key).then(|| bytes.freeze())

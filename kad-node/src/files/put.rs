@@ -15,7 +15,7 @@ use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::chunk_store::{ChunkStore, put_with_retries};
-use super::encryption::{Cipher, OVERHEAD_OF_LAST_CHUNK};
+use super::encryption::{Cipher, OVERHEAD_OF_LAST_CHUNK, SaltedSecret};
 use super::lease::Lease;
 use super::tree::{Format, IndexNode, Shape, SizeLimits, TreeBuilder};
 use super::upload::{Tally, Upload};
@@ -42,7 +42,7 @@ impl<'a, A: WireAddress> Files<'a, A> {
     ///
     /// `progress` is called after each record and must not block.
     ///
-    /// Identical content gives the same key, unless it is encrypted: each call generates a new secret.
+    /// Identical content gives the same key, unless it is encrypted: each call draws a new salt.
     ///
     /// # Errors
     /// [`PutFileError`], which names the chunk that failed. Chunks that were stored remain until they expire.
@@ -116,10 +116,14 @@ impl<'a, A: WireAddress> Files<'a, A> {
         }
         options.parity.get_or_insert(self.node.inner.parity);
         let plan = self.plan(options.parallel);
-        let secret = match options.encrypt {
-            true => Some(Secret::generate().map_err(PutFileError::Entropy)?),
-            false => None,
+        let secret = match options.secret.take() {
+            None if options.encrypt => Some(Secret::generate().map_err(PutFileError::Entropy)?),
+            given => given,
         };
+        let secret = secret
+            .map(SaltedSecret::generate)
+            .transpose()
+            .map_err(PutFileError::Entropy)?;
         Box::pin(store(chunks, plan, options, secret, reader, progress)).await
     }
 }
@@ -128,14 +132,17 @@ pub(super) async fn store<C: ChunkStore>(
     chunks: &C,
     plan: Plan,
     mut options: PutFileOptions,
-    secret: Option<Secret>,
+    secret: Option<SaltedSecret>,
     mut reader: impl AsyncRead + Unpin + Send,
     mut progress: impl FnMut(Progress) + Send,
 ) -> Result<StoredFile<C::Address>, PutFileError> {
     options.put.wanted = ReplicaClass::Chunk;
-    let mut chunker = Chunker::new(plan.limits, options, secret.as_ref())?;
-    let (mut file, mut tally) = (StoredFile::empty(secret), Tally::default());
-    let mut upload = Upload::new(chunks, plan, options);
+    let mut chunker = Chunker::new(plan.limits, &options, secret.as_ref())?;
+    let (mut file, mut tally) = (
+        StoredFile::empty(secret.map(|salted| salted.secret)),
+        Tally::default(),
+    );
+    let mut upload = Upload::new(chunks, plan, options.put);
     let window = &Window::new(plan.parallel);
     let mut in_flight = FuturesUnordered::new();
     let (mut at_end, mut unchecked_size) = (false, options.size);
@@ -421,11 +428,11 @@ struct Chunker {
 impl Chunker {
     fn new(
         limits: SizeLimits,
-        options: PutFileOptions,
-        secret: Option<&Secret>,
+        options: &PutFileOptions,
+        secret: Option<&SaltedSecret>,
     ) -> Result<Self, PutFileError> {
         let (code, replicas) = (options.parity.unwrap_or_default().code(), ReplicaClass::Chunk);
-        let commitment = secret.map(Secret::commitment);
+        let commitment = secret.map(SaltedSecret::commitment);
         let short_shape = limits.shape(Format {
             commitment,
             ..Format::default()

@@ -41,7 +41,7 @@ pub enum ReferenceError {
     #[error("the key of a file has 64 hexadecimal digits")]
     Key,
     /// The secret is malformed.
-    #[error("the secret after the # has 64 hexadecimal digits")]
+    #[error("a secret has 64 hexadecimal digits")]
     Secret,
 }
 
@@ -52,11 +52,27 @@ impl Reference {
         let mut text = Zeroizing::new(String::with_capacity(129));
         text.push_str(&self.key.to_string());
         if let Some(secret) = &self.secret {
-            let digits = Zeroizing::new(Key::from_bytes(*secret.bytes()).to_string());
             text.push(SEPARATOR);
-            text.push_str(&digits);
+            text.push_str(&secret.reveal());
         }
         text
+    }
+}
+
+impl Secret {
+    /// The secret as text: anyone who reads it can read all files that have this secret.
+    #[must_use]
+    pub fn reveal(&self) -> Zeroizing<String> {
+        Zeroizing::new(Key::from_bytes(*self.bytes()).to_string())
+    }
+}
+
+impl FromStr for Secret {
+    type Err = ReferenceError;
+
+    fn from_str(digits: &str) -> Result<Self, ReferenceError> {
+        let secret: Key = digits.parse().map_err(|_| ReferenceError::Secret)?;
+        Ok(Self::from_bytes(Zeroizing::new(secret.to_bytes())))
     }
 }
 
@@ -81,13 +97,9 @@ impl FromStr for Reference {
             None => (text, None),
         };
         let key = key.parse().map_err(|_| ReferenceError::Key)?;
-        let secret = secret.map(|digits| {
-            let secret: Key = digits.parse().map_err(|_| ReferenceError::Secret)?;
-            Ok(Secret::from_bytes(Zeroizing::new(secret.to_bytes())))
-        });
         Ok(Self {
             key,
-            secret: secret.transpose()?,
+            secret: secret.map(str::parse).transpose()?,
         })
     }
 }

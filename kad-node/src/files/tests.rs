@@ -382,7 +382,7 @@ async fn a_fetch_resumes_after_a_failed_or_interrupted_attempt() {
     ] {
         let mut map = Map::default();
         let plan = Plan {
-            limits: limits(chunk, 5),
+            limits: limits(chunk, 5 + u64::from(secret.is_some())),
             ..plan(4)
         };
         let options = plain().encrypt(secret.is_some());

@@ -23,7 +23,7 @@
 //!       11      1  parity chunks per stripe, 0 if the file is not erasure-coded
 //!       12      1  1 if the chunks are encrypted, else 0
 //!       13      1  replica class of the chunks: 0 all, 1 chunk
-//!       14     32  commitment to the secret, only if the chunks are encrypted
+//!       14     64  salt and commitment to the secret, only if the chunks are encrypted
 //!            32*n  the keys of the n children, in the order of the file
 //! ```
 //!

@@ -15,7 +15,7 @@ use kad_core::{Key, UnixTime};
 use tokio::time::Instant;
 
 use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
-use super::{CHUNK_ATTEMPTS, Plan, PutFileError, PutFileOptions, tree};
+use super::{CHUNK_ATTEMPTS, Plan, PutFileError, tree};
 use crate::{CopyCount, PutOptions};
 
 /// Index nodes whose chunks are renewed together: about 16,000 keys, which take 0.5 MiB.
@@ -25,7 +25,7 @@ const INDEXES_PER_BATCH: usize = 2;
 pub(super) struct Upload<'a, C> {
     chunks: &'a C,
     plan: Plan,
-    options: PutFileOptions,
+    options: PutOptions,
     started: Instant,
     /// The keys of the stored index nodes. Those of level 1 list the chunks.
     indexes: Vec<(u8, Key)>,
@@ -61,7 +61,7 @@ impl Tally {
 }
 
 impl<'a, C: ChunkStore> Upload<'a, C> {
-    pub(super) fn new(chunks: &'a C, plan: Plan, options: PutFileOptions) -> Self {
+    pub(super) fn new(chunks: &'a C, plan: Plan, options: PutOptions) -> Self {
         let started = Instant::now();
         Self {
             chunks,
@@ -76,12 +76,12 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
 
     /// Whether records get a shorter lifetime at first.
     pub(super) fn is_provisional(&self) -> bool {
-        self.options.put.ttl > UPLOAD_LIFETIME
+        self.options.ttl > UPLOAD_LIFETIME
     }
 
     /// The options for a record of the incomplete file.
     pub(super) fn provisional_options(&self) -> PutOptions {
-        let put = self.options.put;
+        let put = self.options;
         match self.is_provisional() {
             true => put.ttl(put.ttl.min(UPLOAD_LIFETIME + self.started.elapsed())),
             false => put,
@@ -118,7 +118,7 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
         unindexed: Vec<Key>,
         last_indexes: Vec<Key>,
     ) -> Result<Tally, PutFileError> {
-        let ttl = self.options.put.ttl;
+        let ttl = self.options.ttl;
         let expiry = UnixTime::system() + ttl;
         let mut tally = self.renew(unindexed, ttl).await?;
         for key in last_indexes {
@@ -148,7 +148,7 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
         while let Some(&key) = keys.first() {
             let renewing = self
                 .chunks
-                .renew(std::mem::take(&mut keys), replicas, expiry, self.options.put);
+                .renew(std::mem::take(&mut keys), replicas, expiry, self.options);
             let renewed = renewing
                 .await
                 .map_err(|source| PutFileError::Renewal { key, source })?;

@@ -6,6 +6,7 @@ use kad_net::quic::QuicAddress;
 use kad_store::{Meta, StoreError};
 use tokio::io::AsyncRead;
 
+use super::secrets::check_secret;
 use super::{PinError, Unpinned};
 use crate::files::{Progress, PutFileOptions, Reference, StoredFile};
 use crate::storage::pins::names::{self as table, NAMES, NameRow, VersionRow};
@@ -71,6 +72,9 @@ impl<A: WireAddress> Names<'_, A> {
     /// versions stay pinned; the default is the name's previous number, or [`DEFAULT_KEEP`]. The file of the current
     /// version makes no new version.
     ///
+    /// If the current version is encrypted, [`PutFileOptions::secret`] must be its secret, so that one saved secret reads
+    /// all versions. Only [`publish`](Self::publish) changes the secret of a name.
+    ///
     /// # Errors
     /// [`PinError`]. The name is unchanged, except after [`PinError::Unconfirmed`].
     ///
@@ -85,19 +89,21 @@ impl<A: WireAddress> Names<'_, A> {
         progress: impl FnMut(Progress) + Send,
     ) -> Result<(StoredFile<A>, Version), PinError> {
         self.check_publishing(name, keep).await?;
+        check_secret(self.node, name, options.secret.as_ref()).await?;
+        let put = options.put;
         let (stored, lease) = self.node.files().put_leased(reader, options, progress).await?;
         let (key, id, bytes) = (stored.key, lease.id, stored.bytes);
         let check = lease.loss_check();
         let pin_upload =
             move |meta: &mut Meta<'_>| check(meta).and_then(|()| attach(meta, key, id, Some(bytes)));
         let version = self
-            .point(name, keep, stored.reference(), options.put, pin_upload)
+            .point(name, keep, stored.reference(), put, pin_upload)
             .await?;
         Ok((stored, version))
     }
 
-    /// Like [`put`](Self::put), for a file that this node has pinned: an older version, or an encrypted file whose
-    /// secret has to be saved before older versions are unpinned.
+    /// Like [`put`](Self::put), for a file that this node has pinned: an older version, or a file with another
+    /// secret.
     ///
     /// # Errors
     /// As for [`put`](Self::put), and [`PinError::NotPinned`].

@@ -189,7 +189,12 @@ fn a_name_keeps_its_last_versions_and_a_follower_serves_it_without_its_owner() {
             .json()["version"],
         4
     );
-    let secret = text(&owner.put(b"hidden", &["--name=docs", "--encrypt", "--keep=2"])["secret"]);
+    let (secret, file) = ("5e".repeat(32), dir.path().join("secret"));
+    std::fs::write(&file, &secret).unwrap();
+    owner.put(
+        b"hidden",
+        &["--name=docs", "--secret-file", path(&file), "--keep=2"],
+    );
     assert!(!owner.run(&["record", "get", "docs"]).text().contains(&secret));
     until(
         "the mirror has only the new version",
@@ -197,7 +202,7 @@ fn a_name_keeps_its_last_versions_and_a_follower_serves_it_without_its_owner() {
     );
     assert_eq!(owner.run(&["pin", "rm", "--json", "docs"]).json()["pins"], 2);
     owner.stop(Signal::SIGTERM);
-    assert!(mirror.run(&["get", &name]).failure(2).contains("NAME#SECRET"));
+    assert!(mirror.run(&["get", &name]).failure(2).contains("--secret-file"));
     assert_eq!(mirror.run(&["get", &format!("{name}#{secret}")]).text(), "hidden");
 }
 
@@ -224,4 +229,51 @@ fn the_data_directory_of_a_node_is_not_published_with_its_parent() {
             .stderr
             .contains("contains its private key")
     );
+}
+
+#[test]
+fn one_secret_file_reads_all_versions_of_a_name_and_no_version_is_stored_without_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = Daemon::with_data(&dir.path().join("node"), None);
+    let [folder, saved, other] = ["folder", "saved", "other"].map(|name| dir.path().join(name));
+    std::fs::create_dir(&folder).unwrap();
+    std::fs::write(folder.join("note"), "private").unwrap();
+    let put = |options: &[&str]| daemon.run(&[&["put", path(&folder), "--name=backup"], options].concat());
+    let with_saved = format!("--secret-file={}", path(&saved));
+
+    let versions = [(); 2].map(|()| put(&["--json", &with_saved]).last_json());
+    assert_ne!(
+        versions[0]["key"], versions[1]["key"],
+        "each file has its own salt"
+    );
+    let secret = std::fs::read_to_string(&saved).unwrap();
+    for version in versions {
+        assert!(!version.to_string().contains(secret.trim()));
+        assert_eq!(
+            daemon
+                .run(&["get", &format!("{}/note", text(&version["key"])), &with_saved])
+                .text(),
+            "private"
+        );
+    }
+    assert!(daemon.run(&["ls", "backup", &with_saved]).text().contains("note"));
+
+    assert!(put(&[]).failure(2).contains("needs the same secret"));
+    assert!(
+        put(&["--encrypt"])
+            .failure(2)
+            .contains("--secret-file backup.secret")
+    );
+    assert!(
+        put(&["--secret-file", path(&other)])
+            .failure(2)
+            .contains("needs the same secret")
+    );
+    std::fs::write(&other, "").unwrap();
+    assert!(
+        put(&["--secret-file", path(&other)])
+            .failure(2)
+            .contains("is not a secret file")
+    );
+    assert_eq!(daemon.pins().len(), 2);
 }

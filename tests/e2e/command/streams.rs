@@ -41,17 +41,8 @@ fn a_result_that_cannot_be_written_is_a_failure_and_a_lost_secret_leaves_no_pin(
         assert!(daemon.pins().is_empty());
     }
     daemon.put(b"content", &["--name=docs"]);
-    for stdout in [full(), Stdio::null()] {
-        let (status, _) = print_to(
-            stdout,
-            &mut daemon.command(&["put", "--encrypt", "--name=docs", "--keep=1", "-"]),
-        );
-        let pins = daemon.pins();
-        assert!(
-            status == Some(2) && pins.len() == 1 && pins[0]["version"] == 1,
-            "{pins:?}"
-        );
-    }
+    let (status, _) = print_to(Stdio::null(), &mut daemon.command(&["put", "--encrypt", "-"]));
+    assert_eq!((status, daemon.pins().len()), (Some(2), 1));
     for command in [
         "put -",
         "get docs",

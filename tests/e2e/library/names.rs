@@ -54,13 +54,18 @@ async fn a_name_has_no_secret_and_changes_only_after_the_file_has_its_copies() {
     let options = PutFileOptions::default().encrypt(true);
     let (stored, _) = node
         .names()
-        .put(&name, None, &b"one"[..], options, |_| ())
+        .put(&name, None, &b"one"[..], options.clone(), |_| ())
         .await
         .unwrap();
-    node.names()
-        .put(&name, None, &b"two"[..], options.min_copies(2), |_| ())
-        .await
-        .unwrap_err();
+    let put = |options| node.names().put(&name, None, &b"two"[..], options, |_| ());
+    assert!(matches!(
+        put(options.clone()).await,
+        Err(PinError::OtherSecret(_))
+    ));
+    assert!(matches!(
+        put(options.secret(stored.secret).min_copies(2)).await,
+        Err(PinError::Put(_))
+    ));
     let record = node
         .get_mutable(&node.keypair().public(), b"docs")
         .await

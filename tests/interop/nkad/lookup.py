@@ -95,6 +95,10 @@ class Client:
         """Notifies `contact` that a storing node is gone for good."""
         return await self._ask(contact, wire.Forget(node), wire.FreeSpace)
 
+    async def watch_at(self, contact: Contact, cursor: int | None, kind: int, key: bytes) -> wire.Changes:
+        """The records are not verified."""
+        return await self._ask(contact, wire.Watch(cursor, [(kind, key[:8])]), wire.Changes)
+
     async def store_at(self, contact: Contact, *entries: Entry) -> list[tuple[int, int]]:
         stored: Stored = await self._ask(contact, wire.Store(list(entries)), Stored)
         if len(stored.verdicts) != len(entries):

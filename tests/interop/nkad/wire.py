@@ -727,6 +727,38 @@ class FreeSpace:
 
 
 @dataclass(frozen=True)
+class Watch:
+    KIND: ClassVar[int] = 0x10
+    cursor: int | None
+    filters: list[tuple[int, bytes]]
+
+    def write(self, to: Writer) -> None:
+        to.option(self.cursor, to.number)
+        to.list([bytes([kind]) + prefix for kind, prefix in self.filters], to.fixed)
+
+    @staticmethod
+    def read(source: Reader) -> Watch:
+        return Watch(source.option(source.u64), source.list(4096, 9, lambda: (source.u8(), source.fixed(8))))
+
+
+@dataclass(frozen=True)
+class Changes:
+    KIND: ClassVar[int] = 0x90
+    cursor: int
+    depth: int
+    records: list[bytes]
+
+    def write(self, to: Writer) -> None:
+        to.number(self.cursor)
+        to.u8(self.depth)
+        to.list(self.records, to.list_of_bytes)
+
+    @staticmethod
+    def read(source: Reader) -> Changes:
+        return Changes(source.u64(), source.u8(), source.list(MAX_RECORDS, 1, lambda: source.list_of_bytes(MAX_FRAME)))
+
+
+@dataclass(frozen=True)
 class Rejected:
     KIND: ClassVar[int] = 0xFF
     reason: int
@@ -739,10 +771,10 @@ class Rejected:
         return Rejected(source.u8())
 
 
-Request = Ping | FindNode | FindValue | Store | Offer | Compare | Fetch | Space | Forget
-Answer = Pong | Nodes | Values | Stored | Compared | Fetched | FreeSpace | Rejected
-REQUESTS = {kind.KIND: kind for kind in (Ping, FindNode, FindValue, Store, Offer, Compare, Fetch, Space, Forget)}
-ANSWERS = {kind.KIND: kind for kind in (Pong, Nodes, Values, Stored, Compared, Fetched, FreeSpace, Rejected)}
+Request = Ping | FindNode | FindValue | Store | Offer | Compare | Fetch | Space | Forget | Watch
+Answer = Pong | Nodes | Values | Stored | Compared | Fetched | FreeSpace | Changes | Rejected
+REQUESTS = {kind.KIND: kind for kind in (Ping, FindNode, FindValue, Store, Offer, Compare, Fetch, Space, Forget, Watch)}
+ANSWERS = {kind.KIND: kind for kind in (Pong, Nodes, Values, Stored, Compared, Fetched, FreeSpace, Changes, Rejected)}
 
 
 # Sections 3 and 4: frames.

@@ -49,6 +49,11 @@ pub(super) async fn put(
         .as_deref()
         .map(|parity| parse("parity", parity))
         .transpose()?;
+    // A header that is empty or not ASCII must not leave the file unencrypted.
+    let secret = headers
+        .get(types::SECRET_HEADER)
+        .map(|secret| parse("Kad-Secret", secret.to_str().unwrap_or_default()))
+        .transpose()?;
     check_combination(&query)?;
     let write = WriteQuery {
         ttl: query.ttl,
@@ -70,6 +75,7 @@ pub(super) async fn put(
 
     let options = PutFileOptions {
         parity,
+        secret,
         ..PutFileOptions::default()
     }
     .put(put)

@@ -24,6 +24,7 @@ use crate::untrusted::Untrusted;
 Examples:
   kad-node get KEY -o notes.txt
   kad-node get KEY --extract photos
+  kad-node get photos --secret-file photos.secret --extract photos
   kad-node get docs@OWNER_ID/index.html --bootstrap 192.0.2.7:4000 | less
   kad-node get - -o notes.txt < key-and-secret
 

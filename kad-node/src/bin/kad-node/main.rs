@@ -40,6 +40,7 @@ mod record;
 mod resolve;
 mod run;
 mod saved_network;
+mod secret_file;
 mod session;
 mod signals;
 mod signed;

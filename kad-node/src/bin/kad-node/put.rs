@@ -9,22 +9,22 @@ use axum::body::Body;
 use futures::TryStreamExt as _;
 use indicatif::DecimalBytes;
 use kad_node::Name;
-use kad_node::api::types::{
-    Alive, Lifetime, NameVersion, PublishQuery, PutFileQuery, RemovePinQuery, SIZE_HEADER, StoredFile,
-};
+use kad_node::api::types::{Code, Lifetime, PutFileQuery, SECRET_HEADER, SIZE_HEADER, StoredFile};
 use kad_node::directory::{PackOptions, Totals};
+use kad_node::files::Secret;
 use kad_node::files::tree::MAX_CHUNK;
 use tokio::sync::mpsc;
 use tokio_util::io::ReaderStream;
 
 use crate::arguments::{CopiesArgs, JoinArgs};
-use crate::client::{Client, invalid_response};
+use crate::client::Client;
 use crate::failure::Failure;
 use crate::format::{self, Columns, counted, until};
 use crate::input::Input;
 use crate::output::{CommandResult, Output, notice, stdout, stdout_failure, warn};
 use crate::parse::{parse_duration, parse_keep};
 use crate::progress::Progress;
+use crate::secret_file;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
@@ -32,6 +32,7 @@ use crate::session::Session;
 Examples:
   kad-node put notes.txt
   kad-node put --encrypt photos
+  kad-node put photos --name photos --secret-file photos.secret
   kad-node put site --name docs
   date | kad-node put --bootstrap 192.0.2.7:4000 --ttl 1h -
 
@@ -40,7 +41,8 @@ A running node pins the file until 'kad-node pin rm' removes it. With --ttl, or 
 Exit status 0 needs more than half of the wanted copies of every chunk; fewer than all is a warning. A put that fails or \
 is interrupted gives its space back after about an hour.
 
-The key of an encrypted file is KEY#SECRET. Any user with the secret can read the file; without it, the file is lost. \
+With --encrypt, the printed key is KEY#SECRET. With --secret-file, one saved secret serves any number of files; all \
+versions of an encrypted name need the same secret. Any user with the secret can read a file; without it, the file is lost. \
 Nodes that store the file can see its approximate size.")]
 pub(crate) struct Args {
     /// File or directory to store; - is standard input
@@ -58,6 +60,9 @@ pub(crate) struct Args {
     /// Encrypt the file; the printed key then contains the secret
     #[arg(long)]
     encrypt: bool,
+    /// Encrypt with the secret in this file, which is created if it does not exist
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
     /// Let the file expire after a time such as 90s, 10m, 24h or 7d [default: pinned, or 24h without a running node]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
@@ -69,12 +74,18 @@ pub(crate) struct Args {
 
 pub(crate) async fn execute(args: Args) -> CommandResult {
     args.check().await?;
+    // A new secret is on the disk before anything is encrypted with it.
+    let created = match &args.secret_file {
+        Some(path) if secret_file::create_if_missing(path)? => Some(path),
+        _ => None,
+    };
+    let secret = args.secret_file.as_deref().map(secret_file::read).transpose()?;
     let input = match !args.is_stdin() && args.path.is_dir() {
         true => {
             Input::pack(
                 &args.path,
                 PackOptions {
-                    align: !args.encrypt,
+                    align: !args.is_encrypted(),
                     skip: is_data_directory,
                 },
             )
@@ -85,29 +96,36 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let (totals, session) = (input.origin.totals, Session::open(&args.join).await?);
     session
         .run(async |client| {
-            let mut query = args.query(client);
-            // A new version unpins older versions, so the secret of an encrypted version is printed first.
-            let deferred = args.name.as_ref().filter(|_| args.encrypt);
-            if let Some(name) = deferred {
-                (query.label, query.name, query.keep) = (Some(format!("{name} (not published)")), None, None);
+            let mut stored = upload(client, input, &args.query(client), secret.as_ref())
+                .await
+                .map_err(
+                    |failure| match created.filter(|_| failure.code() == Some(Code::WrongSecret)) {
+                        Some(path) => failure.with_hint(format!(
+                            "the new {} is of no use for this name, so replace it with the saved file",
+                            path.display()
+                        )),
+                        None => failure,
+                    },
+                )?;
+            if let Some(path) = created {
+                notice(&format!(
+                    "created {} with a new secret; keep a copy away from this machine",
+                    path.display()
+                ));
             }
-            let mut stored = upload(client, input, &query).await?;
-            if let Some(name) = deferred {
-                let alive: Alive = client.get("/v1/alive").json().await?;
-                let id = alive.node.id.parse().map_err(invalid_response)?;
-                (stored.label, stored.name) = (None, Some(name.qualified(id).to_string()));
+            if secret.is_some() {
+                // The output of a nightly job often ends up in a log.
+                (stored.secret, stored.reference) = (None, stored.key.clone());
             }
             if let Some(warning) = &stored.copies.warning {
                 warn(warning);
             }
-            match Output::new(&stored, describe(&stored, totals)).write().await {
-                Ok(()) => {
-                    if let Some(name) = deferred {
-                        publish(client, name, stored.key, args.keep, query.label).await?;
-                    }
-                    Ok(Output::default())
-                }
-                Err(error) if args.encrypt => Err(discard(client, &stored, error).await),
+            match Output::new(&stored, describe(&stored, totals, args.secret_file.as_deref()))
+                .write()
+                .await
+            {
+                Ok(()) => Ok(Output::default()),
+                Err(error) if args.prints_secret() => Err(discard(client, &stored, error).await),
                 Err(error) => Err(stdout_failure(error)
                     .with_hint(format!("the file was stored with the key {}", stored.key))),
             }
@@ -117,19 +135,35 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
 
 impl Args {
     async fn check(&self) -> Result<(), Failure> {
-        if self.encrypt && is_output_discarded().await.unwrap_or(false) {
+        if let Some(name) = self.name.as_ref().filter(|_| self.prints_secret()) {
+            return Err(
+                Failure::usage("the versions of an encrypted name need one saved secret").with_hint(format!(
+                    "add --secret-file {}.secret, which the first version creates",
+                    name.salt()
+                )),
+            );
+        }
+        if self.prints_secret() && is_output_discarded().await.unwrap_or(false) {
             return Err(
                 Failure::usage("standard output is discarded, so the secret would be lost")
                     .with_hint("save the output in a file"),
             );
         }
-        if !self.encrypt && is_data_directory(&self.path) {
+        if !self.is_encrypted() && is_data_directory(&self.path) {
             return Err(
                 Failure::usage("the data directory of a node contains its private key")
                     .with_hint("stop that node, and store the directory with --encrypt"),
             );
         }
         Ok(())
+    }
+
+    const fn is_encrypted(&self) -> bool {
+        self.encrypt || self.secret_file.is_some()
+    }
+
+    const fn prints_secret(&self) -> bool {
+        self.encrypt && self.secret_file.is_none()
     }
 
     fn is_stdin(&self) -> bool {
@@ -146,7 +180,7 @@ impl Args {
                 .or_else(|| file_name(&self.path).filter(|_| is_labelled)),
             name: self.name.as_ref().map(Name::to_string),
             keep: self.keep,
-            encrypt: self.encrypt,
+            encrypt: self.is_encrypted(),
             parity: self.join.network.parity.map(|parity| parity.to_string()),
             ttl: self.ttl.map(Lifetime),
             min_copies: self.copies.min_copies,
@@ -165,6 +199,7 @@ async fn upload(
     client: &Client,
     Input { reader, origin }: Input,
     query: &PutFileQuery,
+    secret: Option<&Secret>,
 ) -> Result<StoredFile, Failure> {
     let progress = Progress::bytes("storing", origin.size);
     let (count, (sender, mut read_errors)) = (progress.counter(), mpsc::channel(1));
@@ -178,6 +213,7 @@ async fn upload(
     let request = client
         .post("/v1/files")
         .query(query)
+        .header(SECRET_HEADER, secret.map(Secret::reveal).as_deref())
         .header(SIZE_HEADER, origin.size);
     let stored = request.body(Body::from_stream(pieces)).json::<StoredFile>().await;
     drop(progress);
@@ -188,27 +224,6 @@ async fn upload(
     })?;
     origin.warn_if_changed(stored.bytes).await;
     Ok(stored)
-}
-
-/// Points a name to a file, in place of the pin with this label.
-async fn publish(
-    client: &Client,
-    name: &Name,
-    key: String,
-    keep: Option<u16>,
-    label: Option<String>,
-) -> Result<(), Failure> {
-    let unpin = client
-        .delete(format!("/v1/pins/{key}"))
-        .query(&RemovePinQuery { label });
-    let request = client
-        .post(format!("/v1/names/{name}"))
-        .query(&PublishQuery { key, keep });
-    let published = request.json::<NameVersion>().await;
-    let NameVersion { version, .. } =
-        published.map_err(|failure| failure.with_hint("the file stays pinned under the printed key"))?;
-    notice(&format!("{name} now has version {version}"));
-    unpin.send().await.map(drop)
 }
 
 fn is_data_directory(path: &Path) -> bool {
@@ -240,7 +255,7 @@ async fn discard(client: &Client, stored: &StoredFile, error: io::Error) -> Fail
     failure
 }
 
-fn describe(stored: &StoredFile, totals: Option<Totals>) -> String {
+fn describe(stored: &StoredFile, totals: Option<Totals>, secret_file: Option<&Path>) -> String {
     let mut text = Columns::new();
     text.field("key", &stored.reference);
     text.fields("name", &stored.name);
@@ -257,9 +272,12 @@ fn describe(stored: &StoredFile, totals: Option<Totals>) -> String {
     text.field("copies", format::copies(&stored.copies));
     text.field(
         "privacy",
-        match stored.secret {
-            Some(_) => "encrypted; keep the whole key, as the secret after the # is saved nowhere else",
-            None => "not encrypted, so any node can read it; --encrypt keeps it secret",
+        match (secret_file, &stored.secret) {
+            (Some(path), _) => format!("encrypted; it cannot be read without {}", path.display()),
+            (None, Some(_)) => {
+                "encrypted; keep the whole key, as the secret after the # is saved nowhere else".to_owned()
+            }
+            (None, None) => "not encrypted, so any node can read it; --encrypt keeps it secret".to_owned(),
         },
     );
     match (stored.expires, &stored.name, &stored.label) {

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kad_core::Key;
@@ -19,6 +19,7 @@ use crate::failure::Failure;
 use crate::input::Input;
 use crate::location::{Location, Target};
 use crate::output::CommandResult;
+use crate::secret_file;
 use crate::session::Session;
 
 /// Limit on a location from standard input, in bytes: a name, its owner, a secret and a path.
@@ -33,6 +34,9 @@ pub(crate) struct LocationArgs {
     /// Key or name as 'kad-node put' prints it, and a path within a directory; - reads them from standard input
     #[arg(value_name = "KEY|NAME[#SECRET][/PATH]")]
     location: OsString,
+    /// Decrypt with the secret in this file, which 'kad-node put --secret-file' has created
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
     #[command(flatten)]
     join: JoinArgs,
 }
@@ -44,6 +48,14 @@ impl LocationArgs {
         work: impl AsyncFnOnce(RemoteFile) -> CommandResult,
     ) -> CommandResult {
         let Location { target, secret, path } = self.read().await?;
+        let secret = match (secret, &self.secret_file) {
+            (Some(_), Some(_)) => {
+                return Err(Failure::usage("two secrets were given")
+                    .with_hint("give either #SECRET or --secret-file"));
+            }
+            (None, Some(file)) => Some(secret_file::read(file)?),
+            (secret, None) => secret,
+        };
         let session = Session::open(&self.join).await?;
         session
             .run(async |client| {
@@ -59,7 +71,7 @@ impl LocationArgs {
                 {
                     Err(failure) if failure.code() == Some(Code::WrongSecret) && !has_secret => Err(failure
                         .with_hint(
-                            "give KEY#SECRET or NAME#SECRET, with the secret that 'kad-node put' has printed",
+                            "give KEY#SECRET as 'kad-node put' has printed it, or --secret-file FILE",
                         )),
                     Err(failure) => Err(explain(client, key, failure).await),
                     done => done,

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::super::Secret;
+use super::super::encryption::SaltedSecret;
 use super::super::encryption::tests::secret;
 use super::*;
 
@@ -14,13 +15,13 @@ const PAYLOAD: u64 = 16;
 fn plan(parallel: usize) -> Plan {
     Plan {
         // Three children per node, and the commitment.
-        limits: limits(CHUNK_BYTES, 4),
+        limits: limits(CHUNK_BYTES, 5),
         parallel,
         retry_delay: Duration::ZERO,
     }
 }
 
-async fn store(map: &Map, bytes: &[u8], secret: &Secret) -> StoredFile<u32> {
+async fn store(map: &Map, bytes: &[u8], secret: &SaltedSecret) -> StoredFile<u32> {
     let options = plain().encrypt(true);
     let secret = Some(secret.clone());
     let stored = put::store(map, plan(4), options, secret, Pipe(bytes), |_| ()).await;
@@ -36,7 +37,7 @@ async fn fetch(map: &Map, file: &Reference) -> (Result<FetchedFile, GetFileError
 /// The keys of the chunks of a file with a single index node.
 fn chunk_keys(map: &Map, root: Key) -> Vec<Key> {
     let values = map.values.lock().unwrap();
-    let (_, keys) = values[&root].1.split_at(46);
+    let (_, keys) = values[&root].1.split_at(78);
     keys.chunks(32)
         .map(|key| Key::from_bytes(key.try_into().unwrap()))
         .collect()
@@ -44,7 +45,7 @@ fn chunk_keys(map: &Map, root: Key) -> Vec<Key> {
 
 /// A file assembled from these chunks without the secret.
 fn assemble(map: &Map, root: Key, chunks: &[Key]) -> Key {
-    let header = map.values.lock().unwrap()[&root].1.slice(..46);
+    let header = map.values.lock().unwrap()[&root].1.slice(..78);
     let mut index = header.to_vec();
     index[2..10].copy_from_slice(&(chunks.len() as u64 * CHUNK_BYTES).to_be_bytes());
     index.extend(chunks.iter().flat_map(|key| key.to_bytes()));
@@ -96,7 +97,7 @@ proptest! {
             let map = Map::default();
             let secret = Secret::generate().unwrap();
             let options = plain().encrypt(true);
-            let given = Some(secret.clone());
+            let given = SaltedSecret::generate(secret.clone()).ok();
             let stored = put::store(&map, plan(parallel), options, given, &bytes[..], |_| ()).await.unwrap();
             for (_, value) in map.values.lock().unwrap().values() {
                 for part in bytes.windows(8).chain(secret.bytes().windows(8)) {
@@ -128,8 +129,11 @@ async fn wrong_missing_and_unexpected_secrets_are_reported_after_only_the_root_i
     };
     for (file, expected) in [
         (with(stored.key, None), "its secret is missing"),
-        (with(stored.key, Some(secret(2))), "does not belong to this file"),
-        (with(plain, Some(secret(1))), "this file is not encrypted"),
+        (
+            with(stored.key, Some(secret(2).secret)),
+            "does not belong to this file",
+        ),
+        (with(plain, Some(secret(1).secret)), "this file is not encrypted"),
     ] {
         map.calls.lock().unwrap().gets = 0;
         let (fetched, sink) = fetch(&map, &file).await;
@@ -144,7 +148,8 @@ async fn swapped_missing_repeated_and_foreign_chunks_are_reported_as_forged() {
     let map = Map::default();
     let bytes = contents(2 * PAYLOAD + 5);
     let stored = store(&map, &bytes, &secret(1)).await;
-    let other = store(&map, &bytes, &secret(2)).await;
+    // Another version: the same secret and content, with another salt.
+    let other = store(&map, &bytes, &SaltedSecret::generate(secret(1).secret).unwrap()).await;
     let genuine = chunk_keys(&map, stored.key);
     let invalid = chunk_keys(&map, other.key);
     let [first, second, last] = genuine[..] else {

@@ -114,8 +114,17 @@ async fn nothing_expires_during_an_upload_of_two_days_that_stalls_for_one() {
 #[tokio::test]
 async fn a_file_that_cannot_fit_with_its_parity_stores_nothing_unless_it_is_stored_already() {
     let (bytes, (plan, options)) = (contents(20 * CHUNK), with_parity());
-    let put =
-        async |map: &Map| put::store(map, plan, options.size(20 * CHUNK), None, Pipe(&bytes), |_| ()).await;
+    let put = async |map: &Map| {
+        put::store(
+            map,
+            plan,
+            options.clone().size(20 * CHUNK),
+            None,
+            Pipe(&bytes),
+            |_| (),
+        )
+        .await
+    };
     // 20 chunks, 10 parity chunks and 6 index nodes, which list the keys of the chunks.
     let space = 36 * MIN_COUNTED_BYTES + 30 * 32;
     let mut map = Map {
@@ -140,7 +149,7 @@ async fn a_file_that_has_grown_takes_space_only_if_its_new_part_fits() {
     let (bytes, (plan, options)) = (contents(40 * CHUNK), with_parity());
     let put = async |map: &Map, size: u64| {
         let reader = Pipe(&bytes[..size as usize]);
-        put::store(map, plan, options.size(size), None, reader, |_| ()).await
+        put::store(map, plan, options.clone().size(size), None, reader, |_| ()).await
     };
     let mut map = Map::default();
     put(&map, 20 * CHUNK).await.unwrap();

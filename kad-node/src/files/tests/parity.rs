@@ -128,14 +128,14 @@ proptest! {
         runtime.block_on(async {
             let map = Map::default();
             let chunk = if encrypted { 32 } else { CHUNK };
-            let plan = Plan { limits: limits(chunk, 33), ..plan(parallel) };
+            let plan = Plan { limits: limits(chunk, 34), ..plan(parallel) };
             let bytes = contents(if encrypted { 16 * 13 } else { chunk * 14 });
             let given = encrypted.then(|| secret(3));
             let options = plain().encrypt(encrypted).parity(code());
             let stored = put::store(&map, plan, options, given, &bytes[..], |_| ()).await.unwrap();
             prop_assert!(map.most_in_flight() <= parallel);
             prop_assert_eq!((stored.chunks, stored.parity, stored.indexes), (14, 12, 1));
-            let at = if encrypted { 46 } else { 14 };
+            let at = if encrypted { 78 } else { 14 };
             let keys: Vec<Key> = {
                 let values = map.values.lock().unwrap();
                 let keys = &values[&stored.key].1[at..];
@@ -318,7 +318,17 @@ async fn files_without_parity_are_repaired_and_failed_repairs_are_counted() {
 async fn a_code_too_wide_for_the_index_nodes_of_the_network_is_refused() {
     let options = plain().parity(ErasureCode::new(20, 20).unwrap());
     let map = Map::default();
-    let stored = async |length| put::store(&map, plan(4), options, None, &contents(length)[..], |_| ()).await;
+    let stored = async |length| {
+        put::store(
+            &map,
+            plan(4),
+            options.clone(),
+            None,
+            &contents(length)[..],
+            |_| (),
+        )
+        .await
+    };
     let error = stored(CHUNK + 1).await.unwrap_err().to_string();
     assert!(
         error.ends_with("too small for files with code 20+20; choose a code with fewer chunks, or none"),

@@ -10,7 +10,7 @@ use super::*;
 /// Chunks of 32 bytes in stripes of four data and two parity chunks, two stripes per index node.
 fn plan() -> Plan {
     Plan {
-        limits: limits(32, 13),
+        limits: limits(32, 14),
         parallel: 4,
         retry_delay: Duration::ZERO,
     }

@@ -18,7 +18,7 @@ async fn a_file_is_fetched_if_and_only_if_all_index_nodes_and_enough_chunks_of_e
             .update(b"survival")
             .finalize_xof()
             .fill(&mut bytes);
-        let stored = put::store(&map, plan, options, None, &bytes[..], |_| ())
+        let stored = put::store(&map, plan, options.clone(), None, &bytes[..], |_| ())
             .await
             .unwrap();
         let in_order = map.calls.lock().unwrap().put_in_order.clone();

@@ -70,7 +70,7 @@ async fn the_documented_test_vectors_match_the_stored_records() {
 
     let pattern: Vec<u8> = (0_u32..262_145).map(|i| (i % 251) as u8).collect();
     let erasure_coded = plain().parity(ErasureCode::new(2, 2).unwrap());
-    let (file, records) = stored(erasure_coded, &pattern).await;
+    let (file, records) = stored(erasure_coded.clone(), &pattern).await;
     vector("key of the coded file", file.key.to_string());
     vector("root of the coded file", hex(&records[4].1));
     vector("beginning of its first parity chunk", hex(&records[2].1[..32]));

@@ -188,8 +188,8 @@ mod tests {
         let bytes = Index::write(format, 1, 0x0102_0304, &keys(2));
         let header = [3, 1, 0, 0, 0, 0, 1, 2, 3, 4, 10, 6, 1, 1];
         assert_eq!(bytes[..14], header);
-        assert_eq!(bytes[14..46], [9; 32]);
-        assert_eq!(bytes[46..], keys(2));
+        assert_eq!(bytes[14..78], [9; 64]);
+        assert_eq!(bytes[78..], keys(2));
         let erasure_coded = Index::write(
             Format {
                 commitment: None,

@@ -208,7 +208,7 @@ pub(crate) mod tests {
                 ..Format::default()
             })
             .unwrap();
-        assert_eq!((both.payload(), both.max_children(2)), (262_128, 8190));
+        assert_eq!((both.payload(), both.max_children(2)), (262_128, 8189));
         let widest = Some(ErasureCode::new(128, 128).unwrap());
         let widest = SizeLimits::of_network(256 * 1024)
             .shape(Format {

@@ -1,0 +1,308 @@
+//! Watches: holders that die or lie, networks that grow, providers, and limits.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::{Stream, StreamExt as _};
+use kad_core::{Announcement, Contact, Key, Keypair, NodeId, Parameters, Record, UnixTime};
+use kad_net::memory::{Conditions, MemoryTransport, Network};
+use kad_net::quic::QuicLimits;
+use kad_net::wire::watch::{Changes, MAX_WAIT, Watch};
+use kad_net::{Answer, Inbound, Reply as _, Transport, TransportStats, WireAddress};
+use kad_node::{
+    Builder, Mdns, ModePolicy, MutableOptions, Node, NodeError, PutOptions, WatchOptions, mutable_key,
+    topic_key,
+};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// Shorter than the wait of a holder, so that a change cannot arrive through a timeout.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+fn keypair(number: u8) -> Keypair {
+    Keypair::from_secret(&[number; 32])
+}
+
+fn address(number: u8) -> SocketAddr {
+    ([10, 0, 0, number], 4000).into()
+}
+
+fn transport(network: &Network, number: u8) -> MemoryTransport {
+    network.join(keypair(number).node_id(), address(number))
+}
+
+fn server() -> Builder {
+    Node::builder().parameters(Parameters {
+        k: 8,
+        ..Parameters::default()
+    })
+}
+
+fn client() -> Builder {
+    server().mode(ModePolicy::Client)
+}
+
+async fn start(network: &Network, number: u8, builder: Builder) -> Node<SocketAddr> {
+    start_on(transport(network, number), number, builder).await
+}
+
+/// Joins through the first three nodes.
+async fn start_on(
+    transport: impl Transport<Address = SocketAddr>,
+    number: u8,
+    builder: Builder,
+) -> Node<SocketAddr> {
+    let builder = (1..number.min(4)).map(address).fold(builder, Builder::bootstrap);
+    let node = builder.spawn_with(keypair(number), transport).await.unwrap();
+    assert_eq!(node.joined().await.is_ok(), number != 1);
+    node
+}
+
+fn key(salt: u16) -> Key {
+    mutable_key(keypair(200).node_id(), &salt.to_be_bytes())
+}
+
+async fn write<A: WireAddress>(node: &Node<A>, salt: u16) {
+    let options = MutableOptions::default().put(PutOptions::default().min_copies(1));
+    node.put_mutable(&keypair(200), &salt.to_be_bytes(), "value", options)
+        .await
+        .unwrap();
+}
+
+async fn next<T>(watch: &mut (impl Stream<Item = Result<T, NodeError>> + Unpin)) -> T {
+    timeout(PATIENCE, watch.next()).await.unwrap().unwrap().unwrap()
+}
+
+#[tokio::test]
+async fn a_node_alone_watches_a_record_that_does_not_exist_yet() {
+    let node = start(&Network::new(1, Conditions::default()), 1, server()).await;
+    let mut watch = node.watch(key(0), WatchOptions::default());
+    assert!(timeout(Duration::from_millis(200), watch.next()).await.is_err());
+    write(&node, 0).await;
+    assert_eq!(next(&mut watch).await.seq(), 1);
+}
+
+#[tokio::test]
+async fn a_change_arrives_without_a_read_and_while_two_of_three_holders_are_dead() {
+    let (network, mut nodes) = (Network::new(1, Conditions::default()), Vec::new());
+    for number in 1..=3 {
+        nodes.push(start(&network, number, server()).await);
+    }
+    write(&nodes[2], 0).await;
+    let watcher = start(&network, 4, client()).await;
+    let mut watch = watcher.watch(key(0), WatchOptions::default());
+    assert_eq!(next(&mut watch).await.seq(), 1);
+    let (reads, counted) = watch::channel(0);
+    watcher.observe_queries(move |_, _| reads.send_modify(|reads| *reads += 1));
+    write(&nodes[2], 0).await;
+    assert_eq!((next(&mut watch).await.seq(), *counted.borrow()), (2, 0));
+    assert!(network.disconnect(address(1)) && network.disconnect(address(2)));
+    write(&nodes[2], 0).await;
+    assert_eq!(next(&mut watch).await.seq(), 3);
+}
+
+#[tokio::test]
+async fn providers_are_reported_when_they_appear_withdraw_and_expire() {
+    let (network, topic) = (Network::new(1, Conditions::default()), topic_key("printers"));
+    let (node, watcher) = (
+        start(&network, 1, server()).await,
+        start(&network, 2, client()).await,
+    );
+    let mut lists = watcher.watch_providers(topic, 10);
+    let mut ids = async || -> Vec<NodeId> {
+        next(&mut lists)
+            .await
+            .iter()
+            .map(|provider| provider.id)
+            .collect()
+    };
+    assert_eq!(ids().await, []);
+    node.provide(&keypair(7), topic, b"", PutOptions::default())
+        .await
+        .unwrap();
+    assert_eq!(ids().await, [keypair(7).node_id()]);
+    node.stop_providing(&keypair(7), topic).await.unwrap();
+    assert_eq!(ids().await, []);
+    node.provide(
+        &keypair(8),
+        topic,
+        b"",
+        PutOptions::default().ttl(Duration::from_secs(3)),
+    )
+    .await
+    .unwrap();
+    assert_eq!(ids().await, [keypair(8).node_id()]);
+    assert_eq!(ids().await, []);
+}
+
+/// Answers each WATCH at once with the same records, and counts the sessions.
+struct Liar(MemoryTransport, Vec<Bytes>, watch::Sender<usize>);
+
+impl Transport for Liar {
+    type Address = SocketAddr;
+    type Reply = <MemoryTransport as Transport>::Reply;
+    type Error = <MemoryTransport as Transport>::Error;
+
+    async fn accept(&self) -> Option<Inbound<SocketAddr, Self::Reply>> {
+        loop {
+            let inbound = self.0.accept().await?;
+            let Ok(request) = Watch::decode(&inbound.frame) else {
+                return Some(inbound);
+            };
+            self.2
+                .send_modify(|sessions| *sessions += usize::from(request.cursor.is_none()));
+            let lie = Changes {
+                cursor: u64::MAX,
+                depth: 0,
+                records: self.1.clone(),
+            };
+            inbound.reply.send(lie.encode().unwrap()).await;
+        }
+    }
+
+    fn local(&self) -> Contact<SocketAddr> {
+        self.0.local()
+    }
+
+    async fn identify(&self, address: &SocketAddr) -> Result<Contact<SocketAddr>, Self::Error> {
+        self.0.identify(address).await
+    }
+
+    async fn request(&self, to: &Contact<SocketAddr>, frame: Bytes) -> Result<Answer, Self::Error> {
+        self.0.request(to, frame).await
+    }
+
+    async fn close(&self) {
+        self.0.close().await;
+    }
+
+    fn stats(&self) -> TransportStats {
+        self.0.stats()
+    }
+}
+
+#[tokio::test]
+async fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_dropped() {
+    let (network, topic) = (Network::new(1, Conditions::default()), topic_key("printers"));
+    let (node, now) = (start(&network, 1, server()).await, UnixTime::system());
+    let signed = |number, key| {
+        let announcement = Announcement {
+            key,
+            issued: now,
+            expiry: now + 100 * PATIENCE,
+            payload: Some(b""),
+        };
+        Record::provider(&keypair(number), &announcement, node.rules(), now)
+            .unwrap()
+            .as_bytes()
+            .to_vec()
+    };
+    let (mut forged, same_prefix) = (signed(6, topic), Key::from_limbs([topic.to_limbs()[0], 0, 0, 0]));
+    *forged.last_mut().unwrap() ^= 1;
+    let lies = [signed(7, topic), signed(5, same_prefix), forged, Vec::new()].map(Bytes::from);
+    node.stop_providing(&keypair(7), topic).await.unwrap();
+    let (counter, mut sessions) = watch::channel(0);
+    let _liar = start_on(Liar(transport(&network, 2), lies.into(), counter), 2, server()).await;
+
+    let watcher = start(&network, 3, client()).await;
+    let mut lists = watcher.watch_providers(topic, 10);
+    assert_eq!(next(&mut lists).await, []);
+    timeout(PATIENCE, sessions.wait_for(|sessions| *sessions > 1))
+        .await
+        .unwrap()
+        .unwrap();
+    node.provide(&keypair(8), topic, b"", PutOptions::default())
+        .await
+        .unwrap();
+    assert!(matches!(&next(&mut lists).await[..], [only] if only.id == keypair(8).node_id()));
+}
+
+#[tokio::test]
+async fn one_subnet_cannot_take_all_waiting_requests_and_a_refused_watch_still_gets_its_changes() {
+    let network = Network::new(1, Conditions::default());
+    let node = start(&network, 1, server().quic_limits(QuicLimits::default())).await;
+    let wait_from = async |number: u8, subnet: u8| {
+        let (peer, to) = (
+            network.join(keypair(number).node_id(), ([11, subnet, 0, number], 4000).into()),
+            *node.local(),
+        );
+        let first = peer.request(&to, Watch::default().encode().unwrap()).await.ok()?;
+        let waiting = Watch {
+            cursor: Some(Changes::decode(&first.frame).unwrap().cursor),
+            filters: Vec::new(),
+        };
+        tokio::spawn(async move { peer.request(&to, waiting.encode().unwrap()).await });
+        sleep(Duration::from_millis(5)).await;
+        Some(())
+    };
+    let mut admitted = [0, 0];
+    for number in 10..90 {
+        let is_alone = number >= 50;
+        admitted[usize::from(is_alone)] += wait_from(number, if is_alone { number } else { 0 })
+            .await
+            .iter()
+            .count();
+    }
+    assert_eq!(admitted, [16, 16], "a quarter of 128 connections");
+
+    let watcher = start(&network, 2, client()).await;
+    let mut watch = watcher.watch(key(0), WatchOptions::default());
+    for seq in 1..=2 {
+        write(&node, 0).await;
+        assert_eq!(next(&mut watch).await.seq(), seq);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hundreds_of_watches_share_one_connection_with_ordinary_requests() {
+    let on_loopback = |builder: Builder| builder.listen(([127, 0, 0, 1], 0).into()).mdns(Mdns::Off).spawn();
+    let node = on_loopback(server()).await.unwrap();
+    let watcher = on_loopback(client().bootstrap(node.local().address.sockets()[0]))
+        .await
+        .unwrap();
+    let mut watches: Vec<_> = (0..300)
+        .map(|salt| watcher.watch(key(salt), WatchOptions::default()))
+        .collect();
+    // The second burst has more changes than fit into one answer.
+    for (seq, writer, parallel) in [(1, &node, 16), (2, &node, 128), (3, &watcher, 16)] {
+        futures::stream::iter(0..300)
+            .for_each_concurrent(parallel, |salt| write(writer, salt))
+            .await;
+        assert!(
+            join_all(watches.iter_mut().map(next))
+                .await
+                .iter()
+                .all(|change| change.seq() == seq)
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/long slow"]
+async fn watches_move_to_the_new_holders_when_the_network_grows() {
+    let (network, mut nodes) = (Network::new(1, Conditions::default()), Vec::new());
+    for number in 1..=4 {
+        nodes.push(start(&network, number, server()).await);
+    }
+    let watcher = start(&network, 199, client()).await;
+    let mut watches: Vec<_> = (0..20)
+        .map(|salt| watcher.watch(key(salt), WatchOptions::default()))
+        .collect();
+    join_all((0..20).map(|salt| write(&nodes[0], salt))).await;
+    join_all(watches.iter_mut().map(next)).await;
+    for number in 5..=100 {
+        nodes.push(start(&network, number, server()).await);
+    }
+    sleep(MAX_WAIT).await;
+    for seq in 2..=3 {
+        join_all((0..20).map(|salt| write(&nodes[0], salt))).await;
+        assert!(
+            join_all(watches.iter_mut().map(next))
+                .await
+                .iter()
+                .all(|change| change.seq() == seq)
+        );
+    }
+}

@@ -1,0 +1,74 @@
+"""Watches of clients behind NATs in an open network: their cost on the wire, and their delay after ten quiet minutes."""
+
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from lab.nodes import START_SECONDS, Daemon, Process, PublicNetwork
+from lab.requirements import program
+from lab.topology import Home, Lab
+
+pytestmark = pytest.mark.long
+
+QUIET_SECONDS = 600
+# A new node fills its routing table and chooses its relays first.
+SETTLE_SECONDS = 60
+MANY = 300
+
+
+def traffic(home: Home) -> int:
+    """Bytes of all packets on the line, in both directions."""
+    files = [f"/sys/class/net/wan/statistics/{direction}_bytes" for direction in ("rx", "tx")]
+    return sum(map(int, home.routers[-1].namespace.output("cat", *files).split()))
+
+
+def test_an_idle_watch_is_cheap_and_reports_a_change_within_a_second(tmp_path: Path) -> None:
+    with Lab("watch") as lab, PublicNetwork(lab, 100) as network, ExitStack() as stack:
+        homes = {name: lab.home(name, "sym", delay=50) for name in ("record", "providers", "many", "none")}
+        for home in homes.values():
+            home.routers[0].expire_after(20)
+        homes["writer"] = lab.home("writer", "cone")
+
+        def start(name: str, *command: str) -> Process:
+            return stack.enter_context(Process(homes[name].client.namespace, *command))
+
+        def daemon(name: str) -> Daemon:
+            options = ["--data", str(tmp_path / name), "--no-mdns", "--no-port-mapping"]
+            started = stack.enter_context(Daemon(homes[name].client.namespace, network.bootstrap, *options))
+            assert started.errors.wait(lambda line: "joined the network" in line, START_SECONDS), started.said()
+            return started
+
+        def curl(name: str, route: str, *options: str) -> Process:
+            socket = str(tmp_path / name / "api.sock")
+            return start(name, "curl", "-fsSN", "--unix-socket", socket, *options, f"http://localhost/v1/{route}")
+
+        owner, _, _ = (daemon(name).id for name in ("writer", "many", "none"))
+        # A temporary node does nothing but watch, so all its traffic counts.
+        temporary = ["--json", "--network", "natlab", "--bootstrap", network.bootstrap[0]]
+        parallel = ["--parallel", "--parallel-immediate", "--parallel-max", str(MANY)]
+        record = start("record", program("kad-node"), "record", "watch", f"state@{owner}", *temporary)
+        providers = start("providers", program("kad-node"), "providers", "--watch", "printers", *temporary)
+        many = curl("many", f"records/n[1-{MANY}]@{owner}/watch", *parallel)
+
+        time.sleep(SETTLE_SECONDS)
+        before = {name: traffic(home) for name, home in homes.items()}
+        time.sleep(QUIET_SECONDS)
+        hourly = {name: (traffic(home) - before[name]) * 3600 // QUIET_SECONDS for name, home in homes.items()}
+        print(f"bytes an hour: {hourly}")
+
+        changes = [(record, "records/state"), (providers, "providers/printers")]
+        changes += [(many, f"records/n{number}") for number in range(10, MANY + 1, 10)]
+        delays = []
+        for watch, route in changes:
+            seen = len(watch.out.all())
+            write = curl("writer", route, "-X", "PUT", "-d", "news")
+            arrival = watch.out.wait(lambda line: "news" in line, 30, seen)
+            assert write.wait(30) == 0 and arrival, f"{route}: {write.said()} {watch.said()}"
+            delays.append((arrival[0] - write.began, arrival[0] - write.out.all()[0][0]))
+        for name, seconds in zip(("start", "end"), map(sorted, zip(*delays))):
+            print(f"after the {name} of the write: median {seconds[len(seconds) // 2]:.3f} s, most {seconds[-1]:.3f} s")
+
+        assert max(after_end for _, after_end in delays) < 1
+        assert max(hourly["record"], hourly["providers"], (hourly["many"] - hourly["none"]) / MANY) < 200_000
