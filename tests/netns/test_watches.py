@@ -10,7 +10,7 @@ from lab.nodes import START_SECONDS, Daemon, Process, PublicNetwork
 from lab.requirements import program
 from lab.topology import Home, Lab
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 QUIET_SECONDS = 600
 # A new node fills its routing table and chooses its relays first.
