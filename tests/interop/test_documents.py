@@ -16,7 +16,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-WITH_SCRIPTS = ["README.md", "docs/tutorial.md", "docs/commands.md", "docs/api.md"]
+WITH_SCRIPTS = ["README.md", "docs/tutorial.md", "docs/commands.md", "docs/api.md", "docs/members.md"]
 WITH_COMMANDS = [*WITH_SCRIPTS, "docs/embedding.md"]
 WITH_LINKS = ["*.md", "docs/*.md", "tests/*.md"]
 

@@ -1,0 +1,70 @@
+"""Member certificates, and their exchange on a new connection (docs/protocol.md, section 2, Members)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from blake3 import blake3
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+from .records import Identity, Network
+from .transport import Connection
+
+ADMISSION_STREAM = b"\x04"
+NOT_A_MEMBER, REVOKED = 8, 9
+
+
+def _derive(purpose: str, data: bytes) -> bytes:
+    return blake3(data, derive_key_context=f"nautilus-kad 2026-12 member {purpose}").digest()
+
+
+@dataclass(frozen=True)
+class Certificate:
+    key: bytes
+    signature: bytes
+    attributes: bytes
+
+    @classmethod
+    def parse(cls, data: bytes) -> Certificate:
+        """Ignores the bytes after the certificate."""
+        return cls(data[:32], data[32:96], data[96 : 130 + data[129]])
+
+    def __bytes__(self) -> bytes:
+        return self.key + self.signature + self.attributes
+
+    @property
+    def name(self) -> str:
+        return self.attributes[34:].decode()
+
+    @property
+    def concealed(self) -> bytes:
+        return self.signature + _derive("attributes", self.attributes)
+
+    def verify(self, authority: bytes, key: bytes) -> None:
+        """Raises InvalidSignature unless the authority has certified this key."""
+        message = _derive("certificate", key + _derive("attributes", self.attributes))
+        Ed25519PublicKey.from_public_bytes(authority).verify(self.signature, message)
+
+
+@dataclass(frozen=True)
+class Member:
+    identity: Identity
+    certificate: Certificate
+    authority: bytes
+    network: Network
+
+    @classmethod
+    def of(cls, file: dict) -> Member:
+        """The member of a join file."""
+        key, certificate, authority = (bytes.fromhex(file[it]) for it in ("private_key", "certificate", "authority"))
+        network = Network(authority.hex(), file["k"], file["max_lifetime_seconds"], file["max_value"], file["copies"])
+        return cls(Identity(key), Certificate.parse(certificate), authority, network)
+
+    async def introduce(self, connection: Connection) -> Certificate:
+        """Exchanges certificates as the caller, and returns the peer's. Raises NoAnswer or InvalidSignature."""
+
+        def conclude(answer: bytes) -> bytes:
+            Certificate.parse(answer).verify(self.authority, connection.peer_key)
+            return bytes(self.certificate) + b"python"
+
+        return Certificate.parse(await connection.exchange(ADMISSION_STREAM + self.certificate.concealed, conclude))

@@ -1,0 +1,106 @@
+"""A member admits the Python client with a certificate. All other nodes get no byte of a stream from it."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from dataclasses import replace
+
+import pytest
+from aioquic.asyncio.server import QuicServer
+from aioquic.quic.events import StreamDataReceived
+
+from daemons import Daemons
+from nkad import wire
+from nkad.members import ADMISSION_STREAM, NOT_A_MEMBER, REVOKED, Member
+from nkad.records import Identity
+from nkad.transport import Connection, NoAnswer, configuration
+
+TIMEOUT_SECONDS = 60
+
+
+class Family(Daemons):
+    """A network with the one member `server`."""
+
+    async def kad(self, *arguments: str) -> dict:
+        return await self.command(*arguments, "--data", str(self.directory / "server"))
+
+    async def add(self, *arguments: str) -> Member:
+        return Member.of(await self.kad("member", "add", *arguments))
+
+
+class Recording(Connection):
+    """Keeps the bytes of all streams."""
+
+    received = b""
+
+    def _data_received(self, event: StreamDataReceived) -> None:
+        self.received += event.data
+        super()._data_received(event)
+
+
+@pytest.fixture
+async def family(kad_node: str) -> AsyncIterator[Family]:
+    family = Family(kad_node)
+    try:
+        await family.kad("network", "new", "family", "--member", "server")
+        family.start(1, "--data", str(family.directory / "server"))
+        yield family
+    finally:
+        family.stop()
+
+
+async def test_only_a_member_with_its_key_is_admitted(family: Family, tmp_path) -> None:
+    member, revoked, socket = await family.add("python"), await family.add("stolen"), family.nodes[0].socket
+    await family.kad("member", "revoke", "stolen")
+    await family.command("network", "new", "family", "--member", "python", "--data", str(tmp_path))
+    foreign = Member.of(json.loads((tmp_path / "member.json").read_text()))
+    thief = replace(member, identity=Identity())
+    attempts = [
+        (Identity(), lambda connection: connection.request(wire.FindNode(bytes(32))), NOT_A_MEMBER),
+        (member.identity, lambda connection: connection.request(wire.Ping()), NOT_A_MEMBER),
+        (thief.identity, thief.introduce, NOT_A_MEMBER),
+        (foreign.identity, foreign.introduce, NOT_A_MEMBER),
+        (revoked.identity, revoked.introduce, REVOKED),
+    ]
+    for alpn in (member.network.alpn, f"nkad-app/1/{member.network.alpn[-16:]}"):
+        for identity, attempt, code in attempts:
+            config = replace(configuration(identity, member.network), alpn_protocols=[alpn])
+            connection = await Recording.open_with(config, socket)
+            with pytest.raises(NoAnswer):
+                await attempt(connection)
+            await connection.end()
+            assert (connection.close_code, connection.received) == (code, b"")
+            assert not connection._quic.tls._peer_certificate_chain
+
+    connection = await Connection.open(socket, member.identity, member.network)
+    assert (await member.introduce(connection)).name == "server"
+    assert isinstance(await connection.request(wire.Ping()), wire.Pong)
+    await family.kad("member", "revoke", "python")
+    await asyncio.wait_for(connection.wait_closed(), TIMEOUT_SECONDS)
+    await connection.end()
+    assert connection.close_code == REVOKED
+
+
+async def test_a_stranger_at_the_address_of_a_member_learns_no_name(family: Family) -> None:
+    copied, calls = await family.add("copied"), asyncio.Queue()
+
+    class Stranger(Recording):
+        def __init__(self, quic, stream_handler=None) -> None:
+            super().__init__(quic)
+            calls.put_nowait(self)
+
+        def _data_received(self, event: StreamDataReceived) -> None:
+            if not self.received:
+                self._quic.send_stream_data(event.stream_id, bytes(copied.certificate), end_stream=True)
+            self.received += event.data
+
+    config = configuration(Identity(), copied.network, is_client=False)
+    socket, server = await asyncio.get_running_loop().create_datagram_endpoint(
+        lambda: QuicServer(configuration=config, create_protocol=Stranger), local_addr=("127.0.0.1", 0)
+    )
+    await family.add("moved", "--address", f"127.0.0.1:{socket.get_extra_info('sockname')[1]}")
+    call = await asyncio.wait_for(calls.get(), TIMEOUT_SECONDS)
+    await asyncio.wait_for(call.wait_closed(), TIMEOUT_SECONDS)
+    server.close()
+    assert (call.close_code, call.received[:1], len(call.received)) == (NOT_A_MEMBER, ADMISSION_STREAM, 97)
+    assert b"server" not in call.received
