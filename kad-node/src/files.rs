@@ -73,6 +73,7 @@ pub(crate) mod purge;
 mod put;
 mod reference;
 mod repair;
+mod retention;
 #[cfg(test)]
 mod tests;
 pub mod tree;

@@ -60,6 +60,14 @@ impl Name {
         Self { salt, owner }
     }
 
+    /// The name in a network of members, where names have no owner.
+    pub(crate) fn without_owner(&self) -> Self {
+        Self {
+            salt: self.salt.clone(),
+            owner: None,
+        }
+    }
+
     /// The key of the record. A name without an owner belongs to `local`.
     #[must_use]
     pub fn key(&self, local: NodeId) -> Key {

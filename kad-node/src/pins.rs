@@ -4,6 +4,10 @@
 //! again what its own disk has lost. Pins are in the store, so they outlast a restart, and only space limits their
 //! number. A file has one pin for each of its labels and [names](Names), and stays until its last pin is removed.
 //!
+//! In a network of [members](crate::members), the pins of files belong to the network. Any member lists, adds and removes
+//! them, also while it reaches no other member, and a concurrent addition wins over a removal. The chunks of a pinned file
+//! never expire on the members that hold them, and only a member that [asks for it](Pins::local) has a full copy.
+//!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use kad_node::files::PutFileOptions;
@@ -29,8 +33,9 @@ mod list;
 mod names;
 pub(crate) mod pinner;
 mod secrets;
+mod shared;
 
-use kad_core::{Key, NodeId};
+use kad_core::{Key, NodeId, UnixTime};
 use kad_net::WireAddress;
 use kad_net::quic::QuicAddress;
 use kad_store::{Store, StoreError};
@@ -54,6 +59,7 @@ pub const MAX_LABEL: usize = 255;
 #[derive(Clone)]
 pub struct Pins<'a, A = QuicAddress> {
     node: &'a Node<A>,
+    is_local: bool,
 }
 
 impl<A: Clone> Copy for Pins<'_, A> {}
@@ -67,31 +73,47 @@ pub struct Unpinned {
     /// The bytes that this node has freed at once. Chunks of other pinned files stay, and chunks that the node holds for
     /// the network stay until they expire.
     pub freed_bytes: u64,
+    /// Among members, when the chunks without another pin expire: after 24 h. Until then, [`Pins::add`] and
+    /// [`Pins::restore`] undo the removal. A member that is off now keeps its chunks for 24 h after its return.
+    pub expires: Option<UnixTime>,
 }
 
 impl<A: WireAddress> Node<A> {
     /// Adds, lists and removes pins.
     #[must_use]
     pub fn pins(&self) -> Pins<'_, A> {
-        Pins { node: self }
+        Pins {
+            node: self,
+            is_local: false,
+        }
     }
 }
 
 impl<A: WireAddress> Pins<'_, A> {
+    /// Whether a member keeps a full copy of the files that this handle pins, until their last pin is removed. Default false.
+    /// A node that is not a member always keeps one.
+    #[must_use]
+    pub const fn local(self, is_local: bool) -> Self {
+        Self { is_local, ..self }
+    }
+
     /// Stores a file as [`Files::put`](crate::files::Files::put) does, and pins it with a label, which may be empty.
     ///
     /// # Errors
-    /// [`PinError::LabelTooLong`] or [`PinError::Put`]. No pin is added.
+    /// [`PinError::LabelTooLong`] or [`PinError::Put`]. No pin is added. Among members also [`PinError::NotShared`].
     ///
     /// # Cancel safety
     /// After dropping the future, or after a crash, either the whole file is pinned or none of it.
     pub async fn put(
         self,
         label: &str,
-        reader: impl AsyncRead + Unpin + Send,
+        mut reader: impl AsyncRead + Unpin + Send,
         options: PutFileOptions,
-        progress: impl FnMut(Progress) + Send,
+        mut progress: impl FnMut(Progress) + Send,
     ) -> Result<StoredFile<A>, PinError> {
+        if self.node.is_member() {
+            return Box::pin(self.put_shared(labelled(label)?, &mut reader, options, &mut progress)).await;
+        }
         Ok(self
             .node
             .files()
@@ -101,6 +123,8 @@ impl<A: WireAddress> Pins<'_, A> {
 
     /// Pins a stored file or value, and waits until this node has all of it. Missing copies are restored meanwhile. An
     /// encrypted file needs no secret. Without a label, a file that has a labelled pin gets no further pin.
+    ///
+    /// A member waits until it has found each chunk at a member, and keeps the pin after any error once it has found the root.
     ///
     /// # Errors
     /// [`PinError`]. If only parts of the file are unavailable, the error is [`PinError::Incomplete`]: the pin stays,
@@ -114,6 +138,12 @@ impl<A: WireAddress> Pins<'_, A> {
         label: Option<&str>,
         progress: impl FnMut(Progress) + Send,
     ) -> Result<Pin, PinError> {
+        if self.node.is_member() {
+            let bytes = self.node.files().size(key).await.map_err(PinError::Get)?;
+            let reason = self.add_shared(key, label, Some(bytes)).await?;
+            self.verify(key, progress).await?;
+            return self.get(key, &reason).await;
+        }
         let (reason, is_new) = self.insert(key, label).await?;
         if let Err(error) = self.complete(key, progress).await {
             if is_new && error.is_final() {
@@ -133,6 +163,11 @@ impl<A: WireAddress> Pins<'_, A> {
     /// # Errors
     /// [`PinError::LabelTooLong`], or [`PinError::Node`] if the store fails.
     pub async fn add_in_background(self, key: Key, label: Option<&str>) -> Result<Pin, PinError> {
+        if self.node.is_member() {
+            let reason = self.add_shared(key, label, None).await?;
+            self.request_copy(key).await?;
+            return self.get(key, &reason).await;
+        }
         let (reason, _) = self.insert(key, label).await?;
         self.node.inner.transfers.on_pin_changed(key);
         self.get(key, &reason).await
@@ -148,6 +183,12 @@ impl<A: WireAddress> Pins<'_, A> {
     /// If the future is dropped after the pins were removed, the node frees their space in the background.
     pub async fn remove(self, key: Key, label: Option<&str>) -> Result<Unpinned, PinError> {
         let (only, local, mut leases) = (label.map(labelled).transpose()?, self.node.id(), Vec::new());
+        // The pins of signed records belong to their node.
+        if self.node.is_member()
+            && let Some(unpinned) = self.remove_shared(key, only.clone()).await?
+        {
+            return Ok(unpinned);
+        }
         loop {
             let only = only.clone();
             let page = self
@@ -200,13 +241,7 @@ impl<A: WireAddress> Pins<'_, A> {
     async fn insert(self, key: Key, label: Option<&str>) -> Result<(Reason, bool), PinError> {
         let given = label.map(labelled).transpose()?;
         let inserted = self.node.inner.storage.update_meta(move |meta| {
-            let reason = match given {
-                Some(reason) => reason,
-                None => (list::rows_of_key(meta, key, None, PAGE_SIZE)?.into_iter())
-                    .map(|(_, row)| row.reason)
-                    .find(|reason| matches!(reason, Reason::Label(_)))
-                    .unwrap_or(Reason::Label(String::new())),
-            };
+            let reason = list::label_or_default(meta, key, given)?;
             Ok((reason.clone(), tables::add(meta, key, reason, None)?))
         });
         Ok(inserted.await?)
@@ -218,28 +253,39 @@ impl<A: WireAddress> Pins<'_, A> {
         while let Some(id) = self.lease_of(key).await? {
             // Only the first attempt cancels another task, or two callers would cancel each other forever.
             let lease = Lease::lock(self.node, id, std::mem::take(&mut takes_over)).await;
-            if let Some(result) = self.download(key, lease, &mut progress).await? {
+            if let Some(result) = self.download(key, lease, Some(&mut progress)).await? {
                 return result;
             }
         }
         Err(PinError::NotPinned)
     }
 
-    /// Makes one attempt to complete a file, and records its result. `None` if it was cancelled.
+    /// Makes one attempt to complete a file, and records its result. `None` if it was cancelled. Background work has
+    /// no `progress`.
     async fn download(
         self,
         key: Key,
         lease: Lease<'_, A>,
-        progress: &mut (dyn FnMut(Progress) + Send),
+        progress: Option<&mut (dyn FnMut(Progress) + Send)>,
     ) -> Result<Option<Result<(), PinError>>, NodeError> {
         let id = lease.id;
         let file = self.node.read_meta(move |meta| FILES.get(meta, [key])).await?;
         let Some(file) = file.filter(|file| file.lease == id) else {
             return Ok(None);
         };
+        let attempt = async {
+            match self.node.is_member() {
+                true => self.maintain(key, file, &lease, progress).await,
+                false => Ok(lease
+                    .download(key, file.bytes.is_none(), progress.unwrap_or(&mut |_| ()))
+                    .await
+                    .map(Some)),
+            }
+        };
         let downloaded = tokio::select! {
-            downloaded = lease.download(key, file.bytes.is_none(), progress) => downloaded,
+            downloaded = Box::pin(attempt) => downloaded?,
             () = lease.cancelled() => return Ok(None),
+            result = self.detached(key, id) => return result.map(|()| None),
         };
         let recorded = downloaded.as_ref().copied().map_err(GetFileError::to_string);
         let check = lease.loss_check();
@@ -254,6 +300,15 @@ impl<A: WireAddress> Pins<'_, A> {
                 .map(drop)
                 .map_err(|error| PinError::of_download(key, error)),
         ))
+    }
+
+    /// Waits until a file has lost a lease, for example because another member has removed its pin.
+    async fn detached(self, key: Key, lease: LeaseId) -> Result<(), NodeError> {
+        let mut changes = self.changes();
+        while changes.recv().await.is_ok_and(|changed| changed != key)
+            || self.lease_of(key).await? == Some(lease)
+        {}
+        Ok(())
     }
 
     async fn lease_of(self, key: Key) -> Result<Option<LeaseId>, NodeError> {
@@ -275,7 +330,11 @@ impl<A: WireAddress> Pins<'_, A> {
             freed_bytes += lease.release().await?;
         }
         self.node.inner.transfers.on_pin_changed(key);
-        Ok(Unpinned { pins, freed_bytes })
+        Ok(Unpinned {
+            pins,
+            freed_bytes,
+            expires: None,
+        })
     }
 }
 

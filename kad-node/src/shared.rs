@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::storage::shared;
 pub(crate) use crate::storage::shared::Collection;
-use crate::{Node, NodeError, PutOptions};
+use crate::{JoinState, Node, NodeError, PutOptions};
 
 /// The longest wait for a member if this node has compared the set before, so that a failed member delays little.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,10 +50,16 @@ impl<A: WireAddress> SharedSet<'_, A> {
     /// Adds an entry, also while no other member answers. Returns the number of members that are known to have it, with
     /// this node.
     pub(crate) async fn insert(self, collection: Collection, payload: &[u8]) -> Result<usize, NodeError> {
-        let entry = self.insert_locally(collection, payload).await?;
+        self.offer(self.insert_locally(collection, payload).await?).await
+    }
+
+    /// Like [`send`](Self::send), but needs no acknowledgement, and counts this node.
+    pub(crate) async fn offer(self, entry: Record) -> Result<usize, NodeError> {
         match self.send(entry, Some(0)).await {
             Ok(others) => Ok(others + 1),
-            Err(NodeError::Query(QueryError::NoContacts | QueryError::Unanswered)) => Ok(1),
+            Err(NodeError::Query(QueryError::NoContacts | QueryError::Unanswered) | NodeError::StoreFull) => {
+                Ok(1)
+            }
             Err(error) => Err(error),
         }
     }
@@ -103,9 +109,22 @@ impl<A: WireAddress> SharedSet<'_, A> {
         self.node.inner.storage.shared.changes[collection as usize].subscribe()
     }
 
-    /// Whether the node has compared the set with another member since it last had no contact.
+    /// Whether the node has compared the set with another member since it last had no contact, or is the only member.
     pub(crate) fn is_current(self) -> bool {
-        self.node.inner.storage.shared.is_current.load(Ordering::Acquire)
+        self.node.inner.storage.shared.is_current.load(Ordering::Acquire) || self.is_only_member()
+    }
+
+    /// A new member knows no other certificate either, but it has bootstrap nodes.
+    fn is_only_member(self) -> bool {
+        let Some(membership) = &self.node.inner.membership else {
+            return false;
+        };
+        let mut others = membership.certificates();
+        others.retain(|other| other.id() != self.node.id());
+        others
+            .iter()
+            .all(|other| membership.revocation(other.id()).is_some())
+            && (!others.is_empty() || self.node.join_state() == JoinState::Alone)
     }
 
     /// Fetches the new entries of the members that answer, which takes one round trip if there are none. Returns whether

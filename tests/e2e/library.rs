@@ -20,5 +20,6 @@ mod quotas;
 mod ranges;
 mod refusals;
 mod remote_store;
+mod shared_pins;
 mod slow_uplink;
 mod watches;

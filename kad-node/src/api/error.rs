@@ -202,7 +202,10 @@ impl From<GetFileError> for Problem {
                 format!("this node does not have {key}, and has no peers to ask"),
             ),
             Error::Lookup { source, .. } => Self::caused_by(source, detail),
-            Error::MissingChunk { .. } | Error::MissingIndex { .. } | Error::LostStripe { .. } => {
+            Error::MissingChunk { .. }
+            | Error::NoHolder { .. }
+            | Error::MissingIndex { .. }
+            | Error::LostStripe { .. } => {
                 Self::new(Code::Incomplete, detail).with_hint("start the nodes that hold or pin the file")
             }
             Error::Encrypted | Error::WrongSecret | Error::NotEncrypted => {
@@ -250,6 +253,8 @@ impl From<PinError> for Problem {
             PinError::UnknownName(ref name) if name.owner().is_none() => Self::new(Code::NotFound, &error)
                 .with_hint(format!("a name of another node is {name}@OWNER_ID")),
             PinError::UnknownName(_) => Self::new(Code::NotFound, error),
+            PinError::UnknownSharedName(_) => Self::new(Code::NotFound, error)
+                .with_hint("'kad-node pin ls' lists the names, and the keys of labelled files"),
             PinError::NotAName(_) => Self::new(Code::WrongKind, error),
             PinError::OtherSecret(_) => Self::new(Code::WrongSecret, error).with_hint(
                 "give the saved secret with --secret-file, or in the header Kad-Secret; for another secret or none, use another name",
@@ -258,10 +263,12 @@ impl From<PinError> for Problem {
                 "start the nodes that hold it, use another name, or remove all versions with 'kad-node pin rm {name}'"
             )),
             PinError::NotOwner(_) => Self::new(Code::NotOwner, error),
-            PinError::Unconfirmed { ref file, ref source } => Self {
-                reference: Some(file.reveal().as_str().into()),
-                ..Self::caused_by(source.clone(), error.to_string())
-            },
+            PinError::Unconfirmed { ref file, ref source } | PinError::NotShared { ref file, ref source } => {
+                Self {
+                    reference: Some(file.reveal().as_str().into()),
+                    ..Self::caused_by(source.clone(), error.to_string())
+                }
+            }
             PinError::Put(error) => error.into(),
             PinError::Get(error) => error.into(),
             PinError::Incomplete(error) => Self::from(error).with_hint(

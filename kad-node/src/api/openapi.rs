@@ -80,6 +80,8 @@ fn operations() -> Vec<Operation> {
         op("put /v1/pins/{key}", "addPin", "Pin a stored file").query::<AddPinQuery>().json::<Pin>(200).json::<Pin>(202),
         op("delete /v1/pins/{key}", "removePin", "Remove pins").query::<RemovePinQuery>().json::<Unpinned>(200),
         op("get /v1/pins/{key}/copies", "countCopies", "Count the copies of a pinned file").json::<PinCopies>(200),
+        op("post /v1/restorations", "restorePins", "Undo the removal of pins in a network of members")
+            .query::<RestoreQuery>().json::<Pins>(200),
         op("get /v1/names/{name}", "resolveName", "Show the version that a name points to").json::<NameVersion>(200),
         op("post /v1/names/{name}", "publishName", "Point a name of this node to a pinned file")
             .query::<PublishQuery>().json::<NameVersion>(200),

@@ -54,6 +54,7 @@ pub(super) fn all() -> Router<Api> {
         .route("/v1/pins", get(pins::list))
         .route("/v1/pins/{key}", get(pins::get).put(pins::add).delete(pins::remove))
         .route("/v1/pins/{key}/copies", get(pins::copies))
+        .route("/v1/restorations", post(pins::restore))
         .route("/v1/names/{name}", get(pins::resolve).post(pins::publish).put(pins::follow).delete(pins::remove_name))
         .route("/v1/records", post(records::put_signed))
         .route("/v1/records/{record}", get(records::get).put(records::put).delete(records::delete))
@@ -100,7 +101,7 @@ impl Api {
         }
         // A node that is still joining would count too few storing nodes. If joining fails, the write decides.
         let _ = self.node.joined().await;
-        if self.node.is_client() {
+        if !self.node.is_storing() {
             self.node.count_storing_nodes().await?;
         }
         // The response counts the copies, so all holders are awaited.

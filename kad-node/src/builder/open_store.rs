@@ -90,6 +90,7 @@ impl Builder {
             }
             if has_shared_set {
                 store = store.with_shared_set();
+                store.suspend_deletion(true);
             }
             let reader = store.reader();
             if let (Some(file), Some(membership)) = (&join_file, &membership) {

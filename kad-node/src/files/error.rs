@@ -107,6 +107,12 @@ fn of_code(code: Option<&ErasureCode>) -> String {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GetFileError {
+    /// No member that answers has a record of a pinned file.
+    #[error("no member that answers has the chunk {key}")]
+    NoHolder {
+        /// The key of the record.
+        key: Key,
+    },
     /// No node near the key has a value for it: none was stored, or it has expired.
     #[error("{key} was not found: no file was stored under this key, or it has expired")]
     NotFound {

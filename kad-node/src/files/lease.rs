@@ -11,8 +11,8 @@ use kad_store::{Meta, Prefetch, StoreError};
 
 use super::chunk_store::ChunkStore;
 use crate::node::{LeaseUse, Renewed};
-use crate::storage::pins::PAGE_SIZE;
 use crate::storage::pins::leases::{self, LeaseId};
+use crate::storage::pins::{self, PAGE_SIZE, Reason};
 use crate::{Node, NodeError, PutOptions, Stored, Value};
 
 /// The exclusive use of a lease. If the lease has no file when this is dropped, the node releases the lease.
@@ -75,6 +75,25 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         });
     }
 
+    /// Pins a file whose upload has added all its records to this lease.
+    pub(crate) async fn pin_upload(
+        self,
+        key: Key,
+        bytes: u64,
+        reason: Reason,
+        seq: Option<u64>,
+    ) -> Result<(), NodeError> {
+        let (id, check) = (self.id, self.loss_check());
+        let pinned = self.node.inner.storage.update_meta(move |meta| {
+            check(meta)?;
+            pins::attach(meta, key, id, Some(bytes))?;
+            pins::add(meta, key, reason, seq)
+        });
+        pinned.await?;
+        self.node.inner.transfers.on_pin_changed(key);
+        Ok(())
+    }
+
     /// Unpins the records that no other lease has, unless the lease has a file. Returns the freed bytes.
     pub(crate) async fn release(&self) -> Result<u64, NodeError> {
         let (node, id) = (self.node, self.id);
@@ -84,11 +103,11 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         let holds_all =
             node.is_storing() && (1..node.inner.config.chunk_replicas).contains(&stats.core.contacts);
         let keep = holds_all && !stats.storage.is_disk_full;
-        let mut freed = 0;
+        let (mut freed, expiry) = (0, UnixTime::system() + node.shared().lifetime());
         while let Some(bytes) = node
             .inner
             .storage
-            .shrink(move |store| leases::release_page(store, id, keep))
+            .shrink(move |store| leases::release_page(store, id, keep, expiry))
             .await?
         {
             freed += bytes;

@@ -21,7 +21,7 @@ use super::tree::{Format, IndexNode, Shape, SizeLimits, TreeBuilder};
 use super::upload::{Tally, Upload};
 use super::window::Window;
 use super::{Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredFile};
-use crate::storage::pins::{self, Reason, leases};
+use crate::storage::pins::{Reason, leases};
 use crate::{CopyCount, NodeError, PutOptions, Stored};
 
 /// The bytes that a record adds to its immutable value: version, kind and content type.
@@ -76,15 +76,10 @@ impl<'a, A: WireAddress> Files<'a, A> {
         progress: impl FnMut(Progress) + Send,
     ) -> Result<StoredFile<A>, PutFileError> {
         let (stored, lease) = self.put_leased(reader, options, progress).await?;
-        let (key, bytes, id) = (stored.key, stored.bytes, lease.id);
-        let check = lease.loss_check();
-        let pinned = self.node.inner.storage.update_meta(move |meta| {
-            check(meta)?;
-            pins::attach(meta, key, id, Some(bytes))?;
-            pins::add(meta, key, reason, None)
-        });
-        pinned.await.map_err(PutFileError::Pin)?;
-        self.node.inner.transfers.on_pin_changed(key);
+        lease
+            .pin_upload(stored.key, stored.bytes, reason, None)
+            .await
+            .map_err(PutFileError::Pin)?;
         Ok(stored)
     }
 

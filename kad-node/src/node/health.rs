@@ -9,7 +9,7 @@ use kad_core::outcome::{Copies, Repaired};
 use kad_core::raw::{Command, Event, Input, MAX_RECORD, NetworkKind, StoringNode};
 use kad_net::WireAddress;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Node;
 use crate::storage::pins;
@@ -17,6 +17,9 @@ use crate::{JoinError, JoinState, NodeError};
 
 /// A repair that takes longer is probably transferring records, and the check reports its progress.
 const QUICK_REPAIR: Duration = Duration::from_secs(3);
+
+/// The longest wait for a member to check the files of new pins.
+const QUICK_PINS: Duration = Duration::from_secs(1);
 
 /// The longest wait for a node to join, and for a comparison that has found no difference yet.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -68,6 +71,10 @@ pub enum Problem<A> {
         /// Why the download of one of them has failed; `None` if no download has.
         error: Option<String>,
     },
+    /// No other member is known to have this node's latest pins, services and revocations.
+    NotShared,
+    /// This member stores nothing, and the pinned files are on one other member at most.
+    TooFewHolders,
     /// About this number of records is left to fetch.
     Fetching(u64),
     /// One of the operator's machines does not answer, and no other one can replace it.
@@ -117,6 +124,8 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
                 write!(f, "{files} pinned {noun} incomplete")?;
                 error.as_ref().map_or(Ok(()), |error| write!(f, " ({error})"))
             }
+            Self::NotShared => f.write_str("no other member has confirmed the list of pins and members"),
+            Self::TooFewHolders => f.write_str("fewer than two members store the pinned files"),
             Self::Fetching(1) => f.write_str("1 chunk is left to fetch"),
             Self::Fetching(chunks) => write!(f, "{chunks} chunks are left to fetch"),
             Self::Unreachable(StoringNode { contact, .. }) => {
@@ -161,6 +170,11 @@ impl<A: WireAddress> Node<A> {
                 left_to_fetch: 0,
             });
         }
+        let of_member = if self.is_member() {
+            self.check_shared_pins().await
+        } else {
+            Ok(None)
+        };
         let (copies, is_complete) = self.compare().await?;
         let (stats, unreachable, is_leaving) = self
             .inner
@@ -200,6 +214,9 @@ impl<A: WireAddress> Node<A> {
         if problems.is_empty() && stats.contacts == 0 && !self.is_standalone() {
             problems.push(Problem::Alone);
         }
+        if problems.is_empty() {
+            problems.extend(of_member?);
+        }
         if problems.is_empty() && !(is_complete && has_joined) {
             problems.push(Problem::Incomplete);
         }
@@ -208,6 +225,32 @@ impl<A: WireAddress> Node<A> {
             copies,
             left_to_fetch,
         })
+    }
+
+    /// Fetches the pins of the network, and gives the node a moment to check new and failed files.
+    async fn check_shared_pins(&self) -> Result<Option<Problem<A>>, NodeError> {
+        let mut changes = self.inner.transfers.changed_pins.subscribe();
+        self.inner.transfers.retry_pins();
+        let is_shared = self.shared().synchronize().await? && self.shared().is_replicated().await?;
+        let deadline = Instant::now() + QUICK_PINS;
+        while !self
+            .read_meta(|meta| pins::INCOMPLETE.list(meta, &[], None, 1))
+            .await?
+            .is_empty()
+            && Instant::now() < deadline
+            && timeout_at(deadline, changes.recv()).await.is_ok()
+        {}
+        let has_files = !self
+            .read_meta(|meta| pins::FILES.list(meta, &[], None, 1))
+            .await?
+            .is_empty();
+        if has_files && !self.is_storing() {
+            self.count_storing_nodes().await?;
+            if self.storing_nodes().await?.len() < 2 {
+                return Ok(Some(Problem::TooFewHolders));
+            }
+        }
+        Ok((!is_shared).then_some(Problem::NotShared))
     }
 
     /// Counts the records of this node that lack replicas at other nodes, and transfers none.

@@ -103,7 +103,8 @@ impl<A: WireAddress> Node<A> {
     ///
     /// It succeeds once each record is at all nodes that should hold it and have space, and at one at least, with
     /// the lifetime that it has here. Pins are
-    /// handed over as ordinary records, which expire unless another node pins them. `progress` must not block.
+    /// handed over as ordinary records, which expire unless another node pins them; the pins of a network of members
+    /// stay. `progress` must not block.
     ///
     /// # Errors
     /// [`LeaveError::NoOtherNode`] and [`LeaveError::NoSpace`] before anything is sent; [`LeaveError::NotTaken`]. The
@@ -146,6 +147,9 @@ impl<A: WireAddress> Node<A> {
             }
         };
         self.hand_over_lifetimes(copies).await?;
+        if self.is_member() && !self.shared().is_replicated().await? {
+            return Err(NodeError::from(QueryError::Unanswered).into());
+        }
         copies.sent = self.stats().await?.core.records_pushed - pushed_before;
         self.notify_gone(self.id()).await?;
         resume.0 = None;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-use kad_core::Key;
+use kad_core::{Key, UnixTime};
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard, Semaphore, broadcast, watch};
 
 use crate::storage::pins::leases::LeaseId;
@@ -37,6 +37,8 @@ pub(crate) struct Transfers {
     pub(crate) leases: watch::Sender<HashMap<LeaseId, LeaseUse>>,
     /// Wakes the task that completes pins and releases leases.
     pub(crate) pinner: Notify,
+    /// Downloads of pins that have failed before this time are due at once.
+    pub(crate) retry_before: watch::Sender<UnixTime>,
     /// The keys whose pins have changed.
     pub(crate) changed_pins: broadcast::Sender<Key>,
     /// Held while this node writes the record of a name.
@@ -64,6 +66,7 @@ impl Default for Transfers {
             small_pins: Semaphore::new(MAX_SMALL_PINS),
             leases: watch::Sender::default(),
             pinner: Notify::new(),
+            retry_before: watch::Sender::new(UnixTime::system()),
             changed_pins: broadcast::Sender::new(MAX_CHANGES),
             naming: Mutex::new(()),
             records: Mutex::default(),
@@ -80,6 +83,11 @@ impl Transfers {
         records.insert(key, Arc::downgrade(&lock));
         drop(records);
         lock.lock_owned().await
+    }
+
+    pub(crate) fn retry_pins(&self) {
+        self.retry_before.send_replace(UnixTime::system());
+        self.pinner.notify_one();
     }
 
     pub(crate) fn on_pin_changed(&self, key: Key) {

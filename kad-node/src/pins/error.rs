@@ -25,6 +25,9 @@ pub enum PinError {
     /// The closest nodes have no record with this name.
     #[error("the name {0} was not found: it was never published, was removed, or has expired")]
     UnknownName(Name),
+    /// The network of members has no such name.
+    #[error("the network has no name {0}")]
+    UnknownSharedName(Name),
     /// The signed record with this name has another content than the key of a file.
     #[error("{0} is a signed record that does not point to a file")]
     NotAName(Name),
@@ -51,6 +54,14 @@ pub enum PinError {
         /// Why the write has failed.
         source: NodeError,
     },
+    /// The file is stored, but too few members have acknowledged its pin. This node has the pin, and keeps passing it on.
+    #[error("the file {} is stored, but too few members have its pin: {source}", .file.key)]
+    NotShared {
+        /// The file, with its secret.
+        file: Box<Reference>,
+        /// Why the write has failed.
+        source: NodeError,
+    },
     /// The file could not be stored.
     #[error(transparent)]
     Put(#[from] PutFileError),
@@ -71,6 +82,7 @@ impl PinError {
             GetFileError::Lookup { key, .. } if key == root => Self::Get(error),
             GetFileError::Lookup { .. }
             | GetFileError::MissingChunk { .. }
+            | GetFileError::NoHolder { .. }
             | GetFileError::MissingIndex { .. }
             | GetFileError::LostStripe { .. }
             | GetFileError::NotPinned { .. } => Self::Incomplete(error),

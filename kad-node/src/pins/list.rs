@@ -10,7 +10,9 @@ use kad_store::{Meta, StoreError};
 
 use super::{PinError, Pins};
 use crate::node::Transfers;
-use crate::storage::pins::{FILES, INCOMPLETE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, leases};
+use crate::storage::pins::{
+    FILES, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, leases,
+};
 use crate::{Name, NodeError};
 
 /// The most pins of a page.
@@ -59,7 +61,7 @@ pub enum PinState {
     Queued,
     /// The download has pinned this number of bytes.
     Pinning(u64),
-    /// This node has all of it.
+    /// This node has all of it. Among members: this node has done its part, and has missed no chunk.
     Pinned,
     /// The last download failed with this message. The node retries after 5 s at first, and after 10 min at most.
     Failed(String),
@@ -103,7 +105,8 @@ pub struct PinCopies {
 }
 
 impl<A: WireAddress> Pins<'_, A> {
-    /// A page of at most `limit` pins, from 1 to [`MAX_PAGE`]. Sends no request, and reads no record.
+    /// A page of at most `limit` pins, from 1 to [`MAX_PAGE`]. Reads no record. Before the first page, a member
+    /// compares its list with those of the members that answer, for at most 2 s, or 30 s after its start.
     ///
     /// # Errors
     /// [`NodeError::Store`].
@@ -113,6 +116,9 @@ impl<A: WireAddress> Pins<'_, A> {
         after: Option<Cursor>,
         limit: usize,
     ) -> Result<PinPage, NodeError> {
+        if after.is_none() {
+            self.refresh().await?;
+        }
         let (node, after, limit) = (
             self.node.clone(),
             after.map(|after| after.0),
@@ -124,6 +130,9 @@ impl<A: WireAddress> Pins<'_, A> {
                 PinFilter::All => list(&[]),
                 PinFilter::Key(key) => rows_of_key(meta, key, after.map(|[tag, _]| tag), limit + 1),
                 PinFilter::Label(label) => list(&[Reason::Label(label).tag()]),
+                PinFilter::Name(name) if node.is_member() => {
+                    list(&[Reason::Name(name.without_owner()).tag()])
+                }
                 PinFilter::Name(name) => list(&[Reason::Name(name.qualified(node.id())).tag()]),
             }?;
             let next = (rows.len() > limit).then(|| Cursor(rows[limit - 1].0));
@@ -154,13 +163,27 @@ impl<A: WireAddress> Pins<'_, A> {
         let sample = self
             .node
             .read_meta(move |meta| leases::RECORDS.list(meta, &[lease], None, SAMPLE_SIZE));
-        let count = |([_, record], ()): ([Key; 2], ())| async move {
+        let mut sample: Vec<Key> = sample
+            .await?
+            .into_iter()
+            .map(|([_, record], ())| record)
+            .collect();
+        // A member that stores nothing lists no records.
+        if sample.is_empty() && self.node.is_member() {
+            sample = self
+                .node
+                .files()
+                .first_chunks(key, SAMPLE_SIZE)
+                .await
+                .map_err(PinError::Get)?;
+        }
+        let count = |record| async move {
             match self.node.holders(record, Kind::Immutable).await {
                 Err(NodeError::Query(QueryError::NoContacts)) => Ok(0),
                 holders => holders.map(|holders| holders.len()),
             }
         };
-        let counts = try_join_all(sample.await?.into_iter().map(count)).await?;
+        let counts = try_join_all(sample.into_iter().map(count)).await?;
         Ok(PinCopies {
             sampled: counts.len(),
             fewest: counts.into_iter().min().unwrap_or(0),
@@ -194,6 +217,23 @@ pub(super) fn rows_of_key(
     rows.sort_unstable_by_key(|(position, _)| *position);
     rows.truncate(limit);
     Ok(rows)
+}
+
+/// The given label, or else a label that the file has, or else the empty label.
+pub(super) fn label_or_default(
+    meta: &Meta<'_>,
+    key: Key,
+    given: Option<Reason>,
+) -> Result<Reason, StoreError> {
+    if let Some(given) = given {
+        return Ok(given);
+    }
+    let mut reasons = rows_of_key(meta, key, None, PAGE_SIZE)?
+        .into_iter()
+        .map(|(_, row)| row.reason);
+    Ok(reasons
+        .find(|reason| matches!(reason, Reason::Label(_)))
+        .unwrap_or(Reason::Label(String::new())))
 }
 
 fn describe(meta: &Meta<'_>, transfers: &Transfers, key: Key, row: PinRow) -> Result<Pin, StoreError> {

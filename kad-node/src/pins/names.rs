@@ -1,5 +1,6 @@
 //! Names: signed records that point to the latest version of a file.
 
+use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_core::{Key, QueryError, UnixTime};
 use kad_net::WireAddress;
 use kad_net::quic::QuicAddress;
@@ -7,11 +8,11 @@ use kad_store::{Meta, StoreError};
 use tokio::io::AsyncRead;
 
 use super::secrets::check_secret;
-use super::{PinError, Unpinned};
+use super::{PinError, Pins, Unpinned};
 use crate::files::{Progress, PutFileOptions, Reference, StoredFile};
 use crate::storage::pins::names::{self as table, NAMES, NameRow, VersionRow};
 use crate::storage::pins::{INCOMPLETE, attach};
-use crate::{Change, MutableOptions, Name, Node, NodeError, PutOptions};
+use crate::{Change, MutableOptions, Name, Node, NodeError, PutOptions, WatchOptions};
 
 /// The versions of a name that stay pinned by default.
 pub const DEFAULT_KEEP: u16 = 3;
@@ -26,6 +27,9 @@ const PREFIX: &str = "kad:";
 ///
 /// A name is a mutable record with the value `kad:KEY`. It never contains the secret of an encrypted file. Its owner
 /// renews it, and it expires 3.5 to 7 days after its owner has stopped.
+///
+/// In a network of [members](crate::members), a name belongs to the network instead: it never expires, any member changes it,
+/// and an owner after its `@` is ignored. Of two concurrent versions the higher or later one wins, and both stay pinned.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -43,6 +47,7 @@ const PREFIX: &str = "kad:";
 #[derive(Clone)]
 pub struct Names<'a, A = QuicAddress> {
     node: &'a Node<A>,
+    is_local: bool,
 }
 
 impl<A: Clone> Copy for Names<'_, A> {}
@@ -51,7 +56,7 @@ impl<A: Clone> Copy for Names<'_, A> {}
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Version {
-    /// The name with its owner.
+    /// The name with its owner, if it has one.
     pub name: Name,
     /// The sequence number, from 1.
     pub seq: u64,
@@ -63,11 +68,27 @@ impl<A: WireAddress> Node<A> {
     /// Publishes, resolves and follows names.
     #[must_use]
     pub fn names(&self) -> Names<'_, A> {
-        Names { node: self }
+        Names {
+            node: self,
+            is_local: false,
+        }
     }
 }
 
-impl<A: WireAddress> Names<'_, A> {
+impl<'a, A: WireAddress> Names<'a, A> {
+    /// Whether a member keeps full copies of the versions that this handle stores or follows; see [`Pins::local`].
+    #[must_use]
+    pub const fn local(self, is_local: bool) -> Self {
+        Self { is_local, ..self }
+    }
+
+    /// The pins of a member, of which its names consist.
+    fn shared(self) -> Option<Pins<'a, A>> {
+        self.node
+            .is_member()
+            .then(|| self.node.pins().local(self.is_local))
+    }
+
     /// Stores and pins a file, and points a name of this node to it once the file has its copies. The last `keep`
     /// versions stay pinned; the default is the name's previous number, or [`DEFAULT_KEEP`]. The file of the current
     /// version makes no new version.
@@ -84,12 +105,15 @@ impl<A: WireAddress> Names<'_, A> {
         self,
         name: &Name,
         keep: Option<u16>,
-        reader: impl AsyncRead + Unpin + Send,
+        mut reader: impl AsyncRead + Unpin + Send,
         options: PutFileOptions,
-        progress: impl FnMut(Progress) + Send,
+        mut progress: impl FnMut(Progress) + Send,
     ) -> Result<(StoredFile<A>, Version), PinError> {
         self.check_publishing(name, keep).await?;
         check_secret(self.node, name, options.secret.as_ref()).await?;
+        if let Some(pins) = self.shared() {
+            return Box::pin(pins.put_version(name, keep, &mut reader, options, &mut progress)).await;
+        }
         let put = options.put;
         let (stored, lease) = self.node.files().put_leased(reader, options, progress).await?;
         let (key, id, bytes) = (stored.key, lease.id, stored.bytes);
@@ -109,6 +133,9 @@ impl<A: WireAddress> Names<'_, A> {
     /// As for [`put`](Self::put), and [`PinError::NotPinned`].
     pub async fn publish(self, name: &Name, keep: Option<u16>, file: Key) -> Result<Version, PinError> {
         self.check_publishing(name, keep).await?;
+        if let Some(pins) = self.shared() {
+            return pins.publish_version(name, keep, file).await;
+        }
         self.node.pins().complete(file, |_| ()).await?;
         self.point(name, keep, file.into(), PutOptions::default(), |_| Ok(()))
             .await
@@ -116,6 +143,9 @@ impl<A: WireAddress> Names<'_, A> {
 
     async fn check_publishing(self, name: &Name, keep: Option<u16>) -> Result<(), PinError> {
         check_keep(keep)?;
+        if self.node.is_member() {
+            return Ok(());
+        }
         if !name.belongs_to(self.node.id()) {
             return Err(PinError::NotOwner(name.clone()));
         }
@@ -218,6 +248,9 @@ impl<A: WireAddress> Names<'_, A> {
     /// # Errors
     /// [`PinError::UnknownName`], [`PinError::NotAName`] or [`PinError::Node`].
     pub async fn resolve(self, name: &Name) -> Result<Version, PinError> {
+        if let Some(pins) = self.shared() {
+            return pins.resolve(name).await;
+        }
         // Only the record says whether a proposed version of this node's own name was published.
         let is_settled = |row: &NameRow| row.proposed.is_none() || !name.belongs_to(self.node.id());
         let row = self.row(name).await?.filter(is_settled);
@@ -231,7 +264,7 @@ impl<A: WireAddress> Names<'_, A> {
     /// and pins each new version completely before it serves that version. `keep` is as for [`put`](Self::put).
     ///
     /// # Errors
-    /// As for [`resolve`](Self::resolve) and [`Pins::add`](super::Pins::add).
+    /// As for [`resolve`](Self::resolve) and [`Pins::add`].
     ///
     /// # Cancel safety
     /// If the future is dropped after the name was found, the download continues in the background.
@@ -243,6 +276,9 @@ impl<A: WireAddress> Names<'_, A> {
     ) -> Result<Version, PinError> {
         let was_pinned = self.is_pinned(name).await?;
         let version = self.follow_in_background(name, keep).await?;
+        if let Some(pins) = self.shared() {
+            return pins.verify(version.key, progress).await.map(|()| version);
+        }
         if let Err(error) = self.node.pins().complete(version.key, progress).await {
             if !was_pinned && error.is_final() {
                 self.unpin(name).await?;
@@ -259,6 +295,9 @@ impl<A: WireAddress> Names<'_, A> {
     /// As for [`resolve`](Self::resolve); the name is not followed then.
     pub async fn follow_in_background(self, name: &Name, keep: Option<u16>) -> Result<Version, PinError> {
         check_keep(keep)?;
+        if let Some(pins) = self.shared() {
+            return pins.follow_versions(name, keep).await;
+        }
         let (key, qualified) = (name.key(self.node.id()), name.qualified(self.node.id()));
         let found = self.read(name).await?;
         let proposed = self.node.inner.storage.update_meta(move |meta| {
@@ -275,12 +314,35 @@ impl<A: WireAddress> Names<'_, A> {
         Ok(self.version(name, version))
     }
 
+    /// The current version of a name, once it has one, and then its changes; `None` means that the name was removed. Versions
+    /// that follow each other quickly may be skipped. Errors are those of [`Node::watch`].
+    #[must_use]
+    pub fn watch(self, name: &Name) -> BoxStream<'static, Result<Option<Version>, NodeError>> {
+        if let Some(pins) = self.shared() {
+            return pins.watch_versions(name);
+        }
+        let name = name.qualified(self.node.id());
+        let changes = self.node.watch(name.key(self.node.id()), WatchOptions::default());
+        let version = move |change| match change {
+            Change::Written(record) => Some(Version {
+                name: name.clone(),
+                seq: record.seq,
+                key: file_of(&record.value)?,
+            }),
+            Change::Deleted { .. } => None,
+        };
+        changes.map_ok(version).boxed()
+    }
+
     /// Whether this node publishes or follows a name.
     ///
     /// # Errors
     /// [`NodeError::Store`].
     pub async fn is_pinned(self, name: &Name) -> Result<bool, NodeError> {
-        Ok(self.row(name).await?.is_some())
+        match self.shared() {
+            Some(pins) => Ok(pins.current_version(name).await?.is_some()),
+            None => Ok(self.row(name).await?.is_some()),
+        }
     }
 
     /// Unpins all versions of a name, and stops following it. A name of this node is deleted; its followers keep their
@@ -292,6 +354,9 @@ impl<A: WireAddress> Names<'_, A> {
     /// # Cancel safety
     /// After dropping the future, a name of this node may expire instead of being deleted.
     pub async fn remove(self, name: &Name) -> Result<Unpinned, PinError> {
+        if let Some(pins) = self.shared() {
+            return pins.remove_versions(name).await;
+        }
         let node = self.node;
         if !name.belongs_to(node.id()) || !self.is_pinned(name).await? {
             return self.unpin(name).await;
@@ -363,12 +428,8 @@ impl<A: WireAddress> Names<'_, A> {
         let Some(Change::Written(record)) = self.node.read_mutable(name.key(self.node.id())).await? else {
             return Err(PinError::UnknownName(name.clone()));
         };
-        let text = str::from_utf8(&record.value).unwrap_or_default();
-        let file = text
-            .strip_prefix(PREFIX)
-            .and_then(|key| key.trim_end().parse().ok());
         Ok(VersionRow {
-            file: file.ok_or_else(|| PinError::NotAName(name.clone()))?,
+            file: file_of(&record.value).ok_or_else(|| PinError::NotAName(name.clone()))?,
             seq: record.seq,
             expires: record.expires.as_secs(),
         })
@@ -386,6 +447,24 @@ impl<A: WireAddress> Names<'_, A> {
             key: row.file,
         }
     }
+}
+
+impl Version {
+    /// The version as the value of a signed record: `kad:KEY`.
+    #[must_use]
+    pub fn value(&self) -> String {
+        format!("{PREFIX}{}", self.key)
+    }
+}
+
+/// The file to which the value of a record points.
+fn file_of(value: &[u8]) -> Option<Key> {
+    str::from_utf8(value)
+        .ok()?
+        .strip_prefix(PREFIX)?
+        .trim_end()
+        .parse()
+        .ok()
 }
 
 fn check_keep(keep: Option<u16>) -> Result<(), PinError> {

@@ -16,11 +16,12 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::shared::upkeep;
 use super::{MAX_PAGE, PinError, PinFilter, PinKind};
 use crate::files::lease::Lease;
 use crate::storage::pins::leases::UNOWNED;
 use crate::storage::pins::names::NAMES;
-use crate::storage::pins::{Attempts, FILES, INCOMPLETE, PAGE_SIZE, mark_incomplete};
+use crate::storage::pins::{Attempts, FILES, INCOMPLETE, PAGE_SIZE};
 use crate::storage::table::Table;
 use crate::{Name, Node, NodeError, WatchOptions};
 
@@ -53,12 +54,13 @@ pub(crate) async fn run<A: WireAddress>(node: Node<A>) {
     let work = async {
         // If joining fails, the downloads report that.
         let _ = node.joined().await;
-        tokio::join!(
-            complete_pins(&node),
-            follow_names(&node),
-            settle_names(&node),
-            count_copies(&node)
-        )
+        let names = async {
+            match node.is_member() {
+                true => upkeep::run(&node).await,
+                false => tokio::join!(follow_names(&node), settle_names(&node)).0,
+            }
+        };
+        tokio::join!(complete_pins(&node), names, count_copies(&node))
     };
     tokio::select! {
         () = node.stopped() => {}
@@ -67,14 +69,14 @@ pub(crate) async fn run<A: WireAddress>(node: Node<A>) {
 }
 
 async fn complete_pins<A: WireAddress>(node: &Node<A>) -> Infallible {
-    let (mut downloads, started) = (JoinSet::new(), UnixTime::system());
+    let mut downloads = JoinSet::new();
     let mut checked_rebuilds = 0;
     loop {
         // The store reports its own failures.
         let is_working = release_leases(node).await.is_ok()
             && node.store_error().is_none()
             && check_after_rebuild(node, &mut checked_rebuilds).await.is_ok()
-            && start_downloads(node, &mut downloads, started).await.is_ok();
+            && start_downloads(node, &mut downloads).await.is_ok();
         sleep(if is_working { MIN_INTERVAL } else { RETRY_DELAY }).await;
         let _ = timeout(RETRY_DELAY, node.inner.transfers.pinner.notified()).await;
     }
@@ -82,15 +84,9 @@ async fn complete_pins<A: WireAddress>(node: &Node<A>) -> Infallible {
 
 /// Lets the downloads check all pinned files if the database has lost commits since the last check.
 async fn check_after_rebuild<A: WireAddress>(node: &Node<A>, checked: &mut u64) -> Result<(), NodeError> {
-    let storage = &node.inner.storage;
-    let (rebuilds, mut after) = (storage.stats().rebuilds, None);
+    let rebuilds = node.inner.storage.stats().rebuilds;
     if rebuilds > *checked {
-        while let Some(last) = storage
-            .update_meta(move |meta| mark_incomplete(meta, after))
-            .await?
-        {
-            after = Some(last);
-        }
+        node.pins().check_all().await?;
         *checked = rebuilds;
     }
     Ok(())
@@ -109,11 +105,10 @@ async fn release_leases<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError>
 async fn start_downloads<A: WireAddress>(
     node: &Node<A>,
     downloads: &mut JoinSet<()>,
-    started: UnixTime,
 ) -> Result<(), NodeError> {
     let mut incomplete = pin!(rows(node, &INCOMPLETE));
     while let Some(([key], attempts)) = incomplete.try_next().await? {
-        if !is_due(&attempts, started) {
+        if !is_due(&attempts, *node.inner.transfers.retry_before.borrow()) {
             continue;
         }
         while downloads.len() >= MAX_DOWNLOADS {
@@ -131,11 +126,11 @@ async fn start_downloads<A: WireAddress>(
     Ok(())
 }
 
-/// A restart may have removed the cause of a failure, and the clock may have been set back.
-fn is_due(attempts: &Attempts, started: UnixTime) -> bool {
+/// A restart or a new contact may have removed the cause of a failure, and the clock may have been set back.
+fn is_due(attempts: &Attempts, retry_before: UnixTime) -> bool {
     let delay = RETRY_DELAY.saturating_mul(2_u32.saturating_pow(attempts.failures.saturating_sub(1)));
     let (failed_at, now) = (UnixTime::from_secs(attempts.failed_at), UnixTime::system());
-    failed_at < started && started <= now
+    failed_at < retry_before && retry_before <= now
         || !(failed_at..failed_at + delay.min(MAX_RETRY_DELAY)).contains(&now)
 }
 
@@ -144,8 +139,8 @@ async fn download<A: WireAddress>(node: &Node<A>, key: Key, before: Attempts) ->
     let Some(lease) = pins.lease_of(key).await?.and_then(|id| Lease::try_lock(node, id)) else {
         return Ok(());
     };
-    match pins.download(key, lease, &mut |_| ()).await? {
-        Some(Ok(())) => {
+    match pins.download(key, lease, None).await? {
+        Some(Ok(())) if !node.is_member() => {
             let page = pins.list(PinFilter::Key(key), None, MAX_PAGE).await?;
             for pin in page.pins {
                 if let (PinKind::Version, Ok(name)) = (pin.kind, pin.label.parse::<Name>())
@@ -158,7 +153,7 @@ async fn download<A: WireAddress>(node: &Node<A>, key: Key, before: Attempts) ->
         Some(Err(error)) if before.failures == 0 => {
             tracing::warn!(%key, %error, "a pinned file could not be fetched; the node keeps trying");
         }
-        Some(Err(_)) | None => {}
+        _ => {}
     }
     Ok(())
 }

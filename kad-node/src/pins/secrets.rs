@@ -16,7 +16,11 @@ pub(super) async fn check_secret<A: WireAddress>(
 ) -> Result<(), PinError> {
     let key = match node.names().resolve(name).await {
         Ok(current) => current.key,
-        Err(PinError::UnknownName(_) | PinError::Node(NodeError::Query(QueryError::NoContacts))) => {
+        Err(
+            PinError::UnknownName(_)
+            | PinError::UnknownSharedName(_)
+            | PinError::Node(NodeError::Query(QueryError::NoContacts)),
+        ) => {
             return Ok(());
         }
         Err(error) => return Err(error),

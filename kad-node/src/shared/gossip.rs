@@ -71,7 +71,7 @@ async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeErro
         partners
             .retain(|id, partner| partner.is_comparing || peers.iter().any(|peer| peer.contact.id == *id));
         if peers.is_empty() {
-            shared.set_current(false);
+            shared.set_current(shared.is_only_member());
         }
         for peer in peers {
             let (id, partner) = (peer.contact.id, partners.entry(peer.contact.id).or_default());

@@ -9,7 +9,11 @@
 //! pinned, as in containerd. An upload takes a lease before the key of its file is known, and adds each record before it
 //! stores the record. A lease without a file is *released* once no task uses it, also after a crash: that unpins the
 //! records which no other lease has. So the cost of an operation depends on its own file, and no body is read.
+//!
+//! Among members, the pins of files are derived from the shared set (`additions.rs`). A lease then lists all records of its
+//! file, and the store *retains* those that it holds or gets later.
 
+pub(crate) mod additions;
 pub(crate) mod leases;
 pub(crate) mod names;
 
@@ -39,6 +43,12 @@ pub(crate) const FILES: Table<1, FileRow> = Table::new("file/");
 /// The pinned files of which this node lacks records.
 pub(crate) const INCOMPLETE: Table<1, Attempts> = Table::new("incomplete/");
 
+/// The pins of files that are not in the shared set, by tag and key. A member adds them to that set.
+pub(crate) const UNSHARED: Table<2> = Table::new("unshared/");
+
+/// The files of the network's pins whose records may not be retained yet. A member deletes nothing while it has any.
+pub(crate) const UNRETAINED: Table<1> = Table::new("unretained/");
+
 /// Rows that one read or one commit handles.
 pub(crate) const PAGE_SIZE: usize = 1024;
 
@@ -56,10 +66,11 @@ pub(crate) struct PinRow {
 
 /// Why a key is pinned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum Reason {
     /// A file has this label, which may be empty.
     Label(String),
-    /// A file is a version of this name, which includes its owner.
+    /// A file is a version of this name, which includes its owner unless it belongs to a network of members.
     Name(#[serde(with = "as_text")] Name),
     /// A mutable record with this salt is renewed.
     Record(String),
@@ -67,12 +78,14 @@ pub(crate) enum Reason {
     Announcement(#[serde(with = "as_text")] NodeId),
 }
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileRow {
     #[serde(with = "as_text")]
     pub(crate) lease: LeaseId,
     /// `None` until the file was complete.
     pub(crate) bytes: Option<u64>,
+    /// Whether this member holds only its share of the chunks.
+    pub(crate) is_partial: bool,
 }
 
 /// The failed attempts to complete a file.
@@ -82,6 +95,17 @@ pub(crate) struct Attempts {
     /// The Unix time of the last failure, in seconds.
     pub(crate) failed_at: u64,
     pub(crate) error: Option<String>,
+}
+
+impl PinRow {
+    /// A pin that is added now.
+    pub(crate) fn new(reason: Reason, seq: Option<u64>) -> Self {
+        Self {
+            reason,
+            since: UnixTime::system().as_secs(),
+            seq,
+        }
+    }
 }
 
 impl Reason {
@@ -132,14 +156,22 @@ pub(crate) fn add(
     let old = PINS.get(meta, [tag, key])?;
     let same = old.as_ref().filter(|old| old.seq == seq);
     let since = same.map_or_else(|| UnixTime::system().as_secs(), |old| old.since);
-    reason.index().insert(meta, [key, tag], &());
-    PINS.insert(meta, [tag, key], &PinRow { reason, since, seq });
+    if reason.signed_slot(key).is_none() {
+        UNSHARED.insert(meta, [tag, key], &());
+    }
+    insert(meta, key, &PinRow { reason, since, seq });
     Ok(old.is_none())
+}
+
+fn insert(meta: &mut Meta<'_>, key: Key, pin: &PinRow) {
+    pin.reason.index().insert(meta, [key, pin.reason.tag()], &());
+    PINS.insert(meta, [pin.reason.tag(), key], pin);
 }
 
 /// Removes a pin. Returns the lease of a file that has lost its last pin.
 pub(crate) fn remove(meta: &mut Meta<'_>, key: Key, reason: &Reason) -> Result<Option<LeaseId>, StoreError> {
     PINS.remove(meta, [reason.tag(), key]);
+    UNSHARED.remove(meta, [reason.tag(), key]);
     reason.index().remove(meta, [key, reason.tag()]);
     if PINS_BY_KEY.has_any(meta, key)? {
         return Ok(None);
@@ -165,7 +197,15 @@ pub(crate) fn attach(
     bytes: Option<u64>,
 ) -> Result<(), StoreError> {
     detach(meta, key)?;
-    FILES.insert(meta, [key], &FileRow { lease, bytes });
+    FILES.insert(
+        meta,
+        [key],
+        &FileRow {
+            lease,
+            bytes,
+            is_partial: false,
+        },
+    );
     leases::OWNERS.insert(meta, [lease, key], &());
     leases::UNOWNED.remove(meta, [lease]);
     if bytes.is_none() {
@@ -180,6 +220,7 @@ fn detach(meta: &mut Meta<'_>, key: Key) -> Result<Option<LeaseId>, StoreError> 
     };
     FILES.remove(meta, [key]);
     INCOMPLETE.remove(meta, [key]);
+    UNRETAINED.remove(meta, [key]);
     leases::OWNERS.remove(meta, [lease, key]);
     leases::UNOWNED.insert(meta, [lease], &());
     Ok(Some(lease))
@@ -190,13 +231,26 @@ pub(crate) fn end_attempt(
     meta: &mut Meta<'_>,
     key: Key,
     lease: LeaseId,
-    result: Result<u64, String>,
+    result: Result<Option<u64>, String>,
 ) -> Result<(), StoreError> {
     let Some(file) = FILES.get(meta, [key])?.filter(|file| file.lease == lease) else {
         return Ok(());
     };
     match result {
-        Ok(bytes) => attach(meta, key, lease, file.bytes.or(Some(bytes)))?,
+        Ok(bytes) => {
+            FILES.insert(
+                meta,
+                [key],
+                &FileRow {
+                    bytes: file.bytes.or(bytes),
+                    ..file
+                },
+            );
+            // The file was added again during the attempt.
+            if UNRETAINED.get(meta, [key])?.is_none() {
+                INCOMPLETE.remove(meta, [key]);
+            }
+        }
         Err(error) => {
             let attempts = Attempts {
                 failures: INCOMPLETE

@@ -3,14 +3,14 @@
 //! An entry is an immutable value with [`Content::SHARED`](kad_core::raw::Content::SHARED). Its first byte is the number of
 //! its collection. Its rows are written in the commit of the entry, and do not depend on the order in which entries arrive.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use kad_core::Record;
-use kad_store::{Meta, StoreError};
-use tokio::sync::watch;
+use kad_core::{Key, Record};
+use kad_store::{Meta, Store, StoreError};
+use tokio::sync::{broadcast, watch};
 
-use super::pins::PAGE_SIZE;
+use super::pins::{PAGE_SIZE, UNRETAINED, additions};
 
 /// A part of the shared set, with its number in entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,16 +35,55 @@ impl Collection {
 }
 
 /// The state that the store's thread shares with the tasks of a member.
-#[derive(Default)]
 pub(crate) struct SharedState {
     /// For each collection; changes when a new entry is durable.
     pub(crate) changes: [watch::Sender<()>; Collection::EACH.len()],
-    /// Whether the node has compared the set with another member since it last had no contact.
+    /// The files whose pins a durable entry has changed.
+    pub(crate) changed_files: broadcast::Sender<Key>,
+    /// Whether the node has compared the set with another member since it last had no contact, or is the only member.
     pub(crate) is_current: AtomicBool,
 }
 
-/// Derives the rows of an entry, and returns its collection. Idempotent. Entries of unknown collections have no rows.
-pub(super) fn apply(meta: &mut Meta<'_>, entry: &Record) -> Result<Option<Collection>, StoreError> {
+/// The effect of an entry, which is reported once the entry is durable.
+pub(super) struct Applied {
+    collection: Collection,
+    files: Vec<Key>,
+}
+
+impl Default for SharedState {
+    fn default() -> Self {
+        Self {
+            changes: Default::default(),
+            changed_files: broadcast::Sender::new(PAGE_SIZE),
+            is_current: false.into(),
+        }
+    }
+}
+
+impl SharedState {
+    pub(super) fn report(&self, applied: Applied) {
+        self.changes[applied.collection as usize].send_replace(());
+        for file in applied.files {
+            // There may be no receivers.
+            let _ = self.changed_files.send(file);
+        }
+    }
+
+    /// Lets a member delete expired records only if it knows that no pin of the network needs them.
+    pub(super) fn guard_deletion(&self, store: &mut Store) -> Result<(), StoreError> {
+        if store.has_shared_set() {
+            let is_safe = self.is_current.load(Ordering::Acquire)
+                && store
+                    .update_meta(|meta| UNRETAINED.list(meta, &[], None, 1))?
+                    .is_empty();
+            store.suspend_deletion(!is_safe);
+        }
+        Ok(())
+    }
+}
+
+/// Derives the rows of an entry. Idempotent. An entry that this version cannot read has no rows, but is stored and passed on.
+pub(super) fn apply(store: &mut Store, entry: &Record) -> Result<Option<Applied>, StoreError> {
     let value = entry.value();
     let Some(&collection) = value
         .first()
@@ -52,11 +91,22 @@ pub(super) fn apply(meta: &mut Meta<'_>, entry: &Record) -> Result<Option<Collec
     else {
         return Ok(None);
     };
-    meta.insert(
-        [&collection.prefix()[..], &entry.key().to_bytes()].concat(),
-        value[1..].to_vec(),
-    );
-    Ok(Some(collection))
+    // The next call of `guard_deletion` finds out whether the entry has pinned a new file.
+    store.suspend_deletion(true);
+    let files = store.update_meta(|meta| match collection {
+        Collection::Pins => match serde_json::from_slice(&value[1..]) {
+            Ok(edit) => additions::apply(meta, entry.key(), edit),
+            Err(_) => Ok(Vec::new()),
+        },
+        _ => {
+            meta.insert(
+                [&collection.prefix()[..], &entry.key().to_bytes()].concat(),
+                value[1..].to_vec(),
+            );
+            Ok(Vec::new())
+        }
+    })?;
+    Ok(Some(Applied { collection, files }))
 }
 
 /// The payloads of a collection other than [`Collection::Pins`], in the order of their keys.

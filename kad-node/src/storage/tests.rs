@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kad_core::raw::Content;
 use kad_core::{
     Duration, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime, Verdict,
 };
@@ -343,4 +344,76 @@ fn the_queue_is_bounded_in_bytes() {
         "flushed records leave the queue"
     );
     storage.close();
+}
+
+fn value(content: Content, value: &[u8]) -> Record {
+    let now = UnixTime::system();
+    Record::with_content(content, value, now + Duration::from_secs(3600), &rules(), now).unwrap()
+}
+
+fn storage_of_member(limits: Limits) -> (Storage, Reader) {
+    let store = Store::in_memory(limits).with_shared_set();
+    let (reader, policy) = (
+        store.reader(),
+        Policy::new(rules(), OptionalValidator::default(), DenyList::default()),
+    );
+    (
+        Storage::start(store, CallMonitor::default(), None, policy.into()).unwrap(),
+        reader,
+    )
+}
+
+#[test]
+fn only_a_member_takes_shared_entries_and_also_when_it_is_full() {
+    let records = [
+        value(Content::SHARED, b"\x03not JSON"),
+        value(Content::PLAIN, b"data"),
+    ];
+    assert_eq!(put(&in_memory(), &records, false), [DENIED, Verdict::Stored]);
+    let (full, _) = storage_of_member(Limits {
+        max_bytes: 1,
+        ..Limits::default()
+    });
+    assert_eq!(put(&full, &records, false), [Verdict::Stored, Verdict::Full]);
+}
+
+#[tokio::test]
+async fn a_member_deletes_nothing_before_it_has_compared_the_set_and_retained_its_pins() {
+    let (storage, reader) = storage_of_member(Limits::default());
+    let (pinned, other) = (value(Content::PLAIN, b"pinned"), value(Content::PLAIN, b"other"));
+    let file = pinned.key();
+    let edit = format!(
+        r#"{{"add":{{"nonce":"{file}","file":"{file}","reason":{{"label":""}},"since":0}},"remove":[]}}"#
+    );
+    let records = [
+        pinned,
+        other,
+        value(Content::SHARED, &shared::Collection::Pins.entry(edit.as_bytes())),
+    ];
+    let left_in_a_year = || {
+        let ((done, replies), later) = (
+            sync_channel(1),
+            UnixTime::system() + Duration::from_secs(365 * 86_400),
+        );
+        assert!(storage.expire(later, 10, move |reply| done.send(reply).unwrap()));
+        replies.recv().unwrap();
+        records.each_ref().map(|record| reader.may_hold(record.key()))
+    };
+
+    put(&storage, &records[..2], false);
+    assert_eq!(left_in_a_year(), [true, true, false]);
+
+    put(&storage, &records[2..], false);
+    storage.shared.is_current.store(true, Ordering::Release);
+    assert_eq!(left_in_a_year(), [true, true, true]);
+
+    let retained = storage.enqueue(move |store| {
+        store.retain(file)?;
+        store.update_meta(|meta| {
+            pins::UNRETAINED.remove(meta, [file]);
+            Ok(())
+        })
+    });
+    retained.await.await.unwrap();
+    assert_eq!(left_in_a_year(), [true, false, true]);
 }

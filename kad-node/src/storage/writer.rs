@@ -17,7 +17,7 @@ use self::upkeep::{FIRST_RETRY_DELAY, MAINTENANCE_INTERVAL};
 use super::change_log::ChangeLog;
 use super::health::Health;
 use super::policy::Policy;
-use super::shared::{self, Collection, SharedState};
+use super::shared::{self, Applied, SharedState};
 use super::{disk, pins};
 
 /// The most writes that share one flush, which limits how long the first one waits.
@@ -75,8 +75,8 @@ pub(super) struct Writer {
     policy: Arc<Policy>,
     health: Arc<Health>,
     shared: Arc<SharedState>,
-    /// The collections that have new entries since the last flush.
-    unreported: Vec<Collection>,
+    /// The entries of the shared set that were stored since the last flush.
+    unreported: Vec<Applied>,
     /// Signed records stored since the last flush, which `reader` does not see. The store flushes after
     /// [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS) slots, which limits its size.
     unflushed: HashMap<Slot, RawRecord>,
@@ -241,21 +241,8 @@ impl Writer {
                 verdicts.push(Verdict::Refused(RecordError::Denied));
                 continue;
             }
-            let mut applied = None;
-            let put_and_list = |store: &mut Store| {
-                // The rows come first, as a full batch may be flushed in between, and repair fetches only a missing entry.
-                if record.content() == Content::SHARED && store.has_shared_set() {
-                    applied = applied
-                        .take()
-                        .or(store.update_meta(|meta| shared::apply(meta, record))?);
-                }
-                let verdict = store.put(put)?;
-                if let (Origin::Pin { .. }, Verdict::Stored | Verdict::Unchanged) = (origin, verdict) {
-                    store.update_meta(|meta| pins::on_pinned(meta, record))?;
-                }
-                Ok(verdict)
-            };
-            if self.write(&mut verdicts, put_and_list) == Verdict::Stored {
+            let mut applied = Vec::new();
+            if self.write(&mut verdicts, |store| put_and_list(store, put, &mut applied)) == Verdict::Stored {
                 self.track_change(record.slot(), record.as_raw());
             }
             self.unreported.extend(applied);
@@ -347,6 +334,7 @@ impl Writer {
     }
 
     pub(super) fn expire(&mut self, now: UnixTime, limit: usize) -> Result<StoreReply, StoreError> {
+        self.shared.guard_deletion(&mut self.store)?;
         let more = self.store.expire(now, limit)? >= limit;
         Ok(StoreReply::Expired { more })
     }
@@ -406,9 +394,9 @@ impl Writer {
                 .send_modify(|log| self.unflushed.keys().for_each(|slot| log.push(*slot)));
         }
         self.unflushed.clear();
-        for collection in self.unreported.drain(..) {
-            self.shared.changes[collection as usize].send_replace(());
-        }
+        self.unreported
+            .drain(..)
+            .for_each(|applied| self.shared.report(applied));
         for (done, reply) in self.replies.drain(..) {
             done(if flushed { reply } else { StoreReply::Failed });
         }
@@ -457,4 +445,24 @@ impl Writer {
             stats.full_key = refusals.full_key;
         });
     }
+}
+
+/// Stores a record, and updates the tables of pins and of the shared set for it.
+fn put_and_list(store: &mut Store, put: Put<'_>, applied: &mut Vec<Applied>) -> Result<Verdict, StoreError> {
+    let (record, is_member) = (put.record, store.has_shared_set());
+    // The rows come first, as a full batch may be flushed in between, and repair fetches only a missing entry.
+    if is_member && record.content() == Content::SHARED {
+        applied.extend(shared::apply(store, record)?);
+    }
+    let is_needed = is_member
+        && record.kind() == Kind::Immutable
+        && store.update_meta(|meta| pins::leases::has_file(meta, record.key()))?;
+    let verdict = store.put(put)?;
+    if is_needed {
+        store.retain(record.key())?;
+    }
+    if matches!(put.origin, Origin::Pin { .. }) && verdict.is_acknowledgement() {
+        store.update_meta(|meta| pins::on_pinned(meta, record))?;
+    }
+    Ok(verdict)
 }

@@ -133,9 +133,10 @@ class Content(IntEnum):
     PLAIN = 0
     FILE_INDEX = 1
     CHUNK = 2
+    SHARED = 3
 
 
-# The content types of file chunks, indexed by the class of replicas on the wire: 0 all, 1 half, 2 a quarter.
+# The content types of file chunks, indexed by the class of replicas on the wire: 0 all, 1 chunk.
 CHUNKS = (Content.PLAIN, Content.CHUNK)
 
 

@@ -28,7 +28,7 @@ MAX_COMPARED = 64
 MAX_LISTED = 512
 MAX_MARKS = 2048
 MAX_PREFIX_BITS = 64
-REPLICA_CLASSES = 2
+REPLICA_CLASSES = 3
 PARTS = 16
 MAX_EXTENSIONS = 16
 MAX_EXTENSION_BYTES = 4096
@@ -267,7 +267,7 @@ def check_record_bytes(records: list[WireRecord]) -> None:
 
 @dataclass(frozen=True)
 class Segment:
-    """The records with this class of replicas (0 all, 1 chunk) whose keys begin with the first `length`
+    """The records with this class of replicas (0 all, 1 chunk, 2 shared) whose keys begin with the first `length`
     bits of `bits`; the other bits of `bits` are 0."""
 
     bits: int

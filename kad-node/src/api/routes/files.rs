@@ -57,7 +57,7 @@ pub(super) async fn put(
     check_combination(&query)?;
     let write = WriteQuery {
         ttl: query.ttl,
-        renew: name.is_some() || query.label.is_some(),
+        renew: query.local || name.is_some() || query.label.is_some(),
         min_copies: query.min_copies,
     };
     let put = api.write_options(&write, DEFAULT_LIFETIME).await?;
@@ -91,11 +91,18 @@ pub(super) async fn put(
         Some(name) => {
             let (stored, version) = node
                 .names()
+                .local(query.local)
                 .put(&name, query.keep, reader, options, |_| ())
                 .await?;
             (stored, Some(version))
         }
-        None if put.pin => (node.pins().put(label, reader, options, |_| ()).await?, None),
+        None if put.pin => (
+            node.pins()
+                .local(query.local)
+                .put(label, reader, options, |_| ())
+                .await?,
+            None,
+        ),
         None => (node.files().put(reader, options, |_| ()).await?, None),
     };
 
@@ -129,6 +136,7 @@ fn check_combination(query: &PutFileQuery) -> Result<(), Problem> {
         (Some(_), _, Some(_)) | (_, Some(_), Some(_)) => {
             "a file with a ttl is not pinned, so it has no name or label"
         }
+        (.., Some(_)) if query.local => "a file with a ttl is not pinned, so it has no full copy",
         (None, ..) if query.keep.is_some() => "keep applies only to a name",
         _ => return Ok(()),
     };

@@ -171,7 +171,7 @@ pub(super) async fn leave(
         ));
     }
     let _turn = shared.leave_turn.lock().await;
-    let has_pins = !node.pins().list(PinFilter::All, None, 1).await?.pins.is_empty();
+    let has_pins = !node.is_member() && !node.pins().list(PinFilter::All, None, 1).await?.pins.is_empty();
     let leaving = node.leave(|done| {
         shared.leaving.send_replace(Leaving {
             sent: done.sent,
@@ -188,6 +188,7 @@ pub(super) async fn leave(
         .chain(has_pins.then(|| unpinned.to_owned()));
     Ok(Json(Left {
         sent: copies.sent,
+        keeps_pins: node.is_member(),
         warning: warnings.reduce(|first, second| format!("{first}; {second}")),
     }))
 }

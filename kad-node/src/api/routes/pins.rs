@@ -11,7 +11,7 @@ use crate::api::Api;
 use crate::api::extract::{self, Path, Query, parse};
 use crate::api::types::{
     AddPinQuery, Code, FollowQuery, NameVersion, Pin, PinCopies, PinKind, PinState, Pins, PinsQuery, Problem,
-    PublishQuery, RemovePinQuery, Timestamp, Unpinned,
+    PublishQuery, RemovePinQuery, RestoreQuery, Timestamp, Unpinned,
 };
 use crate::pins::{self, PinError, PinFilter};
 
@@ -59,7 +59,7 @@ pub(super) async fn add(
     Query(query): Query<AddPinQuery>,
 ) -> Result<(StatusCode, Json<Pin>), Problem> {
     api.check_lasting()?;
-    let (pins, label) = (api.node.pins(), query.label.as_deref());
+    let (pins, label) = (api.node.pins().local(query.local), query.label.as_deref());
     let (status, pin) = match query.background {
         true => (StatusCode::ACCEPTED, pins.add_in_background(key, label).await?),
         false => (StatusCode::OK, pins.add(key, label, |_| ()).await?),
@@ -75,6 +75,14 @@ pub(super) async fn remove(
     Ok(Json(
         api.node.pins().remove(key, query.label.as_deref()).await?.into(),
     ))
+}
+
+pub(super) async fn restore(State(api): State<Api>, Query(query): Query<RestoreQuery>) -> Reply<Pins> {
+    let pins = api.node.pins().local(query.local).restore(&query.label).await?;
+    Ok(Json(Pins {
+        pins: pins.into_iter().map(Pin::from).collect(),
+        next: None,
+    }))
 }
 
 pub(super) async fn resolve(State(api): State<Api>, Path(name): Path<Name>) -> Reply<NameVersion> {
@@ -100,7 +108,7 @@ pub(super) async fn follow(
     Query(query): Query<FollowQuery>,
 ) -> Result<(StatusCode, Json<NameVersion>), Problem> {
     api.check_lasting()?;
-    let names = api.node.names();
+    let names = api.node.names().local(query.local);
     let (status, version) = match query.background {
         true => (
             StatusCode::ACCEPTED,
@@ -144,8 +152,18 @@ impl From<pins::Pin> for Pin {
 }
 
 impl From<pins::Unpinned> for Unpinned {
-    fn from(pins::Unpinned { pins, freed_bytes }: pins::Unpinned) -> Self {
-        Self { pins, freed_bytes }
+    fn from(
+        pins::Unpinned {
+            pins,
+            freed_bytes,
+            expires,
+        }: pins::Unpinned,
+    ) -> Self {
+        Self {
+            pins,
+            freed_bytes,
+            expires: expires.map(Timestamp),
+        }
     }
 }
 

@@ -6,6 +6,8 @@ use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, ETAG, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
+use futures::future::ready;
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use kad_core::raw::{MAX_RECORD, RawRecord};
 use kad_core::record::MAX_MUTABLE_VALUE;
@@ -20,7 +22,7 @@ use crate::api::server::Connection;
 use crate::api::types::{
     Code, EXPIRES_HEADER, KEY_HEADER, Problem, Record, Timestamp, Value, WriteQuery, Written,
 };
-use crate::pins::PinError;
+use crate::pins::{PinError, Version};
 use crate::{Change, DEFAULT_LIFETIME, MutableOptions, Name, NodeError, WatchOptions};
 
 pub(super) async fn get(
@@ -69,16 +71,44 @@ pub(super) async fn watch(
                 Change::Written(record) => (Value::new(&record.value), Some(Timestamp(record.expires))),
                 Change::Deleted { .. } => (Value::new(&[]), None),
             };
-            let record = Record {
+            Record {
                 key: key.to_string(),
                 version: change.seq(),
                 deleted: expires.is_none(),
                 value,
                 expires,
-            };
-            event("record", &record).id(change.seq().to_string())
+            }
         });
-    events::respond(&api, connection, changes.boxed())
+    let records = match &target {
+        Target::Name(name) if api.node.is_member() => {
+            stream::select(changes, versions(&api, name, key, after)).boxed()
+        }
+        _ => changes.boxed(),
+    };
+    let records = records.map_ok(|record| event("record", &record).id(record.version.to_string()));
+    events::respond(&api, connection, records.boxed())
+}
+
+/// The versions of a name in a network of members, in the form of the signed record that a name has in other networks.
+fn versions(api: &Api, name: &Name, key: Key, after: u64) -> BoxStream<'static, Result<Record, NodeError>> {
+    let mut seq = 0_u64;
+    let records = api.node.names().watch(name).map_ok(move |version| {
+        seq = version
+            .as_ref()
+            .map_or(seq.saturating_add(1), |version| version.seq);
+        let value = version.as_ref().map(Version::value).unwrap_or_default();
+        Record {
+            key: key.to_string(),
+            version: seq,
+            deleted: version.is_none(),
+            value: Value::new(value.as_bytes()),
+            expires: None,
+        }
+    });
+    let mut known = Some(after);
+    records
+        .try_filter(move |record| ready(known.take() != Some(record.version)))
+        .boxed()
 }
 
 pub(super) async fn put(

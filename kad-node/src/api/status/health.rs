@@ -115,10 +115,15 @@ impl Api {
             Problem::IncompletePins { error: None, .. } => {
                 "wait for the download, which 'kad-node pin ls' shows"
             }
+            Problem::IncompletePins { .. } if self.node.is_member() => {
+                "the node keeps trying, and may delete no expired chunks meanwhile; 'kad-node pin ls' lists the errors; start \
+                 the members that hold the file, store the file again, or run 'kad-node pin rm KEY'"
+            }
             Problem::IncompletePins { .. } => {
                 "the node keeps trying; 'kad-node pin ls' lists the errors; start the nodes that hold the file, raise \
                  --max-storage if space is short, or run 'kad-node pin rm KEY'"
             }
+            Problem::TooFewHolders => "add a member without --no-store",
             Problem::Alone => self.second_node_hint(),
             Problem::Fetching(_) if self.node.network_kind() == NetworkKind::Open => {
                 "wait with 'kad-node status --wait'; if the number stays, the peers have used up their shares of this node's \

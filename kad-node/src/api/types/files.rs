@@ -31,6 +31,8 @@ pub struct PutFileQuery {
     /// The nodes that must acknowledge, 1 to 32. Default: more than half of the wanted copies.
     #[cfg_attr(test, param(minimum = 1, maximum = 32))]
     pub min_copies: Option<u8>,
+    /// Whether this member keeps a full copy. Default false. A node that is not a member always keeps one.
+    pub local: bool,
 }
 
 /// A file that has its copies.
@@ -152,6 +154,8 @@ pub struct AddPinQuery {
     pub label: Option<String>,
     /// Whether to answer with 202 before the download, instead of 200 after it. Default false.
     pub background: bool,
+    /// Whether this member keeps a full copy. Default false. A node that is not a member always keeps one.
+    pub local: bool,
 }
 
 /// The parameters for removing pins.
@@ -164,6 +168,19 @@ pub struct RemovePinQuery {
     pub label: Option<String>,
 }
 
+/// The parameters for restoring removed pins.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+pub struct RestoreQuery {
+    /// The label or the name of the pins.
+    #[cfg_attr(test, param(max_length = 255))]
+    pub label: String,
+    /// Whether this member keeps full copies. Default false.
+    #[serde(default)]
+    pub local: bool,
+}
+
 /// The parameters for following a name.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
@@ -174,6 +191,8 @@ pub struct FollowQuery {
     pub keep: Option<u16>,
     /// Whether to answer with 202 before the download, instead of 200 after it. Default false.
     pub background: bool,
+    /// Whether this member keeps a full copy. Default false. A node that is not a member always keeps one.
+    pub local: bool,
 }
 
 /// The parameters for pointing a name to a pinned file.
@@ -271,6 +290,8 @@ pub struct Unpinned {
     pub pins: u64,
     /// The space that this node has freed at once. Copies that nodes hold for the network stay until they expire.
     pub freed_bytes: u64,
+    /// In a network of members, when the space of chunks without another pin returns. Until then the pins can be restored.
+    pub expires: Option<Timestamp>,
 }
 
 /// A version of a name.

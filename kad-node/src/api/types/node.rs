@@ -247,6 +247,8 @@ pub struct Leaving {
 pub struct Left {
     /// Copies that were sent.
     pub sent: u64,
+    /// Whether the pins of files stay, because they belong to a network of members.
+    pub keeps_pins: bool,
     /// What remains to be done, such as pinning the node's files elsewhere.
     pub warning: Option<String>,
 }

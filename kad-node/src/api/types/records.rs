@@ -53,7 +53,7 @@ pub struct Record {
     /// The value; empty for a deletion.
     #[serde(flatten)]
     pub value: Value,
-    /// When it expires without a renewal; null for a deletion.
+    /// When it expires without a renewal; null for a deletion, and for a name in a network of members.
     pub expires: Option<Timestamp>,
 }
 

@@ -20,7 +20,7 @@ use crate::session::running_node;
 pub(crate) const LEAVE_HELP: &str = "Example:\n  kad-node leave --data /var/lib/kad-node\n\n\
     Exit status 0: other nodes hold all chunks, and the node has stopped; its data directory can be deleted. After a \
     failure or Ctrl-C, the node continues as before.\n\n\
-    Pins do not move. The command lists them, so that you can add them on another node.";
+    A network of members keeps its pins. Otherwise the command lists the pins, so that you can add them on another node.";
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node forget ID --data /var/lib/kad-node\n\n\
@@ -49,7 +49,7 @@ pub(crate) async fn leave(args: NodeArgs) -> CommandResult {
     let query = LeaveQuery {
         confirm: node_id(&client).await?,
     };
-    let pins = list::pins(&client, &Filter::All).await?;
+    let mut pins = list::pins(&client, &Filter::All).await?;
     let events = Events::open(&client, "/v1/events").await?;
     let left: Left = alongside(
         client.post("/v1/leave").query(&query).json(),
@@ -57,6 +57,7 @@ pub(crate) async fn leave(args: NodeArgs) -> CommandResult {
     )
     .await?;
     data.released().await;
+    pins.retain(|pin| !(left.keeps_pins && list::is_file(pin)));
 
     if let Some(warning) = &left.warning {
         warn(warning);

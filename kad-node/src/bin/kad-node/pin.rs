@@ -8,9 +8,9 @@ use crate::output::CommandResult;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Pin a stored file: fetch a full copy, and renew the copies on other nodes
+    /// Pin a stored file, so that it does not expire
     Add(add::Args),
-    /// List the files, versions, records and announcements that the node keeps
+    /// List the files, versions, records and announcements that the node or its network keeps
     Ls(list::Args),
     /// Remove pins, so that their files expire
     Rm(remove::Args),

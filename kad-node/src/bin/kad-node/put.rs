@@ -51,7 +51,7 @@ pub(crate) struct Args {
     /// Label of the pin [default: the name of the file]
     #[arg(long, value_name = "TEXT", conflicts_with_all = ["name", "ttl"])]
     label: Option<String>,
-    /// Point this name to the new version; other nodes write NAME@OWNER_ID
+    /// Point this name to the new version; members share it, and other nodes write NAME@OWNER_ID
     #[arg(long, conflicts_with = "ttl")]
     name: Option<Name>,
     /// Versions of the name that stay pinned [default: as before, or 3]
@@ -66,6 +66,9 @@ pub(crate) struct Args {
     /// Let the file expire after a time such as 90s, 10m, 24h or 7d [default: pinned, or 24h without a running node]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
+    /// Keep a full copy on this member too; a node that is not a member always does
+    #[arg(long, conflicts_with = "ttl")]
+    local: bool,
     #[command(flatten)]
     copies: CopiesArgs,
     #[command(flatten)]
@@ -180,6 +183,7 @@ impl Args {
                 .or_else(|| file_name(&self.path).filter(|_| is_labelled)),
             name: self.name.as_ref().map(Name::to_string),
             keep: self.keep,
+            local: self.local,
             encrypt: self.is_encrypted(),
             parity: self.join.network.parity.map(|parity| parity.to_string()),
             ttl: self.ttl.map(Lifetime),

@@ -237,9 +237,14 @@ async fn get(client: &Client, url: String) -> CommandResult {
 
 async fn watch(client: &Client, url: String, mut after: u64, count: Option<usize>) -> CommandResult {
     let (mut watch, mut changes) = (Watch::open(client, url + "/watch").await?, 0);
+    let mut last = None;
     while count.is_none_or(|count| changes < count) {
         let record: Record = watch.next("record").await?;
-        if record.version > after {
+        // A name of members may change to a concurrent version with the same number, and begins at 1 after a removal.
+        let is_other_file =
+            record.expires.is_none() && !record.deleted && last.is_some_and(|last| last != record);
+        last = Some(record.clone());
+        if record.version > after || is_other_file {
             (after, changes) = (record.version, changes + 1);
             Output::new(&record, summary(&record)).print().await?;
         }

@@ -3,7 +3,7 @@
 use std::io;
 
 use kad_core::raw::ID_BYTES;
-use kad_core::{Key, Kind};
+use kad_core::{Key, Kind, UnixTime};
 use kad_store::{Meta, Prefetch, Store, StoreError};
 
 use super::PAGE_SIZE;
@@ -41,9 +41,33 @@ pub(crate) fn add(meta: &mut Meta<'_>, lease: LeaseId, record: Key) -> Result<()
     Ok(())
 }
 
-/// Releases a page of the records of a lease without a file, as [`Store::unpin`] does with `keep`. Returns the freed
-/// bytes, or `None` if nothing was left to release.
-pub(crate) fn release_page(store: &mut Store, lease: LeaseId, keep: bool) -> Result<Option<u64>, StoreError> {
+/// Adds records to the lease of a file, and retains those that the store has.
+pub(crate) fn retain(store: &mut Store, lease: LeaseId, records: &[Key]) -> Result<(), StoreError> {
+    store.prefetch(&Prefetch::for_values(records.iter().copied()))?;
+    store.update_meta(|meta| records.iter().try_for_each(|record| add(meta, lease, *record)))?;
+    records
+        .iter()
+        .try_for_each(|record| store.retain(*record).map(drop))
+}
+
+/// Whether a record is in the lease of a pinned file.
+pub(crate) fn has_file(meta: &Meta<'_>, record: Key) -> Result<bool, StoreError> {
+    for ([_, lease], ()) in BY_RECORD.list(meta, &[record], None, PAGE_SIZE)? {
+        if OWNERS.has_any(meta, lease)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Releases a page of the records of a lease without a file, as [`Store::unpin`] does with `keep`. Retained records stay
+/// until `expiry`. Returns the freed bytes, or `None` if nothing was left to release.
+pub(crate) fn release_page(
+    store: &mut Store,
+    lease: LeaseId,
+    keep: bool,
+    expiry: UnixTime,
+) -> Result<Option<u64>, StoreError> {
     if store.update_meta(|meta| UNOWNED.get(meta, [lease]))?.is_none() {
         return Ok(None);
     }
@@ -60,6 +84,7 @@ pub(crate) fn release_page(store: &mut Store, lease: LeaseId, keep: bool) -> Res
             .len()
             == 1
         {
+            store.end_retention(record, expiry)?;
             freed += store.unpin(&slot(record, Kind::Immutable), keep)?;
         }
     }

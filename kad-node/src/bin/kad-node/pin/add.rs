@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use indicatif::DecimalBytes;
 use kad_node::Name;
-use kad_node::api::types::{AddPinQuery, FollowQuery, NameVersion, Pin, PinState};
+use kad_node::api::types::{AddPinQuery, Code, FollowQuery, NameVersion, Pin, PinState, Pins, RestoreQuery};
 use tokio::time::sleep;
 
-use super::list::{Filter, pins};
+use super::list::{Filter, pins, table};
 use crate::arguments::NodeArgs;
 use crate::client::Client;
 use crate::failure::Failure;
+use crate::format::counted;
 use crate::location::{Location, Target};
 use crate::output::{CommandResult, Output};
-use crate::parse::parse_keep;
+use crate::parse::{parse_keep, without_secret};
 use crate::progress::{Progress, alongside};
 use crate::resolve::{check_not_a_record, explain, key_of};
 use crate::session::running_node;
@@ -29,10 +30,10 @@ Examples:
   kad-node pin add KEY --label photos
   kad-node pin add --follow docs@OWNER_ID
 
-Exit status 0 without --background: the node has the whole file. After Ctrl-C, the node continues the download. An \
+Exit status 0 without --background: the node, or its network of members, has the whole file. After Ctrl-C, the node continues the download. An \
 encrypted file is pinned without its secret.")]
 pub(crate) struct Args {
-    /// Key of the file, or a name for its current version
+    /// Key of the file, a name for its current version, or among members a label or name that was removed
     #[arg(value_name = "KEY|NAME")]
     target: String,
     /// Label of the pin [default: the name, or none]
@@ -47,11 +48,44 @@ pub(crate) struct Args {
     /// Do not wait for the download; the node retries until it has the file
     #[arg(long)]
     background: bool,
+    /// Keep a full copy on this member too; a node that is not a member always does
+    #[arg(long)]
+    local: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
 
 pub(super) async fn execute(args: Args) -> CommandResult {
+    let added = add_or_follow(&args).await;
+    // A label is not a location, and a removed name is not found.
+    if let Err(failure) = &added
+        && (failure.code() == Some(Code::NotFound)
+            || !Location::parse(args.target.as_bytes()).is_ok_and(|at| at.path.is_empty()))
+        && let Ok(client) = running_node(&args.node)
+    {
+        let query = RestoreQuery {
+            label: without_secret(&args.target).to_owned(),
+            local: args.local,
+        };
+        match client.post("/v1/restorations").query(&query).json::<Pins>().await {
+            Ok(restored) => {
+                let text = format!(
+                    "restored {}\n{}",
+                    counted(restored.pins.len() as u64, "pin"),
+                    table(&restored.pins, &[])
+                );
+                return Ok(Output::new(restored, text));
+            }
+            Err(failure) if failure.code().is_some_and(|code| code != Code::NotPinned) => {
+                return Err(failure);
+            }
+            Err(_) => {}
+        }
+    }
+    added
+}
+
+async fn add_or_follow(args: &Args) -> CommandResult {
     let Location { target, path, .. } = Location::parse(args.target.as_bytes()).map_err(Failure::usage)?;
     if !path.is_empty() {
         return Err(Failure::usage("a pin keeps a whole directory").with_hint("leave out the path"));
@@ -60,7 +94,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     match (target, args.follow) {
         (Target::Key(_), true) => Err(Failure::usage("the file of a key never changes")
             .with_hint("give NAME@OWNER_ID, or leave out --follow")),
-        (Target::Name(name), true) => follow(&client, name, &args).await,
+        (Target::Name(name), true) => follow(&client, name, args).await,
         (target, false) => add(&client, &target, args).await,
     }
 }
@@ -68,18 +102,25 @@ pub(super) async fn execute(args: Args) -> CommandResult {
 async fn add(
     client: &Client,
     target: &Target,
-    Args {
-        label, background, ..
-    }: Args,
+    &Args {
+        ref label,
+        background,
+        local,
+        ..
+    }: &Args,
 ) -> CommandResult {
     let key = key_of(client, target).await?;
     if background {
         check_not_a_record(client, key).await?;
     }
-    let label = label.or_else(|| matches!(target, Target::Name(_)).then(|| target.to_string()));
-    let request = client
-        .put(format!("/v1/pins/{key}"))
-        .query(&AddPinQuery { label, background });
+    let label = label
+        .clone()
+        .or_else(|| matches!(target, Target::Name(_)).then(|| target.to_string()));
+    let request = client.put(format!("/v1/pins/{key}")).query(&AddPinQuery {
+        label,
+        background,
+        local,
+    });
     let pin: Pin = match with_progress(client, &Filter::Key(key), request.json()).await {
         Ok(pin) => pin,
         Err(failure) => return Err(explain(client, key, failure).await),
@@ -91,10 +132,21 @@ async fn add(
     Ok(Output::new(pin, text))
 }
 
-async fn follow(client: &Client, name: Name, &Args { keep, background, .. }: &Args) -> CommandResult {
-    let request = client
-        .put(format!("/v1/names/{name}"))
-        .query(&FollowQuery { keep, background });
+async fn follow(
+    client: &Client,
+    name: Name,
+    &Args {
+        keep,
+        background,
+        local,
+        ..
+    }: &Args,
+) -> CommandResult {
+    let request = client.put(format!("/v1/names/{name}")).query(&FollowQuery {
+        keep,
+        background,
+        local,
+    });
     let current: NameVersion = with_progress(client, &Filter::Name(name), request.json()).await?;
     let NameVersion { name, version, key } = &current;
     let text = match background {

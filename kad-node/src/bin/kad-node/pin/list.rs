@@ -116,7 +116,7 @@ pub(super) async fn select(client: &Client, selector: &str) -> Result<Vec<Pin>, 
     Ok(found)
 }
 
-const fn is_file(pin: &Pin) -> bool {
+pub(crate) const fn is_file(pin: &Pin) -> bool {
     matches!(pin.kind, PinKind::File | PinKind::Version)
 }
 

@@ -9,7 +9,7 @@ use super::list::{kind, select};
 use crate::arguments::NodeArgs;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::format::{counted, date};
+use crate::format::{counted, date, until};
 use crate::output::{CommandResult, Output};
 use crate::parse::without_secret;
 use crate::session::running_node;
@@ -24,7 +24,8 @@ Examples:
   kad-node pin rm docs
 
 A key selects all pins of its file, and a name all of its versions. If an argument is unknown or ambiguous, nothing is \
-removed. This is not a deletion: a file stays readable until its copies expire.")]
+removed. This is not a deletion: a file stays readable until its copies expire. Among members, a pin is removed \
+on all members.")]
 pub(crate) struct Args {
     /// The pins to remove
     #[arg(value_name = "KEY|LABEL|NAME", required = true)]
@@ -48,6 +49,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     let mut total = Unpinned {
         pins: 0,
         freed_bytes: 0,
+        expires: None,
     };
     for removal in removals {
         let request = match removal {
@@ -57,7 +59,12 @@ pub(super) async fn execute(args: Args) -> CommandResult {
                 .query(&RemovePinQuery { label }),
         };
         match request.json().await {
-            Ok(Unpinned { pins, freed_bytes }) => {
+            Ok(Unpinned {
+                pins,
+                freed_bytes,
+                expires,
+            }) => {
+                total.expires = total.expires.or(expires);
                 total.pins += pins;
                 total.freed_bytes += freed_bytes;
             }
@@ -77,7 +84,18 @@ pub(super) async fn execute(args: Args) -> CommandResult {
         (total.freed_bytes > 0)
             .then(|| format!(", and freed {} on this node", DecimalBytes(total.freed_bytes))),
     );
-    text += "\nunless another pin keeps them, the remaining copies expire and free their space, usually within 24 hours";
+    match total.expires {
+        Some(time) => {
+            text += &format!(
+                " on all members\nunless another pin keeps the data, its space returns {}\n\
+             until then, 'kad-node pin add' with the same key, label or name undoes the removal",
+                until(time)
+            )
+        }
+        None => {
+            text += "\nunless another pin keeps them, the remaining copies expire and free their space, usually within 24 hours"
+        }
+    }
     Ok(Output::new(total, text))
 }
 
@@ -91,10 +109,7 @@ async fn plan(client: &Client, selector: &str) -> Result<Removal, Failure> {
         [first, ..] if pins.iter().all(|pin| pin.kind == PinKind::Version) => {
             Ok(Removal::Name(first.label.clone()))
         }
-        _ if pins
-            .iter()
-            .any(|pin| pin.kind == PinKind::Version && pin.label == selector) =>
-        {
+        _ if selector.contains('@') && pins.iter().any(|pin| pin.kind == PinKind::Version) => {
             Ok(Removal::Name(selector.to_owned()))
         }
         [only] => Ok(Removal::Key {
@@ -117,6 +132,12 @@ fn ambiguous(selector: &str, pins: &[Pin]) -> Failure {
         .map(|pin| format!("  {}  {}  {}", pin.key, date(pin.since), kind(pin)));
     let version = pins.iter().find(|pin| pin.kind == PinKind::Version);
     listed
-        .chain(version.map(|pin| format!("or give {} for all versions", pin.label)))
+        .chain(version.map(|pin| match pin.label.contains('@') {
+            true => format!("or give {} for all versions", pin.label),
+            false => format!(
+                "or give {}@ID, with the id of any member, for all versions",
+                pin.label
+            ),
+        }))
         .fold(failure, Failure::with_hint)
 }

@@ -1,0 +1,151 @@
+//! A member's part in a pin of its network: it retains the records of the file that it holds, and checks that other members
+//! hold the remaining records. Both read only index nodes. Repair decides which members hold a chunk.
+
+use std::collections::HashSet;
+
+use kad_core::raw::ReplicaClass;
+use kad_core::{Key, Kind, UnixTime};
+use kad_net::WireAddress;
+
+use super::download::Root;
+use super::fetcher::Fetcher;
+use super::lease::Lease;
+use super::tree::Step;
+use super::{Files, GetFileError, GetFileOptions};
+use crate::storage::pins::{PAGE_SIZE, leases};
+use crate::{NodeError, PutOptions};
+
+impl<A: WireAddress> Lease<'_, A> {
+    /// Adds all records of a file to the lease, and retains those that the store has, even if they have expired. It
+    /// continues after a missing index node, and fails at the end.
+    pub(crate) async fn retain_file(&self, key: Key) -> Result<(), GetFileError> {
+        let plan = self.node.files().plan(1);
+        // An expired index node can be read only once it is retained.
+        self.retain(vec![key]).await?;
+        let Some(mut tree) = Root::fetch(self, plan, key).await?.reader else {
+            return Ok(());
+        };
+        let (fetcher, mut indexes) = (Fetcher::new(self, plan, None, None), HashSet::new());
+        let (mut chunks, mut result) = (Vec::new(), Ok(()));
+        loop {
+            match tree.step() {
+                Step::Stripe(stripe) => chunks.extend(stripe.keys()),
+                Step::Index(at) if !indexes.insert(at.key) => tree.skip(),
+                Step::Index(at) => {
+                    self.retain(vec![at.key]).await?;
+                    result = result.and(
+                        fetcher
+                            .open_index(&mut tree, at)
+                            .await
+                            .inspect_err(|_| tree.skip()),
+                    );
+                }
+                Step::Done => return self.retain(chunks).await.and(result),
+            }
+            if chunks.len() >= PAGE_SIZE {
+                self.retain(std::mem::take(&mut chunks)).await?;
+            }
+        }
+    }
+
+    /// Checks that a member which answers has each record of the lease, and returns the bytes of the file's data chunks.
+    /// Lost chunks are restored if the file has parity.
+    pub(crate) async fn check_file(&self, key: Key) -> Result<u64, GetFileError> {
+        let files = self.node.files();
+        let root = Root::fetch(self, files.plan(1), key).await?;
+        match self
+            .first_missing()
+            .await
+            .map_err(|source| lookup_error(key, source))?
+        {
+            None => Ok(root.total()),
+            Some(_) if root.shape().is_some_and(|shape| shape.format.code.is_some()) => {
+                Ok(Box::pin(files.repair(key, GetFileOptions::default(), |_| ()))
+                    .await?
+                    .bytes)
+            }
+            Some(key) => Err(GetFileError::NoHolder { key }),
+        }
+    }
+
+    async fn retain(&self, records: Vec<Key>) -> Result<(), GetFileError> {
+        let (Some(&first), id) = (records.first(), self.id) else {
+            return Ok(());
+        };
+        let queued = self
+            .node
+            .inner
+            .storage
+            .enqueue(move |store| leases::retain(store, id, &records))
+            .await;
+        queued.await.map_err(|source| lookup_error(first, source))
+    }
+
+    async fn first_missing(&self) -> Result<Option<Key>, NodeError> {
+        let (node, id, mut after) = (self.node, self.id, None);
+        loop {
+            let page = node
+                .read_meta(move |meta| leases::RECORDS.list(meta, &[id], after, PAGE_SIZE))
+                .await?;
+            let Some(&(last, ())) = page.last() else {
+                return Ok(None);
+            };
+            after = Some(last);
+            // A renewal asks about many keys in one request, but only the members that should hold them.
+            let keys = page
+                .into_iter()
+                .map(|([_, key], ())| key)
+                .filter(|key| !node.inner.reader.may_hold(*key));
+            let (expiry, options) = (
+                UnixTime::system() + node.shared().lifetime(),
+                PutOptions::default().min_copies(1),
+            );
+            for (key, outcome) in node
+                .renew(keys.collect(), ReplicaClass::Chunk, expiry, options)
+                .await?
+                .outcomes
+            {
+                if outcome.is_err()
+                    && !node
+                        .holders(key, Kind::Immutable)
+                        .await
+                        .is_ok_and(|holders| !holders.is_empty())
+                {
+                    return Ok(Some(key));
+                }
+            }
+        }
+    }
+}
+
+impl<A: WireAddress> Files<'_, A> {
+    /// The bytes of the data chunks of a file. Fetches only its root.
+    pub(crate) async fn size(self, key: Key) -> Result<u64, GetFileError> {
+        Ok(Root::fetch(self.node, self.plan(1), key).await?.total())
+    }
+
+    /// The keys of the first `count` data chunks of a file, whose holders are a random choice.
+    pub(crate) async fn first_chunks(self, key: Key, count: usize) -> Result<Vec<Key>, GetFileError> {
+        let Some(mut tree) = Root::fetch(self.node, self.plan(1), key).await?.reader else {
+            return Ok(vec![key]);
+        };
+        let (fetcher, mut keys) = (Fetcher::new(self.node, self.plan(1), None, None), Vec::new());
+        while keys.len() < count {
+            match tree.step() {
+                Step::Stripe(stripe) => keys.extend(stripe.data.iter().map(|chunk| chunk.key)),
+                Step::Index(at) => fetcher.open_index(&mut tree, at).await?,
+                Step::Done => break,
+            }
+        }
+        keys.truncate(count);
+        Ok(keys)
+    }
+}
+
+const fn lookup_error(key: Key, source: NodeError) -> GetFileError {
+    GetFileError::Lookup {
+        offset: 0,
+        key,
+        source,
+    }
+}

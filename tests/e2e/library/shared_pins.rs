@@ -1,0 +1,345 @@
+//! Pins and names belong to a network of members.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use kad_node::files::{GetFileOptions, PutFileOptions};
+use kad_node::pins::{PinError, PinFilter};
+use kad_node::{Builder, HealthState, Key, Name, Node, Problem};
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+use super::pins::{CHUNK, eventually, noise};
+use crate::members;
+
+/// The longest lifetime in the tests that outlast it.
+const LIFETIME: Duration = Duration::from_secs(12);
+
+/// The data directories of members.
+struct Machines {
+    directory: TempDir,
+    lifetime: Duration,
+}
+
+impl Machines {
+    fn new(lifetime: Duration) -> Self {
+        Self {
+            directory: TempDir::new().unwrap(),
+            lifetime,
+        }
+    }
+
+    fn builder(&self, name: &str, through: &[Node]) -> Builder {
+        let mut file = members::join_file(name, name != "laptop");
+        (file.parameters.max_value, file.parameters.max_lifetime) = (CHUNK as u32, self.lifetime);
+        members::builder(file, through).data(self.directory.path().join(name))
+    }
+
+    async fn start<const N: usize>(&self, names: [&str; N], through: &[Node]) -> [Node; N] {
+        let mut nodes = through.to_vec();
+        for name in names {
+            nodes.push(self.builder(name, &nodes).spawn().await.unwrap());
+        }
+        for node in &nodes {
+            eventually("all members are contacts", async || {
+                node.contacts().await.unwrap().len() >= nodes.len() - 1
+            })
+            .await;
+        }
+        nodes.split_off(through.len()).try_into().unwrap()
+    }
+}
+
+async fn stop(nodes: impl IntoIterator<Item = Node>) {
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+fn docs() -> Name {
+    "docs".parse().unwrap()
+}
+
+fn content(seed: u8) -> Vec<u8> {
+    noise(seed, 3 * CHUNK)
+}
+
+fn options() -> PutFileOptions {
+    PutFileOptions::default().min_copies(1)
+}
+
+async fn put(node: &Node, label: &str, bytes: &[u8]) -> Key {
+    node.pins()
+        .put(label, bytes, options(), |_| ())
+        .await
+        .unwrap()
+        .key
+}
+
+async fn put_version(node: &Node, keep: Option<u16>, seed: u8) -> Key {
+    node.names()
+        .put(&docs(), keep, &content(seed)[..], options(), |_| ())
+        .await
+        .unwrap()
+        .0
+        .key
+}
+
+async fn read(node: &Node, key: Key) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    node.files()
+        .get(key, &mut bytes, GetFileOptions::default(), |_| ())
+        .await
+        .ok()
+        .map(|_| bytes)
+}
+
+async fn pinned(node: &Node) -> BTreeSet<Key> {
+    node.pins()
+        .list(PinFilter::All, None, 100)
+        .await
+        .unwrap()
+        .pins
+        .iter()
+        .map(|pin| pin.key)
+        .collect()
+}
+
+async fn records(node: &Node) -> u64 {
+    node.stats().await.unwrap().storage.records
+}
+
+async fn wait_until_healthy(nodes: &[Node]) {
+    for node in nodes {
+        eventually("a member is healthy", async || {
+            node.health().await.unwrap().state() == HealthState::Healthy
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_copy() {
+    let (machines, large) = (Machines::new(LIFETIME), noise(0, 70 * CHUNK));
+    let nodes = machines.start(["a", "b", "c", "d", "e"], &[]).await;
+    let (file, version) = (
+        put(&nodes[0], "large", &large).await,
+        put_version(&nodes[0], None, 1).await,
+    );
+    let expiring = nodes[0]
+        .files()
+        .put(&content(2)[..], options().ttl(LIFETIME), |_| ())
+        .await
+        .unwrap()
+        .key;
+    let copies: u64 = futures::future::join_all(nodes.iter().map(records))
+        .await
+        .into_iter()
+        .sum();
+    // A late member is replaced, so a busy machine makes more than 3 copies of some chunks.
+    assert!(copies < 5 * 76, "{copies} copies of 76 chunks and 5 index nodes");
+    stop(nodes).await;
+    sleep(LIFETIME).await;
+
+    let nodes = machines.start(["c", "d", "e", "laptop"], &[]).await;
+    let laptop = &nodes[3];
+    assert_eq!(laptop.names().resolve(&docs()).await.unwrap().key, version);
+    eventually("the file is readable", async || {
+        read(laptop, file).await.as_ref() == Some(&large)
+    })
+    .await;
+    eventually("the version is readable", async || {
+        read(laptop, version).await == Some(content(1))
+    })
+    .await;
+    assert_eq!(read(laptop, expiring).await, None);
+    assert_eq!(records(laptop).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn separated_members_end_with_the_same_pins_and_an_addition_wins() {
+    let machines = Machines::new(LIFETIME);
+    let [a, b] = machines.start(["a", "b"], &[]).await;
+    let (removed, contested) = (
+        put(&a, "removed", &content(0)).await,
+        put(&a, "contested", &content(1)).await,
+    );
+    put_version(&a, Some(1), 2).await;
+    wait_until_healthy(&[a.clone(), b.clone()]).await;
+
+    stop([a]).await;
+    b.pins().add(contested, None, |_| ()).await.unwrap();
+    let (of_b, version_of_b) = (put(&b, "of b", &content(3)).await, put_version(&b, None, 4).await);
+    stop([b]).await;
+
+    let [a] = machines.start(["a"], &[]).await;
+    for key in [removed, contested] {
+        a.pins().remove(key, None).await.unwrap();
+    }
+    let version_of_a = put_version(&a, None, 5).await;
+    eventually("a removed file expires", async || {
+        read(&a, contested).await.is_none()
+    })
+    .await;
+
+    let [b, c] = machines.start(["b", "c"], std::slice::from_ref(&a)).await;
+    let nodes = [a, b, c];
+    wait_until_healthy(&nodes).await;
+    let winner = nodes[0].names().resolve(&docs()).await.unwrap();
+    assert_eq!(winner.seq, 2);
+    for node in &nodes {
+        assert_eq!(
+            pinned(node).await,
+            [contested, of_b, version_of_a, version_of_b].into()
+        );
+        assert_eq!(node.names().resolve(&docs()).await.unwrap(), winner);
+    }
+    let [a, b, c] = nodes;
+    stop([b, c]).await;
+    for (key, seed) in [(contested, 1), (of_b, 3), (version_of_b, 4), (version_of_a, 5)] {
+        assert_eq!(read(&a, key).await, Some(content(seed)));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_member_watches_changes_removes_and_restores_a_name() {
+    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let [a, b, laptop] = machines.start(["a", "b", "laptop"], &[]).await;
+    let mut changes = laptop
+        .names()
+        .watch(&docs())
+        .map(|change| change.unwrap().map(|version| (version.seq, version.key)));
+    let mut versions = Vec::new();
+    for (seq, node, keep) in [(1, &a, Some(2)), (2, &laptop, None), (3, &b, None)] {
+        versions.push(put_version(node, keep, seq).await);
+        assert_eq!(
+            changes.next().await.unwrap(),
+            versions.last().map(|key| (seq.into(), *key))
+        );
+    }
+    assert_eq!(pinned(&a).await, [versions[1], versions[2]].into());
+    assert!(matches!(
+        a.pins().remove(versions[2], None).await,
+        Err(PinError::CurrentVersion(_))
+    ));
+
+    assert_eq!(a.names().remove(&docs()).await.unwrap().pins, 2);
+    assert_eq!(changes.next().await.unwrap(), None);
+    assert!(matches!(
+        b.names().resolve(&docs()).await,
+        Err(PinError::UnknownSharedName(_))
+    ));
+
+    assert_eq!(b.pins().restore("docs").await.unwrap().len(), 2);
+    assert_eq!(a.names().resolve(&docs()).await.unwrap().key, versions[2]);
+    assert_eq!(laptop.pins().copies(versions[2]).await.unwrap().fewest, 2);
+    assert_eq!(a.storing_nodes().await.unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_asks_for_full_copies_reads_them_alone() {
+    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let [a, laptop] = machines.start(["a", "laptop"], &[]).await;
+    let (pins, names) = (laptop.pins().local(true), laptop.names().local(true));
+    let own = pins
+        .put("own", &content(0)[..], options(), |_| ())
+        .await
+        .unwrap()
+        .key;
+    let (added, other) = (
+        put(&a, "added", &content(1)).await,
+        put(&a, "other", &content(2)).await,
+    );
+    pins.add(added, None, |_| ()).await.unwrap();
+    put_version(&a, None, 3).await;
+    names.follow(&docs(), None, |_| ()).await.unwrap();
+    let next = put_version(&a, None, 4).await;
+    eventually("the next version arrives", async || {
+        records(&laptop).await == 4 * 4
+    })
+    .await;
+    assert_eq!(pinned(&a).await.len(), 5);
+    assert_ne!(
+        laptop.health().await.unwrap().state(),
+        HealthState::Healthy,
+        "one file has a single copy"
+    );
+
+    stop([a]).await;
+    for (key, seed) in [(own, 0), (added, 1), (next, 4)] {
+        assert_eq!(read(&laptop, key).await, Some(content(seed)));
+    }
+    assert_eq!(read(&laptop, other).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() {
+    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let a = machines.builder("a", &[]).copies(1).spawn().await.unwrap();
+    let b = machines
+        .builder("b", std::slice::from_ref(&a))
+        .copies(1)
+        .spawn()
+        .await
+        .unwrap();
+    eventually("b counts", async || a.storing_nodes().await.unwrap().len() == 1).await;
+    let (file, gone) = (put(&a, "large", &noise(0, 40 * CHUNK)).await, b.id());
+    stop([b]).await;
+    a.forget(gone).await.unwrap();
+
+    let is_lost = |problem: &Problem<_>| {
+        matches!(
+            problem,
+            Problem::IncompletePins {
+                files: 1,
+                error: Some(_)
+            }
+        )
+    };
+    eventually("the loss is reported", async || {
+        a.health().await.unwrap().problems.iter().any(is_lost)
+    })
+    .await;
+    assert!(matches!(
+        a.pins().add(file, None, |_| ()).await,
+        Err(PinError::Incomplete(_))
+    ));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_joining_node_brings_its_pins_and_replaces_no_name_of_the_network() {
+    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let before = super::pins::builder()
+        .data(machines.directory.path().join("b"))
+        .spawn()
+        .await
+        .unwrap();
+    let (file, older, newer) = (
+        put(&before, "old", &content(0)).await,
+        put_version(&before, None, 1).await,
+        put_version(&before, None, 2).await,
+    );
+    stop([before]).await;
+    let [a] = machines.start(["a"], &[]).await;
+    let of_network = put_version(&a, None, 3).await;
+
+    let [b] = machines.start(["b"], std::slice::from_ref(&a)).await;
+    eventually("the pins arrive", async || {
+        pinned(&a).await == [file, older, newer, of_network].into()
+    })
+    .await;
+    wait_until_healthy(&[a.clone(), b.clone()]).await;
+    assert_eq!(
+        b.pins().list(PinFilter::All, None, 100).await.unwrap().pins.len(),
+        4
+    );
+    stop([b]).await;
+
+    assert_eq!(a.names().resolve(&docs()).await.unwrap().key, of_network);
+    assert_eq!(
+        a.names().resolve(&"docs.2".parse().unwrap()).await.unwrap().key,
+        newer
+    );
+    assert_eq!(read(&a, newer).await, Some(content(2)));
+}
