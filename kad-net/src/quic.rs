@@ -420,7 +420,11 @@ impl Transport for QuicTransport {
         }
         let (state, mut may_retry) = (&self.state, true);
         loop {
-            let (pooled, reused) = peer::connect::links::get_or_dial(&self.peers, to, progress).await?;
+            let (pooled, reused) = tokio::select! {
+                biased;
+                revocation = admission::revoked(state.membership.as_ref(), to.id) => Err(QuicError::Revoked { id: revocation.id() }),
+                connected = peer::connect::links::get_or_dial(&self.peers, to, progress) => connected,
+            }?;
             match rpc::request_with_progress(state, &pooled, rpc::STREAM_RPC, frame.clone(), progress).await {
                 Ok((frame, rtt)) => {
                     return Ok(Answer { frame, reused, rtt });

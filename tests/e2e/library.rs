@@ -10,6 +10,7 @@ mod files;
 mod imports;
 mod joining;
 mod many;
+mod members;
 mod mutable;
 mod names;
 mod peer_records;

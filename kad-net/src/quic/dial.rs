@@ -33,11 +33,6 @@ pub(crate) async fn get_or_dial(
     if to.id == state.local {
         return Err(QuicError::SelfDial);
     }
-    if let Some(membership) = &state.membership
-        && let Some(revocation) = admission::revocation(membership, to.id)
-    {
-        return Err(QuicError::Revoked { id: revocation.id() });
-    }
     let mut receiver = match state.pool.lookup(to)? {
         PoolEntry::Open(open) => return Ok((open, true)),
         PoolEntry::Dialling(receiver) => receiver,

@@ -17,6 +17,8 @@ use tokio::time::{sleep, timeout};
 use self::remote::{Fault, Remote, rows};
 use super::pins::{CHUNK, builder, client_of, eventually, noise, pins, read};
 
+use crate::members;
+
 const SECOND: Duration = Duration::from_secs(1);
 
 fn on(database: &Remote) -> Builder {
@@ -347,4 +349,24 @@ async fn a_store_belongs_to_its_first_node_and_network_until_it_is_reassigned() 
         run(member(2, "second").reassign_store(true)).await.unwrap();
         run(member(2, "second")).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_member_without_a_data_directory_starts_with_the_members_and_revocations_of_its_store() {
+    let builder = members::builder(members::join_file("server", true), &[]).store(Remote::default());
+    let (node, authority) = (builder.clone().spawn().await.unwrap(), members::authority());
+    let mut ids = Vec::new();
+    for name in ["home", "stolen"] {
+        let file = node
+            .members()
+            .add(&authority, name.parse().unwrap(), Default::default())
+            .await
+            .unwrap();
+        ids.push(file.certificate().id());
+    }
+    node.members().revoke(&authority, &ids[1].into()).await.unwrap();
+    node.shutdown().await.unwrap();
+    let node = builder.spawn().await.unwrap();
+    assert_eq!(node.members().id_of(&"home".parse().unwrap()), Some(ids[0]));
+    assert!(node.members().is_revoked(ids[1]));
 }

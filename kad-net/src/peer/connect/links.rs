@@ -26,9 +26,9 @@ use crate::mutex::Mutex;
 use crate::peer::PeerNetwork;
 use crate::peer::session::{PeerSession, SessionGuard};
 use crate::quic::address::{QuicAddress, is_virtual};
-use crate::quic::dial;
 use crate::quic::error::{QuicError, code};
 use crate::quic::pool::{ConnectionGuard, PooledConnection};
+use crate::quic::{admission, dial};
 use crate::transport::WireAddress as _;
 
 /// Links of a node. Full: further members are dialled at their addresses only, with a warning.
@@ -178,7 +178,7 @@ pub(super) fn get_or_open(
     Some(link)
 }
 
-/// Keeps a path and a DHT connection, until the link is unused or its session has ended.
+/// Keeps a path and a DHT connection, until the link is unused, its session has ended, or one end is revoked.
 async fn run(network: Arc<PeerNetwork>, link: Arc<Link>, delay: Duration) {
     let searching = async {
         sleep(delay).await;
@@ -186,6 +186,7 @@ async fn run(network: Arc<PeerNetwork>, link: Arc<Link>, delay: Duration) {
     };
     tokio::select! {
         () = searching => {}
+        _ = admission::revoked(network.transport.membership.as_ref(), link.session().peer) => {}
         () = follow::best_path(&network, &link) => {}
     }
     if let Some(links) = &network.links {

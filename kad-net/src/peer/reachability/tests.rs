@@ -170,7 +170,7 @@ impl Scripted {
         let (counters, tasks) = (Arc::new(SocketCounters::default()), TaskTracker::new());
         let extension = Arc::new(PeerExtension::new(counters.clone(), Clock::new()));
         let sideband = extension.sideband.clone();
-        let setup = Setup::new(&key(n), network(), None, &QuicLimits::default()).unwrap();
+        let setup = Setup::new(&key(n), network(), &QuicLimits::default()).unwrap();
         let socket = socket::Socket::open(host(n)).unwrap();
         let socket = DemuxSocket::wrap(socket, counters, extension, tasks.token().unwrap());
         let endpoint = setup.endpoint(socket).unwrap();

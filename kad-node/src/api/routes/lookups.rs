@@ -22,7 +22,7 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<NameOrId>)
     let key = node.members().resolve(&target)?.to_key();
     let (traced, stats) = node.trace(key).await?;
     // If no peer has answered, the trace is the result.
-    let (found, files, records) = match traced.closest.is_empty() {
+    let (found, files, records): (Option<_>, Vec<_>, Vec<_>) = match traced.closest.is_empty() {
         true => Default::default(),
         false => tokio::try_join!(
             node.find_node(NodeId::from_bytes(key.to_bytes())),
@@ -30,6 +30,14 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<NameOrId>)
             node.holders(key, Kind::Mutable),
         )?,
     };
+    // A lookup does not return its own node, and a member has no peer record.
+    let own = || NodeAddresses {
+        contact: Some(node.local().clone()),
+        peer_record: None,
+        expires: None,
+        stats,
+    };
+    let found = found.or_else(|| (node.is_member() && key == node.id().to_key()).then(own));
     // The record under the id of a node is its peer record.
     let records = records.into_iter().filter(|_| found.is_none());
     let holders = files
