@@ -304,6 +304,12 @@ impl Extension for PeerExtension {
         Some(connection)
     }
 
+    fn connections_to(&self, peer: &kad_core::NodeId) -> Vec<quinn::Connection> {
+        self.network()
+            .map(|network| network.sessions.paths_to(peer))
+            .unwrap_or_default()
+    }
+
     fn dialled(&self, host: IpAddr) {
         if let Some(network) = self.network() {
             network.reachability.on_dialled(host);

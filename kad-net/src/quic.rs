@@ -30,7 +30,7 @@ mod datagram_socket;
 pub(crate) mod dial;
 mod dials;
 pub(crate) mod dual_stack;
-mod duplicate;
+pub(crate) mod duplicate;
 pub(crate) mod endpoint;
 pub(crate) mod error;
 pub(crate) mod extension;
@@ -61,6 +61,7 @@ pub use self::address::{ParseQuicAddressError, QuicAddress};
 pub use self::config::QuicLimits;
 pub use self::counters::SocketStats;
 pub use self::datagram_socket::DatagramSocket;
+pub use self::duplicate::KeyConflict;
 pub use self::error::{BindError, QuicError};
 pub use self::state::QuicReply;
 pub use crate::nat::NatConfig;
@@ -71,7 +72,7 @@ pub use crate::peer::session::connection::Connection;
 pub use crate::peer::session::connection::error::{ConnectError, ConnectionError, DatagramError};
 pub use crate::peer::session::connection::protocol::{InvalidProtocol, MAX_PROTOCOL, Protocol};
 pub use crate::peer::session::connection::stream::{Stream, StreamError};
-pub use crate::peer::session::listener::{ListenError, Listener};
+pub use crate::peer::session::listener::{Admission, ListenError, Listener};
 pub use crate::peer::session::path::{PathKind, PathReport};
 
 use self::clock::Clock;
@@ -255,9 +256,29 @@ impl QuicTransport {
     /// # Errors
     /// [`ListenError`]; nothing has changed then.
     pub fn listen(&self, protocol: Protocol) -> Result<Listener, ListenError> {
-        let (listener, queue) = Listener::new(protocol.clone());
-        self.peers.sessions.listen(protocol, queue)?;
+        self.listen_with(protocol, |_| Admission::Public)
+    }
+
+    /// Like [`listen`](Self::listen), for the peers that `rule` admits. Other peers get [`ConnectError::NotAdmitted`].
+    /// The transport calls `rule` for each inbound path and request, so it must return at once.
+    ///
+    /// # Errors
+    /// As [`listen`](Self::listen).
+    pub fn listen_with(
+        &self,
+        protocol: Protocol,
+        rule: impl Fn(NodeId) -> Admission + Send + Sync + 'static,
+    ) -> Result<Listener, ListenError> {
+        let (listener, registration) = Listener::new(protocol.clone(), Arc::new(rule));
+        self.peers.sessions.listen(protocol, registration)?;
         Ok(listener)
+    }
+
+    /// The refusals of this node from now on, because another process is connected with its key. A slow receiver gets
+    /// the latest 16.
+    #[must_use]
+    pub fn key_conflicts(&self) -> tokio::sync::broadcast::Receiver<KeyConflict> {
+        self.state.duplicates.subscribe()
     }
 
     /// Connects to a peer by its id, over the existing path or by its peer record. It dials the addresses in the

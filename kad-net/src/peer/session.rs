@@ -32,15 +32,16 @@ use std::time::Duration;
 
 use kad_core::NodeId;
 use kad_core::raw::Source;
-use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use self::connection::{ConnectError, Connection, ConnectionError, ConnectionState, Protocol};
 use self::header::{Answer, ConnectionId, Header};
+use self::listener::Admission;
 use self::path::{PathInfo, PathReport};
 use self::windows::Windows;
 use crate::mutex::Mutex;
+use crate::quic::duplicate;
 use crate::quic::error::code;
 
 pub(crate) use self::path_selection::{Path, Traffic};
@@ -65,6 +66,8 @@ pub(crate) struct PeerSession {
     pub(crate) peer: NodeId,
     /// The host or relay from which the peer has opened the session, and when; `None` if this node has.
     inbound: Option<(Source, Instant)>,
+    /// The admission of the peer at its latest path or connection, which decides whom a new peer displaces.
+    admission: Mutex<Admission>,
     pub(crate) all: Arc<SessionTable>,
     inner: Mutex<Inner>,
     best: watch::Sender<Option<Arc<Path>>>,
@@ -109,10 +112,11 @@ impl Drop for SessionGuard {
 }
 
 impl PeerSession {
-    fn new(peer: NodeId, source: Option<Source>, all: Arc<SessionTable>) -> Arc<Self> {
+    fn new(peer: NodeId, source: Option<Source>, admission: Admission, all: Arc<SessionTable>) -> Arc<Self> {
         Arc::new(Self {
             peer,
             inbound: source.map(|source| (source, Instant::now())),
+            admission: Mutex::new(admission),
             windows: all.windows.for_new_peer(),
             all,
             inner: Mutex::default(),
@@ -272,12 +276,14 @@ impl PeerSession {
                 }
                 Ok(Some(Answer::NotListening)) => ConnectError::NotListening { protocol },
                 Ok(Some(Answer::Busy)) => ConnectError::Busy,
+                Ok(Some(Answer::NotAdmitted)) => ConnectError::NotAdmitted,
                 Ok(None) => ConnectError::Unreachable {
                     reason: "the peer does not understand the request for a connection".to_owned(),
                 },
                 Err(quinn::ConnectionError::ApplicationClosed(close)) if close.error_code == code::BUSY => {
                     ConnectError::Busy
                 }
+                Err(error) if duplicate::is_refusal(&error) => ConnectError::DuplicateKey,
                 Err(_) => {
                     self.wake();
                     wait_for_other_path(&mut best, &path).await;
@@ -306,7 +312,7 @@ impl PeerSession {
         }
     }
 
-    /// A peer requests a connection.
+    /// A peer requests a connection. It takes nothing from other peers until its handshake is complete.
     pub(crate) fn on_connect_request(self: &Arc<Self>, id: ConnectionId, protocol: Protocol) -> Answer {
         if let Some(state) = self.connection(&id) {
             // The request is repeated over another path.
@@ -319,18 +325,19 @@ impl PeerSession {
         let Some(listener) = self.all.listener(&protocol) else {
             return Answer::NotListening;
         };
-        let permit = match listener.try_reserve_owned() {
-            Ok(permit) => permit,
-            Err(TrySendError::Closed(_)) => return Answer::NotListening,
-            Err(TrySendError::Full(_)) => return Answer::Busy,
-        };
+        match listener.admission(self.peer) {
+            None => return Answer::NotListening,
+            Some(Admission::Refused) => return self.all.refuse(self.peer, &protocol),
+            Some(_) if listener.queue.capacity() == 0 => return Answer::Busy,
+            Some(_) => {}
+        }
         let Some(alive) = self.all.tasks.token() else {
             return Answer::Busy;
         };
         let Ok(state) = self.insert_connection(id, protocol, false) else {
             return Answer::Busy;
         };
-        tokio::spawn(state.run(alive, Some(permit)));
+        tokio::spawn(state.run(alive, Some(listener.queue)));
         self.connection_added.notify_waiters();
         Answer::Accepted
     }

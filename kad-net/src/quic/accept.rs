@@ -45,6 +45,10 @@ pub(crate) async fn listen(
         let (state, token) = (state.clone(), token.clone());
         tokio::spawn(async move {
             let authenticated = handshake(&state, incoming, config).await;
+            let authenticated = match authenticated {
+                Some((connection, peer)) if !state.admit_process(&connection, peer).await => None,
+                authenticated => authenticated,
+            };
             drop((pending, permit));
             let Some((connection, peer)) = authenticated else {
                 state.counters.refused.fetch_add(1, Relaxed);
@@ -162,11 +166,9 @@ pub(super) async fn serve(state: Arc<TransportState>, pooled: Arc<PooledConnecti
             biased;
             accepted = pooled.connection.accept_bi() => accepted,
             datagram = pooled.connection.read_datagram() => {
-                // Peers send no datagrams here. They are read so that they take no memory.
-                if datagram.is_err() {
-                    break;
-                }
-                state.counters.unknown_streams.fetch_add(1, Relaxed);
+                // An empty datagram is a ping. Others are read so that they take no memory.
+                let Ok(datagram) = datagram else { break };
+                state.counters.unknown_streams.fetch_add((!datagram.is_empty()).into(), Relaxed);
                 continue;
             }
             () = linger => {
@@ -191,6 +193,7 @@ pub(super) async fn serve(state: Arc<TransportState>, pooled: Arc<PooledConnecti
             state.tasks.spawn(receive);
         }
     }
+    state.duplicates.on_closed(&pooled.connection);
     state.pool.remove(&pooled);
     state.extension.disconnected();
 }

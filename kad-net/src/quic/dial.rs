@@ -237,6 +237,9 @@ pub(crate) async fn handshake(
             if let Some(membership) = &state.membership {
                 admission::admit(membership, &connection).await?;
             }
+            if !state.admit_process(&connection, found).await {
+                return Err(QuicError::unreachable("it is a second process with the peer's key"));
+            }
             return Ok((connection, found));
         }
     };

@@ -124,6 +124,9 @@ impl QuicError {
         match error {
             ApplicationClosed(close) if close.error_code == code::BUSY => Self::Busy,
             ApplicationClosed(close) if close.error_code == code::NOT_A_MEMBER => Self::OtherNetwork,
+            ApplicationClosed(close) if close.error_code == code::DUPLICATE_KEY => {
+                Self::lost("another running process uses the key of this node")
+            }
             ApplicationClosed(close) => {
                 Self::lost(format!("the peer closed it with code {}", close.error_code))
             }
@@ -168,6 +171,8 @@ pub(crate) mod code {
     pub(crate) const NOT_A_MEMBER: VarInt = VarInt::from_u32(8);
     /// One end is revoked. The reason phrase is the revocation.
     pub(crate) const REVOKED: VarInt = VarInt::from_u32(9);
+    /// Another process with the key of the peer is connected.
+    pub(crate) const DUPLICATE_KEY: VarInt = VarInt::from_u32(12);
 
     // For application connections.
 

@@ -51,6 +51,11 @@ pub(crate) trait Extension: Send + Sync + 'static {
         Some(inbound.connection)
     }
 
+    /// The connections to a peer that are not in the pool.
+    fn connections_to(&self, _peer: &NodeId) -> Vec<quinn::Connection> {
+        Vec::new()
+    }
+
     /// The pool has a new connection that this node dialled.
     fn dialled(&self, _host: IpAddr) {}
 

@@ -63,7 +63,7 @@ pub(crate) struct TransportState {
     pub(crate) address_book: AddressBook,
     pub(crate) counters: Counters,
     pub(crate) tasks: TaskTracker,
-    pub(super) duplicates: Arc<Duplicates>,
+    pub(crate) duplicates: Arc<Duplicates>,
     pub(super) dials: Dials,
     /// Empty once the transport is closed.
     pub(super) endpoints: Mutex<Vec<Endpoint>>,
@@ -99,6 +99,13 @@ pub(crate) struct Counters {
 }
 
 impl TransportState {
+    /// Whether a new connection may be used. It is closed if another process with the peer's key is still connected.
+    pub(super) async fn admit_process(&self, connection: &quinn::Connection, peer: NodeId) -> bool {
+        let mut existing = self.extension.connections_to(&peer);
+        existing.extend(self.pool.get(&peer).map(|pooled| pooled.connection.clone()));
+        self.duplicates.admit(connection, peer, existing).await
+    }
+
     /// Whether a dial to this address would fail for lack of a route.
     pub(crate) fn is_unroutable(&self, to: IpAddr) -> bool {
         is_virtual(to) || self.is_udp && super::dual_stack::is_unroutable(to)

@@ -4,6 +4,7 @@
 //! of its key. Members exchange their certificates afterwards (`admission.rs`). Resumption and 0-RTT are off,
 //! as they allow replays before the identity is proven.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
 use kad_core::{Keypair, NetworkId, NodeId, PublicKey};
@@ -131,6 +132,8 @@ pub(crate) fn certificate(pkcs8: &PrivatePkcs8KeyDer<'_>) -> Result<CertificateD
     let key = rcgen::KeyPair::from_pkcs8_der_and_sign_algo(pkcs8, &rcgen::PKCS_ED25519)?;
     let mut parameters = rcgen::CertificateParams::default();
     parameters.distinguished_name = rcgen::DistinguishedName::new();
+    // Peers tell two processes with one key apart by their certificates (`duplicate.rs`).
+    parameters.serial_number = Some(RandomState::new().hash_one(()).into());
     Ok(parameters.self_signed(&key)?.der().clone())
 }
 

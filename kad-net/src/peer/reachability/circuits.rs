@@ -16,6 +16,7 @@ use crate::mutex::Mutex;
 use crate::nat::agent::NoAnswer;
 use crate::nat::relay::CircuitId;
 use crate::peer::PeerNetwork;
+use crate::peer::session::listener::Admission;
 use crate::peer::sideband::Side;
 use crate::peer::sideband::routes::Route;
 use crate::quic::address::QuicAddress;
@@ -27,7 +28,7 @@ use crate::wire::nat::{CircuitLimits, NatRefusal, NatRequest, NatResponse};
 /// Closed circuits of which the relay is not notified yet. Full: it is not notified, and they time out there.
 const MAX_CLOSING: usize = 64;
 
-/// Inbound circuits from one relay, as many as a relay allows. Full: refused.
+/// Inbound circuits from one relay, as many as a relay allows. Full: refused. Half of them are kept for admitted peers.
 const MAX_PER_RELAY: usize = 8;
 
 /// Queued signals to start hole punching: one, and a repeated one. Full: an earlier signal says the same.
@@ -101,11 +102,12 @@ impl Circuit {
         info: CircuitInfo,
     ) -> Option<Arc<Self>> {
         let (circuits, relay) = (&network.circuits, pooled.peer);
+        let limit = match network.sessions.admission(info.peer) {
+            Admission::Refused => MAX_PER_RELAY / 2,
+            _ => MAX_PER_RELAY,
+        };
         // Outbound circuits have other limits, and one member may relay for all others.
-        if info.side == Side::Responder
-            && network.links.is_none()
-            && circuits.count_at(relay) >= MAX_PER_RELAY
-        {
+        if info.side == Side::Responder && network.links.is_none() && circuits.count_at(relay) >= limit {
             return None;
         }
         let Some(route) = network.sideband.routes.add(pooled.address, info.id) else {

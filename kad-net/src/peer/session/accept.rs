@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kad_core::NodeId;
+use kad_core::raw::Source;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 
 use super::header::{Answer, ConnectionId, Header, STREAM_APPLICATION, read_array};
+use super::listener::Admission;
 use super::path::PathInfo;
 use super::{Path, PeerSession};
 use crate::peer::PeerNetwork;
@@ -60,7 +62,11 @@ pub(crate) fn accept_path(
 ) {
     let permit = network
         .inbound_paths
-        .take(network.transport.source(connection.remote_address().ip()));
+        .take(match network.sessions.admission(peer) {
+            // Strangers may hold all permits. The limits on sessions and on their paths still apply.
+            Admission::Named => Source::UNKNOWN,
+            _ => network.transport.source(connection.remote_address().ip()),
+        });
     let from = network.transport.source(path.remote.ip());
     let Some((permit, Ok(guard))) = permit.map(|permit| (permit, network.sessions.get_or_accept(peer, from)))
     else {
@@ -100,6 +106,7 @@ pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<Path>) {
     {
         session.peer_has_shut_down();
     }
+    session.all.duplicates.on_closed(&connection);
     session.wake();
 }
 

@@ -74,7 +74,20 @@ impl Connection {
         self.state().dialled
     }
 
-    /// Opens a stream, which the peer can accept at once. Waits only while this end has 64 open streams.
+    /// Allows each end this many open streams instead of 64. The lower limit of the two ends applies, and a limit never
+    /// decreases.
+    pub fn raise_stream_limit(&self, streams: u16) {
+        self.state().raise_stream_limit(streams);
+    }
+
+    /// Lets up to 256 streams of this connection have 2 MiB of unread data each before they block its other streams. By
+    /// default, all connections of a peer share 32 MiB. Call it only for a trusted peer, before the first stream.
+    pub fn raise_unread_limit(&self) {
+        self.state().window.lock().trust();
+    }
+
+    /// Opens a stream, which the peer can accept at once. Waits only at the [limit](Self::raise_stream_limit) on open
+    /// streams.
     ///
     /// # Errors
     /// [`ConnectionError`] if the connection has ended.
@@ -175,6 +188,12 @@ impl Connection {
     /// Waits for the end of the connection. Returns the reason.
     pub async fn closed(&self) -> ConnectionError {
         self.state().closed().await
+    }
+
+    /// Closes the connection at once, for all clones. Data that the peer has not received is lost.
+    pub fn abort(&self) {
+        let state = self.state();
+        state.session.close_connection(state, ConnectionError::LocallyClosed);
     }
 
     /// Closes the connection once the peer's application has read every stream that was shut down. Returns whether it

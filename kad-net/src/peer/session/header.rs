@@ -113,11 +113,13 @@ pub(crate) enum Answer {
     NotListening = 1,
     /// Too many connections, or the id is in use.
     Busy = 2,
+    /// The listener does not admit the peer.
+    NotAdmitted = 3,
 }
 
 impl Answer {
     pub(crate) fn from_number(number: u8) -> Option<Self> {
-        let all = [Self::Accepted, Self::NotListening, Self::Busy];
+        let all = [Self::Accepted, Self::NotListening, Self::Busy, Self::NotAdmitted];
         all.into_iter().find(|answer| *answer as u8 == number)
     }
 }

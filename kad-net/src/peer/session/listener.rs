@@ -1,26 +1,67 @@
 //! Accepts connections for one protocol.
 
 use std::fmt;
+use std::sync::{Arc, Weak};
 
+use kad_core::NodeId;
 use tokio::sync::{Mutex, mpsc};
 
 use super::connection::{Connection, Protocol};
 
-/// Connections of one protocol that wait to be accepted. Full: the peer gets the answer busy.
+/// Established connections of one protocol that wait to be accepted. Full: the peer gets the answer busy.
 pub(crate) const MAX_BACKLOG: usize = 32;
+
+/// What the rule of a [`Listener`] says about a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Admission {
+    /// The peer's request is refused before anything is reserved for it.
+    Refused,
+    /// The peer is admitted like any node, and shares the limits on paths with strangers.
+    Public,
+    /// The peer is admitted for its id. It displaces other peers if the node has too many, and they cannot displace it.
+    Named,
+}
+
+pub(crate) type Rule = dyn Fn(NodeId) -> Admission + Send + Sync;
+
+/// The part of a listener that the transport keeps.
+#[derive(Clone)]
+pub(crate) struct Registration {
+    pub(crate) queue: mpsc::Sender<Connection>,
+    /// Weak, as a rule may refer to the owner of the transport.
+    rule: Weak<Rule>,
+}
+
+impl Registration {
+    /// `None` once the listener is dropped.
+    pub(crate) fn admission(&self, peer: NodeId) -> Option<Admission> {
+        self.rule.upgrade().map(|rule| rule(peer))
+    }
+}
 
 /// Accepts the connections of peers for one protocol. Dropping it closes those that wait.
 pub struct Listener {
     protocol: Protocol,
     queue: Mutex<mpsc::Receiver<Connection>>,
+    _rule: Arc<Rule>,
 }
 
 impl Listener {
-    /// The listener and its queue.
-    pub(crate) fn new(protocol: Protocol) -> (Self, mpsc::Sender<Connection>) {
+    pub(crate) fn new(protocol: Protocol, rule: Arc<Rule>) -> (Self, Registration) {
         let (sender, queue) = mpsc::channel(MAX_BACKLOG);
         let queue = Mutex::new(queue);
-        (Self { protocol, queue }, sender)
+        let registration = Registration {
+            queue: sender,
+            rule: Arc::downgrade(&rule),
+        };
+        (
+            Self {
+                protocol,
+                queue,
+                _rule: rule,
+            },
+            registration,
+        )
     }
 
     /// The protocol.

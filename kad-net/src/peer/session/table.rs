@@ -8,19 +8,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kad_core::NodeId;
 use kad_core::raw::{Source, eviction_victim};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::accept::NatHandler;
-use super::connection::{ConnectError, Connection, ConnectionError, Protocol};
-use super::header::ConnectionId;
-use super::listener::ListenError;
+use super::connection::{ConnectError, ConnectionError, Protocol};
+use super::header::{Answer, ConnectionId};
+use super::listener::{Admission, ListenError, Registration};
 use super::windows::Windows;
 use super::{PeerSession, SessionGuard};
 use crate::membership::Membership;
 use crate::mutex::Mutex;
 use crate::peer::virtual_socket::EndpointFactory;
 use crate::quic::config::QuicLimits;
+use crate::quic::duplicate::Duplicates;
 use crate::quic::error::code;
 use crate::quic::state::TransportState;
 use crate::quic::tasks::TaskTracker;
@@ -29,11 +30,14 @@ use crate::quic::tasks::TaskTracker;
 pub(crate) const MAX_PEERS: usize = 128;
 
 /// Limit on sessions that peers open, so that outbound sessions remain possible. If all sessions have connections, the
-/// address group with the most sessions loses its newest.
+/// address group with the most sessions loses its newest. Peers that a listener names displace the others.
 const MAX_INBOUND_PEERS: usize = 96;
 
 /// Protocols with a listener. Full: no further listener is possible.
 const MAX_LISTENERS: usize = 256;
+
+/// Refusals that are logged one by one. After that, the log has a line whenever their number has doubled.
+const LOGGED_REFUSALS: u64 = 32;
 
 /// The sessions of a transport.
 pub(crate) struct SessionTable {
@@ -44,6 +48,9 @@ pub(crate) struct SessionTable {
     pub(crate) nat_handler: NatHandler,
     /// Refused streams of peers.
     pub(crate) refused_streams: AtomicU64,
+    /// Requests of peers that a listener did not admit.
+    refusals: AtomicU64,
+    pub(crate) duplicates: Arc<Duplicates>,
     pub(crate) windows: Windows,
     pub(crate) endpoints: EndpointFactory,
     pub(crate) runtime: tokio::runtime::Handle,
@@ -57,17 +64,20 @@ pub(crate) struct SessionTable {
 #[derive(Default)]
 struct Inner {
     peers: HashMap<NodeId, Arc<PeerSession>>,
-    listeners: HashMap<Protocol, mpsc::Sender<Connection>>,
+    listeners: HashMap<Protocol, Registration>,
 }
 
 impl Inner {
-    /// The inbound session to evict for a new peer at `source`; `None` if the address group of that peer has the most.
-    fn displaced_by(&self, source: Source) -> Option<Arc<PeerSession>> {
+    /// The inbound session to evict for a new peer at `source`, among the peers with the lowest admission; `None` if
+    /// that is the new peer itself.
+    fn displaced_by(&self, source: Source, admission: Admission) -> Option<Arc<PeerSession>> {
         let held = self.peers.values().filter_map(|session| {
             let (source, opened) = session.inbound?;
-            Some((Some(session), source, opened))
+            Some((*session.admission.lock(), (Some(session), source, opened)))
         });
-        eviction_victim(held.chain([(None, source, Instant::now())]))?.cloned()
+        let all = held.chain([(admission, (None, source, Instant::now()))]);
+        let lowest = all.clone().map(|(admission, _)| admission).min()?;
+        eviction_victim(all.filter_map(|(admission, peer)| (admission == lowest).then_some(peer)))?.cloned()
     }
 }
 
@@ -84,6 +94,8 @@ impl SessionTable {
             inner: Mutex::default(),
             nat_handler,
             refused_streams: AtomicU64::new(0),
+            refusals: AtomicU64::new(0),
+            duplicates: transport.duplicates.clone(),
             windows: Windows::default(),
             endpoints,
             runtime: tokio::runtime::Handle::current(),
@@ -116,8 +128,10 @@ impl SessionTable {
             return Err(ConnectError::SelfDial);
         }
         let alive = self.tasks.token().ok_or(ConnectError::Closed)?;
+        let admission = self.admission(peer);
         let mut inner = self.inner.lock();
         if let Some(guard) = inner.peers.get(&peer).and_then(PeerSession::guard) {
+            *guard.session().admission.lock() = admission;
             return Ok(guard);
         }
         let limit = if source.is_some() {
@@ -130,16 +144,17 @@ impl SessionTable {
             let unused = inner
                 .peers
                 .values()
+                .filter(|session| source.is_none() || *session.admission.lock() <= admission)
                 .filter_map(|session| Some((session.inner.lock().eviction_key()?, session)))
                 .min_by_key(|(unused, _)| *unused)
                 .map(|(_, session)| session.clone());
             let evicted = unused
-                .or_else(|| inner.displaced_by(source?))
+                .or_else(|| inner.displaced_by(source?, admission))
                 .ok_or(ConnectError::TooMany)?;
             evicted.end(&ConnectionError::LocallyClosed, code::UNUSED);
             inner.peers.remove(&evicted.peer);
         }
-        let session = PeerSession::new(peer, source, self.clone());
+        let session = PeerSession::new(peer, source, admission, self.clone());
         let guard = session.guard().ok_or(ConnectError::Closed)?;
         inner.peers.insert(peer, session.clone());
         drop(inner);
@@ -163,28 +178,50 @@ impl SessionTable {
     }
 
     /// Sends connections for this protocol to a queue.
-    pub(crate) fn listen(
-        &self,
-        protocol: Protocol,
-        queue: mpsc::Sender<Connection>,
-    ) -> Result<(), ListenError> {
+    pub(crate) fn listen(&self, protocol: Protocol, registration: Registration) -> Result<(), ListenError> {
         if self.tasks.is_closed() {
             return Err(ListenError::Closed);
         }
         let mut inner = self.inner.lock();
-        inner.listeners.retain(|_, queue| !queue.is_closed());
+        inner.listeners.retain(|_, listener| !listener.queue.is_closed());
         if inner.listeners.contains_key(&protocol) {
             return Err(ListenError::Taken { protocol });
         }
         if inner.listeners.len() >= MAX_LISTENERS {
             return Err(ListenError::TooMany);
         }
-        inner.listeners.insert(protocol, queue);
+        inner.listeners.insert(protocol, registration);
         Ok(())
     }
 
-    pub(crate) fn listener(&self, protocol: &Protocol) -> Option<mpsc::Sender<Connection>> {
+    pub(crate) fn listener(&self, protocol: &Protocol) -> Option<Registration> {
         self.inner.lock().listeners.get(protocol).cloned()
+    }
+
+    /// The best admission of a peer by any listener.
+    pub(crate) fn admission(&self, peer: NodeId) -> Admission {
+        // The rules run without the lock.
+        let listeners: Vec<_> = self.inner.lock().listeners.values().cloned().collect();
+        let admissions = listeners.iter().filter_map(|listener| listener.admission(peer));
+        admissions.max().unwrap_or(Admission::Public)
+    }
+
+    /// Logs the request of a peer that is not admitted.
+    pub(crate) fn refuse(&self, peer: NodeId, protocol: &Protocol) -> Answer {
+        let refusals = self.refusals.fetch_add(1, Ordering::Relaxed) + 1;
+        if refusals <= LOGGED_REFUSALS || refusals.is_power_of_two() {
+            tracing::warn!(%peer, %protocol, refusals, "a peer that is not admitted was refused");
+        }
+        Answer::NotAdmitted
+    }
+
+    /// The QUIC connections of the paths to a peer.
+    pub(crate) fn paths_to(&self, peer: &NodeId) -> Vec<quinn::Connection> {
+        let Some(session) = self.inner.lock().peers.get(peer).cloned() else {
+            return Vec::new();
+        };
+        let paths = &session.inner.lock().paths;
+        paths.iter().map(|path| path.connection.clone()).collect()
     }
 
     /// Counts paths that have fallen silent. The address of the peer or of this node may have changed then.

@@ -17,6 +17,9 @@ const MAX_UNREAD_PER_PEER: usize = MAX_UNREAD / 8;
 /// Unread bytes of one stream, after the first one: 21 MB/s at a round trip of 100 ms, as with OpenSSH.
 pub(crate) const STREAM_WINDOW: u32 = 2 * 1024 * 1024 + 1;
 
+/// Streams of a trusted connection with a window of their own. Full: further streams share these windows.
+const MAX_TRUSTED_STREAMS: u32 = 256;
+
 /// The unread bytes of one peer, which also count in total.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Windows {
@@ -30,7 +33,8 @@ pub(crate) struct Window {
     streams: u32,
     /// Streams that fit: one more than are open. It never shrinks, as quinn cannot revoke flow-control credit.
     capacity: u32,
-    windows: Windows,
+    /// `None` for a trusted connection, which takes nothing from other connections.
+    windows: Option<Windows>,
 }
 
 impl Windows {
@@ -48,7 +52,7 @@ impl Windows {
         Window {
             streams: 0,
             capacity: 1,
-            windows: self.clone(),
+            windows: Some(self.clone()),
         }
     }
 
@@ -74,12 +78,23 @@ impl Window {
         if self.streams < self.capacity {
             return None;
         }
-        if !self.windows.add() {
-            self.windows.remove(1);
-            return None;
+        match &self.windows {
+            Some(windows) if !windows.add() => {
+                windows.remove(1);
+                return None;
+            }
+            None if self.capacity > MAX_TRUSTED_STREAMS => return None,
+            _ => {}
         }
         self.capacity += 1;
         Some(VarInt::from_u32(self.capacity * STREAM_WINDOW))
+    }
+
+    /// Exempts this window from the shared limits.
+    pub(crate) fn trust(&mut self) {
+        if let Some(windows) = self.windows.take() {
+            windows.remove(self.capacity);
+        }
     }
 
     pub(crate) const fn stream_closed(&mut self) {
@@ -89,7 +104,9 @@ impl Window {
 
 impl Drop for Window {
     fn drop(&mut self) {
-        self.windows.remove(self.capacity);
+        if let Some(windows) = &self.windows {
+            windows.remove(self.capacity);
+        }
     }
 }
 

@@ -18,6 +18,12 @@ pub enum ConnectError {
     /// The peer was reached, but lost before it answered.
     #[error("the peer was reached and lost again: {0}")]
     Lost(ConnectionError),
+    /// The peer is connected to another process with the key of this node.
+    #[error("another running process uses the key of this node")]
+    DuplicateKey,
+    /// The listener of the peer does not admit this node.
+    #[error("the peer does not admit this node")]
+    NotAdmitted,
     /// The peer has no listener for this protocol.
     #[error("the peer was reached, but nothing there listens for {protocol}")]
     NotListening {

@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use quinn::{StoppedError, StreamId, VarInt};
-use tokio::sync::mpsc::OwnedPermit;
+use tokio::sync::mpsc::Sender;
 use tokio::sync::{Semaphore, watch};
 
 use super::{Connection, ConnectionError, Handle, Protocol};
@@ -22,7 +22,7 @@ use crate::quic::error::code;
 use crate::quic::tasks::TaskToken;
 use crate::quic::{admission, tls};
 
-/// Open streams of each end. Full: opening waits.
+/// Open streams of each end by default. Full: opening waits.
 pub(crate) const MAX_STREAMS: usize = 64;
 
 /// Interval of checks whether a connection may change its path; below most round trips.
@@ -46,6 +46,7 @@ pub(crate) struct ConnectionState {
     quic: watch::Sender<Option<quinn::Connection>>,
 
     pub(super) stream_permits: Arc<Semaphore>,
+    max_streams: AtomicUsize,
     /// Streams that were read to their end, and whose report the peer has not acknowledged yet.
     unreported: watch::Sender<usize>,
     /// Streams that were shut down and that the peer's application has not read to the end, and whether they have data.
@@ -53,7 +54,7 @@ pub(crate) struct ConnectionState {
     /// Whether one of them was given up with data in it.
     has_lost_data: AtomicBool,
     /// The flow-control window of the connection.
-    window: Mutex<Window>,
+    pub(super) window: Mutex<Window>,
 }
 
 impl ConnectionState {
@@ -73,6 +74,7 @@ impl ConnectionState {
             ended: watch::Sender::new(None),
             quic: watch::Sender::new(None),
             stream_permits: Arc::new(Semaphore::new(MAX_STREAMS)),
+            max_streams: AtomicUsize::new(MAX_STREAMS),
             unreported: watch::Sender::default(),
             undelivered: watch::Sender::default(),
             has_lost_data: AtomicBool::new(false),
@@ -173,11 +175,11 @@ impl ConnectionState {
         }
     }
 
-    /// Moves the connection to the best path until it ends. An inbound one goes to its listener through `permit`.
-    pub(crate) async fn run(self: Arc<Self>, alive: TaskToken, permit: Option<OwnedPermit<Connection>>) {
+    /// Moves the connection to the best path until it ends. An inbound one goes to `listener`.
+    pub(crate) async fn run(self: Arc<Self>, alive: TaskToken, listener: Option<Sender<Connection>>) {
         let mut migrating = None;
         let ended = tokio::select! {
-            ended = self.follow_paths(&mut migrating, permit) => ended,
+            ended = self.follow_paths(&mut migrating, listener) => ended,
             _ = admission::revoked(self.session.all.membership.as_ref(), self.session.peer) => Err(ConnectionError::Revoked),
         };
         if let Err(error) = ended {
@@ -193,7 +195,7 @@ impl ConnectionState {
     async fn follow_paths(
         self: &Arc<Self>,
         migrating: &mut Option<MigratingEndpoint>,
-        permit: Option<OwnedPermit<Connection>>,
+        listener: Option<Sender<Connection>>,
     ) -> Result<(), ConnectionError> {
         let (mut best, mut healthy) = (self.session.best(), self.session.healthy());
         let path = tokio::select! {
@@ -209,7 +211,7 @@ impl ConnectionState {
             let handshake = endpoint.connect(&self.id.name());
             connecting = Some(handshake.map_err(|_| ConnectionError::TransportClosed)?);
         }
-        let serving = self.serve(connecting, permit);
+        let serving = self.serve(connecting, listener);
         tokio::pin!(serving);
         let mut current = Some(path.mark_in_use(&self.session));
         // A server ignores packets from a new address until its handshake is complete. So the first path stays in use
@@ -262,7 +264,7 @@ impl ConnectionState {
     async fn serve(
         self: &Arc<Self>,
         connecting: Option<quinn::Connecting>,
-        permit: Option<OwnedPermit<Connection>>,
+        listener: Option<Sender<Connection>>,
     ) -> Result<(), ConnectionError> {
         if let Some(connecting) = connecting {
             let quic = connecting.await.map_err(|error| self.on_quic_error(&error))?;
@@ -271,11 +273,13 @@ impl ConnectionState {
         }
         let established = tokio::time::timeout(self.session.all.limits.stream_deadline, self.quic());
         let quic = established.await.map_err(|_| ConnectionError::ClosedByPeer)??;
-        if let Some(permit) = permit
-            && permit.send(Connection::new(self.clone())).is_closed()
-        {
-            // The listener is gone.
-            return Err(ConnectionError::LocallyClosed);
+        if let Some(listener) = listener {
+            // The queue had space at the request, but other connections may have arrived since.
+            let space = tokio::time::timeout(self.session.all.limits.stream_deadline, listener.reserve());
+            let space = space.await.ok().and_then(Result::ok);
+            space
+                .ok_or(ConnectionError::LocallyClosed)?
+                .send(Connection::new(self.clone()));
         }
         loop {
             let mut report = quic
@@ -307,6 +311,20 @@ impl ConnectionState {
     fn is_confirmed(&self) -> bool {
         self.stats()
             .is_some_and(|stats| stats.frame_rx.handshake_done > 0)
+    }
+
+    pub(super) fn raise_stream_limit(&self, streams: u16) {
+        let before = self.max_streams.fetch_max(streams.into(), Ordering::Relaxed);
+        let Some(added) = usize::from(streams).checked_sub(before) else {
+            return;
+        };
+        self.stream_permits.add_permits(added);
+        if let Some(quic) = self.current_quic() {
+            // A quarter more, as quinn grants new streams only in steps of an eighth.
+            let limit = VarInt::from_u32(u32::from(streams) * 5 / 4);
+            quic.set_max_concurrent_bi_streams(limit);
+            quic.set_max_concurrent_uni_streams(limit);
+        }
     }
 
     /// A stream was opened, by either end.

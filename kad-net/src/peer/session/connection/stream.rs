@@ -21,7 +21,7 @@ use crate::quic::error::code;
 /// everything. Dropping the stream earlier reports incomplete data to the peer ([`StreamError::Reset`]). A stream that
 /// was shut down is delivered even if it is dropped then, as long as the connection lasts.
 ///
-/// Writing waits while 512 KiB are unread by the peer's application. Errors are a [`StreamError`] inside an
+/// Writing waits while 2 MiB are unread by the peer's application. Errors are a [`StreamError`] inside an
 /// [`io::Error`]. Use `tokio::io::split` to read and write at the same time.
 pub struct Stream {
     send: SendStream,
@@ -102,6 +102,22 @@ impl Stream {
     #[must_use]
     pub fn peer(&self) -> kad_core::NodeId {
         self.handle.0.session.peer
+    }
+
+    /// Waits until the stream is shut down and the peer's node has all data. The future does not borrow the stream, so it
+    /// also notices a failure while nothing is written.
+    ///
+    /// # Errors
+    /// [`StreamError::Stopped`] if the peer stops reading before, or the end of the connection.
+    pub fn acknowledged(&self) -> impl Future<Output = Result<(), StreamError>> + Send + use<> {
+        let (stopped, state) = (self.send.stopped(), self.handle.0.clone());
+        async move {
+            match stopped.await {
+                Ok(None) => Ok(()),
+                Err(quinn::StoppedError::ConnectionLost(error)) => Err(state.on_quic_error(&error).into()),
+                _ => Err(StreamError::Stopped),
+            }
+        }
     }
 
     fn read_error(&mut self, error: ReadError) -> StreamError {
