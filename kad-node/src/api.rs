@@ -34,6 +34,7 @@ mod openapi;
 mod routes;
 mod server;
 mod status;
+mod tunnels;
 mod turns;
 pub mod types;
 
@@ -54,6 +55,7 @@ use self::metrics::Latencies;
 pub use self::server::{Listener, serve};
 use self::status::HealthCache;
 pub use self::status::STANDALONE_HINT;
+use self::tunnels::Tunnels;
 use self::turns::Queues;
 use self::types::Leaving;
 use crate::{ModePolicy, Node};
@@ -136,6 +138,7 @@ struct Shared {
     health: HealthCache,
     directories: Directories,
     queues: Queues,
+    tunnels: Tunnels,
     latencies: Latencies,
     /// Held while the node leaves, so that a second request waits.
     leave_turn: Mutex<()>,
@@ -154,6 +157,7 @@ impl Api {
             health: HealthCache::default(),
             directories: Directories::default(),
             queues: Queues::default(),
+            tunnels: Tunnels::default(),
             latencies: Latencies::new(&node),
             leave_turn: Mutex::default(),
             leaving: watch::Sender::default(),

@@ -1,6 +1,7 @@
 //! How a node reaches its network, and how others reach it.
 
 pub(crate) mod backoff;
+pub(crate) mod duplicate;
 pub(crate) mod firewall;
 pub(crate) mod interfaces;
 pub(crate) mod join;

@@ -100,6 +100,7 @@ mod observed;
 mod peer;
 pub mod pins;
 mod private;
+pub mod services;
 mod shared;
 mod storage;
 
@@ -146,8 +147,8 @@ pub use kad_net::nat::observation::NatMapping;
 pub use kad_net::peer_record::PeerRecord;
 pub use kad_net::quic::ConnectError as DialError;
 pub use kad_net::quic::{
-    BindError, Connection, ConnectionError, DatagramError, DatagramSocket, InvalidProtocol, ListenError,
-    Listener, PathKind, PathReport, Protocol, QuicAddress, QuicLimits, Stream, StreamError,
+    Admission, BindError, Connection, ConnectionError, DatagramError, DatagramSocket, InvalidProtocol,
+    ListenError, Listener, PathKind, PathReport, Protocol, QuicAddress, QuicLimits, Stream, StreamError,
 };
 pub use kad_net::wire::Scope;
 pub use kad_net::{Answer, Transport, TransportStats, WireAddress};

@@ -55,6 +55,7 @@ pub(crate) use self::version_cache::VersionCache;
 pub(crate) use self::watch::Subscriptions;
 pub use self::watch::{Change, Watch, WatchOptions};
 pub use self::write::PutOptions;
+use crate::connectivity::duplicate::Conflict;
 use crate::connectivity::mode::Reachability;
 use crate::engine::address_filter::{AddressFilter, IgnoredAddress};
 use crate::engine::driver::DriverCommand;
@@ -134,6 +135,8 @@ pub(crate) struct Inner<A> {
     pub(crate) quic: Option<Arc<QuicTransport>>,
     /// Connections of applications; only QUIC has them.
     pub(crate) connector: Option<PeerConnector>,
+    pub(crate) services: crate::services::State,
+    pub(crate) key_conflict: Receiver<Conflict>,
     pub(crate) running: Mutex<Option<ShutdownFn>>,
 }
 
@@ -181,6 +184,14 @@ impl<A: kad_net::WireAddress> Node<A> {
         Self {
             inner,
             task: Some(Arc::new(task)),
+        }
+    }
+
+    /// A handle for a task that ends with the background task, and so must not keep that task running.
+    pub(crate) fn for_background(&self) -> Self {
+        Self {
+            inner: self.inner.clone(),
+            task: None,
         }
     }
 
@@ -335,6 +346,26 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.inner.engine.stopped().await;
     }
 
+    /// Waits until this node is refused, within 30 s of its start, because another running process has its key. The
+    /// program should then [shut it down](Self::shutdown). In an open network, only the refusals of bootstrap nodes count.
+    pub async fn refused_as_duplicate(&self) {
+        let mut conflict = self.inner.key_conflict.clone();
+        if conflict
+            .wait_for(|conflict| *conflict == Conflict::AtStart)
+            .await
+            .is_err()
+        {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Whether this node has met another process with its key, or was refused for that reason, since its start.
+    #[must_use]
+    pub fn has_duplicate_key(&self) -> bool {
+        *self.inner.key_conflict.borrow() != Conflict::None
+            || self.inner.transport.transport_stats().has_duplicate_key
+    }
+
     /// The reason why the store accepts no records now, for instance a full disk or a hanging database; `None`
     /// while it works.
     #[must_use]
@@ -476,7 +507,10 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Stopped`] if it was called before.
     pub async fn shutdown(&self) -> Result<ShutdownReport, NodeError> {
-        if let Some(withdraw) = &self.inner.withdraw_record {
+        // Another process with this key still needs the record.
+        if let Some(withdraw) = &self.inner.withdraw_record
+            && !self.has_duplicate_key()
+        {
             withdraw().await;
         }
         // A shutdown that is cancelled before the driver gets the command can be repeated. A driver that has already

@@ -21,6 +21,7 @@ mod quotas;
 mod ranges;
 mod refusals;
 mod remote_store;
+mod services;
 mod shared_pins;
 mod slow_uplink;
 mod watches;

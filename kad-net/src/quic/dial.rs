@@ -238,7 +238,9 @@ pub(crate) async fn handshake(
                 admission::admit(membership, &connection).await?;
             }
             if !state.admit_process(&connection, found).await {
-                return Err(QuicError::unreachable("it is a second process with the peer's key"));
+                return Err(QuicError::unreachable(
+                    "it is a second process with the peer's key",
+                ));
             }
             return Ok((connection, found));
         }

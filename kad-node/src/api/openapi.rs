@@ -14,7 +14,10 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
 #[derive(OpenApi)]
 #[openapi(components(schemas(
     Alive,
+    ChangedService,
     Forgotten,
+    Forwarded,
+    Forwarding,
     Health,
     Leaving,
     Left,
@@ -34,8 +37,10 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     Providers,
     Record,
     Revoked,
+    Services,
     Status,
     StoredFile,
+    Tunnel,
     Unpinned,
     Written,
 )))]
@@ -104,6 +109,19 @@ fn operations() -> Vec<Operation> {
         op("delete /v1/providers/{topic}", "stopProviding", "Withdraw the announcement").json::<Written>(200),
         op("get /v1/providers/{topic}/watch", "watchProviders", "Events: providers (Providers), problem (Problem)")
             .query::<ProvidersQuery>().events(),
+        op("get /v1/services", "listServices", "List the services of this node and of all members").json::<Services>(200),
+        op("put /v1/services/{service}", "addService", "Add or replace a service of this node")
+            .query::<AddServiceQuery>().json::<ChangedService>(200),
+        op("delete /v1/services/{service}", "removeService", "Remove a service of this node, and end its tunnels")
+            .json::<ChangedService>(200),
+        op("post /v1/services/{service}/tunnel", "openTunnel", "Turn this connection into a tunnel to a service").upgrade(),
+        op("post /v1/services/{service}/forward", "forwardPort",
+            "Listen at a port while this response is read. Events: listening (Forwarding), connection (Forwarded)")
+            .query::<ForwardQuery>().events(),
+        op("post /v1/pipes", "listenForPipe", "Turn this connection into a tunnel to the first peer that connects")
+            .secret().query::<ListenQuery>().upgrade(),
+        op("post /v1/pipes/{listener}", "openPipe", "Turn this connection into a tunnel to a listening node").secret().upgrade(),
+        op("get /v1/tunnels/{number}", "watchTunnel", "Events: tunnel (Tunnel), until it has ended").events(),
         op("get /v1/lookups/{key}", "lookup", "Look up a key or a node id, and trace the requests").json::<Lookup>(200),
         op("get /metrics", "getMetrics", "Metrics for Prometheus")
             .content(200, "application/openmetrics-text", json!({ "type": "string" })),
@@ -163,6 +181,12 @@ impl Operation {
                     ("file", "get") => ("A key, `NAME` or `NAME@OWNER_ID`.", Some(&*key_or_name)),
                     ("name", _) => ("`NAME` or `NAME@OWNER_ID`.", Some(NAME)),
                     ("path", _) => ("A path in the directory. Its slashes need not be encoded.", None),
+                    ("service", _) => (
+                        "`NAME`, `NAME@MEMBER` or `NAME@ID`.",
+                        Some("^[a-z][a-z0-9_-]{0,39}(@[0-9a-zA-F_,-]+)?$"),
+                    ),
+                    ("listener", _) => ("The name of a member, or a node id.", None),
+                    ("number", _) => ("The `Kad-Tunnel` header of an upgrade.", Some("^[0-9]+$")),
                     ("topic", _) => ("A key, or any other text as a topic.", None),
                     _ => panic!("{name} has no description"),
                 };
@@ -232,11 +256,23 @@ impl Operation {
         self.content(200, "text/event-stream", json!({}))
     }
 
+    /// The tag lets tools skip routes that leave HTTP.
+    fn upgrade(mut self) -> Self {
+        self.fields["tags"] = json!(["tunnels"]);
+        self.response(101);
+        self.parameter(
+            "header",
+            "Upgrade",
+            "Required, with `Connection: Upgrade`.",
+            Some("^kad-tunnel$"),
+        )
+    }
+
     fn secret(self) -> Self {
         self.parameter(
             "header",
             "Kad-Secret",
-            "The secret of an encrypted file.",
+            "The secret of an encrypted file, or of an invitation.",
             Some(KEY),
         )
     }

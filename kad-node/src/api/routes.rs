@@ -8,6 +8,8 @@ mod node;
 mod pins;
 mod providers;
 mod records;
+mod services;
+mod tunnels;
 
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use axum::http::HeaderName;
 use axum::http::header::{
     CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
 };
-use axum::routing::{delete, get, post};
+use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use kad_core::{Keypair, NodeId};
 
@@ -61,6 +63,13 @@ pub(super) fn all() -> Router<Api> {
         .route("/v1/records/{record}/watch", get(records::watch))
         .route("/v1/providers/{topic}", get(providers::list).put(providers::add).delete(providers::remove))
         .route("/v1/providers/{topic}/watch", get(providers::watch))
+        .route("/v1/services", get(services::list))
+        .route("/v1/services/{service}", put(services::add).delete(services::remove))
+        .route("/v1/services/{service}/tunnel", post(services::connect))
+        .route("/v1/services/{service}/forward", post(services::forward))
+        .route("/v1/pipes", post(services::listen))
+        .route("/v1/pipes/{listener}", post(services::connect_pipe))
+        .route("/v1/tunnels/{number}", get(tunnels::follow))
         .route("/v1/lookups/{key}", get(lookups::lookup))
         .route("/v1/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI)))
         .route("/metrics", get(metrics::respond))

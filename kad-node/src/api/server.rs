@@ -78,7 +78,7 @@ impl<S: Sync> FromRequestParts<S> for Connection {
     }
 }
 
-/// Serves HTTP/1.1 until the future is dropped, which closes all connections.
+/// Serves HTTP/1.1 until the future is dropped, which closes all connections except tunnels.
 ///
 /// A client has 8 s for its headers. With 2,048 connections, or without a free file descriptor, the oldest idle
 /// connection is closed for a new connection.
@@ -119,7 +119,7 @@ pub async fn serve(listener: impl Into<Listener>, router: Router) {
     }
 }
 
-async fn serve_connection(mut stream: Stream, connection: Connection, router: Router) {
+async fn serve_connection(stream: Stream, connection: Connection, router: Router) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(connection.clone());
@@ -129,17 +129,22 @@ async fn serve_connection(mut stream: Stream, connection: Connection, router: Ro
             response.await
         }
     });
-    let serving = http1::Builder::new()
+    let mut serving = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(MAX_BUFFER)
-        .serve_connection(TokioIo::new(&mut stream), service);
+        .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades();
     let served = tokio::select! {
-        served = serving => served,
+        served = &mut serving => served,
         () = connection.closing.notified() => return,
     };
     match served {
         Ok(()) => {
+            // After an upgrade, a tunnel has the socket.
+            let Some(mut stream) = serving.into_parts().map(|parts| parts.io.into_inner()) else {
+                return;
+            };
             // The client may have closed its end already.
             let _ = stream.shutdown().await;
             let _ = timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;

@@ -98,7 +98,7 @@ impl Api {
                 "the peers' clocks differ from the local clock by {offset:+} s; set the clock, for instance with NTP"
             ));
         }
-        if stats.transport.has_duplicate_key {
+        if self.node.has_duplicate_key() {
             warnings.push(
                 "another node has used this node's key; stop the copy, then restart the original".to_owned(),
             );

@@ -7,6 +7,7 @@ mod members;
 mod node;
 mod problem;
 mod records;
+mod services;
 mod time;
 
 pub use self::files::*;
@@ -14,9 +15,10 @@ pub use self::members::*;
 pub use self::node::*;
 pub use self::problem::*;
 pub use self::records::*;
+pub use self::services::*;
 pub use self::time::*;
 
-/// The request header with the secret of an encrypted file: the 64 digits after the `#` of its reference.
+/// The request header with the secret of an encrypted file or of an invitation: the 64 digits after the `#`.
 pub const SECRET_HEADER: &str = "kad-secret";
 
 /// The request header with the private key of a network's authority: the 64 digits of its key file.

@@ -18,6 +18,7 @@ use super::local_network::LocalNetwork;
 use super::open_store::OpenStore;
 use super::shutdown::Supervisor;
 use crate::clock::Clock;
+use crate::connectivity::duplicate::{self, Conflict};
 use crate::connectivity::join::{Joiner, ReachabilityCheck};
 #[cfg(feature = "mainline")]
 use crate::connectivity::mainline::{Dht, Rendezvous, Search};
@@ -36,7 +37,7 @@ use crate::members::upkeep;
 use crate::node::{Inner, PeerConnector, Subscriptions, Transfers, WithdrawRecord};
 use crate::pins::pinner;
 use crate::shared::gossip;
-use crate::{Mode, ModePolicy, Node, SpawnError};
+use crate::{Mode, ModePolicy, Node, SpawnError, services};
 
 /// Commands that wait for the driver; further callers wait until there is space.
 const MAX_COMMANDS: usize = 256;
@@ -82,6 +83,16 @@ impl Builder {
             membership,
             ..
         } = store;
+
+        let (conflict_sender, key_conflict) = watch::channel(Conflict::None);
+        if let Some(signs) = quic.as_ref().map(|quic| quic.key_conflicts()) {
+            tokio::spawn(duplicate::detect(
+                signs,
+                config.network_kind,
+                self.peers.clone(),
+                conflict_sender,
+            ));
+        }
 
         let clock = Clock::new();
         let (command_sender, commands) = mpsc::channel(MAX_COMMANDS);
@@ -273,10 +284,20 @@ impl Builder {
             transport,
             quic,
             connector,
+            services: services::State::default(),
+            key_conflict,
             running: Mutex::new(Some(running)),
         };
-        Ok(Node::new(inner, |node| async move {
-            tokio::join!(pinner::run(node.clone()), gossip::run(&node), upkeep::run(&node));
+        Ok(Node::new(inner, |node| {
+            let services = services::run(&node);
+            async move {
+                tokio::join!(
+                    services,
+                    pinner::run(node.clone()),
+                    gossip::run(&node),
+                    upkeep::run(&node)
+                );
+            }
         }))
     }
 

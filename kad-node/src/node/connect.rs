@@ -14,7 +14,7 @@ use kad_core::{Contact, NodeId, outcome};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
-    self, AddressHints, Connection, Listener, PathReport, Protocol, QuicAddress, QuicTransport,
+    self, AddressHints, Admission, Connection, Listener, PathReport, Protocol, QuicAddress, QuicTransport,
 };
 use kad_net::{Transport as _, WireAddress as _};
 use tokio::sync::{broadcast::error::RecvError, watch};
@@ -307,6 +307,19 @@ impl Node<QuicAddress> {
     /// [`ConnectError::Listen`] if there already is a listener for the protocol.
     pub fn listen(&self, protocol: Protocol) -> Result<Listener, ConnectError> {
         Ok(self.connector()?.transport.listen(protocol)?)
+    }
+
+    /// Like [`listen`](Self::listen), for the peers that `rule` admits. Other peers are refused before anything is reserved
+    /// for them. `rule` must return at once.
+    ///
+    /// # Errors
+    /// As for [`listen`](Self::listen).
+    pub fn listen_with(
+        &self,
+        protocol: Protocol,
+        rule: impl Fn(NodeId) -> Admission + Send + Sync + 'static,
+    ) -> Result<Listener, ConnectError> {
+        Ok(self.connector()?.transport.listen_with(protocol, rule)?)
     }
 
     fn connector(&self) -> Result<&PeerConnector, ConnectError> {

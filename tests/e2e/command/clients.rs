@@ -168,7 +168,7 @@ fn signals_end_a_command_that_waits_for_the_network_at_once() {
     for arguments in [
         &["connect", &id][..],
         &["listen"],
-        &["forward", &id, "127.0.0.1:0:80"],
+        &["forward", &format!("web@{id}"), "0"],
     ] {
         for (signal, code) in [(Signal::SIGINT, 130), (Signal::SIGTERM, 143)] {
             let silent = UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -162,7 +162,7 @@ async fn a_suspended_command_accepts_the_answer_that_arrived_meanwhile() {
 }
 
 #[test]
-fn two_nodes_with_one_key_both_warn() {
+fn a_second_node_with_one_key_exits_with_that_reason() {
     let dir = tempfile::tempdir().unwrap();
     let (data, copied) = (dir.path().join("data"), dir.path().join("copied"));
     let mut neighbour = Daemon::start::<&str>(&[]);
@@ -170,15 +170,19 @@ fn two_nodes_with_one_key_both_warn() {
     neighbour.wait_for_contact(&original.id);
     fs::create_dir(&copied).unwrap();
     fs::copy(data.join("key"), copied.join("key")).unwrap();
-    let mut copy = Daemon::with_data(&copied, Some(&neighbour));
-    assert_eq!(copy.id, original.id);
-    for (daemon, data) in [(&mut original, &data), (&mut copy, &copied)] {
-        daemon.wait_for_log("another node is using this node's key");
-        let status = run(&["status", "--data", path(data)]);
-        let status = String::from_utf8_lossy(&status.stdout);
-        assert!(
-            status.contains("another node has used this node's key"),
-            "{status}"
+    for through in [&neighbour, &original] {
+        let (status, last_line) = Daemon::with_data(&copied, Some(through)).wait();
+        assert_eq!(status, Some(2));
+        assert_eq!(
+            last_line["detail"],
+            "another running process uses the key of this node"
         );
     }
+    neighbour.wait_for_log("a second process with the key of a connected peer was refused");
+    original.wait_for_log("another node is using this node's key");
+    let status = String::from_utf8(original.run(&["status"]).stdout).unwrap();
+    assert!(
+        status.contains("another node has used this node's key"),
+        "{status}"
+    );
 }

@@ -1,7 +1,9 @@
-//! `forward`.
+//! `service`, `forward`, and `connect` to a service, outside a network of members.
 
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::net::UnixListener;
+use std::path::Path;
 use std::process::{Child, ChildStdout, Stdio};
 use std::thread;
 
@@ -9,10 +11,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::command::process::{Daemon, kad_node, noise, run_with_input, text};
+use crate::command::process::{Daemon, feed, http, noise, outcome, run, run_with_input, text, until};
 
 /// A service that reads all data and sends it back in reverse order.
-pub(crate) fn reversing_service() -> u16 {
+fn reversing_service() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
@@ -42,72 +44,108 @@ fn ask(at: &str, question: &[u8]) -> Vec<u8> {
     answer
 }
 
+/// The daemons `home` and `laptop` of an open network, and the address of a service that only `laptop` may use.
+fn with_service(dir: &Path, target: &str) -> (Daemon, Daemon, String) {
+    let laptop = Daemon::start_in(&dir.join("laptop"), &["--network-kind=open", "--api=127.0.0.1:0"]);
+    let home = Daemon::start_in(&dir.join("home"), &["--network-kind=open", &laptop.bootstrap()]);
+    let added = home
+        .run(&["service", "add", "web", target, "--allow", &laptop.id, "--json"])
+        .json();
+    (home, laptop, text(&added["address"]))
+}
+
 #[test]
-fn allowed_ports_of_a_peer_are_forwarded_and_others_are_refused() {
-    let (allowed, forbidden) = (reversing_service().to_string(), reversing_service().to_string());
-    let first = Daemon::start::<&str>(&[]);
-    let at = format!("--bootstrap={}", first.address);
-    let config = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(
-        &config,
-        format!("from = ['anyone']\nallow_forward = ['{allowed}']"),
+fn a_service_serves_its_allowed_peer_and_refuses_others_with_the_reason() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut home, laptop, web) = with_service(dir.path(), &reversing_service().to_string());
+    let forwarding = Forwarding::start(&laptop, &web);
+    thread::scope(|scope| {
+        for n in 0..8 {
+            let (at, mut connect) = (&forwarding.at, laptop.command(&["connect", &web]));
+            scope.spawn(move || {
+                let question = noise(n as u64, 100_000 * n);
+                let answer: Vec<_> = question.iter().rev().copied().collect();
+                assert!(ask(at, &question) == answer && feed(&mut connect, &question).bytes() == answer);
+            });
+        }
+    });
+    assert_eq!(
+        feed(&mut home.command(&["connect", "web"]), b"drawer").bytes(),
+        b"reward"
+    );
+    let stranger = run(&["connect", &web, &laptop.bootstrap()]).failure(1);
+    assert!(
+        stranger.contains("does not admit") && stranger.contains("--allow"),
+        "{stranger}"
+    );
+    home.wait_for_log("a peer that is not admitted was refused");
+    // An announcement alone leads nowhere, and a service needs a list of peers.
+    assert!(laptop.run(&["forward", "web", "0"]).failure(2).contains("web@ID"));
+    assert!(
+        home.run(&["service", "add", "ssh", "22"])
+            .failure(2)
+            .contains("--allow")
+    );
+    let report = forwarding.ends();
+    assert_eq!(
+        (&report["connections"], &report["sent"]),
+        (&8.into(), &2_800_000.into())
+    );
+
+    home.run(&[
+        "service",
+        "add",
+        "web",
+        &reversing_service().to_string(),
+        "--allow=anyone",
+    ])
+    .text();
+    assert_eq!(
+        run_with_input(&["connect", &web, "-q", &laptop.bootstrap()], b"drawer").bytes(),
+        b"reward"
+    );
+    home.run(&["service", "rm", "web"]).text();
+    assert!(laptop.run(&["connect", &web]).failure(1).contains("service add"));
+    assert!(home.pins().is_empty());
+}
+
+#[test]
+fn an_upgrade_reaches_a_unix_socket_and_a_token_reaches_only_this_machine() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("web.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let _ = std::io::copy(&mut &stream, &mut &stream);
+        }
+    });
+    let (home, laptop, web) = with_service(dir.path(), socket.to_str().unwrap());
+    let (api, token) = (text(&laptop.started["api"]), laptop.run(&["token"]).text());
+    let headers = format!("Host: localhost\r\nAuthorization: Bearer {}", token.trim());
+    let mut stream = TcpStream::connect(&api).unwrap();
+    let upgrade = "Connection: Upgrade\r\nUpgrade: kad-tunnel";
+    write!(
+        stream,
+        "POST /v1/services/{web}/tunnel HTTP/1.1\r\n{upgrade}\r\n{headers}\r\n\r\n"
     )
     .unwrap();
-    let daemon = Daemon::start(&[&at, "--config", config.path().to_str().unwrap()]);
-    let child = kad_node()
-        .args(["forward", &daemon.id, "--json", "--bootstrap", &first.address])
-        .args([format!("0:{allowed}"), format!("127.0.0.1:0:127.0.0.1:{allowed}")])
-        .args([format!("0:{forbidden}"), format!("0:localhost:{allowed}")])
-        .spawn()
-        .unwrap();
-    let mut forwarding = KillOnDrop(child);
-    let child = &mut forwarding.0;
-    let mut line = String::new();
-    let mut stdout = BufReader::new(child.stdout.take().unwrap());
-    stdout.read_line(&mut line).unwrap();
-    let report: Value = serde_json::from_str(&line).unwrap();
-    let local = |n: usize| text(&report["forwards"][n]["listen"]);
-    let asking: Vec<_> = (0..8)
-        .map(|n| {
-            let at = local(n % 2);
-            thread::spawn(move || {
-                let question = noise(n as u64, 100_000 * n);
-                let mut answer = ask(&at, &question);
-                answer.reverse();
-                assert!(answer == question, "connection {n}");
-            })
-        })
-        .collect();
-    for asking in asking {
-        asking.join().unwrap();
-    }
-    assert_eq!(ask(&local(2), b"hello"), b"");
-    assert_eq!(ask(&local(3), b"hello"), b"", "another name of the allowed port");
-    let at = format!("--bootstrap={}", first.address);
-    let piped = run_with_input(&["connect", &daemon.id, "--to", &allowed, &at], b"drawer");
-    assert_eq!(piped.status.code(), Some(0), "{}", piped.stderr);
-    assert_eq!(piped.stdout, b"reward");
-    let refused = run_with_input(&["connect", &daemon.id, "--to", &forbidden, &at], b"drawer");
-    assert_eq!(refused.status.code(), Some(1), "{}", refused.stderr);
+    let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+    let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
     assert!(
-        refused.stderr.contains("does not allow forwarding to"),
-        "{}",
-        refused.stderr
+        head[0].contains("101") && head.contains(&format!("kad-peer: {}", home.id)),
+        "{head:?}"
     );
-    kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), Signal::SIGINT).unwrap();
-    let mut rest = String::new();
-    stdout.read_to_string(&mut rest).unwrap();
-    let mut errors = String::new();
-    child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
-    assert_eq!(child.wait().unwrap().code(), Some(0), "{errors}");
-    let report: Value = serde_json::from_str(rest.lines().last().unwrap()).unwrap();
-    assert_eq!(
-        (&report["connections"], &report["failed"]),
-        (&8.into(), &2.into()),
-        "{errors}"
-    );
-    assert_eq!(report["sent"], 2_800_000);
-    assert!(errors.contains("does not allow forwarding to"), "{errors}");
+    send_half(&stream);
+    stream.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(std::io::read_to_string(stream).unwrap(), "half");
+    for (request, status) in [
+        ("PUT /v1/services/db?allow=anyone&target=192.0.2.1:5432", "403"),
+        ("PUT /v1/services/db?allow=anyone&target=127.0.0.1:1", "200"),
+        ("POST /v1/services/db/forward?listen=0.0.0.0:0", "403"),
+        ("POST /v1/services/db/tunnel", "400"),
+    ] {
+        assert_eq!(&http(&api, request, &headers)[9..12], status, "{request}");
+    }
 }
 
 /// A child that is killed when it is dropped.
@@ -130,10 +168,9 @@ struct Forwarding {
 }
 
 impl Forwarding {
-    fn start(bootstrap: &Daemon, id: &str, port: u16) -> Self {
-        let mut child = kad_node()
-            .args(["forward", id, &format!("0:{port}"), "--json"])
-            .args(["--bootstrap", &bootstrap.address])
+    fn start(daemon: &Daemon, service: &str) -> Self {
+        let mut child = daemon
+            .command(&["forward", service, "0", "--json"])
             .stderr(Stdio::inherit())
             .spawn()
             .unwrap();
@@ -142,7 +179,7 @@ impl Forwarding {
         let mut line = String::new();
         stdout.read_line(&mut line).unwrap();
         let report: Value = serde_json::from_str(&line).unwrap();
-        let at = text(&report["forwards"][0]["listen"]);
+        let at = text(&report["listen"]);
         Self { child, stdout, at }
     }
 
@@ -181,15 +218,9 @@ fn is_reset(mut stream: TcpStream) {
 fn a_connection_that_is_reset_at_one_end_is_reset_at_the_other() {
     let service = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = service.local_addr().unwrap().port();
-    let first = Daemon::start::<&str>(&[]);
-    let daemon = Daemon::start(&[
-        "--bootstrap",
-        &first.address,
-        "--from=anyone",
-        "--allow-forward",
-        &port.to_string(),
-    ]);
-    let forwarding = Forwarding::start(&first, &daemon.id, port);
+    let dir = tempfile::tempdir().unwrap();
+    let (_home, laptop, web) = with_service(dir.path(), &port.to_string());
+    let forwarding = Forwarding::start(&laptop, &web);
     let pair = || {
         let near = TcpStream::connect(&forwarding.at).unwrap();
         let (far, _) = service.accept().unwrap();
@@ -210,6 +241,16 @@ fn a_connection_that_is_reset_at_one_end_is_reset_at_the_other() {
     reset(near);
     is_reset(far);
 
+    // A pipe cannot be reset, so the exit status reports it.
+    let connecting = laptop
+        .command(&["connect", &web])
+        .stdin(Stdio::piped())
+        .spawn()
+        .unwrap();
+    connecting.stdin.as_ref().unwrap().write_all(b"half").unwrap();
+    reset(service.accept().unwrap().0);
+    assert!(outcome(connecting).failure(1).contains("ended early"));
+
     // An interrupt resets open connections too.
     let (near, far) = pair();
     send_half(&far);
@@ -220,39 +261,33 @@ fn a_connection_that_is_reset_at_one_end_is_reset_at_the_other() {
 }
 
 #[test]
-fn forwarding_reconnects_to_a_restarted_peer_and_reports_all_paths() {
+fn a_service_and_a_forwarded_port_outlast_restarts_of_both_nodes() {
     let dir = tempfile::tempdir().unwrap();
-    let service = reversing_service();
-    let first = Daemon::start::<&str>(&[]);
-    let arguments = [
-        format!("--data={}", dir.path().display()),
-        format!("--bootstrap={}", first.address),
-        format!("--allow-forward={service}"),
-        "--from=anyone".to_owned(),
-    ];
-    let daemon = Daemon::start(&arguments);
-    let (id, address) = (daemon.id.clone(), daemon.address.clone());
-    let forwarding = Forwarding::start(&first, &id, service);
-    assert_eq!(ask(&forwarding.at, b"drawer"), b"reward");
-    assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
-    let mut daemon = Daemon::start_at(&address, &arguments);
-    assert_eq!(daemon.id, id);
-    // The first request detects that the peer was lost.
-    assert_eq!(ask(&forwarding.at, b"reviled"), b"deliver");
-    // A killed process leaves connections that the next one does not know.
-    daemon.kill();
-    let _daemon = Daemon::start_at(&address, &arguments);
+    let (mut home, laptop, web) = with_service(dir.path(), &reversing_service().to_string());
+    let forwarding = Forwarding::start(&laptop, &web);
+    let restart = |daemon: Daemon, signal| {
+        let (address, data) = (daemon.address.clone(), text(&daemon.started["data"]));
+        daemon.signal(signal);
+        match signal {
+            Signal::SIGKILL => drop(daemon),
+            _ => drop(daemon.wait()),
+        }
+        Daemon::start_at(&address, &["--data", &data])
+    };
+    // A killed process leaves connections that the next process does not know.
+    for signal in [Signal::SIGTERM, Signal::SIGKILL] {
+        home = restart(home, signal);
+        assert_eq!(
+            home.run(&["service", "ls", "--json"]).json()["services"][0]["state"],
+            "up"
+        );
+        assert_eq!(ask(&forwarding.at, b"drawer"), b"reward");
+    }
+    let (address, data) = (laptop.address.clone(), text(&laptop.started["data"]));
+    drop(laptop);
+    let _laptop = Daemon::start_at(&address, &["--data", &data, &home.bootstrap()]);
+    until("the port is open again", || {
+        TcpStream::connect(&forwarding.at).is_ok()
+    });
     assert_eq!(ask(&forwarding.at, b"stressed"), b"desserts");
-    let report = forwarding.ends();
-    assert_eq!(
-        (&report["connections"], &report["failed"]),
-        (&3.into(), &0.into()),
-        "{report}"
-    );
-    let paths = report["paths"].as_array().unwrap();
-    let found = paths.iter().filter(|path| path["kind"].is_string()).count();
-    assert!(
-        found >= 2 && paths.last().unwrap()["kind"].is_string(),
-        "{report}"
-    );
 }

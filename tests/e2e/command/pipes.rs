@@ -15,10 +15,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::command::forwarding::reversing_service;
 use crate::command::outcome::Outcome;
 use crate::command::process::{
-    Daemon, finish, kad_node, kad_node_under_nohup, noise, outcome, path, run, run_with_input, text,
+    Daemon, feed, finish, kad_node, kad_node_under_nohup, noise, outcome, path, run, run_with_input, text,
 };
 
 /// Limit on the run time of a listener. It is killed then, so that tests that wait for its output fail.
@@ -53,12 +52,15 @@ impl Listening {
     }
 
     fn spawn(command: &mut Command, daemon: &Daemon, arguments: &[&str]) -> Self {
-        let mut child = command
+        command
             .args(["listen", "--json", "--listen", "127.0.0.1:0"])
             .args(["--bootstrap", &daemon.address])
-            .args(arguments)
-            .spawn()
-            .unwrap();
+            .args(arguments);
+        Self::of(command)
+    }
+
+    fn of(command: &mut Command) -> Self {
+        let mut child = command.spawn().unwrap();
         let (watched, watch) = mpsc::sync_channel::<()>(1);
         let pid = Pid::from_raw(i32::try_from(child.id()).unwrap());
         thread::spawn(move || {
@@ -201,25 +203,21 @@ fn a_listener_with_keep_serves_several_peers_and_refuses_strangers() {
     let key = dir.path().join("friend.key");
     let friend = text(&run(&["key", "new", "--out", path(&key), "--json"]).json()["id"]);
     let daemon = Daemon::start::<&str>(&[]);
-    let mut listening = Listening::start(&daemon, &["chat/1", "--keep", "--from", &friend]);
+    let mut listening = Listening::start(&daemon, &["--keep", "--from", &friend]);
     let id = listening.id.clone();
     let at = format!("--bootstrap={}", daemon.address);
-    let connect = ["connect", &id, "chat/1", &at, "--identity", path(&key)];
+    let connect = ["connect", &id, &at, "--identity", path(&key)];
     drop(listening.stdin.take());
     for word in ["one", "two"] {
         let connected = run_with_input(&connect, word.as_bytes());
         assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
         assert_eq!(listening.reads(3), word.as_bytes());
-        assert!(connected.stderr.contains("looking for ") && connected.stderr.contains("connected"));
+        assert!(connected.stderr.contains("connected"));
     }
-    let stranger = run_with_input(&["connect", &id, "chat/1", &at, "--json"], b"three");
+    let stranger = run_with_input(&["connect", &id, &at, "--json"], b"three");
     assert_eq!(stranger.status.code(), Some(1), "{}", stranger.stderr);
     let error = text(&object(&stranger.stderr)["hint"]);
     assert!(error.contains("--from"), "{error}");
-    // For another protocol, there is an error at once.
-    let wrong = run_with_input(&["connect", &id, "other/1", &at, "--identity", path(&key)], b"");
-    assert_eq!(wrong.status.code(), Some(1));
-    assert!(wrong.stderr.contains("listens for other/1"), "{}", wrong.stderr);
 }
 
 #[test]
@@ -315,61 +313,39 @@ fn an_interrupted_pipe_fails_at_both_ends() {
 fn a_listener_admits_only_the_peer_that_has_its_invitation() {
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
-    let port = reversing_service().to_string();
-    let mut listening = Listening::start(&daemon, &["--keep", "--allow-forward", &port]);
-    assert_ne!(listening.peer, listening.id);
+    let mut listening = Listening::start(&daemon, &[]);
     drop(listening.stdin.take());
-    for to in [&[][..], &["--to", &port]] {
-        let stranger = piped(
-            &[&["connect", &listening.id, &at], to].concat(),
-            b"who are you".to_vec(),
-        );
-        assert_eq!((stranger.status.code(), stranger.stdout.len()), (Some(1), 0));
-        assert!(
-            stranger.stderr.contains("the peer does not admit this id"),
-            "{}",
-            stranger.stderr
-        );
+    for guess in [
+        listening.id.clone(),
+        format!("{}#{}", listening.id, "ab".repeat(32)),
+    ] {
+        let error = piped(&["connect", &guess, &at], b"who are you".to_vec()).failure(1);
+        assert!(error.contains("give the invitation"), "{error}");
     }
+    let cut = &listening.peer[..listening.peer.len() - 1];
+    let error = run(&["connect", cut, &at]).failure(2);
+    assert!(
+        error.contains("incomplete") && !error.contains(&cut[65..]),
+        "{error}"
+    );
     let friend = run_with_input(&["connect", &listening.peer, &at], b"drawer");
     assert_eq!(friend.status.code(), Some(0), "{}", friend.stderr);
     assert_eq!(listening.reads(6), b"drawer");
-    let forwarded = run_with_input(&["connect", &listening.peer, "--to", &port, &at], b"drawer");
-    assert_eq!(forwarded.stdout, b"reward", "{}", forwarded.stderr);
 }
 
 #[test]
-fn a_refused_peer_gets_the_reason_and_a_public_key_in_place_of_an_id_is_explained() {
+fn pipes_go_through_running_nodes_also_within_one_node() {
     let dir = tempfile::tempdir().unwrap();
-    let key = dir.path().join("friend.key");
-    let friend = run(&["key", "new", "--out", path(&key), "--json"]).json();
-    let (id, public_key) = (text(&friend["id"]), text(&friend["public_key"]));
-    let first = Daemon::start::<&str>(&[]);
-    let at = format!("--bootstrap={}", first.address);
-    let port = reversing_service().to_string();
-    let arguments = ["--from", &public_key, "--allow-forward", &port];
-    let mut listening = Listening::start(&first, &arguments);
-    for to in [&[][..], &["--to", &port]] {
-        let refused = [&["connect", &listening.id, &at, "--identity", path(&key)], to].concat();
-        let refused = piped(&refused, b"let me in".to_vec());
-        assert_eq!(refused.status.code(), Some(1), "{}", refused.stderr);
-        let why = format!("the peer does not admit this id, {id}");
-        assert!(refused.stderr.contains(&why), "{}", refused.stderr);
-        assert!(
-            refused.stderr.contains(&format!("this is {id}")),
-            "{}",
-            refused.stderr
-        );
+    let home = Daemon::with_data(&dir.path().join("home"), None);
+    let laptop = Daemon::with_data(&dir.path().join("laptop"), Some(&home));
+    let mut listening = Listening::of(&mut home.command(&["listen", "--json", "--keep"]));
+    assert_eq!(listening.id, home.id);
+    for caller in [&laptop, &home] {
+        let connected = feed(&mut caller.command(&["connect", &listening.peer]), b"drawer");
+        assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
+        assert_eq!(listening.reads(6), b"drawer");
+        assert_eq!(listening.next_json()["peer"], caller.id.as_str());
     }
-    let mut report = String::new();
-    while !report.contains(&id) {
-        report.clear();
-        assert!(
-            listening.stderr.read_line(&mut report).unwrap() > 0,
-            "there is no message about it"
-        );
-    }
-    assert!(report.contains("--from names its public key"), "{report}");
 }
 
 /// Runs a command to its end, with input that it may leave unread.
@@ -395,7 +371,7 @@ async fn a_peer_that_opens_no_stream_does_not_block_a_listener() {
         .unwrap();
     stranger.joined().await.unwrap();
     let id: kad_core::NodeId = listening.id.parse().unwrap();
-    let protocol: Protocol = "nautilus-kad/pipe/2".parse().unwrap();
+    let protocol: Protocol = "nautilus-kad/pipe/3".parse().unwrap();
     // A node publishes its addresses some time after it has printed its id.
     let silent = loop {
         match stranger.connect(id, protocol.clone()).await {
@@ -418,8 +394,6 @@ async fn a_peer_that_opens_no_stream_does_not_block_a_listener() {
 #[test]
 fn failed_connections_are_explained_with_a_remedy() {
     let dir = tempfile::tempdir().unwrap();
-    let key = dir.path().join("own.key");
-    let own = text(&run(&["key", "new", "--out", path(&key), "--json"]).json()["id"]);
     let config = dir.path().join("node.toml");
     fs::write(&config, "allow_forward = [\"22\"]").unwrap();
     let daemon = Daemon::start::<&str>(&[]);
@@ -431,8 +405,6 @@ fn failed_connections_are_explained_with_a_remedy() {
         "{}",
         unknown.stderr
     );
-    let itself = run_with_input(&["connect", &own, &at, "--identity", path(&key)], b"");
-    assert_eq!(itself.status.code(), Some(2), "{}", itself.stderr);
     let not_listening = run_with_input(&["connect", &daemon.id, &at], b"");
     assert_eq!(not_listening.status.code(), Some(1));
     assert!(
@@ -441,20 +413,20 @@ fn failed_connections_are_explained_with_a_remedy() {
         not_listening.stderr
     );
     for (arguments, why) in [
-        (vec!["run", "--from", own.as_str()], "--allow-forward"),
-        (vec!["run", "--allow-forward", "ssh"], "port"),
-        (vec!["run", "--allow-forward", "22"], "--from anyone"),
-        (vec!["run", "--config", path(&config)], "--from anyone"),
-        (vec!["forward", own.as_str(), "22"], "LOCAL_PORT:REMOTE_PORT"),
-        (vec!["connect", own.as_str(), ""], "1 to 64"),
+        (vec!["run", "--config", path(&config)], "kad-node service add"),
+        (vec!["service", "add", "22", "ssh"], "begins with a letter"),
+        (vec!["service", "add", "ssh", "0"], "1 to 65535"),
+        (vec!["service", "add", "ssh", "::1:22"], "in brackets"),
+        (vec!["forward", "web", "8080:80"], "IP:PORT"),
+        (vec!["connect", "web@"], "name of a member"),
     ] {
         let refused = run(&arguments);
         assert_eq!(refused.status.code(), Some(2), "{}", refused.stderr);
         assert!(refused.stderr.contains(why), "{}", refused.stderr);
     }
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let spec = format!("{}:22", taken.local_addr().unwrap().port());
-    let busy = run(&["forward", &daemon.id, &spec, &at]);
+    let spec = taken.local_addr().unwrap().port().to_string();
+    let busy = run(&["forward", &format!("web@{}", daemon.id), &spec, &at]);
     assert_eq!(busy.status.code(), Some(2));
     assert!(busy.stderr.contains("another local port"), "{}", busy.stderr);
 }

@@ -53,7 +53,7 @@ fn invalid_arguments() {
     );
     refused(&["put", "-", "--parity", "10"], &["DATA+PARITY", "10+6"]);
     refused(&["put", "-", "--parity", "10+129"], &["1 to 128 parity chunks"]);
-    refused(&["run", "--allow-forward", "53/udp"], &["UDP is not supported"]);
+    refused(&["service", "add", "dns", "53/udp"], &["UDP is not supported"]);
     refused(&["run", "--api", "127.0.0.1:0"], &["needs a data directory"]);
     refused(&["put", "a", "b"], &["unexpected argument"]);
     refused(&["lookup", "no"], &["64 hexadecimal digits"]);
@@ -65,7 +65,7 @@ fn invalid_arguments() {
         &["ping", "nowhere.invalid:1"],
         &["cannot be resolved", "IP address"],
     );
-    refused(&["connect", KEY, "22"], &["not a port", "--to 22"]);
+    refused(&["connect", "home:22"], &["SERVICE@MEMBER"]);
     refused(&["get", KEY, "--max-bytes", "much"], &["500GB"]);
     refused(
         &["get", KEY, "--bootstrap", "mainline:key"],

@@ -193,7 +193,9 @@ impl Connection {
     /// Closes the connection at once, for all clones. Data that the peer has not received is lost.
     pub fn abort(&self) {
         let state = self.state();
-        state.session.close_connection(state, ConnectionError::LocallyClosed);
+        state
+            .session
+            .close_connection(state, ConnectionError::LocallyClosed);
     }
 
     /// Closes the connection once the peer's application has read every stream that was shut down. Returns whether it

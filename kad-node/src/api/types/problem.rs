@@ -34,11 +34,13 @@ pub enum Code {
     Unauthorized,
     /// 403: the host, the origin or the token does not allow this request.
     Forbidden,
-    /// 403: the record or name belongs to another node.
+    /// 403: the record, name or service belongs to another node.
     NotOwner,
+    /// 403: the service or the listener of a peer does not admit this node.
+    NotAdmitted,
     /// 403: the secret is missing or wrong, or the file is not encrypted.
     WrongSecret,
-    /// 404: the closest nodes have answered, and have nothing under this key.
+    /// 404: the closest nodes have answered, and have nothing under this key; or there is no such service or listener.
     NotFound,
     /// 404: the directory has no entry with this path.
     NoSuchEntry,
@@ -82,7 +84,7 @@ pub enum Code {
     Internal,
     /// 500, only from the command: a local file cannot be read or written.
     LocalFile,
-    /// 502, only from the command: a connection to a peer has failed.
+    /// 502: a connection to a peer has failed.
     ConnectionFailed,
     /// 502: chunks of the file were not found.
     Incomplete,
@@ -111,7 +113,7 @@ impl Code {
         match self {
             Self::InvalidRequest => 400,
             Self::Unauthorized => 401,
-            Self::Forbidden | Self::NotOwner | Self::WrongSecret => 403,
+            Self::Forbidden | Self::NotOwner | Self::NotAdmitted | Self::WrongSecret => 403,
             Self::NotFound
             | Self::NoSuchEntry
             | Self::NotPinned

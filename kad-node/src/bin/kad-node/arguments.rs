@@ -81,7 +81,8 @@ pub(crate) struct JoinArgs {
 pub(crate) struct PeerArgs {
     #[command(flatten)]
     pub(crate) join: JoinArgs,
-    /// Key file to use as this node's identity; no other running node may use it [default: a new key]
+    /// Start a temporary node with this key file, which only one process can use at a time [default: the running node, or
+    /// a new key]
     #[arg(long, value_name = "FILE")]
     pub(crate) identity: Option<PathBuf>,
 }

@@ -7,18 +7,19 @@ use std::fmt::Display;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::header::{AsHeaderName, HOST};
-use axum::http::{self, Method};
+use axum::http::header::{AsHeaderName, CONNECTION, HOST, UPGRADE};
+use axum::http::{self, Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use hyper::client::conn::http1;
 use hyper::service::Service as _;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use kad_node::api::types::{Code, Problem};
+use kad_node::api::types::{Code, Problem, TUNNEL_PROTOCOL};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncWrite, duplex};
 
 use crate::data_directory::DataDirectory;
 use crate::failure::Failure;
@@ -28,6 +29,9 @@ pub(crate) const PAGE_SIZE: u16 = 1000;
 
 /// Limit on a response that is not a file, in bytes. A page of the longest names, fully escaped, takes 37 MB.
 const MAX_RESPONSE: usize = 64 << 20;
+
+/// Unread bytes of a tunnel of a temporary node, in each direction: about as many as a Unix socket holds.
+const TUNNEL_BUFFER: usize = 256 * 1024;
 
 #[derive(Clone)]
 pub(crate) enum Client {
@@ -78,24 +82,40 @@ impl Client {
 
     async fn exchange(&self, request: http::Request<Body>) -> Result<Response, Failure> {
         match self {
+            // An upgrade needs a connection.
+            Self::Temporary(router) if request.headers().contains_key(UPGRADE) => {
+                let ((near, far), server) =
+                    (duplex(TUNNEL_BUFFER), hyper::server::conn::http1::Builder::new());
+                tokio::spawn(
+                    server
+                        .serve_connection(TokioIo::new(far), TowerToHyperService::new(router.clone()))
+                        .with_upgrades(),
+                );
+                send_over(near, request).await
+            }
             Self::Temporary(router) => {
                 let Ok(response) = TowerToHyperService::new(router.clone()).call(request).await;
                 Ok(response)
             }
-            Self::Daemon(data) => {
-                let (mut sender, connection) = http1::handshake(TokioIo::new(data.connect().await?))
-                    .await
-                    .map_err(disconnected)?;
-                // The task ends with the response, which also gets its errors.
-                tokio::spawn(connection);
-                Ok(sender
-                    .send_request(request)
-                    .await
-                    .map_err(disconnected)?
-                    .map(Body::new))
-            }
+            Self::Daemon(data) => send_over(data.connect().await?, request).await,
         }
     }
+}
+
+async fn send_over(
+    socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    request: http::Request<Body>,
+) -> Result<Response, Failure> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(socket))
+        .await
+        .map_err(disconnected)?;
+    // The task ends with the response, which also gets its errors.
+    tokio::spawn(connection.with_upgrades());
+    Ok(sender
+        .send_request(request)
+        .await
+        .map_err(disconnected)?
+        .map(Body::new))
 }
 
 impl Request<'_> {
@@ -113,6 +133,12 @@ impl Request<'_> {
         self
     }
 
+    /// Asks for a tunnel.
+    pub(crate) fn upgrade(self) -> Self {
+        self.header(CONNECTION, Some("upgrade"))
+            .header(UPGRADE, Some(TUNNEL_PROTOCOL))
+    }
+
     pub(crate) fn body(self, body: impl Into<Body>) -> Self {
         Self {
             body: body.into(),
@@ -124,7 +150,7 @@ impl Request<'_> {
     pub(crate) async fn send(self) -> Result<Response, Failure> {
         let request = self.head.uri(self.url).body(self.body).map_err(Failure::usage)?;
         let response = self.client.exchange(request).await?;
-        match response.status().is_success() {
+        match response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             true => Ok(response),
             false => Err(decode::<Problem>(&read_body(response).await?)?.into()),
         }
@@ -168,7 +194,7 @@ pub(crate) fn invalid_response(error: impl Display) -> Failure {
         .with_hint("restart the node if it has another version than this command")
 }
 
-fn disconnected(error: impl Display) -> Failure {
+pub(crate) fn disconnected(error: impl Display) -> Failure {
     tracing::info!(%error, "the connection to the node has ended");
     Failure::new(Code::NotRunning, "the node has stopped").with_hint("start it, and run the command again")
 }

@@ -22,7 +22,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::bootstrap::Bootstrap;
 use crate::failure::Failure;
-use crate::forward::spec::{AllowedPeer, Target};
 use crate::log::LogFormat;
 
 /// Limit on the size of the file. The example with all its comments has 6 KB.
@@ -91,10 +90,6 @@ pub(crate) struct Settings {
     pub(crate) gateway_content: Option<ContentSetting>,
     pub(crate) http_host: Vec<String>,
     pub(crate) metrics: Option<SocketAddr>,
-    #[serde(deserialize_with = "values::parsed_list")]
-    pub(crate) allow_forward: Vec<Target>,
-    #[serde(deserialize_with = "values::parsed_list")]
-    pub(crate) from: Vec<AllowedPeer>,
     #[serde(with = "ParametersTable")]
     pub(crate) parameters: Parameters,
     limits: LimitsTable,
@@ -139,8 +134,6 @@ impl Default for Settings {
             gateway_content: None,
             http_host: Vec::new(),
             metrics: None,
-            allow_forward: Vec::new(),
-            from: Vec::new(),
             parameters: Parameters::default(),
             limits: LimitsTable::default(),
             intervals: IntervalsTable::default(),
@@ -421,6 +414,11 @@ impl Settings {
 /// The error for a file with one of the [`REMOVED_LIMITS`].
 fn removed_limit(text: &str) -> Option<String> {
     let file: toml::Table = toml::from_str(text).ok()?;
+    if file.contains_key("allow_forward") || file.contains_key("from") {
+        return Some(
+            "allow_forward and from were removed; use 'kad-node service add NAME PORT --allow ID'".to_owned(),
+        );
+    }
     let limits = file.get("limits")?.as_table()?;
     let key = REMOVED_LIMITS.iter().find(|key| limits.contains_key(**key))?;
     Some(format!(

@@ -16,7 +16,6 @@ mod format;
 mod forward;
 mod get;
 mod input;
-mod invitation;
 mod key;
 mod leave;
 mod location;
@@ -41,6 +40,7 @@ mod resolve;
 mod run;
 mod saved_network;
 mod secret_file;
+mod service;
 mod session;
 mod signals;
 mod signed;
@@ -82,7 +82,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Members", &["network", "member"]),
     ("Files", &["put", "get", "ls", "pin"]),
     ("Records", &["record", "provide", "providers"]),
-    ("Connections", &["listen", "connect", "forward"]),
+    ("Connections", &["service", "forward", "connect", "listen"]),
     ("Network", &["ping", "lookup", "crawl", "testnet"]),
     ("Other", &["key", "completions", "help"]),
 ];
@@ -161,11 +161,14 @@ enum Command {
     Lookup(lookup::Args),
     /// Check that a node answers, and measure the round trip
     Ping(ping::Args),
+    /// Add, list or remove services: ports that peers reach by name
+    #[command(subcommand)]
+    Service(service::Command),
     /// Wait for one peer to connect, then exchange standard input and output
     Listen(connect::ListenArgs),
-    /// Connect to a peer by its id, also through NATs, and exchange standard input and output
+    /// Connect standard input and output to a service or a listening peer
     Connect(connect::ConnectArgs),
-    /// Forward local TCP ports to a peer, like `ssh -L`
+    /// Forward a local TCP port to a service, like `ssh -L`
     Forward(forward::ForwardArgs),
     /// Crawl the network and report its size, latency and dead contacts
     Crawl(crawl::Args),
@@ -271,6 +274,7 @@ impl Command {
             Self::Provide(args) => interruptible(provide::provide(args)),
             Self::Providers(args) => interruptible(provide::providers(args)),
             Self::Lookup(args) => interruptible(lookup::execute(args)),
+            Self::Service(command) => interruptible(service::execute(command)),
             Self::Ping(args) => interruptible(ping::execute(args)),
             // These commands handle signals themselves.
             Self::Run(args) => run::execute(*args).boxed_local(),

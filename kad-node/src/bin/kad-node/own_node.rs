@@ -25,6 +25,8 @@ pub(crate) async fn with_own_node<T>(
         let node = builder.spawn().await?;
         let mut mode = node.mode();
         tokio::select! {
+            biased;
+            () = node.refused_as_duplicate() => return Err(duplicate_key()),
             joined = node.joined() => joined?,
             Ok(_) = mode.wait_for(|mode| *mode == Mode::Server) => {}
         }
@@ -41,6 +43,7 @@ pub(crate) async fn run<T>(
 ) -> Result<T, Failure> {
     let result = tokio::select! {
         biased;
+        () = node.refused_as_duplicate() => Err(duplicate_key()),
         result = work(node) => result,
         () = node.stopped() => Err(Failure::new(
             Code::Internal,
@@ -50,6 +53,11 @@ pub(crate) async fn run<T>(
     // A client has nothing to save.
     let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
     result
+}
+
+fn duplicate_key() -> Failure {
+    Failure::usage("another running process uses the key of this node")
+        .with_hint("for several sessions at once, start 'kad-node run --identity FILE', and leave out --identity and --bootstrap here")
 }
 
 /// Selects client mode, without a published peer record, NAT traversal or port mapping.

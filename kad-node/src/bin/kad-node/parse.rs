@@ -5,10 +5,10 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use kad_core::{Key, NodeId};
+use kad_core::Key;
+use kad_node::Scope;
 use kad_node::files::Parity;
 use kad_node::pins::MAX_KEEP;
-use kad_node::{Protocol, Scope};
 
 pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
@@ -79,17 +79,6 @@ pub(crate) fn parse_count(text: &str) -> Result<usize, String> {
     number.ok_or_else(|| "it must be a number from 1".to_owned())
 }
 
-/// The name of an application protocol. Users who give a number here mean a port.
-pub(crate) fn parse_protocol(text: &str) -> Result<Protocol, String> {
-    match text.parse::<u16>() {
-        Ok(port) => Err(format!(
-            "this is the name of a protocol, not a port; 'connect' takes --to {port}, 'listen' takes --allow-forward {port} \
-             or --listen 0.0.0.0:{port}"
-        )),
-        Err(_) => text.parse().map_err(|error| format!("{error}")),
-    }
-}
-
 /// A text of at most `max_bytes` bytes.
 pub(crate) fn parse_short(text: &str, max_bytes: usize) -> Result<String, String> {
     match text.len() > max_bytes {
@@ -106,11 +95,6 @@ pub(crate) fn parse_key(text: &str) -> Result<Key, String> {
     without_secret(text)
         .parse()
         .map_err(|e| format!("{e}, as 'kad-node put' prints"))
-}
-
-pub(crate) fn parse_node_id(text: &str) -> Result<NodeId, String> {
-    text.parse()
-        .map_err(|e| format!("{e}, as 'kad-node key show' prints for an id"))
 }
 
 /// The key of `KEY#SECRET`. Any other text stays as it is.

@@ -1,246 +1,162 @@
-//! Copies data between a stream of a peer and a local stream. Each direction ends by itself.
+//! Copies between standard input and output and a tunnel of the node.
 
-pub(crate) mod confirmed;
+mod confirmed;
 
-use std::cell::Cell;
+use std::fs::File;
 use std::future::pending;
 use std::io::{self, IsTerminal as _};
-use std::pin::pin;
+use std::time::Duration;
 
-use kad_net::quic::{Connection, Stream};
-use kad_node::api::types::Code;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Stdin};
-use tokio::net::TcpStream;
-use tokio::sync::Notify;
-use tokio::time::timeout;
+use futures::TryFutureExt as _;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use kad_node::api::types::{Code, TUNNEL_HEADER, Tunnel};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Stdin, split};
+use tokio::sync::SetOnce;
+use tokio::time::sleep;
 
-use self::confirmed::{REASON_TIMEOUT, Streams};
+use crate::client::events::Events;
+use crate::client::{Client, Request, disconnected, read_header};
 use crate::failure::{EXIT_FAILURE, Failure};
+use crate::output::{self, CommandResult, Output};
 use crate::path_log::PathLog;
 
-/// Size of a read in bytes.
-const BUFFER_SIZE: usize = 64 * 1024;
+/// The largest read in bytes. Each read and write of standard input and output goes through another thread.
+const BUFFER_SIZE: usize = 256 * 1024;
 
-/// Which end of a copy failed.
-#[derive(Debug)]
-enum CopyError {
-    Read(io::Error),
-    Write(io::Error),
-}
+/// Limit on the time to deliver a last message: several round trips and retransmissions.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Copies until the end of the input, or until `cancel` resolves while no input is ready. Calls `count` with the length
-/// of each write.
-async fn copy(
-    from: &mut (impl AsyncRead + Unpin),
-    to: &mut (impl AsyncWrite + Unpin),
-    cancel: impl Future<Output = ()>,
-    count: impl Fn(usize),
-) -> Result<(), CopyError> {
-    let mut buffer = vec![0; BUFFER_SIZE];
-    let mut cancel = pin!(cancel);
-    loop {
-        let length = tokio::select! {
-            biased;
-            length = from.read(&mut buffer) => length.map_err(CopyError::Read)?,
-            () = &mut cancel => 0,
-        };
-        if length == 0 {
-            return Ok(());
-        }
-        to.write_all(&buffer[..length]).await.map_err(CopyError::Write)?;
-        // Typed characters must not wait in a buffer.
-        to.flush().await.map_err(CopyError::Write)?;
-        count(length);
-    }
-}
-
-/// The local input and output of a pipe.
-struct LocalIo<I, O> {
-    input: I,
-    output: O,
-    /// Whether the input is a terminal, which has no end of file.
-    is_terminal: bool,
-}
-
-/// Why not all data was copied.
-enum PipeError {
-    /// The local input or output failed. `peer_message` is the reason for the peer.
-    Local { failure: Failure, peer_message: String },
-    /// The peer failed, or was lost.
-    Remote(Failure),
-}
-
-/// Copies in both directions until both have ended. If the input is a terminal, it ends when the peer closes.
-/// `peer_closed` resolves when the peer accepts no more data.
-async fn copy_both(
-    stream: impl AsyncRead + AsyncWrite,
-    mut local_io: LocalIo<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
-    peer_closed: impl Future<Output = io::Error>,
-    path_log: &PathLog,
-) -> Result<(), PipeError> {
-    let (mut from_peer, mut to_peer) = tokio::io::split(stream);
-    let peer_ended = Notify::new();
-    let has_sent = Cell::new(false);
-    let mut inbound = pin!(copy(&mut from_peer, &mut local_io.output, pending(), |length| {
-        path_log.received(length);
-    }));
-    let mut outbound = pin!(async {
-        let cancel = async {
-            match local_io.is_terminal {
-                true => peer_ended.notified().await,
-                false => pending().await,
-            }
-        };
-        let count = |length| {
-            has_sent.set(true);
-            path_log.sent(length);
-        };
-        copy(&mut local_io.input, &mut to_peer, cancel, count).await?;
-        to_peer.shutdown().await.map_err(CopyError::Write)
-    });
-    let mut peer_closed = pin!(peer_closed);
-    let (mut received, mut sent) = (false, None);
-    while !received || sent.is_none() {
-        tokio::select! {
-            ended = &mut inbound, if !received => match ended {
-                Ok(()) => {
-                    received = true;
-                    peer_ended.notify_one();
-                }
-                Err(CopyError::Write(error)) => return Err(PipeError::Local {
-                    failure: Failure::unwritable("standard output", &error).with_status(EXIT_FAILURE),
-                    peer_message: format!("the peer cannot write its output: {error}"),
-                }),
-                Err(CopyError::Read(error)) => {
-                    let message = format!("the connection ended early: {error}");
-                    return Err(PipeError::Remote(Failure::new(Code::ConnectionFailed, message)));
-                }
-            },
-            ended = &mut outbound, if sent.is_none() => match ended {
-                Ok(()) => sent = Some(Ok(())),
-                Err(CopyError::Read(error)) => return Err(PipeError::Local {
-                    failure: Failure::unreadable("standard input", &error),
-                    peer_message: format!("the peer cannot read its input: {error}"),
-                }),
-                // The peer may still send.
-                Err(CopyError::Write(error)) => sent = Some(Err(error)),
-            },
-            // All data of the peer has arrived. Its loss is an error only if data was sent to it.
-            error = &mut peer_closed, if received => sent = Some(if has_sent.get() { Err(error) } else { Ok(()) }),
-        }
-    }
-    match sent {
-        Some(Err(error)) => Err(PipeError::Remote(incomplete(&error))),
-        _ => Ok(()),
-    }
-}
-
-fn incomplete(reason: &dyn std::fmt::Display) -> Failure {
-    Failure::new(
-        Code::ConnectionFailed,
-        format!("the peer has not received all data: {reason}"),
-    )
-}
-
-/// A pipe to a peer, in one of two protocols.
-#[derive(Debug)]
-pub(crate) enum Pipe {
-    /// Only the data: for other applications.
-    Plain(Stream),
-    /// With acknowledgements (`pipe/confirmed.rs`).
-    Confirmed(Streams),
+/// A tunnel, and the events about its state.
+pub(crate) struct Pipe {
+    stream: TokioIo<Upgraded>,
+    events: Events,
+    log: PathLog,
 }
 
 impl Pipe {
-    /// Copies between standard input and output and the peer until both directions have ended, and closes the
-    /// connection.
-    ///
-    /// # Errors
-    /// If one end has not received all data, or this is unknown.
-    pub(crate) async fn run(
-        self,
-        connection: Connection,
-        stdin: &mut Stdin,
-        path_log: &PathLog,
-    ) -> Result<(), Failure> {
-        let local_io = LocalIo {
-            input: stdin,
-            output: tokio::io::stdout(),
-            is_terminal: io::stdin().is_terminal(),
+    /// Sends a request for a tunnel.
+    pub(crate) async fn open(client: &Client, request: Request<'_>) -> Result<Self, Failure> {
+        let log = PathLog::new();
+        let response = request.upgrade().send().await?;
+        log.connected();
+        let number: u64 = read_header(&response, TUNNEL_HEADER, |number| number.parse().ok())?;
+        let stream = TokioIo::new(hyper::upgrade::on(response).await.map_err(disconnected)?);
+        let events = Events::open(client, &format!("/v1/tunnels/{number}")).await?;
+        Ok(Self { stream, events, log })
+    }
+
+    /// Waits until a peer has connected to a listener. Returns its id.
+    pub(crate) async fn accept(&mut self) -> Result<String, Failure> {
+        loop {
+            let state = next_state(&mut self.events).await?;
+            if let Some(peer) = state.peer.clone() {
+                self.log = PathLog::new();
+                self.log.connected();
+                self.log.update(state, true);
+                return Ok(peer);
+            }
+        }
+    }
+
+    /// Exchanges the bytes as they are, with a service. The node reports whether they were complete.
+    pub(crate) async fn run_plain(mut self, shows_paths: bool) -> CommandResult {
+        let ((mut from_peer, mut to_peer), peer_ended, log) = (split(self.stream), SetOnce::new(), &self.log);
+        let inbound = async {
+            let (mut stdout, mut buffer) = (output::stdout()?, vec![0; BUFFER_SIZE]);
+            while let Ok(length @ 1..) = from_peer.read(&mut buffer).await {
+                log.received(length);
+                stdout.write_all(&buffer[..length]).await?;
+                stdout.flush().await?;
+            }
+            let _ = peer_ended.set(());
+            // This closes standard output. Its reader may wait for that before it closes the input, as ssh does.
+            nix::unistd::dup2_stdout(File::create("/dev/null")?).map_err(io::Error::from)
         };
-        match self {
-            Self::Plain(stream) => {
-                let peer_closed = async { connection.closed().await.into() };
-                let copied = copy_both(stream, local_io, peer_closed, path_log).await;
-                copied.map_err(|error| match error {
-                    PipeError::Local { failure, .. } | PipeError::Remote(failure) => failure,
-                })?;
-                match connection.close().await {
-                    true => Ok(()),
-                    false => Err(incomplete(&"it was lost, or stopped reading")),
+        let outbound = async {
+            let (mut stdin, mut buffer) = (tokio::io::stdin(), vec![0; BUFFER_SIZE]);
+            let is_terminal = io::stdin().is_terminal();
+            loop {
+                let length = tokio::select! {
+                    biased;
+                    read = stdin.read(&mut buffer) => read?,
+                    _ = peer_ended.wait(), if is_terminal => 0,
+                };
+                if length == 0 || to_peer.write_all(&buffer[..length]).await.is_err() {
+                    let _ = to_peer.shutdown().await;
+                    return Ok::<_, io::Error>(());
                 }
+                log.sent(length);
             }
-            Self::Confirmed(streams) => {
-                let exchanged =
-                    confirmed::exchange(streams, local_io, connection.is_dialled(), path_log).await;
-                // Only the last acknowledgement to the peer may still be in flight.
-                let _ = timeout(REASON_TIMEOUT, connection.close()).await;
-                exchanged
+        };
+        // Data that has arrived before a failure is still written.
+        let ended = async { Ok(follow(&mut self.events, log, shows_paths).await) };
+        tokio::select! {
+            Err(error) = outbound => return Err(Failure::unreadable("standard input", error)),
+            both = async { tokio::try_join!(inbound.map_err(output::stdout_failure), ended) } => both?.1?,
+        }
+        if let Some(error) = log.error() {
+            return Err(ended_early(&error));
+        }
+        Ok(Output::json_only(log.json()))
+    }
+
+    /// Exchanges the bytes with `listen` or `connect`, which confirms that it has written them.
+    pub(crate) async fn run_confirmed(mut self, stdin: &mut Stdin) -> CommandResult {
+        let (log, mut exchanged) = (&self.log, None);
+        let (has_exchanged, is_terminal) = (SetOnce::new(), io::stdin().is_terminal());
+        let exchange = async {
+            exchanged = Some(
+                confirmed::exchange(&mut self.stream, stdin, tokio::io::stdout(), is_terminal, log).await,
+            );
+            let _ = has_exchanged.set(());
+            // The tunnel delivers the last message, and ends once the peer has closed it too.
+            let _ = self.stream.shutdown().await;
+            let _ = tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await;
+            pending::<()>().await;
+        };
+        let followed = tokio::select! {
+            () = exchange => Ok(()),
+            (followed, _) = async { tokio::join!(follow(&mut self.events, log, true), has_exchanged.wait()) } => followed,
+            () = async { has_exchanged.wait().await; sleep(CLOSE_TIMEOUT).await } => Ok(()),
+        };
+        match exchanged.expect("each branch waits for the exchange") {
+            Ok(()) => Ok(Output::json_only(log.json())),
+            Err(confirmed::Error::Input(error)) => Err(Failure::unreadable("standard input", error)),
+            Err(confirmed::Error::Output(error)) => {
+                Err(Failure::unwritable("standard output", error).with_status(EXIT_FAILURE))
+            }
+            Err(confirmed::Error::Peer(reason)) => Err(Failure::new(Code::ConnectionFailed, reason)),
+            Err(confirmed::Error::Unconfirmed) => {
+                followed?;
+                Err(ended_early(
+                    log.error()
+                        .as_deref()
+                        .unwrap_or("the peer has not confirmed that all data arrived"),
+                ))
             }
         }
     }
 }
 
-/// The local end of a forwarded connection. If it is dropped before both directions have ended, the connection is
-/// reset. With a regular end, a program would take half a file for a complete one.
-#[derive(Debug)]
-pub(crate) struct LocalSocket {
-    socket: TcpStream,
-    is_complete: bool,
+async fn next_state(events: &mut Events) -> Result<Tunnel, Failure> {
+    events
+        .next("tunnel")
+        .await?
+        .ok_or_else(|| disconnected("the events of a tunnel have ended"))
 }
 
-impl LocalSocket {
-    pub(crate) fn new(socket: TcpStream) -> Self {
-        // Typed characters must not wait for more.
-        let _ = socket.set_nodelay(true);
-        Self {
-            socket,
-            is_complete: false,
-        }
+/// Logs the states of a tunnel until it has ended.
+async fn follow(events: &mut Events, log: &PathLog, shows_paths: bool) -> Result<(), Failure> {
+    while !log.has_ended() {
+        log.update(next_state(events).await?, shows_paths);
     }
-}
-
-impl Drop for LocalSocket {
-    fn drop(&mut self) {
-        if !self.is_complete {
-            // This fails if the connection was reset before.
-            let _ = self.socket.set_zero_linger();
-        }
-    }
-}
-
-/// Copies between a stream and a TCP connection until both directions have ended.
-///
-/// # Errors
-/// If one of the two fails. The other one is reset then.
-pub(crate) async fn splice(
-    stream: Stream,
-    mut local: LocalSocket,
-    sent: impl Fn(usize),
-    received: impl Fn(usize),
-) -> io::Result<()> {
-    let (mut from_peer, mut to_peer) = tokio::io::split(stream);
-    let (mut from_local, mut to_local) = local.socket.split();
-    let inbound = async {
-        copy(&mut from_peer, &mut to_local, pending(), received).await?;
-        to_local.shutdown().await.map_err(CopyError::Write)
-    };
-    let outbound = async {
-        copy(&mut from_local, &mut to_peer, pending(), sent).await?;
-        to_peer.shutdown().await.map_err(CopyError::Write)
-    };
-    tokio::try_join!(inbound, outbound)
-        .map_err(|(CopyError::Read(error) | CopyError::Write(error))| error)?;
-    local.is_complete = true;
     Ok(())
+}
+
+fn ended_early(reason: &str) -> Failure {
+    Failure::new(
+        Code::ConnectionFailed,
+        format!("the connection ended early: {reason}"),
+    )
 }

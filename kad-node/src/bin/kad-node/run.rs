@@ -49,6 +49,7 @@ enum Stop {
     Signal,
     Left,
     Restart,
+    DuplicateKey,
 }
 
 pub(crate) async fn execute(args: Args) -> CommandResult {
@@ -61,8 +62,6 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     if let Err(error) = raise_file_limit() {
         tracing::warn!(%error, "the limit on open files could not be raised");
     }
-    let forward = args.forward.or(&settings);
-    forward.check()?;
 
     // The listeners come first: a port in use is reported at once, and commands wait while the store opens.
     let data = args.join.network.node.directory(&settings);
@@ -70,7 +69,6 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let (socket, socket_guard) = data.map(DataDirectory::listen).transpose()?.unzip();
     let listeners = Listeners::bind(&settings, data)?;
     let node = signals.interruptible(spawn(&args, &mut settings, data)).await?;
-    forward.serve(&node)?;
 
     let (api, mut tasks) = (
         Api::new(node.clone(), api_options(&settings, data)),
@@ -89,9 +87,15 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             _ = signals.recv() => Stop::Signal,
             () = api.left() => Stop::Left,
             () = api.network_created() => Stop::Restart,
+            // This node has taken an external store over, so the other process is about to stop.
+            () = node.refused_as_duplicate(), if ExternalStore::of(&settings).is_none() => Stop::DuplicateKey,
         }
     };
     let stop = wait_for_stop(&node, stop).await?;
+    if stop == Stop::DuplicateKey {
+        node.shutdown().await?;
+        return Err(duplicate_key(&node));
+    }
     if stop == Stop::Restart {
         tracing::info!("restarting as the first member of a new network");
         sleep(RESPONSE_DELAY).await;
@@ -118,6 +122,16 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         tracing::warn!("standard output is blocked, so its last lines are lost");
     }
     Ok(Output::default())
+}
+
+fn duplicate_key(node: &Node) -> Failure {
+    let failure = Failure::usage("another running process uses the key of this node");
+    failure
+        .with_hint("to move the node here, stop that process first")
+        .with_hint(match node.is_member() {
+            true => "a second machine needs a join file of its own, from 'kad-node member add NAME'",
+            false => "a second node needs a new data directory, and no --identity of another node",
+        })
 }
 
 /// Runs the same command again in this process, whose id a service manager watches. Returns only if that fails.

@@ -7,25 +7,43 @@
 //!
 //! If the selected node is stopped, the command fails.
 
+use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use kad_core::Keypair;
 use kad_node::api::types::{Alive, Code, Mode, Peers, Problem};
 use kad_node::api::{Api, ApiOptions};
 use kad_node::members::{NameOrId, ResolveError};
+use kad_node::{Builder, Mdns, ModePolicy};
+use tokio::time::timeout;
 
-use crate::arguments::{JoinArgs, NodeArgs};
+use crate::arguments::{JoinArgs, NodeArgs, PeerArgs};
 use crate::client::Client;
 use crate::config::Settings;
 use crate::data_directory::DataDirectory;
 use crate::failure::Failure;
-use crate::key::read_key;
+use crate::key::{client_key, read_key};
 use crate::output::{CommandResult, notice};
-use crate::own_node::{dht_client, with_own_node};
+use crate::own_node::{client, dht_client, with_own_node};
 use crate::saved_network::SavedNetwork;
+use crate::signals::Signals;
 
 /// Contacts of a running node through which a temporary node joins, besides the running node.
 const MAX_CONTACTS: usize = 8;
+
+/// How long a temporary node waits for the publication of its peer record before it prints an invitation. It takes two
+/// seconds after the node has joined.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The end of a tunnel that a command is.
+pub(crate) enum Role<'a> {
+    Caller,
+    Listener {
+        addresses: &'a [SocketAddr],
+        invites: bool,
+    },
+}
 
 /// The node that a command has chosen.
 pub(crate) struct Session {
@@ -43,6 +61,47 @@ pub(crate) fn running_node(args: &NodeArgs) -> Result<Client, Failure> {
 /// The settings of a command that needs a node of its own.
 pub(crate) async fn join_settings(args: &JoinArgs) -> Result<Settings, Failure> {
     Session::open(args).await?.into_settings().await
+}
+
+/// Runs `work` with a node that has tunnels. A key file or a listening address needs a temporary node. `work` handles
+/// signals, so that a temporary node still shuts down, which notifies its peer at once.
+pub(crate) async fn with_peer_node(
+    args: &PeerArgs,
+    role: Role<'_>,
+    work: impl AsyncFnOnce(&Client, &mut Signals) -> CommandResult,
+) -> CommandResult {
+    let (mut signals, keypair) = (Signals::new()?, client_key(args.identity.as_deref())?);
+    let session = signals.interruptible(Session::open(&args.join)).await?;
+    if let (Some(daemon), None, Role::Caller | Role::Listener { addresses: [], .. }) =
+        (&session.daemon, &args.identity, &role)
+    {
+        return work(daemon, &mut signals).await;
+    }
+    let settings = signals.interruptible(session.into_settings()).await?;
+    let builder = match role {
+        Role::Caller => client(settings.builder(Mdns::ListenOnly)?, keypair),
+        Role::Listener { addresses, .. } => {
+            let mut builder = client(settings.builder(Mdns::Auto)?, keypair)
+                .peer_record(true)
+                .port_mapping(settings.port_mapping);
+            if settings.mainline && settings.bootstrap.is_empty() {
+                // This node may have to be the first server of its network.
+                builder = builder.mode(ModePolicy::Auto);
+            }
+            addresses.iter().copied().fold(builder, Builder::listen)
+        }
+    };
+    with_own_node(builder.nat(true), async |node| {
+        if let Role::Listener { invites: true, .. } = role {
+            // A peer that connects earlier does not find this node, and has to retry.
+            signals
+                .interruptible(async { Ok(timeout(PUBLISH_TIMEOUT, node.published()).await.is_ok()) })
+                .await?;
+        }
+        let api = Api::new(node.clone(), ApiOptions::default().temporary(true));
+        work(&Client::Temporary(api.router()), &mut signals).await
+    })
+    .await
 }
 
 impl Session {
@@ -112,7 +171,7 @@ impl Session {
             let alive = daemon.get("/v1/alive").json::<Alive>().await.ok();
             if alive.as_ref().is_some_and(|alive| alive.node.name.is_some()) {
                 return Err(Failure::usage("this command needs a temporary node, which a network of members does not admit")
-.with_hint("members use 'member ls' instead of 'crawl', services instead of 'listen', and their own key instead of --sign-with"));
+.with_hint("members use 'member ls' instead of 'crawl', and their own key instead of --sign-with or --identity"));
             }
             let Peers { peers, .. } = daemon.get("/v1/peers").json().await?;
             let server = alive

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use axum::response::Response;
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_node::api::types::{Code, Problem};
@@ -16,7 +17,7 @@ use crate::failure::Failure;
 use crate::output::warn;
 
 /// The pause before each attempt to reach a node that has stopped.
-const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 
 /// One response with events.
 pub(crate) struct Events {
@@ -32,10 +33,14 @@ pub(crate) struct Watch<'a> {
 
 impl Events {
     pub(crate) async fn open(client: &Client, url: &str) -> Result<Self, Failure> {
-        let body = client.get(url).send().await?.into_body().into_data_stream();
-        Ok(Self {
+        Ok(Self::of(client.get(url).send().await?))
+    }
+
+    pub(crate) fn of(response: Response) -> Self {
+        let body = response.into_body().into_data_stream();
+        Self {
             reader: StreamReader::new(body.map_err(io::Error::other).boxed()),
-        })
+        }
     }
 
     /// The next event with this name; `None` once the node has stopped. Warns of the first problem until then.

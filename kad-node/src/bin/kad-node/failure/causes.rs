@@ -3,35 +3,17 @@
 use std::error::Error;
 use std::io;
 
-use kad_net::quic;
 use kad_node::api::types::{Code, Problem};
 use kad_node::directory::{DirectoryError, ExtractError, PackError};
 use kad_node::files::GetFileError;
 use kad_node::identity::KeyFileError;
-use kad_node::{ConnectError, DenyFileError, JoinError, NodeError, SpawnError, StoreError};
+use kad_node::{DenyFileError, JoinError, NodeError, SpawnError, StoreError};
 
 use super::{EXIT_USAGE, Failure};
 
 impl From<NodeError> for Failure {
     fn from(error: NodeError) -> Self {
         Problem::from(error).into()
-    }
-}
-
-impl From<ConnectError> for Failure {
-    fn from(error: ConnectError) -> Self {
-        match error {
-            ConnectError::Node(error) => error.into(),
-            ConnectError::Listen(_) => Self::usage(error),
-            ConnectError::Transport(quic::ConnectError::SelfDial) => Self::usage(
-                "this is the node's own id; give the peer's id, which 'kad-node listen' prints there",
-            ),
-            error @ ConnectError::Transport(quic::ConnectError::NotListening { .. }) => {
-                let hint = "run 'kad-node listen' there, or 'kad-node run --allow-forward PORT --from ID' for its ports";
-                Self::new(Code::ConnectionFailed, error).with_hint(hint)
-            }
-            other => Self::new(Code::ConnectionFailed, other),
-        }
     }
 }
 

@@ -1,171 +1,208 @@
-//! The protocol of `connect` and `listen`: data in both directions, and an end-to-end acknowledgement of each output.
+//! The protocol between `connect` and `listen`: data in both directions, and an end-to-end confirmation of each output.
 //!
-//! The connecting end opens two streams, which differ in their first byte. The first one carries the data. On the
-//! second one, each end sends an outcome in the format of the answer to a forwarding request: 0, or 1 and a reason.
-//! The listening end sends its outcome first, then the connecting end, and the listening end closes the stream. So each
-//! end knows that both outputs have received all data, or fails.
-//!
-//! ```text
-//!   ─► 0  data in both directions
-//!   ─► 1  ◄─ outcome   ─► outcome   ◄─ end of stream
-//! ```
+//! A frame is a type of one byte, a length of two bytes, and a payload. Each end sends DATA frames, then END, and then
+//! CONFIRMED once its output has taken all data of the peer. FAILED, with a reason, may replace any frame.
 
 use std::io;
-use std::pin::pin;
-use std::time::Duration;
 
-use kad_net::quic::{Connection, Stream};
-use kad_node::api::types::Code;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
-use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::sync::SetOnce;
+use tokio::time::sleep;
 
-use super::{LocalIo, PipeError, copy_both};
-use crate::failure::Failure;
-use crate::forward::request::{self, read_response, respond};
+use super::CLOSE_TIMEOUT;
 use crate::path_log::PathLog;
+use crate::untrusted::Untrusted;
 
-/// First bytes of the two streams.
 const DATA: u8 = 0;
-const OUTCOMES: u8 = 1;
+const END: u8 = 1;
+const CONFIRMED: u8 = 2;
+const FAILED: u8 = 3;
 
-/// Limit on the time to send or receive the reason of a failure: several round trips and retransmissions.
-pub(super) const REASON_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_PAYLOAD: usize = u16::MAX as usize;
 
-/// The two streams of a pipe.
-#[derive(Debug)]
-pub(crate) struct Streams<S = Stream> {
-    data: S,
-    outcomes: S,
+/// The bytes of a peer's reason that are shown.
+const MAX_REASON: usize = 255;
+
+/// Why an output may lack data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Error {
+    Input(String),
+    Output(String),
+    /// The peer has failed, for this reason.
+    Peer(String),
+    /// The tunnel has ended, or the peer has sent an invalid frame.
+    Unconfirmed,
 }
 
-impl Streams {
-    /// At the connecting end.
-    pub(crate) async fn open(connection: &Connection) -> io::Result<Self> {
-        let (mut data, mut outcomes) = (connection.open().await?, connection.open().await?);
-        data.write_u8(DATA).await?;
-        outcomes.write_u8(OUTCOMES).await?;
-        Ok(Self { data, outcomes })
-    }
-
-    /// At the listening end.
-    pub(crate) async fn accept(connection: &Connection) -> io::Result<Self> {
-        let (mut data, mut outcomes) = (connection.accept().await?, connection.accept().await?);
-        match (data.read_u8().await?, outcomes.read_u8().await?) {
-            (DATA, OUTCOMES) => {}
-            (OUTCOMES, DATA) => std::mem::swap(&mut data, &mut outcomes),
-            _ => return Err(io::Error::other("the peer uses another protocol for pipes")),
-        }
-        Ok(Self { data, outcomes })
-    }
-}
-
-/// Sends a connected peer the reason why it is refused, and closes the connection.
-pub(crate) async fn refuse(connection: Connection, reason: &str) {
-    let refusing = async {
-        let mut streams = Streams::accept(&connection).await?;
-        request::refuse(&mut streams.outcomes, reason).await?;
-        connection.close().await;
-        Ok::<_, io::Error>(())
-    };
-    // Without the reason, the peer only sees that the connection was closed.
-    let _ = timeout(REASON_TIMEOUT, refusing).await;
-}
-
-/// Copies in both directions until both ends know that both outputs have received all data. `is_dialled`: this is the
-/// connecting end.
-///
-/// # Errors
-/// If one of the outputs has not received all data, or this is unknown. The other end fails too.
-pub(super) async fn exchange<S: AsyncRead + AsyncWrite>(
-    streams: Streams<S>,
-    local_io: LocalIo<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
-    is_dialled: bool,
-    path_log: &PathLog,
-) -> Result<(), Failure> {
-    let (mut receiver, mut sender) = split(streams.outcomes);
-    {
-        let mut outcome = pin!(read_response(&mut receiver));
-        // Data that has arrived is still written after the end of the connection.
-        let lost = Notify::new();
-        let peer_closed = async {
-            lost.notified().await;
-            io::ErrorKind::ConnectionReset.into()
-        };
-        let mut copying = pin!(copy_both(streams.data, local_io, peer_closed, path_log));
-        let mut received = None;
-        let copied = loop {
-            tokio::select! {
-                copied = &mut copying => break copied,
-                outcome = &mut outcome, if received.is_none() => {
-                    if outcome.is_err() {
-                        lost.notify_one();
-                    }
-                    received = Some(check_outcome(outcome)?);
+/// Copies in both directions until both outputs have all data. A terminal has no end of file, so that input ends with
+/// the input of the peer.
+pub(super) async fn exchange(
+    tunnel: impl AsyncRead + AsyncWrite,
+    mut input: impl AsyncRead + Unpin,
+    output: impl AsyncWrite + Unpin,
+    is_terminal: bool,
+    log: &PathLog,
+) -> Result<(), Error> {
+    let (from_peer, mut to_peer) = split(tunnel);
+    // Set once the output has all data, or has failed.
+    let written = SetOnce::<Result<(), String>>::new();
+    let sending = async {
+        let mut buffer = vec![0; MAX_PAYLOAD];
+        while !matches!(written.get(), Some(Err(_))) {
+            let read = tokio::select! {
+                biased;
+                read = input.read(&mut buffer) => read,
+                true = async { written.wait().await.is_err() || is_terminal } => Ok(0),
+            };
+            match read {
+                Ok(0) => break,
+                Ok(length) => {
+                    write_frame(&mut to_peer, DATA, &buffer[..length]).await?;
+                    log.sent(length);
+                }
+                Err(error) => {
+                    let reason = format!("the peer cannot read its input: {error}");
+                    write_frame(&mut to_peer, FAILED, reason.as_bytes()).await?;
+                    return Err(Error::Input(error.to_string()));
                 }
             }
+        }
+        if !matches!(written.get(), Some(Err(_))) {
+            write_frame(&mut to_peer, END, &[]).await?;
+        }
+        let Err(error) = written.wait().await else {
+            return write_frame(&mut to_peer, CONFIRMED, &[]).await;
         };
-        match copied {
-            Ok(()) => {}
-            Err(PipeError::Local {
-                failure,
-                peer_message,
-            }) => {
-                // The connection is closed once the peer has received the reason.
-                let _ = timeout(REASON_TIMEOUT, request::refuse(&mut sender, &peer_message)).await;
-                return Err(failure);
-            }
-            Err(PipeError::Remote(failure)) => {
-                if received.is_none()
-                    && let Ok(outcome) = timeout(REASON_TIMEOUT, outcome).await
-                {
-                    let _ = check_outcome(outcome)?;
-                }
-                return Err(failure);
-            }
-        }
-        if !is_dialled {
-            respond(&mut sender, Ok(())).await.map_err(unconfirmed)?;
-        }
-        match received {
-            Some(received) => received,
-            None => check_outcome(outcome.await)?,
-        }
-        .map_err(unconfirmed)?;
-    }
-    let ending = async {
-        if is_dialled {
-            respond(&mut sender, Ok(())).await?;
-            sender.shutdown().await?;
-            // The peer closes the stream after that.
-            receiver.read_u8().await.map(drop)
-        } else {
-            sender.shutdown().await
+        write_frame(
+            &mut to_peer,
+            FAILED,
+            format!("the peer cannot write its output: {error}").as_bytes(),
+        )
+        .await?;
+        Err(Error::Output(error.clone()))
+    };
+    let sending = async {
+        match sending.await {
+            // The frames that have arrived may have the reason.
+            Err(Error::Unconfirmed) => Ok(Err(Error::Unconfirmed)),
+            sent => sent.map(Ok),
         }
     };
-    // Both outputs have all data, so errors do not matter any more.
-    let _ = ending.await;
-    Ok(())
+    tokio::try_join!(sending, receive(from_peer, output, &written, log))?.0
 }
 
-/// Checks the outcome that the peer has sent. The inner error means that none has arrived.
-///
-/// # Errors
-/// With the reason of the peer.
-fn check_outcome(outcome: io::Result<Result<(), String>>) -> Result<io::Result<()>, Failure> {
-    match outcome {
-        Ok(Ok(())) => Ok(Ok(())),
-        Ok(Err(reason)) => Err(Failure::new(Code::ConnectionFailed, reason)),
-        Err(error) => Ok(Err(error)),
+/// Writes the data of the peer to the output, and waits for its confirmation.
+async fn receive(
+    mut from_peer: impl AsyncRead + Unpin,
+    mut output: impl AsyncWrite + Unpin,
+    written: &SetOnce<Result<(), String>>,
+    log: &PathLog,
+) -> Result<(), Error> {
+    let mut buffer = vec![0; MAX_PAYLOAD];
+    loop {
+        let (kind, payload) = read_frame(&mut from_peer, &mut buffer)
+            .await
+            .map_err(|_| Error::Unconfirmed)?;
+        match (kind, written.initialized()) {
+            (DATA, false) => {
+                if let Err(error) = output.write_all(payload).await.and(output.flush().await) {
+                    let _ = written.set(Err(error.to_string()));
+                    // The sending half ends the exchange as soon as it has sent the reason.
+                    sleep(CLOSE_TIMEOUT).await;
+                    return Err(Error::Output(error.to_string()));
+                }
+                log.received(payload.len());
+            }
+            (END, false) => drop(written.set(Ok(()))),
+            (CONFIRMED, true) => return Ok(()),
+            (FAILED, _) => {
+                return Err(Error::Peer(
+                    Untrusted(&payload[..payload.len().min(MAX_REASON)]).to_string(),
+                ));
+            }
+            _ => return Err(Error::Unconfirmed),
+        }
     }
 }
 
-fn unconfirmed(error: io::Error) -> Failure {
-    Failure::new(
-        Code::ConnectionFailed,
-        format!("the connection ended before the peer had confirmed that all data arrived: {error}"),
-    )
+async fn read_frame<'a>(
+    from: &mut (impl AsyncRead + Unpin),
+    buffer: &'a mut [u8],
+) -> io::Result<(u8, &'a [u8])> {
+    let mut header = [0; 3];
+    from.read_exact(&mut header).await?;
+    let [kind, length @ ..] = header;
+    let payload = &mut buffer[..u16::from_be_bytes(length).into()];
+    from.read_exact(payload).await?;
+    Ok((kind, payload))
+}
+
+async fn write_frame(to: &mut (impl AsyncWrite + Unpin), kind: u8, payload: &[u8]) -> Result<(), Error> {
+    let length =
+        u16::try_from(payload.len()).expect("reads and the messages of the operating system are shorter");
+    let frame = [&[kind], &length.to_be_bytes()[..], payload].concat();
+    to.write_all(&frame).await.map_err(|_| Error::Unconfirmed)
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use std::io::Cursor;
+    use std::time::Duration;
+
+    use tokio::io::{duplex, empty, join, sink};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_terminal_ends_with_the_input_of_the_peer_and_other_inputs_do_not() {
+        for (is_terminal, expected) in [(true, &b""[..]), (false, b"late")] {
+            let ((one, other), (mut writer, silent), log) = (duplex(1000), duplex(100), PathLog::new());
+            let (photos, mut near, mut far) = (vec![7; 90_000], Vec::new(), Vec::new());
+            tokio::spawn(async move {
+                sleep(Duration::from_secs(3600)).await;
+                writer.write_all(b"late").await
+            });
+            let both = tokio::join!(
+                exchange(one, &photos[..], &mut near, false, &log),
+                exchange(other, silent, &mut far, is_terminal, &log),
+            );
+            assert_eq!((both, &near[..], far), ((Ok(()), Ok(())), expected, photos));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_output_fails_both_ends_with_the_reason() {
+        for space in [0, 50_000, 89_999] {
+            let ((one, other), log) = (duplex(1000), PathLog::new());
+            let disk = Cursor::new(vec![0; space].into_boxed_slice());
+            let both = tokio::join!(
+                exchange(one, &[7; 90_000][..], sink(), false, &log),
+                exchange(other, empty(), disk, false, &log),
+            );
+            let (Err(Error::Peer(reason)), Err(Error::Output(error))) = both else {
+                panic!("{both:?}")
+            };
+            assert_eq!(reason, format!("the peer cannot write its output: {error}"));
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_confirmation_after_the_end_is_a_success() {
+        for (frames, expected) in [
+            (&b"\x00\x00\x02hi\x01\x00\x00\x02\x00\x00"[..], Ok(())),
+            (b"\x00\x00\x02hi\x01\x00\x00", Err(Error::Unconfirmed)),
+            (b"\x00\x00\x02hi\x02\x00\x00", Err(Error::Unconfirmed)),
+            (
+                b"\x00\x00\x02hi\x03\x00\x04\x1b[2J",
+                Err(Error::Peer("\\x1b[2J".to_owned())),
+            ),
+        ] {
+            let (mut output, log) = (Vec::new(), PathLog::new());
+            assert_eq!(
+                exchange(join(frames, sink()), empty(), &mut output, false, &log).await,
+                expected
+            );
+            assert_eq!(output, b"hi");
+        }
+    }
+}

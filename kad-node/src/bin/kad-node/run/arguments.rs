@@ -12,7 +12,6 @@ use crate::arguments::JoinArgs;
 use crate::config::{ContentSetting, ModeSetting, Settings, given_or};
 use crate::external_store::ExternalStore;
 use crate::failure::Failure;
-use crate::forward::serve::ForwardPolicy;
 use crate::key::read_key;
 use crate::log::LogFormat;
 use crate::member_files;
@@ -112,8 +111,6 @@ pub(crate) struct Args {
     /// Do not ask the router for a port mapping
     #[arg(long)]
     no_port_mapping: bool,
-    #[command(flatten)]
-    pub(super) forward: ForwardPolicy,
     #[command(flatten)]
     pub(super) join: JoinArgs,
     /// Use mDNS on loopback too [default: only if other machines can reach this node]

@@ -1,0 +1,53 @@
+//! The states of the tunnels that clients of the API have opened.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{Semaphore, watch};
+
+use super::types::Tunnel;
+
+/// Open tunnels: as many as a service can have. Full: the request is refused.
+const MAX_OPEN: usize = crate::services::MAX_CONNECTIONS as usize;
+
+/// Responses that follow a tunnel: half of the connections of a listener. Full: the request is refused.
+const MAX_FOLLOWED: usize = 1024;
+
+/// The state of an ended tunnel is kept until this many tunnels were opened after it, as its client may not have asked yet.
+const KEPT: u64 = 1024;
+
+pub(super) struct Tunnels {
+    pub(super) open: Arc<Semaphore>,
+    pub(super) followed: Arc<Semaphore>,
+    states: Mutex<BTreeMap<u64, watch::Receiver<Tunnel>>>,
+}
+
+impl Default for Tunnels {
+    fn default() -> Self {
+        Self {
+            open: Arc::new(Semaphore::new(MAX_OPEN)),
+            followed: Arc::new(Semaphore::new(MAX_FOLLOWED)),
+            states: Mutex::default(),
+        }
+    }
+}
+
+impl Tunnels {
+    /// The number of a new tunnel, and the sender of its state.
+    pub(super) fn insert(&self) -> (u64, watch::Sender<Tunnel>) {
+        let (mut states, (sender, receiver)) = (self.states(), watch::channel(Tunnel::default()));
+        let number = states.last_key_value().map_or(1, |(last, _)| last + 1);
+        states.retain(|earlier, state| earlier + KEPT > number || state.has_changed().is_ok());
+        states.insert(number, receiver);
+        (number, sender)
+    }
+
+    pub(super) fn get(&self, number: u64) -> Option<watch::Receiver<Tunnel>> {
+        self.states().get(&number).cloned()
+    }
+
+    fn states(&self) -> MutexGuard<'_, BTreeMap<u64, watch::Receiver<Tunnel>>> {
+        // Nothing panics while it is locked.
+        self.states.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

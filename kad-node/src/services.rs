@@ -1,0 +1,302 @@
+//! Services: ports that peers reach by name, through tunnels between nodes. `docs/services.md` is the guide.
+//!
+//! ```
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use kad_node::services::{Allowed, Service, Target};
+//! use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+//!
+//! let node = kad_node::Node::builder().listen("127.0.0.1:0".parse()?).spawn().await?;
+//! let server = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+//! let target = Target::Port(server.local_addr()?.port());
+//! node.services().add(Service::new("web".parse()?, target).allow(Allowed::Anyone)).await?;
+//!
+//! // Other nodes write `web@ID`, or just `web` in a network of members.
+//! let mut tunnel = node.services().connect(&"web".parse()?).await?;
+//! tunnel.write_u8(7).await?;
+//! // The node may also connect to check that the port accepts connections.
+//! while server.accept().await?.0.read_u8().await.ok() != Some(7) {}
+//! # node.shutdown().await?;
+//! # Ok(())
+//! # }
+//! ```
+
+mod address;
+mod announce;
+mod claims;
+mod client;
+mod connections;
+mod definition;
+mod error;
+mod list;
+mod pipes;
+mod server;
+mod splice;
+mod target;
+mod tunnel;
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kad_net::WireAddress;
+use tokio::sync::SetOnce;
+use tokio::time::sleep;
+
+pub use self::address::{Allowed, Invitation, ParseError, ServiceAddress, ServiceName};
+use self::claims::ClaimCache;
+pub use self::client::Forwarded;
+use self::connections::Connections;
+pub use self::definition::{
+    DEFAULT_HALF_CLOSE_TIMEOUT, DEFAULT_MAX_CONNECTIONS, MAX_CONNECTIONS, Naming, Service,
+};
+pub use self::error::{ServiceError, TunnelError};
+pub use self::list::{ListedService, ServiceState};
+pub use self::pipes::PipeListener;
+use self::server::RunningService;
+pub use self::splice::Transferred;
+pub use self::target::Target;
+pub use self::tunnel::Tunnel;
+use crate::storage::table::Table;
+use crate::{Node, NodeError};
+
+/// The most services of one node: half of the listeners of its transport.
+pub const MAX_SERVICES: usize = 128;
+
+/// The services of this node, by the key of their name.
+const SERVICES: Table<1, Service> = Table::new("service/");
+
+/// The pause before a failing store is asked for the services again.
+const RESTORE_DELAY: Duration = Duration::from_secs(5);
+
+/// The services of a node and its tunnels to other nodes, as returned by [`Node::services`].
+///
+/// # Cancel safety
+/// Dropping a future that opens a tunnel cancels the attempt. A cancelled [`add`](Self::add) or
+/// [`remove`](Self::remove) is completed in the background.
+#[derive(Debug, Clone, Copy)]
+pub struct Services<'a> {
+    node: &'a Node,
+}
+
+/// The result of [`Services::add`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Added {
+    /// Whether the target accepts connections now.
+    pub is_up: bool,
+    /// Whether no other member has answered, so that the name may be taken without this node knowing.
+    pub is_unchecked: bool,
+}
+
+/// What a node keeps in memory for this module.
+#[derive(Default)]
+pub(crate) struct State {
+    running: Mutex<BTreeMap<ServiceName, RunningService>>,
+    /// Set once the saved services run.
+    restored: SetOnce<()>,
+    /// Held during a change, so that the store, the claims and `running` agree.
+    change: tokio::sync::Mutex<()>,
+    connections: Connections,
+    claims: ClaimCache,
+}
+
+impl Node {
+    /// The services of this node, and tunnels to the services of other nodes.
+    #[must_use]
+    pub const fn services(&self) -> Services<'_> {
+        Services { node: self }
+    }
+}
+
+impl<'a> Services<'a> {
+    /// Offers a service until it is removed, also after a restart. It replaces this node's service of that name, whose
+    /// tunnels stay open if their peers are still admitted.
+    ///
+    /// # Errors
+    /// [`ServiceError::Taken`] if the name belongs to another member, [`ServiceError::NoneAllowed`] without admitted
+    /// peers outside a network of members, [`ServiceError::Member`] for an unknown member, and
+    /// [`ServiceError::Limit`]; nothing has changed then. After [`ServiceError::Node`], the name may be claimed.
+    pub async fn add(self, service: Service) -> Result<Added, ServiceError> {
+        service.check(self.node)?;
+        let node = self.node.clone();
+        let adding = tokio::spawn(async move { node.services().add_now(service).await });
+        adding.await.map_err(|_| NodeError::Stopped)?
+    }
+
+    /// Removes a service of this node, ends its tunnels, and frees its name.
+    ///
+    /// # Errors
+    /// [`ServiceError::Taken`] if only other members provide it, [`ServiceError::Unknown`], or [`ServiceError::Node`] if
+    /// the store fails.
+    pub async fn remove(self, name: &ServiceName) -> Result<(), ServiceError> {
+        let (node, name) = (self.node.clone(), name.clone());
+        let removing = tokio::spawn(async move { node.services().remove_now(name).await });
+        removing.await.map_err(|_| NodeError::Stopped)?
+    }
+
+    async fn add_now(self, service: Service) -> Result<Added, ServiceError> {
+        self.restore().await?;
+        let _change = self.state().change.lock().await;
+        if !self.is_running(&service.name) && lock(&self.state().running).len() >= MAX_SERVICES {
+            return Err(ServiceError::Limit {
+                what: "the number of services of a node",
+                max: MAX_SERVICES,
+            });
+        }
+        let is_unchecked = self.node.is_member()
+            && !self.node.shared().synchronize().await?
+            && self.node.members().certificates().len() > 1;
+        self.claim(&service.name, Some(service.naming)).await?;
+        let (row, target) = (service.clone(), service.target.clone());
+        let saving = self.node.inner.storage.update_meta(move |meta| {
+            SERVICES.insert(meta, [row.name.key()], &row);
+            Ok(())
+        });
+        saving.await?;
+        self.start(service)?;
+        Ok(Added {
+            is_up: target.is_up().await,
+            is_unchecked,
+        })
+    }
+
+    async fn remove_now(self, name: ServiceName) -> Result<(), ServiceError> {
+        self.restore().await?;
+        let _change = self.state().change.lock().await;
+        // A crash may have left a claim without a service.
+        let owners: Vec<_> = self
+            .claims_of(&name)
+            .await?
+            .iter()
+            .map(|claim| claim.owner)
+            .collect();
+        if !self.is_running(&name) && !owners.contains(&self.node.id()) {
+            return Err(match owners.first() {
+                Some(&owner) => ServiceError::Taken {
+                    name,
+                    owner: self.node.members().name_or_id(owner),
+                },
+                None => ServiceError::Unknown(name),
+            });
+        }
+        let key = name.key();
+        // Access must end also if the disk is full.
+        let removing = self.node.inner.storage.shrink(move |store| {
+            store.update_meta(|meta| {
+                SERVICES.remove(meta, [key]);
+                Ok(())
+            })
+        });
+        removing.await?;
+        let running = lock(&self.state().running).remove(&name);
+        if let Some(running) = running {
+            running.stop().await;
+        }
+        tokio::join!(self.claim(&name, None), announce::withdraw(self.node, &name)).0
+    }
+
+    /// Starts the saved services, unless they run already.
+    async fn restore(self) -> Result<(), ServiceError> {
+        let State { restored, change, .. } = self.state();
+        if restored.initialized() {
+            return Ok(());
+        }
+        let _change = change.lock().await;
+        for (_, service) in self
+            .node
+            .read_meta(|meta| SERVICES.list(meta, &[], None, MAX_SERVICES))
+            .await?
+        {
+            self.start(service)?;
+        }
+        // Two calls may have waited for the lock.
+        let _ = restored.set(());
+        Ok(())
+    }
+
+    /// Claims the names of services that were added before the node became a member.
+    async fn claim_saved(self) -> Result<(), ServiceError> {
+        let _change = self.state().change.lock().await;
+        let saved: Vec<_> = lock(&self.state().running)
+            .values()
+            .map(RunningService::service)
+            .collect();
+        for Service { name, naming, .. } in saved {
+            let is_claimed = self
+                .claims_of(&name)
+                .await?
+                .iter()
+                .any(|claim| claim.owner == self.node.id());
+            if self.node.is_member() && !is_claimed {
+                // A new member that has reached no other member does not know which names are taken.
+                let is_informed = self.node.shared().synchronize().await?
+                    || self.node.join_state() == crate::JoinState::Alone;
+                if !is_informed || self.claim(&name, Some(naming)).await.is_err() {
+                    tracing::warn!(service = %name, "another member may have this name, so callers have to name this member");
+                    self.claim(&name, Some(Naming::Qualified)).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn start(self, service: Service) -> Result<(), ServiceError> {
+        let mut running = lock(&self.state().running);
+        match running.get(&service.name) {
+            Some(running) => running.replace(service),
+            None => {
+                running.insert(service.name.clone(), RunningService::start(self.node, service)?);
+            }
+        }
+        Ok(())
+    }
+
+    fn is_running(self, name: &ServiceName) -> bool {
+        lock(&self.state().running).contains_key(name)
+    }
+
+    fn state(self) -> &'a State {
+        &self.node.inner.services
+    }
+}
+
+/// Runs the saved services until the node stops. Only QUIC has tunnels.
+pub(crate) fn run<A: WireAddress>(node: &Node<A>) -> impl Future<Output = ()> + Send + use<A> {
+    let node = (node as &dyn Any)
+        .downcast_ref::<Node>()
+        .cloned()
+        .map(StopServices);
+    async move {
+        let Some(StopServices(node)) = &node else { return };
+        let services = node.services();
+        let work = async {
+            while let Err(error) = async { services.restore().await.and(services.claim_saved().await) }.await
+            {
+                tracing::warn!(%error, "the saved services cannot be started; trying again");
+                sleep(RESTORE_DELAY).await;
+            }
+            services.state().connections.close_unused().await;
+        };
+        tokio::select! {
+            biased;
+            () = node.stopped() => {}
+            () = work => {}
+        }
+    }
+}
+
+/// Ends the tasks of the services when it is dropped. They refer to the node, and would keep it running.
+struct StopServices(Node);
+
+impl Drop for StopServices {
+    fn drop(&mut self) {
+        lock(&self.0.inner.services.running).clear();
+        self.0.inner.services.connections.clear();
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Nothing panics while a lock of this module is held.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
