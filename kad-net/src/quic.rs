@@ -68,11 +68,12 @@ pub use crate::nat::NatConfig;
 pub use crate::peer::connect::AddressHints;
 pub use crate::peer::krpc_socket::KrpcSocket;
 pub use crate::peer::reachability::{NetworkReport, ReachabilityHandle};
+pub use crate::peer::session::admission::Admission;
 pub use crate::peer::session::connection::Connection;
 pub use crate::peer::session::connection::error::{ConnectError, ConnectionError, DatagramError};
 pub use crate::peer::session::connection::protocol::{InvalidProtocol, MAX_PROTOCOL, Protocol};
 pub use crate::peer::session::connection::stream::{Stream, StreamError};
-pub use crate::peer::session::listener::{Admission, ListenError, Listener};
+pub use crate::peer::session::listener::{ListenError, Listener};
 pub use crate::peer::session::path::{PathKind, PathReport};
 
 use self::clock::Clock;

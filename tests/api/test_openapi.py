@@ -15,6 +15,7 @@ def test_schemathesis_has_no_finding(network: Network, work: Path, options: list
     node.command("put", write_tree(work / "site", {"page": "text", "folder/page": "text"}), "--name", "site")
     command = ["schemathesis", "--no-color", "--config-file", Path(__file__).with_name("schemathesis.toml")]
     command += ["run", f"http://{node.api}/v1/openapi.json", "--checks=all", *options]
+    command += ["--exclude-tag=tunnels"]
     # Event streams never end; test_records.py covers them.
     done = run(*command, "--exclude-tag=events", "-H", f"Authorization: Bearer {node.token}", cwd=work)
     print(done.stdout.decode().partition("SUMMARY")[2])

@@ -6,6 +6,7 @@ and ends with exit status 0. The option --repeat sets the number of connections 
 
 import os
 import socketserver
+import tempfile
 import threading
 import time
 from collections import Counter
@@ -18,6 +19,7 @@ import pytest
 
 from lab.nodes import NETWORK, PORT, Daemon, PublicNetwork, ask
 from lab.pairs import Connector, Keys, Listener
+from lab.requirements import program
 from lab.results import median, print_table
 from lab.topology import Client, Lab
 from mainline.swarm import Swarm
@@ -118,7 +120,7 @@ def test_no_connection_fails(name: str, keys: Keys, rows: list[list[object]], py
             try:
                 if kind.server:
                     server = servers[number % len(pairs)]
-                    with Connector(here, bootstrap, server.id, "--to", str(ECHO_PORT), json=False) as connector:
+                    with Connector(here, bootstrap, f"echo@{server.id}", json=False) as connector:
                         return carry_data(kind, connector, server)
                 return connect(kind, here, there, bootstrap, keys, options, network)
             except AssertionError as error:
@@ -188,9 +190,11 @@ def start_server(client: Client, bootstrap: list[str], stack: ExitStack) -> Daem
     echo = stack.enter_context(made[0])
     threading.Thread(target=echo.serve_forever, daemon=True).start()
     stack.callback(echo.shutdown)
-    options = ["--mode", "server", "--allow-forward", str(ECHO_PORT), "--from", "anyone"]
+    data = f"--data={stack.enter_context(tempfile.TemporaryDirectory())}"
+    options = ["--mode", "server", data]
     daemon = stack.enter_context(Daemon(client.namespace, bootstrap, *options, listen=f"{client.address}:{PORT}"))
     assert daemon.errors.wait(lambda line: "joined the network" in line, STEP_SECONDS), daemon.said()
+    client.namespace.output(program("kad-node"), "service", "add", "echo", str(ECHO_PORT), "--allow=anyone", data)
     return daemon
 
 

@@ -219,7 +219,7 @@ class Network:
     def add_node(self, machine: Machine) -> Node:
         """Starts a daemon, and waits until it listens."""
         entry = ["--data", self.directory / f"node{len(self.nodes)}"]
-        role = self.entry if self.nodes else [*self._name, "--allow-forward", TARGET_PORT, "--from", "anyone"]
+        role = self.entry if self.nodes else self._name
         command = ["run", "--json", "--listen", f"{machine.address}:{self._port}", *entry, *role]
         process = self._stack.enter_context(machine.start(self.program, *command))
         process.first_line()
@@ -248,8 +248,9 @@ class Network:
         verify(original, copy)
 
     def tunnel(self, client: Machine) -> Process:
-        peer, ports = self.nodes[0].process.first_line()["id"], f"{TUNNEL_PORT}:{TARGET_PORT}"
-        forward = client.start(self.program, "forward", peer, ports, "--json", *self.entry)
+        node = self.nodes[0]
+        added = self.run(node.machine, Usage(), "service", "add", "sink", TARGET_PORT, "--allow=anyone", *node.entry)
+        forward = client.start(self.program, "forward", added[-1]["address"], TUNNEL_PORT, "--json", *self.entry)
         forward.first_line()
         return forward
 

@@ -16,6 +16,7 @@
 //! unused paths at once, so that the two ends do not close each other's choice.
 
 pub(crate) mod accept;
+pub(crate) mod admission;
 pub(crate) mod connection;
 pub(crate) mod header;
 pub(crate) mod listener;
@@ -35,9 +36,9 @@ use kad_core::raw::Source;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use self::admission::Admission;
 use self::connection::{ConnectError, Connection, ConnectionError, ConnectionState, Protocol};
 use self::header::{Answer, ConnectionId, Header};
-use self::listener::Admission;
 use self::path::{PathInfo, PathReport};
 use self::windows::Windows;
 use crate::mutex::Mutex;

@@ -16,7 +16,7 @@ use crate::mutex::Mutex;
 use crate::nat::agent::NoAnswer;
 use crate::nat::relay::CircuitId;
 use crate::peer::PeerNetwork;
-use crate::peer::session::listener::Admission;
+use crate::peer::session::admission::Admission;
 use crate::peer::sideband::Side;
 use crate::peer::sideband::routes::Route;
 use crate::quic::address::QuicAddress;

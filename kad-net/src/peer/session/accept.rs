@@ -13,8 +13,8 @@ use kad_core::NodeId;
 use kad_core::raw::Source;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 
+use super::admission::Admission;
 use super::header::{Answer, ConnectionId, Header, STREAM_APPLICATION, read_array};
-use super::listener::Admission;
 use super::path::PathInfo;
 use super::{Path, PeerSession};
 use crate::peer::PeerNetwork;

@@ -6,21 +6,11 @@ use std::sync::{Arc, Weak};
 use kad_core::NodeId;
 use tokio::sync::{Mutex, mpsc};
 
+use super::admission::Admission;
 use super::connection::{Connection, Protocol};
 
 /// Established connections of one protocol that wait to be accepted. Full: the peer gets the answer busy.
 pub(crate) const MAX_BACKLOG: usize = 32;
-
-/// What the rule of a [`Listener`] says about a peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Admission {
-    /// The peer's request is refused before anything is reserved for it.
-    Refused,
-    /// The peer is admitted like any node, and shares the limits on paths with strangers.
-    Public,
-    /// The peer is admitted for its id. It displaces other peers if the node has too many, and they cannot displace it.
-    Named,
-}
 
 pub(crate) type Rule = dyn Fn(NodeId) -> Admission + Send + Sync;
 

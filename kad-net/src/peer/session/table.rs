@@ -12,9 +12,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::accept::NatHandler;
+use super::admission::Admission;
 use super::connection::{ConnectError, ConnectionError, Protocol};
 use super::header::{Answer, ConnectionId};
-use super::listener::{Admission, ListenError, Registration};
+use super::listener::{ListenError, Registration};
 use super::windows::Windows;
 use super::{PeerSession, SessionGuard};
 use crate::membership::Membership;
