@@ -44,6 +44,13 @@ impl<K> RateLimiter<K> {
         recent.map(|(_, key)| key)
     }
 
+    /// Removes the latest grant whose key matches.
+    pub(crate) fn refund(&mut self, matches: impl Fn(&K) -> bool) {
+        if let Some(index) = self.granted.iter().rposition(|(_, key)| matches(key)) {
+            self.granted.remove(index);
+        }
+    }
+
     /// Records a grant.
     pub(crate) fn take(&mut self, now: Instant, key: K) {
         while let Some((at, _)) = self.granted.front()

@@ -288,6 +288,13 @@ impl Relay {
         self.reservations.remove(&peer);
     }
 
+    /// The target has no place for a circuit, which then does not count against the rates. Otherwise peers that the target
+    /// does not admit could use up the rate of its admitted peers.
+    pub(super) fn refund(&mut self, circuit: CircuitId) {
+        let peers = self.peers_of(circuit);
+        self.opened.refund(|(opened, _)| Some(*opened) == peers);
+    }
+
     /// Closes a circuit if `peer` is one of its ends.
     pub(super) fn close(&mut self, now: Instant, circuit: CircuitId, peer: NodeId) {
         self.expire(now);

@@ -2,7 +2,7 @@
 
 use kad_core::{Instant, NodeId};
 
-use super::{Action, Agent, Connection, Event};
+use super::{Action, Agent, Connection, Event, NoAnswer};
 use crate::nat::coordinator::waits;
 use crate::nat::reachability::Mode;
 use crate::nat::relay::{CircuitId, ClosedCircuit, Relay};
@@ -125,6 +125,9 @@ pub(super) fn handle(now: Instant, relay: &mut Relay, event: &Event, out: &mut V
             request: NatRequest::Incoming { circuit, .. },
             ref answer,
         } if *answer != Ok(NatResponse::Done) => {
+            if *answer == Err(NoAnswer::Refused(NatRefusal::Full)) {
+                relay.refund(circuit);
+            }
             relay.close(now, circuit, peer);
             notify_closed(relay, Some(peer), out);
         }

@@ -8,12 +8,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kad_core::{Contact, NodeId};
+use kad_core::{Contact, Instant, NodeId};
 use tokio::sync::{mpsc, watch};
 
 use super::client::{REQUEST_TIMEOUT, ask_or_reconnect};
 use crate::mutex::Mutex;
 use crate::nat::agent::NoAnswer;
+use crate::nat::rate_limit::RateLimiter;
 use crate::nat::relay::CircuitId;
 use crate::peer::PeerNetwork;
 use crate::peer::session::admission::Admission;
@@ -30,6 +31,10 @@ const MAX_CLOSING: usize = 64;
 
 /// Inbound circuits from one relay, as many as a relay allows. Full: refused. Half of them are kept for admitted peers.
 const MAX_PER_RELAY: usize = 8;
+
+/// Inbound circuits per minute for peers that no listener admits, and that only learn this reason. A relay opens 60 per
+/// minute to one node. Full: refused.
+const MAX_REFUSED_PER_MINUTE: usize = 8;
 
 /// Queued signals to start hole punching: one, and a repeated one. Full: an earlier signal says the same.
 const MAX_START_SIGNALS: usize = 2;
@@ -102,12 +107,11 @@ impl Circuit {
         info: CircuitInfo,
     ) -> Option<Arc<Self>> {
         let (circuits, relay) = (&network.circuits, pooled.peer);
-        let limit = match network.sessions.admission(info.peer) {
-            Admission::Refused => MAX_PER_RELAY / 2,
-            _ => MAX_PER_RELAY,
-        };
         // Outbound circuits have other limits, and one member may relay for all others.
-        if info.side == Side::Responder && network.links.is_none() && circuits.count_at(relay) >= limit {
+        if info.side == Side::Responder
+            && network.links.is_none()
+            && !circuits.accepts(network.now(), relay, network.sessions.admission(info.peer))
+        {
             return None;
         }
         let Some(route) = network.sideband.routes.add(pooled.address, info.id) else {
@@ -277,6 +281,7 @@ pub(crate) struct CircuitTable {
     /// By the virtual address of the other end, so at most one for each route.
     open: Mutex<BTreeMap<SocketAddr, Weak<Circuit>>>,
     closing: mpsc::Sender<Closing>,
+    refused_peers: Mutex<RateLimiter<()>>,
     #[cfg(test)]
     intercepted: Mutex<Option<mpsc::Sender<Arc<Circuit>>>>,
 }
@@ -288,6 +293,7 @@ impl CircuitTable {
         let table = Self {
             open: Mutex::default(),
             closing,
+            refused_peers: Mutex::new(RateLimiter::new(Duration::from_secs(60), MAX_REFUSED_PER_MINUTE)),
             #[cfg(test)]
             intercepted: Mutex::default(),
         };
@@ -322,6 +328,20 @@ impl CircuitTable {
         self.all()
             .map(|circuit| (circuit.relay, circuit.pooled.clone()))
             .collect()
+    }
+
+    /// Whether a further inbound circuit is within the limits.
+    fn accepts(&self, now: Instant, relay: NodeId, admission: Admission) -> bool {
+        let open = self.count_at(relay);
+        if admission != Admission::Refused {
+            return open < MAX_PER_RELAY;
+        }
+        let mut rate = self.refused_peers.lock();
+        let has_place = open < MAX_PER_RELAY / 2 && rate.allows(now, MAX_REFUSED_PER_MINUTE, |()| true);
+        if has_place {
+            rate.take(now, ());
+        }
+        has_place
     }
 
     fn count_at(&self, relay: NodeId) -> usize {
