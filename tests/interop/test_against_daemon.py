@@ -547,3 +547,15 @@ class TestBothWays(AgainstDaemons):
         assert await self.client.get_immutable(key) is None
         assert await self.client.get_mutable(self.identity.public_key, b"none") is None
         await self.daemons.ask("get", key.hex(), "--output", str(self.daemons.directory / "none"), status=1)
+
+
+class TestWatches(AgainstDaemons):
+    async def test_a_waiting_request_is_answered_with_the_next_version_of_its_key_only(self):
+        record, holder = self.mutable(), self.node.contact
+        first = await self.client.watch_at(holder, None, RecordKind.MUTABLE, record.key)
+        waiting = asyncio.create_task(self.client.watch_at(holder, first.cursor, RecordKind.MUTABLE, record.key))
+        for stored in (self.mutable(salt=b"other"), self.provider(record.key), record):
+            await self.client.store_at(holder, Entry(stored.on_wire()))
+        changes = await waiting
+        assert (first.records, changes.records) == ([], [record.on_wire().bytes])
+        assert changes.cursor != first.cursor

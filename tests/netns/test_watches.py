@@ -1,4 +1,4 @@
-"""Watches of clients behind NATs in an open network: their cost on the wire, and their delay after ten quiet minutes."""
+"""Watches behind NATs: their cost on the wire, and their delay after ten quiet minutes."""
 
 import time
 from contextlib import ExitStack
@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from lab.members import family
 from lab.nodes import START_SECONDS, Daemon, Process, PublicNetwork
 from lab.requirements import program
 from lab.topology import Home, Lab
@@ -72,3 +73,24 @@ def test_an_idle_watch_is_cheap_and_reports_a_change_within_a_second(tmp_path: P
 
         assert max(after_end for _, after_end in delays) < 1
         assert max(hourly["record"], hourly["providers"], (hourly["many"] - hourly["none"]) / MANY) < 200_000
+
+
+def test_members_behind_symmetric_nats_see_records_names_and_providers_within_a_second(tmp_path: Path) -> None:
+    with family("watchers", tmp_path, delay=25, home="sym") as members:
+        home = members["home"]
+        laptop = members.add("laptop", members.lab.home("laptop", "sym", 25).client, "--no-store")
+        members.wait_until_healthy()
+        (home.directory / "news").write_text("news")
+        cases = [
+            ("record watch state@home", "record put state news"),
+            ("record watch docs", "put news --name docs"),
+            ("providers --watch printers", "provide printers"),
+        ]
+        watches = [laptop.spawn(program("kad-node"), *watch.split(), "--json") for watch, _ in cases]
+        # Longer than a request waits.
+        time.sleep(25)
+        for watch, (_, change) in zip(watches, cases):
+            seen = len(watch.out.all())
+            home.kad(*change.split())
+            assert watch.out.wait(lambda _: True, 1, seen), f"{change}: {watch.said()}"
+            assert watch.process.poll() is None, watch.said()

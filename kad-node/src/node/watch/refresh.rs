@@ -12,7 +12,7 @@ use kad_core::raw::{Event, QueryStats, Read, sort_holders};
 use kad_core::{Contact, Key, Kind, NodeId, QueryError, UnixTime};
 use kad_net::WireAddress;
 use tokio::sync::{broadcast, mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::subscriptions::Subscription;
 use super::view::View;
@@ -26,7 +26,7 @@ const HOLDERS: usize = 3;
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The longest interval after a failed read.
+/// The longest interval after a failed read, and after the loss of the last holder.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A watch without failures is refreshed after this time for each node that its lookup has found, in case all its
@@ -90,10 +90,16 @@ impl<A: WireAddress> Refresher<A> {
             if self.remote.len() == most_holders {
                 complete_at = Instant::now();
             }
-            if refreshed.elapsed() > 2 * pause {
+            if refreshed.elapsed() > 2 * MAX_INTERVAL {
                 backoff.reset();
             }
-            sleep_until(refreshed + pause).await;
+            // A faulty holder must not cause one refresh after another, so the whole pause applies while any holder is left.
+            sleep_until(refreshed + pause.min(RETRY_INTERVAL)).await;
+            let _ = timeout_at(
+                refreshed + pause,
+                join_all(self.remote.iter_mut().map(Subscription::ended)),
+            )
+            .await;
         }
     }
 
