@@ -148,11 +148,11 @@ impl<A: Address> StoreTask<A> {
             let is_closer = |contact: &Contact<A>| contact.id.distance(lookup.target()) < own;
             lookup.results().filter(is_closer).count() < self.wanted
         });
-        if self.local == LocalOp::NotStarted {
-            if self.pins() || self.replicas.is_local_holder && self.reason != StoreReason::Republish {
-                return self.put_locally();
-            }
-            self.local = LocalOp::Done;
+        // This node may still become a holder, if a peer that wants an offered value refuses its bytes.
+        let needs_copy =
+            self.pins() || self.replicas.is_local_holder && self.reason != StoreReason::Republish;
+        if self.local == LocalOp::NotStarted && needs_copy {
+            return self.put_locally();
         }
         // The nodes that replaced a late one may have refused the record.
         let is_overdue = lookup.is_response_overdue() || self.replicas.is_response_overdue();

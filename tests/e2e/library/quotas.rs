@@ -143,3 +143,31 @@ async fn fetched_records_count_towards_the_share_of_the_peer_that_served_them() 
     let peers = [&first, &second].map(|node| Source::of(node.local()));
     assert!(held(&backend).iter().all(|record| peers.contains(&record.source)));
 }
+
+#[tokio::test]
+async fn the_writer_takes_the_copy_of_a_chunk_that_a_full_holder_refuses() {
+    let (network, mut nodes) = (Network::new(1, Conditions::default()), Vec::new());
+    for (n, max_storage) in [(1, 100_000_000), (2, 100_000), (3, 100_000_000)] {
+        let builder = Node::builder()
+            .network_kind(kad_node::NetworkKind::Own)
+            .copies(2)
+            .max_storage(max_storage);
+        let builder = (1..n).map(address).fold(builder, kad_node::Builder::bootstrap);
+        let node = builder
+            .spawn_with(keypair(n), network.join(keypair(n).node_id(), address(n)))
+            .await
+            .unwrap();
+        assert_eq!(node.joined().await.is_ok(), n > 1);
+        nodes.push(node);
+    }
+    // The writer is the last node in the order of some of these chunks.
+    let file: Vec<u8> = (0..16)
+        .flat_map(|chunk| vec![chunk; kad_core::raw::MAX_VALUE])
+        .collect();
+    let stored = nodes[2]
+        .files()
+        .put(&file[..], Default::default(), |_| ())
+        .await
+        .unwrap();
+    assert_eq!(stored.copies.copies, 2);
+}
