@@ -49,7 +49,7 @@ fn invalid_arguments() {
     refused(&["get", &KEY[1..], "-o", "out"], &["64 hexadecimal digits"]);
     refused(
         &["get", &format!("{KEY}#{}", &KEY[1..]), "-o", "out"],
-        &["after the #", "64 hexadecimal digits"],
+        &["a secret has 64", "64 hexadecimal digits"],
     );
     refused(&["put", "-", "--parity", "10"], &["DATA+PARITY", "10+6"]);
     refused(&["put", "-", "--parity", "10+129"], &["1 to 128 parity chunks"]);
