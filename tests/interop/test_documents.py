@@ -20,6 +20,9 @@ WITH_SCRIPTS = ["README.md", "docs/tutorial.md", "docs/commands.md", "docs/api.m
 WITH_COMMANDS = [*WITH_SCRIPTS, "docs/embedding.md"]
 WITH_LINKS = ["*.md", "docs/*.md", "tests/*.md"]
 
+# tests/netns/test_members.py runs the blocks that are marked with a machine of the tutorial.
+MARKS = ["run", "server", "home", "office", "survivor"]
+
 TIMEOUT_SECONDS = 300
 
 PROLOGUE = r"""
@@ -58,7 +61,7 @@ def test_the_gate_runs_the_commands_of_other_shell_blocks() -> None:
         for name in WITH_COMMANDS
         for mark, body in shell_blocks(name)
         for line in body.splitlines()
-        if mark != "run" and (command := line.split("#")[0].strip()) not in gate
+        if mark not in MARKS and (command := line.split("#")[0].strip()) not in gate
     ]
     assert not missing, "\n".join(missing)
 
