@@ -48,6 +48,7 @@ use super::session::connection::protocol::Protocol;
 use super::session::path::{PathInfo, PathKind};
 use crate::mutex::Mutex;
 use crate::nat::NatConfig;
+use crate::nat::candidates::Candidate;
 use crate::nat::rate_limit::TargetLimiter;
 use crate::quic::address::{QuicAddress, canonical};
 use crate::wire::Scope;
@@ -132,6 +133,13 @@ pub(crate) fn candidates_handler(network: Weak<PeerNetwork>) -> NatHandler {
             relayed::on_candidates_request(&network, stream);
         }
     })
+}
+
+/// A member has sent its candidates. Its link dials them, as hole punching fails if the relay does not see the public
+/// addresses of both ends.
+fn on_candidates(network: &Arc<PeerNetwork>, peer: NodeId, candidates: &[Candidate]) {
+    let addresses: Vec<_> = candidates.iter().map(|candidate| candidate.address).collect();
+    links::get_or_open(network, peer, &addresses, Duration::ZERO);
 }
 
 /// Describes a path that a peer has opened from this address.

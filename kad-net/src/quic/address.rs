@@ -115,9 +115,12 @@ impl From<SocketAddr> for QuicAddress {
     }
 }
 
-/// The socket addresses, separated by commas.
+/// The socket addresses, separated by commas, unless the address [is relayed](QuicAddress::is_relayed).
 impl fmt::Display for QuicAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_relayed() {
+            return f.write_str("a relayed address");
+        }
         for (i, socket) in self.0.iter().enumerate() {
             if i > 0 {
                 f.write_str(",")?;

@@ -88,7 +88,7 @@ async fn read_introduction(membership: &Membership, recv: &mut RecvStream, key: 
 }
 
 /// The revocation of this node, or else of the peer.
-fn revocation(membership: &Membership, peer: NodeId) -> Option<Revocation> {
+pub(crate) fn revocation(membership: &Membership, peer: NodeId) -> Option<Revocation> {
     [membership.certificate().id(), peer]
         .into_iter()
         .find_map(|id| membership.revocation(id))

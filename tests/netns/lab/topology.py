@@ -29,7 +29,7 @@ IDEAL = Line(0, 0)
 # The rules of a router with an interrupted line.
 CUT = """
 table inet cut {
-    chain forward { type filter hook forward priority -300; policy drop; }
+    chain forward { type filter hook forward priority -300; policy drop; iifname lan oifname lan accept; }
 }
 """
 

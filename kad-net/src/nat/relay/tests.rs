@@ -403,3 +403,24 @@ fn one_host_with_many_ids_does_not_keep_others_from_a_peer() {
         assert!(try_open(&mut relay, 2, 2, 1).is_ok());
     }
 }
+
+#[test]
+fn a_circuit_between_members_lasts_while_it_is_used() {
+    let (mut relay, mut now) = (Relay::for_members(&[1; 32]), Instant::ZERO);
+    let [home, office] = [1, 2].map(|n| {
+        (
+            NodeId::from_bytes([n; 32]),
+            SocketAddr::from(([8, 8, n, 1], 4000)),
+        )
+    });
+    relay.reserve(now, office.0, office.1, false).unwrap();
+    let circuit = relay.open(now, home.0, home.1, false, office.0).unwrap();
+    // 150 MB in bursts of 1.5 MB, over more than an hour.
+    for _ in 0..100 {
+        now = now + Duration::from_secs(50);
+        relay.expire(now);
+        assert!((0..1000).all(|_| relay.forward(now, circuit, home.1, MAX_DATAGRAM) == Ok(office.1)));
+    }
+    relay.expire(now + MEMBER_IDLE_TIMEOUT);
+    assert_eq!(relay.stats().circuits, 0);
+}

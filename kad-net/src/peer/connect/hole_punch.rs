@@ -73,6 +73,7 @@ impl HolePunchTask {
 
     /// Tries to open a direct path, as long as the relayed one exists.
     pub(crate) async fn run(self, remote: Candidates) {
+        super::on_candidates(&self.network, self.session.peer, &remote.1);
         let Some(mut state) = self.unless_closed(self.prepare(remote)).await.flatten() else {
             return self.closed().await;
         };

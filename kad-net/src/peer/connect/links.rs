@@ -89,11 +89,16 @@ impl Link {
         self.session.session()
     }
 
-    fn add_addresses(&self, new: &[SocketAddr]) {
+    fn add_addresses(self: &Arc<Self>, network: &Arc<PeerNetwork>, new: &[SocketAddr]) {
         let mut addresses = self.addresses.lock();
-        for address in new.iter().filter(|address| !is_virtual(address.ip())) {
+        for address in new
+            .iter()
+            .filter(|address| !is_virtual(address.ip()))
+            .take(MAX_ADDRESSES)
+        {
             if !addresses.contains(address) {
                 self.search_now.notify_one();
+                paths::dial_if_better(network, self, *address);
             }
             addresses.retain(|known| known != address);
             addresses.push_front(*address);
@@ -142,7 +147,7 @@ fn no_path() -> QuicError {
 }
 
 /// Returns the link to a peer, which dials these addresses too. A new link begins its search after `delay`. `None`
-/// outside a network of members, and if no further link or session is possible.
+/// outside a network of members, after a revocation, and if no further link or session is possible.
 pub(super) fn get_or_open(
     network: &Arc<PeerNetwork>,
     peer: NodeId,
@@ -150,6 +155,9 @@ pub(super) fn get_or_open(
     delay: Duration,
 ) -> Option<Arc<Link>> {
     let links = network.links.as_ref()?;
+    if admission::revocation(network.transport.membership.as_ref()?, peer).is_some() {
+        return None;
+    }
     let mut all = links.all.lock();
     if !all.contains_key(&peer) {
         if all.len() >= MAX_LINKS {
@@ -174,11 +182,11 @@ pub(super) fn get_or_open(
     let link = all.get(&peer)?.clone();
     drop(all);
     *link.last_used.lock() = Instant::now();
-    link.add_addresses(addresses);
+    link.add_addresses(network, addresses);
     Some(link)
 }
 
-/// Keeps a path and a DHT connection, until the link is unused, its session has ended, or one end is revoked.
+/// Keeps a path and a DHT connection, until the link is unused, an end is revoked, or the session has ended.
 async fn run(network: Arc<PeerNetwork>, link: Arc<Link>, delay: Duration) {
     let searching = async {
         sleep(delay).await;
@@ -187,6 +195,7 @@ async fn run(network: Arc<PeerNetwork>, link: Arc<Link>, delay: Duration) {
     tokio::select! {
         () = searching => {}
         _ = admission::revoked(network.transport.membership.as_ref(), link.session().peer) => {}
+        () = paths::retry_direct(&network, &link) => {}
         () = follow::best_path(&network, &link) => {}
     }
     if let Some(links) = &network.links {
@@ -261,7 +270,9 @@ pub(crate) fn on_connection(network: &Arc<PeerNetwork>, pooled: &Arc<PooledConne
         HEAD_START
     };
     if let Some(link) = get_or_open(network, pooled.peer, &[pooled.address], delay) {
-        paths::try_better_address(network, &link, pooled);
+        if pooled.dialled {
+            paths::dial_if_better(network, &link, pooled.address);
+        }
         link.connected.send_replace(());
     }
     // There may be no receiver.

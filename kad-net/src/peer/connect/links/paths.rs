@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use kad_core::Contact;
@@ -26,6 +27,9 @@ const MIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// The longest pause. The dials keep the NAT of this node open for a peer that returns, and NATs forget after 30 s.
 const MAX_PAUSE: Duration = Duration::from_secs(20);
+
+/// Interval of dials beside a relayed path, as a firewall may have been opened.
+const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Members that are asked for a circuit in one search.
 const RELAYS_TRIED: usize = 4;
@@ -82,12 +86,24 @@ pub(super) async fn search(network: &Arc<PeerNetwork>, link: &Arc<Link>) {
     }
 }
 
-/// Opens a path to the address of a DHT connection that is better than the best path, as after a discovery by mDNS.
-pub(super) fn try_better_address(network: &Arc<PeerNetwork>, link: &Arc<Link>, pooled: &PooledConnection) {
-    let (address, best) = (pooled.address, link.session().best().borrow().clone());
+/// Dials the known addresses from time to time while the path is relayed. Never returns.
+pub(super) async fn retry_direct(network: &Arc<PeerNetwork>, link: &Link) {
+    let report = link.session().report();
+    loop {
+        sleep(DIRECT_RETRY_INTERVAL).await;
+        if report.borrow().relay.is_some() {
+            let addresses = link.addresses.lock().clone();
+            join_all(addresses.into_iter().map(|to| dial(network, link, to))).await;
+        }
+    }
+}
+
+/// Dials an address that would give a better path than the best one, as after a discovery by mDNS.
+pub(super) fn dial_if_better(network: &Arc<PeerNetwork>, link: &Arc<Link>, address: SocketAddr) {
+    let best = link.session().best().borrow().clone();
     let is_better =
         best.is_some_and(|best| best.target() != address && PathKind::of_address(address) < best.kind());
-    if pooled.dialled && is_better && !is_virtual(address.ip()) {
+    if is_better && !is_virtual(address.ip()) {
         let (tasks, network, link) = (&network.transport.tasks, network.clone(), link.clone());
         tasks.spawn(async move { dial(&network, &link, address).await });
     }
