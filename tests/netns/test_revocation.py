@@ -31,10 +31,11 @@ def test_a_revoked_member_is_cut_off_and_its_pins_remain(kind: str, tmp_path: Pa
         assert ssh.errors.wait(lambda line: line == "open", TIMEOUT_SECONDS), ssh.said()
 
         began = time.monotonic()
-        server.kad("member", "revoke", "laptop")
-        server.kill()
+        revoking = server.spawn(program("kad-node"), "member", "revoke", "laptop")
         ssh.process.wait(TIMEOUT_SECONDS)
         cut = time.monotonic() - began
+        assert revoking.process.wait(TIMEOUT_SECONDS) == 0, revoking.said()
+        server.kill()
 
         cloud.start()
         learned = eventually(lambda: states(cloud)["laptop"] == "revoked")
