@@ -1,4 +1,4 @@
-"""Services with real programs behind NATs: many sessions, failover, a second process with one key, and hostile strangers."""
+"""Services with real programs behind NATs: many sessions, failover, a second process with one key, strangers."""
 
 import asyncio
 import contextlib
@@ -13,18 +13,22 @@ from pathlib import Path
 
 import pytest
 
-from attackers.internet import SERVER, Internet, scenario
+from attackers.internet import Internet, scenario
 from attackers.peers import NETWORK, Peer
 from lab.members import TIMEOUT_SECONDS, Machine, Members, eventually, family
-from lab.nodes import Process
+from lab.nodes import PORT, Daemon, Process
 from lab.pairs import Keys
 from lab.requirements import program
 from nkad.records import Identity
-from nkad.transport import NoAnswer, Unreachable, configuration
+from nkad.transport import Busy, NoAnswer, Unreachable, configuration
+from nkad.wire import Socket
 
 pytestmark = pytest.mark.long
 
 STRANGERS = 112
+
+# The request for a circuit (docs/protocol.md, section 12).
+OPEN = 0x27
 
 
 def forward(machine: Machine, service: str, port: int) -> Process:
@@ -101,8 +105,8 @@ def test_pgbench_with_90_clients(members: Members) -> None:
             assert postgres.errors.wait(lambda line: "ready to accept" in line, TIMEOUT_SECONDS), postgres.said()
             offer(home, "db", 5432)
             with forward(laptop, "db", 5432):
-                laptop.run(*pgbench, "-i")
-                assert "processed: 450/450" in laptop.run(*pgbench, "-c90", "-t5").stdout
+                laptop.run(*pgbench, "-i", "postgres")
+                assert "processed: 450/450" in laptop.run(*pgbench, "-c90", "-t5", "postgres").stdout
 
 
 def test_redis_benchmark_with_500_clients(members: Members) -> None:
@@ -177,47 +181,55 @@ def test_connections_fail_over_within_two_seconds(tmp_path: Path, round_trip_ms:
             assert slowest < 2
 
 
-@pytest.mark.parametrize("subnets", [1, 7, STRANGERS])
+@pytest.mark.parametrize(("router", "subnets"), [("open", 1), ("open", 7), ("open", STRANGERS), ("cone", STRANGERS)])
 @scenario
-async def test_strangers_do_not_keep_an_admitted_peer_out(subnets: int) -> None:
-    protocol, refusals = b"nautilus-kad/service/1/ssh", 0
+async def test_strangers_do_not_keep_an_admitted_peer_out(router: str, subnets: int) -> None:
+    """Strangers send CONNECT to a public provider. If it is behind a NAT, they ask its only relay for circuits."""
+    protocol, is_public, answers, is_over = b"nautilus-kad/service/1/ssh", router == "open", 0, False
 
-    async def greet(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(b"SSH-2.0\n")
-        writer.close()
+    async def ask(peer: Peer) -> None:
+        if is_public:
+            assert await peer.exchange(b"\x03\x01" + os.urandom(16) + bytes([len(protocol)]) + protocol) == b"\x03"
+        else:
+            await peer.reach(OPEN, bytes.fromhex(provider.id))
 
     async def stranger(number: int) -> None:
-        """Sends CONNECT twice a second, and dials again whenever it is dropped."""
-        nonlocal refusals
-        config = configuration(Identity(), NETWORK)
-        config.alpn_protocols = [f"nkad-app/1/{NETWORK.alpn.rpartition('/')[2]}"]
-        await asyncio.sleep(number / 20)
-        while True:
-            with contextlib.suppress(NoAnswer, Unreachable):
-                peer = await Peer.open_with(config, target.v4, f"66.{number % subnets}.0.{1 + number // subnets}")
+        """Asks once a second, and dials again whenever it is dropped."""
+        nonlocal answers
+        config, to = configuration(Identity(), NETWORK), internet.daemons[0].v4
+        if is_public:
+            config.alpn_protocols = [f"nkad-app/1/{NETWORK.alpn.rpartition('/')[2]}"]
+            to = Socket.of(owner.address, PORT)
+        await asyncio.sleep(5 * number / STRANGERS)
+        while not is_over:
+            with contextlib.suppress(Busy, NoAnswer, Unreachable):
+                peer = await Peer.open_with(config, to, f"66.{number % subnets}.0.{1 + number // subnets}")
                 try:
-                    while peer.is_open:
-                        answer = await peer.exchange(b"\x03\x01" + os.urandom(16) + bytes([len(protocol)]) + protocol)
-                        refusals += answer == b"\x03"
-                        await asyncio.sleep(0.5)
+                    while not is_over:
+                        await ask(peer)
+                        answers += 1
+                        await asyncio.sleep(1)
                 finally:
                     await peer.end()
             await asyncio.sleep(0.5)
 
-    with Internet(1, later=1) as internet, Keys() as keys:
-        home, (key, friend) = internet.home("friend", "cone"), keys.new(internet.internet)
-        data = f"--data={internet.directory}/node"
-        target = internet.start(*SERVER, data)
-        async with await asyncio.start_server(greet, "127.0.0.1", 22):
-            internet.internet.output(program("kad-node"), "service", "add", "ssh", "22", "--allow", friend, data)
-            strangers = [asyncio.create_task(stranger(number)) for number in range(STRANGERS)]
-            await asyncio.sleep(8)
-            # Each attempt is a new process, which needs a new path.
-            command = ["connect", f"ssh@{target.id}", "--identity", key, "--bootstrap", internet.bootstrap[0]]
-            shown = [await internet.shown(home, *command) for _ in range(20)]
-            ended = [task.exception() for task in strangers if not task.cancel()]
-            await asyncio.wait(strangers)
-    admitted = sum("SSH-2.0" in text for text in shown)
-    print(f"{STRANGERS} strangers in {subnets} subnets, {refusals} refusals: the friend got in {admitted} of 20 times")
-    assert not ended and refusals > STRANGERS
-    assert admitted == 20, shown
+    with Internet(1) as internet, Keys() as keys, contextlib.ExitStack() as stack:
+        owner, home = internet.home("owner", router).client, internet.home("friend", "cone")
+        (key, friend), data = keys.new(internet.internet), f"--data={internet.directory}/node"
+        mode = f"--mode={'server' if is_public else 'client'}"
+        provider = stack.enter_context(
+            Daemon(owner.namespace, internet.bootstrap, mode, data, listen=f"0.0.0.0:{PORT}")
+        )
+        greeter = "import socket; s = socket.create_server(('', 22))\nwhile True: s.accept()[0].send(b'SSH-2.0\\n')"
+        stack.enter_context(Process(owner.namespace, "python3", "-c", greeter))
+        owner.namespace.output(program("kad-node"), "service", "add", "ssh", "22", "--allow", friend, data)
+        strangers = asyncio.gather(*map(stranger, range(STRANGERS)))
+        await asyncio.sleep(10)
+        # Each attempt is a new process, which needs a new path.
+        command = ["connect", f"ssh@{provider.id}", "--identity", key, "--bootstrap", internet.bootstrap[0]]
+        shown = [await internet.shown(home, *command) for _ in range(20)]
+        is_over = True
+        await strangers
+    failures = [text for text in shown if "SSH-2.0" not in text]
+    print(f"{answers} requests of {STRANGERS} strangers: the friend got in {20 - len(failures)} of 20 times")
+    assert answers > STRANGERS and not failures, failures

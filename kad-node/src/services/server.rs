@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kad_core::raw::Source;
-use kad_net::quic::{Admission, Connection};
+use kad_net::quic::{Admission, Connection, ConnectionError};
 use kad_net::semaphore::{FairSemaphore, Permit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, watch};
@@ -160,6 +160,7 @@ impl Server {
                         Ok(stream) => {
                             tunnels.spawn(self.clone().serve(Tunnel::remote(stream, connection.clone()), source));
                         }
+                        Err(ConnectionError::Revoked | ConnectionError::NoPath { .. }) => return,
                         // Data that has arrived is still written to the target.
                         Err(_) => is_open = false,
                     },

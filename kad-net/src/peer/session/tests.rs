@@ -417,3 +417,44 @@ async fn two_hosts_that_hold_all_sessions_lose_one_to_a_newcomer() {
     let ended = held.iter().filter(|guard| guard.session().inner.lock().ended);
     assert_eq!(ended.count(), 1);
 }
+
+#[tokio::test]
+async fn strangers_reserve_nothing_and_give_way_to_a_named_peer() {
+    let (a, friend, protocol) = (
+        node(1, TIMEOUT),
+        NodeId::from_bytes([255; 32]),
+        Protocol::new("test/1").unwrap(),
+    );
+    let rule = move |peer| {
+        if peer == friend {
+            Admission::Named
+        } else {
+            Admission::Refused
+        }
+    };
+    let _listener = a.listen_with(protocol.clone(), rule).unwrap();
+    let accept = |id: u8| {
+        a.peers.sessions.get_or_accept(
+            NodeId::from_bytes([id; 32]),
+            Source::of_host([8, id, 8, 8].into()),
+        )
+    };
+    let request = |guard: &SessionGuard| {
+        guard
+            .session()
+            .on_connect_request(ConnectionId(1), protocol.clone())
+    };
+    let strangers: Vec<_> = (0..112).flat_map(accept).collect();
+    assert!(
+        strangers
+            .iter()
+            .all(|stranger| request(stranger) == Answer::NotAdmitted)
+    );
+    // Its session is the only unused session, which further strangers would otherwise displace.
+    drop(accept(255).unwrap());
+    let _further: Vec<_> = (112..224).flat_map(accept).collect();
+    assert_eq!(
+        request(&a.peers.sessions.known(&friend).unwrap()),
+        Answer::Accepted
+    );
+}

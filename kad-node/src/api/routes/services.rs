@@ -90,7 +90,7 @@ pub(super) async fn add(
     })?;
     if !added.is_up {
         changed.warnings.push(format!(
-            "nothing listens at {} yet; the service works once a program does",
+            "nothing listens at the target {} yet; the service works once a program does",
             query.target
         ));
     }

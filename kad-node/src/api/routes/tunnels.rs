@@ -98,6 +98,11 @@ impl Upgrade {
                 let (client, tunnel) = open(client).await?;
                 state.send_modify(|state| {
                     state.peer = Some(tunnel.peer().to_string());
+                    state.member = api
+                        .node
+                        .members()
+                        .name_of(tunnel.peer())
+                        .map(|name| name.to_string());
                     state.found_ms = tunnel.lookup_time().map(millis);
                 });
                 tokio::select! {

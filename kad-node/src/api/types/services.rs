@@ -138,6 +138,8 @@ pub struct ListenQuery {
 pub struct Tunnel {
     /// The id of the node at the other end, once it has connected.
     pub peer: Option<String>,
+    /// The name of that node, if it is a member.
+    pub member: Option<String>,
     /// The milliseconds that it took to find that node, at the connecting end of a pipe outside a network of members.
     pub found_ms: Option<f64>,
     /// The path to that node, unless it is this node.

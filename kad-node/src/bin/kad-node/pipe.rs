@@ -46,11 +46,11 @@ impl Pipe {
         Ok(Self { stream, events, log })
     }
 
-    /// Waits until a peer has connected to a listener. Returns its id.
+    /// Waits until a peer has connected to a listener. Returns its name or id.
     pub(crate) async fn accept(&mut self) -> Result<String, Failure> {
         loop {
             let state = next_state(&mut self.events).await?;
-            if let Some(peer) = state.peer.clone() {
+            if let Some(peer) = state.member.as_ref().or(state.peer.as_ref()).cloned() {
                 self.log = PathLog::new();
                 self.log.connected();
                 self.log.update(state, true);
