@@ -169,7 +169,7 @@ impl Api {
 
     /// The API without authentication.
     pub fn router(&self) -> Router {
-        self.finish(routes::all())
+        self.finish(routes::all(self))
     }
 
     /// The API for clients with a bearer token. It refuses other host names and requests from other web origins.

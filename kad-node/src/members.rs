@@ -63,6 +63,13 @@ impl<A: WireAddress> Members<'_, A> {
         self.node.inner.membership.as_ref()
     }
 
+    /// Whether this member has not reached any other member lately. Its pins, names and services may then be outdated, and its
+    /// changes spread later. False for the only member of a network.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        self.node.is_member() && !self.node.shared().is_current()
+    }
+
     /// The name of the network.
     #[must_use]
     pub fn network(&self) -> Option<&MemberName> {

@@ -140,7 +140,29 @@ impl<A: WireAddress> SharedSet<'_, A> {
         let _ = timeout_at(deadline, self.node.joined()).await;
         let compare = |contact| timeout_at(deadline, self.compare(contact));
         let results = join_all(self.answering().await?.into_iter().map(compare)).await;
-        Ok(results.iter().any(|result| matches!(result, Ok(Ok(_)))))
+        let has_compared = results.iter().any(|result| matches!(result, Ok(Ok(_))));
+        self.set_current(has_compared || self.is_only_member());
+        Ok(has_compared)
+    }
+
+    /// Fails if another member has added this node, and this node has never reached a member. It would take itself for the only
+    /// storing node.
+    pub(crate) async fn check_has_met_members(self) -> Result<(), NodeError> {
+        let inner = &self.node.inner;
+        let is_new = || {
+            inner
+                .join_file
+                .as_ref()
+                .is_some_and(|file| !file.bootstrap.is_empty())
+                && inner
+                    .membership
+                    .as_ref()
+                    .is_some_and(|membership| membership.certificates().len() == 1)
+        };
+        match !self.is_current() && is_new() && self.node.joined().await.is_err() {
+            true => Err(QueryError::NoContacts.into()),
+            false => Ok(()),
+        }
     }
 
     /// Whether another member has the same entries as this node, or gets them within [`AGREEMENT_TIMEOUT`].

@@ -175,8 +175,8 @@ impl From<PutFileError> for Problem {
             | PutFileError::Renewal { source, .. }
             | PutFileError::Pin(source) => Self::caused_by(source, detail),
             PutFileError::NoSpace { .. } => Self::new(Code::NoSpace, detail).with_hint(
-                "raise --max-storage on the full nodes, or make space on their disks; a pin needs a full copy on this \
-                 node, and the space of removed pins returns within 24 hours",
+                "raise --max-storage on the full nodes, or make space on their disks; with --local, or outside a network of \
+                 members, a pin also needs a full copy on this node",
             ),
             PutFileError::LifetimeTooLong => Self::new(Code::NetworkLimit, detail).with_hint(LIFETIME_REMEDY),
             PutFileError::MaxValueTooSmall { .. } => Self::new(Code::NetworkLimit, detail),
@@ -317,7 +317,7 @@ fn remedy(count: &CopyCount) -> String {
             "raise --max-storage on the full nodes, make space on their disks, or add a node",
             "see 'kad-node status' on the failing nodes",
             "check the deny lists and clocks of the nodes",
-            "start the unreachable nodes, or run 'kad-node forget ID' for one that is gone for good",
+            "start the unreachable nodes, or run 'kad-node forget ID' (among members: 'member revoke NAME') for one that is gone for good",
         ],
         Some(_) => [
             "try again later, or add nodes with more --max-storage",

@@ -17,6 +17,7 @@ use axum::http::HeaderName;
 use axum::http::header::{
     CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
 };
+use axum::middleware::from_fn_with_state;
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use kad_core::{Keypair, NodeId};
@@ -39,8 +40,17 @@ const ATTACHMENT: [(HeaderName, &str); 4] = [
 type Reply<T> = Result<Json<T>, Problem>;
 
 #[rustfmt::skip]
-pub(super) fn all() -> Router<Api> {
+pub(super) fn all(api: &Api) -> Router<Api> {
     Router::new()
+        .route("/v1/files", post(files::put).put(files::put))
+        .route("/v1/pins", get(pins::list))
+        .route("/v1/pins/{key}", get(pins::get).put(pins::add).delete(pins::remove))
+        .route("/v1/restorations", post(pins::restore))
+        .route("/v1/names/{name}", get(pins::resolve).post(pins::publish).put(pins::follow).delete(pins::remove_name))
+        .route("/v1/services", get(services::list))
+        .route("/v1/services/{service}", put(services::add).delete(services::remove))
+        // A layer applies only to the routes above it.
+        .route_layer(from_fn_with_state(api.clone(), members::check_contact))
         .route("/v1/status", get(node::status))
         .route("/v1/health", get(node::health))
         .route("/v1/alive", get(node::alive))
@@ -51,20 +61,13 @@ pub(super) fn all() -> Router<Api> {
         .route("/v1/members/{member}", get(members::get).post(members::add).delete(members::revoke))
         .route("/v1/leave", post(node::leave))
         .route("/v1/events", get(node::events))
-        .route("/v1/files", post(files::put).put(files::put))
         .route("/v1/files/{*path}", get(files::get))
-        .route("/v1/pins", get(pins::list))
-        .route("/v1/pins/{key}", get(pins::get).put(pins::add).delete(pins::remove))
         .route("/v1/pins/{key}/copies", get(pins::copies))
-        .route("/v1/restorations", post(pins::restore))
-        .route("/v1/names/{name}", get(pins::resolve).post(pins::publish).put(pins::follow).delete(pins::remove_name))
         .route("/v1/records", post(records::put_signed))
         .route("/v1/records/{record}", get(records::get).put(records::put).delete(records::delete))
         .route("/v1/records/{record}/watch", get(records::watch))
         .route("/v1/providers/{topic}", get(providers::list).put(providers::add).delete(providers::remove))
         .route("/v1/providers/{topic}/watch", get(providers::watch))
-        .route("/v1/services", get(services::list))
-        .route("/v1/services/{service}", put(services::add).delete(services::remove))
         .route("/v1/services/{service}/tunnel", post(services::connect))
         .route("/v1/services/{service}/forward", post(services::forward))
         .route("/v1/pipes", post(services::listen))

@@ -32,3 +32,6 @@ pub const KEY_HEADER: &str = "kad-key";
 
 /// The response header with the time at which a signed record expires, as in RFC 3339.
 pub const EXPIRES_HEADER: &str = "kad-expires";
+
+/// The response header with which a member says that it reaches no other member, on routes for pins, names and services.
+pub const ISOLATED_HEADER: &str = "kad-isolated";

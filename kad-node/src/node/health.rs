@@ -4,9 +4,9 @@ use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
-use kad_core::QueryError;
 use kad_core::outcome::{Copies, Repaired};
 use kad_core::raw::{Command, Event, Input, MAX_RECORD, NetworkKind, StoringNode};
+use kad_core::{Key, QueryError};
 use kad_net::WireAddress;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -73,8 +73,8 @@ pub enum Problem<A> {
     },
     /// No other member is known to have this node's latest pins, services and revocations.
     NotShared,
-    /// This member stores nothing, and the pinned files are on one other member at most.
-    TooFewHolders,
+    /// A sampled chunk of this pinned file is on one member at most, and not on this member.
+    FileAtRisk(Key),
     /// About this number of records is left to fetch.
     Fetching(u64),
     /// One of the operator's machines does not answer, and no other one can replace it.
@@ -125,7 +125,9 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
                 error.as_ref().map_or(Ok(()), |error| write!(f, " ({error})"))
             }
             Self::NotShared => f.write_str("no other member has confirmed the list of pins and members"),
-            Self::TooFewHolders => f.write_str("fewer than two members store the pinned files"),
+            Self::FileAtRisk(file) => {
+                write!(f, "a chunk of the pinned file {file} has fewer than two copies")
+            }
             Self::Fetching(1) => f.write_str("1 chunk is left to fetch"),
             Self::Fetching(chunks) => write!(f, "{chunks} chunks are left to fetch"),
             Self::Unreachable(StoringNode { contact, .. }) => {
@@ -143,7 +145,7 @@ impl<A: WireAddress> Node<A> {
     /// The node is healthy if its records have their wanted replicas on nodes that answer, two at least, and nothing is
     /// left to fetch. A full node is replaced by the next one, and an unreachable one counts until it is
     /// [forgotten](Self::forget). In an open network the verdict covers what is left to fetch and the node's pins, in
-    /// up to 16 regions of the key space.
+    /// up to 16 regions of the key space. A member also checks a sample of the pinned chunks that it does not hold.
     ///
     /// If nothing is missing, this takes a few round trips, whatever the number of records. While a repair transfers
     /// records, it returns after about 3 s with the progress.
@@ -217,6 +219,9 @@ impl<A: WireAddress> Node<A> {
         if problems.is_empty() {
             problems.extend(of_member?);
         }
+        if problems.is_empty() && self.is_member() {
+            problems.extend(self.pins().find_file_at_risk().await?.map(Problem::FileAtRisk));
+        }
         if problems.is_empty() && !(is_complete && has_joined) {
             problems.push(Problem::Incomplete);
         }
@@ -240,16 +245,6 @@ impl<A: WireAddress> Node<A> {
             && Instant::now() < deadline
             && timeout_at(deadline, changes.recv()).await.is_ok()
         {}
-        let has_files = !self
-            .read_meta(|meta| pins::FILES.list(meta, &[], None, 1))
-            .await?
-            .is_empty();
-        if has_files && !self.is_storing() {
-            self.count_storing_nodes().await?;
-            if self.storing_nodes().await?.len() < 2 {
-                return Ok(Some(Problem::TooFewHolders));
-            }
-        }
         Ok((!is_shared).then_some(Problem::NotShared))
     }
 

@@ -110,6 +110,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     ) -> Result<WriteOutcome<A>, NodeError> {
         options.check()?;
         self.inner.policy.admit(record)?;
+        if options.min_copies.is_none() {
+            self.shared().check_has_met_members().await?;
+        }
         let config = &self.inner.config;
         let command = Command::Store {
             record: record.clone(),

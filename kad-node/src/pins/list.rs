@@ -1,5 +1,6 @@
 //! Lists pins page by page, and counts their copies.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -158,36 +159,73 @@ impl<A: WireAddress> Pins<'_, A> {
     /// # Errors
     /// [`PinError::NotPinned`] or [`PinError::Node`].
     pub async fn copies(self, key: Key) -> Result<PinCopies, PinError> {
-        let lease = self.lease_of(key).await?.ok_or(PinError::NotPinned)?;
-        // Keys are hashes, so the first records are a random sample.
-        let sample = self
-            .node
-            .read_meta(move |meta| leases::RECORDS.list(meta, &[lease], None, SAMPLE_SIZE));
-        let mut sample: Vec<Key> = sample
+        let counts = self.count_holders(self.sample(key).await?).await?;
+        Ok(PinCopies {
+            sampled: counts.len(),
+            fewest: counts.into_iter().min().unwrap_or(0),
+        })
+    }
+
+    /// Samples up to [`SAMPLE_SIZE`] random files for a record that this node lacks, and that has fewer than two copies. The
+    /// census counts only the records of this node.
+    pub(crate) async fn find_file_at_risk(self) -> Result<Option<Key>, NodeError> {
+        let files = self.node.read_meta(|meta| {
+            let mut files =
+                BTreeMap::from_iter(FILES.list(meta, &[], Some([leases::new_id()?]), SAMPLE_SIZE)?);
+            if files.len() < SAMPLE_SIZE {
+                files.extend(FILES.list(meta, &[], None, SAMPLE_SIZE - files.len())?);
+            }
+            Ok(files)
+        });
+        let check = |[file]: [Key; 1]| async move {
+            let mut sample = match self.sample(file).await {
+                Ok(sample) => sample,
+                Err(PinError::NotPinned) => return Ok(None),
+                Err(PinError::Node(error)) => return Err(error),
+                Err(_) => return Ok(Some(file)),
+            };
+            sample.retain(|record| !self.node.inner.reader.may_hold(*record));
+            let is_safe = self
+                .count_holders(sample)
+                .await
+                .is_ok_and(|counts| counts.iter().all(|count| *count >= 2));
+            Ok((!is_safe).then_some(file))
+        };
+        Ok(try_join_all(files.await?.into_keys().map(check))
             .await?
             .into_iter()
-            .map(|([_, record], ())| record)
-            .collect();
+            .flatten()
+            .next())
+    }
+
+    /// Some records of a pinned file.
+    async fn sample(self, key: Key) -> Result<Vec<Key>, PinError> {
+        let lease = self.lease_of(key).await?.ok_or(PinError::NotPinned)?;
+        // Keys are hashes, so the first records are a random sample.
+        let rows = self
+            .node
+            .read_meta(move |meta| leases::RECORDS.list(meta, &[lease], None, SAMPLE_SIZE))
+            .await?;
         // A member that stores nothing lists no records.
-        if sample.is_empty() && self.node.is_member() {
-            sample = self
+        if rows.is_empty() && self.node.is_member() {
+            return self
                 .node
                 .files()
                 .first_chunks(key, SAMPLE_SIZE)
                 .await
-                .map_err(PinError::Get)?;
+                .map_err(PinError::Get);
         }
+        Ok(rows.into_iter().map(|([_, record], ())| record).collect())
+    }
+
+    async fn count_holders(self, records: Vec<Key>) -> Result<Vec<usize>, NodeError> {
         let count = |record| async move {
             match self.node.holders(record, Kind::Immutable).await {
                 Err(NodeError::Query(QueryError::NoContacts)) => Ok(0),
                 holders => holders.map(|holders| holders.len()),
             }
         };
-        let counts = try_join_all(sample.into_iter().map(count)).await?;
-        Ok(PinCopies {
-            sampled: counts.len(),
-            fewest: counts.into_iter().min().unwrap_or(0),
-        })
+        try_join_all(records.into_iter().map(count)).await
     }
 
     pub(super) async fn get(self, key: Key, reason: &Reason) -> Result<Pin, PinError> {

@@ -260,11 +260,10 @@ async fn a_member_that_asks_for_full_copies_reads_them_alone() {
     })
     .await;
     assert_eq!(pinned(&a).await.len(), 5);
-    assert_ne!(
-        laptop.health().await.unwrap().state(),
-        HealthState::Healthy,
-        "one file has a single copy"
-    );
+    eventually("the file with one copy is reported", async || {
+        laptop.health().await.unwrap().problems == [Problem::FileAtRisk(other)]
+    })
+    .await;
 
     stop([a]).await;
     for (key, seed) in [(own, 0), (added, 1), (next, 4)] {
@@ -322,7 +321,8 @@ async fn a_joining_node_brings_its_pins_and_replaces_no_name_of_the_network() {
     );
     stop([before]).await;
     let [a] = machines.start(["a"], &[]).await;
-    let of_network = put_version(&a, None, 3).await;
+    // A common older version must not let the joining node take over the name.
+    let of_network = put_version(&a, None, 1).await;
 
     let [b] = machines.start(["b"], std::slice::from_ref(&a)).await;
     eventually("the pins arrive", async || {
@@ -342,4 +342,20 @@ async fn a_joining_node_brings_its_pins_and_replaces_no_name_of_the_network() {
         newer
     );
     assert_eq!(read(&a, newer).await, Some(content(2)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_member_that_has_reached_no_member_acknowledges_nothing() {
+    let (mut file, silent) = (
+        members::join_file("new", true),
+        std::net::UdpSocket::bind("127.0.0.1:0").unwrap(),
+    );
+    file.bootstrap.push(silent.local_addr().unwrap().into());
+    let node = members::builder(file, &[]).spawn().await.unwrap();
+    let put = node
+        .pins()
+        .put("one copy", &b"value"[..], PutFileOptions::default(), |_| ())
+        .await;
+    assert!(matches!(put, Err(PinError::Put(_))), "{put:?}");
+    assert!(node.members().is_isolated() && pinned(&node).await.is_empty());
 }

@@ -1,15 +1,17 @@
 //! `/v1/network` and `/v1/members`. The node uses the authority's key for one request, and does not keep it.
 
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::HeaderMap;
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
 use kad_core::{Key, Keypair};
 
 use super::{Reply, millis};
 use crate::api::extract::{Path, Query, header, parse};
 use crate::api::types::{
-    AUTHORITY_HEADER, AddMemberQuery, Code, Member, MemberState, Members, Membership, NewNetworkQuery,
-    Problem, Revoked,
+    AUTHORITY_HEADER, AddMemberQuery, Code, ISOLATED_HEADER, Member, MemberState, Members, Membership,
+    NewNetworkQuery, Problem, Revoked,
 };
 use crate::api::{Api, MEMBER_FILE};
 use crate::atomic_file::Existing;
@@ -100,9 +102,30 @@ pub(super) async fn revoke(
         id: revoked.id.to_string(),
         notified: revoked.notified,
         warning: (has_others && revoked.notified == 0).then(|| {
-            "no other member has confirmed the revocation; keep this node running until another member is online".to_owned()
+            "no storing member has confirmed the revocation; keep this node running until another member is online".to_owned()
         }),
     }))
+}
+
+/// For the routes that use the shared set: refuses the changes of a revoked member, and marks the answers of an isolated member.
+pub(super) async fn check_contact(
+    State(Api { node, .. }): State<Api>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if !request.method().is_safe() && node.members().is_revoked(node.id()) {
+        return Problem::new(Code::Conflict, MemberError::Revoked)
+            .with_hint("run the command on another member")
+            .into_response();
+    }
+    let response = next.run(request).await;
+    (
+        node.members()
+            .is_isolated()
+            .then_some([(ISOLATED_HEADER, "true")]),
+        response,
+    )
+        .into_response()
 }
 
 fn authority(headers: &HeaderMap) -> Result<Keypair, Problem> {

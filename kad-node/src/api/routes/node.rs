@@ -185,7 +185,7 @@ pub(super) async fn leave(
         "this node no longer renews its pins; run 'kad-node pin add KEY' on another node within 12 hours";
     let warnings = short_of_space_warning(copies.short_of_space)
         .into_iter()
-        .chain(has_pins.then(|| unpinned.to_owned()));
+        .chain(has_pins.then(|| unpinned.to_owned())).chain(node.members().name_of(node.id()).map(|name| format!("its key and the names of its services stay valid until you run 'kad-node member revoke {name}'")));
     Ok(Json(Left {
         sent: copies.sent,
         keeps_pins: node.is_member(),

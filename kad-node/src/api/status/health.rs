@@ -123,7 +123,9 @@ impl Api {
                 "the node keeps trying; 'kad-node pin ls' lists the errors; start the nodes that hold the file, raise \
                  --max-storage if space is short, or run 'kad-node pin rm KEY'"
             }
-            Problem::TooFewHolders => "add a member without --no-store",
+            Problem::FileAtRisk(_) => {
+                "start or add members that hold copies, or raise their --max-storage; 'kad-node status' there has the details"
+            }
             Problem::Alone => self.second_node_hint(),
             Problem::Fetching(_) if self.node.network_kind() == NetworkKind::Open => {
                 "wait with 'kad-node status --wait'; if the number stays, the peers have used up their shares of this node's \

@@ -4,6 +4,7 @@ pub(crate) mod events;
 pub(crate) mod file;
 
 use std::fmt::Display;
+use std::sync::Once;
 
 use axum::Router;
 use axum::body::Body;
@@ -15,7 +16,7 @@ use hyper::client::conn::http1;
 use hyper::service::Service as _;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use kad_node::api::types::{Code, Problem, TUNNEL_PROTOCOL};
+use kad_node::api::types::{Code, ISOLATED_HEADER, Problem, TUNNEL_PROTOCOL};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,6 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite, duplex};
 
 use crate::data_directory::DataDirectory;
 use crate::failure::Failure;
+use crate::output::warn;
 
 /// The largest page that the API returns.
 pub(crate) const PAGE_SIZE: u16 = 1000;
@@ -32,6 +34,9 @@ const MAX_RESPONSE: usize = 64 << 20;
 
 /// Unread bytes of a tunnel of a temporary node, in each direction: about as many as a Unix socket holds.
 const TUNNEL_BUFFER: usize = 256 * 1024;
+
+const ISOLATED: &str =
+    "no other member answers, so pins, names and services may be outdated, and changes spread later";
 
 #[derive(Clone)]
 pub(crate) enum Client {
@@ -150,6 +155,10 @@ impl Request<'_> {
     pub(crate) async fn send(self) -> Result<Response, Failure> {
         let request = self.head.uri(self.url).body(self.body).map_err(Failure::usage)?;
         let response = self.client.exchange(request).await?;
+        if response.headers().contains_key(ISOLATED_HEADER) {
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| warn(ISOLATED));
+        }
         match response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             true => Ok(response),
             false => Err(decode::<Problem>(&read_body(response).await?)?.into()),

@@ -183,7 +183,7 @@ async fn revoke(member: &NameOrId, args: &AuthorityArgs) -> CommandResult {
     let text = format!(
         "revoked {}, and notified {}",
         revoked.revoked,
-        counted(revoked.notified as u64, "other member")
+        counted(revoked.notified as u64, "other storing member")
     );
     Ok(Output::new(revoked, text))
 }

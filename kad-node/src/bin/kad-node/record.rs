@@ -240,7 +240,7 @@ async fn watch(client: &Client, url: String, mut after: u64, count: Option<usize
     let mut last = None;
     while count.is_none_or(|count| changes < count) {
         let record: Record = watch.next("record").await?;
-        // A name of members may change to a concurrent version with the same number, and begins at 1 after a removal.
+        // A name of members may change to a concurrent version with the same number, or begin at 1 after a removal.
         let is_other_file =
             record.expires.is_none() && !record.deleted && last.is_some_and(|last| last != record);
         last = Some(record.clone());

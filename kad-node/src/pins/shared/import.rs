@@ -8,7 +8,7 @@ use kad_net::WireAddress;
 use super::addition_of;
 use crate::pins::Pins;
 use crate::storage::pins::additions::Edit;
-use crate::storage::pins::names::{self, NAMES, NameRow};
+use crate::storage::pins::names::{self, NAMES, NameRow, VersionRow};
 use crate::storage::pins::{PAGE_SIZE, PINS, PinRow, Reason, UNSHARED};
 use crate::{Name, NodeError};
 
@@ -61,11 +61,14 @@ impl<A: WireAddress> Pins<'_, A> {
 
     async fn import_name(self, key: Key, row: NameRow) -> Result<(), NodeError> {
         let (name, keep) = (self.free_name(&row).await?, Some(row.keep));
+        let known = self.versions(&name).await?;
         let only_proposed = row.proposed.filter(|_| row.versions.is_empty());
         for version in row.versions.into_iter().chain(only_proposed) {
             let pin = PinRow::new(Reason::Name(name.clone()), Some(version.seq));
-            self.edit_locally(move |meta| addition_of(meta, version.file, pin, None, keep))
-                .await?;
+            if known.iter().all(|(file, _)| *file != version.file) {
+                self.edit_locally(move |meta| addition_of(meta, version.file, pin, None, keep))
+                    .await?;
+            }
             self.set_partial(version.file, false).await?;
         }
         self.node
@@ -75,16 +78,19 @@ impl<A: WireAddress> Pins<'_, A> {
             .await
     }
 
-    /// The name itself, unless the network uses it for other files. Then it gets the first free suffix of `.2`, `.3` and so on.
+    /// The name itself, unless the network has it without this node's current version.
+    /// Then it gets the first free suffix of `.2`, `.3` and so on.
     async fn free_name(self, row: &NameRow) -> Result<Name, NodeError> {
         let (mut name, mut number) = (row.name.without_owner(), 1_u32);
         loop {
             let taken = self.versions(&name).await?;
-            if taken.is_empty()
-                || taken
+            // The other versions are older, so they cannot replace the network's current version.
+            let is_known = |current: &VersionRow| {
+                taken
                     .iter()
-                    .any(|(file, _)| row.versions.iter().any(|version| version.file == *file))
-            {
+                    .any(|(file, pin)| (*file, pin.seq) == (current.file, Some(current.seq)))
+            };
+            if taken.is_empty() || row.versions.first().is_some_and(is_known) {
                 if number > 1 {
                     tracing::warn!(
                         "the network already has the name {}, so this node's name is now {name}",

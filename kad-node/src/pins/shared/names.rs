@@ -130,12 +130,24 @@ impl<A: WireAddress> Pins<'_, A> {
             .await
     }
 
-    /// The file of the current version makes no new version.
+    /// The file of the current version makes no new version. Versions that can still be restored stay older than a new version.
     async fn next_version(self, name: &Name, key: Key) -> Result<Version, NodeError> {
-        let current = self.current_version(name).await?;
-        let seq = current.map_or(1, |current| {
-            current.seq.saturating_add((current.key != key).into())
-        });
+        let reason = reason_of(name);
+        let seq = match self.current_version(name).await? {
+            Some(current) => current.seq.saturating_add((current.key != key).into()),
+            None => {
+                let removed = self
+                    .node
+                    .read_meta(move |meta| additions::restorable(meta, &reason))
+                    .await?;
+                removed
+                    .iter()
+                    .filter_map(|version| version.pin.seq)
+                    .max()
+                    .unwrap_or(0)
+                    .saturating_add(1)
+            }
+        };
         Ok(Version {
             name: name.without_owner(),
             seq,

@@ -56,37 +56,22 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn execute(args: Args) -> CommandResult {
-    let added = add_or_follow(&args).await;
-    // A label is not a location, and a removed name is not found.
-    if let Err(failure) = &added
-        && (failure.code() == Some(Code::NotFound)
-            || !Location::parse(args.target.as_bytes()).is_ok_and(|at| at.path.is_empty()))
-        && let Ok(client) = running_node(&args.node)
+    let location = Location::parse(args.target.as_bytes());
+    let is_key = matches!(
+        location,
+        Ok(Location {
+            target: Target::Key(_),
+            ..
+        })
+    );
+    if !is_key
+        && !args.follow
+        && args.label.is_none()
+        && let Some(output) = restore(&args).await?
     {
-        let query = RestoreQuery {
-            label: without_secret(&args.target).to_owned(),
-            local: args.local,
-        };
-        match client.post("/v1/restorations").query(&query).json::<Pins>().await {
-            Ok(restored) => {
-                let text = format!(
-                    "restored {}\n{}",
-                    counted(restored.pins.len() as u64, "pin"),
-                    table(&restored.pins, &[])
-                );
-                return Ok(Output::new(restored, text));
-            }
-            Err(failure) if failure.code().is_some_and(|code| code != Code::NotPinned) => {
-                return Err(failure);
-            }
-            Err(_) => {}
-        }
+        return Ok(output);
     }
-    added
-}
-
-async fn add_or_follow(args: &Args) -> CommandResult {
-    let Location { target, path, .. } = Location::parse(args.target.as_bytes()).map_err(Failure::usage)?;
+    let Location { target, path, .. } = location.map_err(Failure::usage)?;
     if !path.is_empty() {
         return Err(Failure::usage("a pin keeps a whole directory").with_hint("leave out the path"));
     }
@@ -94,9 +79,45 @@ async fn add_or_follow(args: &Args) -> CommandResult {
     match (target, args.follow) {
         (Target::Key(_), true) => Err(Failure::usage("the file of a key never changes")
             .with_hint("give NAME@OWNER_ID, or leave out --follow")),
-        (Target::Name(name), true) => follow(&client, name, args).await,
-        (target, false) => add(&client, &target, args).await,
+        (Target::Name(name), true) => follow(&client, name, &args).await,
+        // A second pin with the name as its label would outlast the name.
+        (Target::Name(name), false) if args.label.is_none() && belongs_to_network(&client, &name).await => {
+            follow(&client, name, &args).await
+        }
+        (target, false) => add(&client, &target, &args).await,
     }
+}
+
+/// Undoes the removal of a label or a name. `None` if the node knows no such removal, or is not running.
+async fn restore(args: &Args) -> Result<Option<Output>, Failure> {
+    let Ok(client) = running_node(&args.node) else {
+        return Ok(None);
+    };
+    let query = RestoreQuery {
+        label: without_secret(&args.target).to_owned(),
+        local: args.local,
+    };
+    match client.post("/v1/restorations").query(&query).json::<Pins>().await {
+        Ok(restored) => {
+            let text = format!(
+                "restored {}\n{}",
+                counted(restored.pins.len() as u64, "pin"),
+                table(&restored.pins, &[])
+            );
+            Ok(Some(Output::new(restored, text)))
+        }
+        Err(failure) if matches!(failure.code(), Some(Code::NotPinned | Code::NotRunning)) => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Whether a name exists, and has no owner.
+async fn belongs_to_network(client: &Client, name: &Name) -> bool {
+    let current = client
+        .get(format!("/v1/names/{name}"))
+        .json::<NameVersion>()
+        .await;
+    current.is_ok_and(|current| !current.name.contains('@'))
 }
 
 async fn add(

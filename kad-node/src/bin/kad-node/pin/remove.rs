@@ -87,7 +87,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     match total.expires {
         Some(time) => {
             text += &format!(
-                " on all members\nunless another pin keeps the data, its space returns {}\n\
+                " from the network\nunless another pin keeps the data, its space returns {}\n\
              until then, 'kad-node pin add' with the same key, label or name undoes the removal",
                 until(time)
             )
