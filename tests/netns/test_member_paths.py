@@ -2,6 +2,7 @@
 
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -80,6 +81,23 @@ def test_paths_return_after_restarts_and_new_addresses(kind: str, tmp_path: Path
         time.sleep(40)
         members.lab.homes["home"].mend()
         recovers("an outage of 40 s")
+
+
+@pytest.mark.parametrize("kind", ["cone", "sym"])
+def test_a_large_put_survives_a_new_address(kind: str, tmp_path: Path) -> None:
+    with family("bulk", tmp_path, DELAY, home=kind, office=kind) as members:
+        home, homes = members["home"], members.lab.homes
+        eventually(lambda: kind == "sym" or has_paths(home, 2))
+        began = time.monotonic()
+        assert put(home, 20 * MB)["copies"] == 3
+        sent = {name: round(it.sent() / MB, 1) for name, it in homes.items()}
+        print(f"\n{kind}: 20 MB in {time.monotonic() - began:.1f} s; MB sent: {sent}")
+        with ThreadPoolExecutor() as pool:
+            before, stored = homes["home"].sent(), pool.submit(put, home, 20 * MB)
+            eventually(lambda: homes["home"].sent() > before + MB)
+            homes["home"].renumber()
+            assert stored.result()["copies"] >= 2, stored.result()
+        members.wait_until_healthy()
 
 
 def test_a_relay_has_no_limit_of_bytes_or_rate(tmp_path: Path) -> None:

@@ -249,7 +249,9 @@ def return_later(operator: Operator, seconds: int) -> None:
 
 @pytest.mark.parametrize("seed", range(int(FIRST_SEED), int(LAST_SEED or FIRST_SEED) + 1))
 def test_nothing_acknowledged_is_lost_in_the_operators_year(tmp_path: Path, seed: int) -> None:
-    kinds = "put put put_version put_at_once unpin pause fill add add add leave absence revoke replace power_cut".split()
+    kinds = (
+        "put put put_version put_at_once unpin pause fill add add add leave absence revoke replace power_cut".split()
+    )
     with machines(f"year{seed}", tmp_path) as members:
         operator, steps, began = Operator(members, seed), [], time.monotonic()
         operator.put()

@@ -33,7 +33,8 @@ def type_into(machine: Machine, commands: str) -> str:
 
 def carry_join_files(members: Members, source: Machine) -> None:
     for file in source.directory.glob("*.join"):
-        file.rename(members[file.stem].directory / file.name)
+        if file.stem in members:
+            file.rename(members[file.stem].directory / file.name)
 
 
 def add_photo(machine: Machine, name: str) -> None:
