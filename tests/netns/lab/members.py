@@ -135,7 +135,7 @@ def machines(name: str, directory: Path) -> Iterator[Members]:
 
 @contextmanager
 def family(name: str, directory: Path, delay: float = 0, **homes: str) -> Iterator[Members]:
-    """The public member `server`, and a member behind each given kind of router, with a one-way delay in milliseconds."""
+    """The public member `server`, and a member behind each given kind of router, with a one-way delay in ms."""
     with machines(name, directory) as members:
         public = members.lab.home("server", "open").client
         members.found(public, public.address)
