@@ -2,7 +2,9 @@
 
 import time
 from contextlib import ExitStack
+from itertools import pairwise
 from pathlib import Path
+from statistics import mean, median
 
 import pytest
 
@@ -13,14 +15,14 @@ from lab.topology import Home, Lab
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
-QUIET_SECONDS = 600
-# A new node fills its routing table and chooses its relays first.
-SETTLE_SECONDS = 60
+# The time for which a holder lets a request wait.
+PERIOD_SECONDS = 18
+QUIET_PERIODS = 35
 MANY = 300
 
 
 def traffic(home: Home) -> int:
-    """Bytes of all packets on the line, in both directions."""
+    """Bytes of all packets on the line, in both directions, with Ethernet headers and ARP."""
     files = [f"/sys/class/net/wan/statistics/{direction}_bytes" for direction in ("rx", "tx")]
     return sum(map(int, home.routers[-1].namespace.output("cat", *files).split()))
 
@@ -46,18 +48,23 @@ def test_an_idle_watch_is_cheap_and_reports_a_change_within_a_second(tmp_path: P
             return start(name, "curl", "-fsSN", "--unix-socket", socket, *options, f"http://localhost/v1/{route}")
 
         owner, _, _ = (daemon(name).id for name in ("writer", "many", "none"))
-        # A temporary node does nothing but watch, so all its traffic counts.
+        # A temporary node has no relays, so it sends no other keep-alives.
         temporary = ["--json", "--network", "natlab", "--bootstrap", network.bootstrap[0]]
         parallel = ["--parallel", "--parallel-immediate", "--parallel-max", str(MANY)]
         record = start("record", program("kad-node"), "record", "watch", f"state@{owner}", *temporary)
         providers = start("providers", program("kad-node"), "providers", "--watch", "printers", *temporary)
         many = curl("many", f"records/n[1-{MANY}]@{owner}/watch", *parallel)
 
-        time.sleep(SETTLE_SECONDS)
-        before = {name: traffic(home) for name, home in homes.items()}
-        time.sleep(QUIET_SECONDS)
-        hourly = {name: (traffic(home) - before[name]) * 3600 // QUIET_SECONDS for name, home in homes.items()}
-        print(f"bytes an hour: {hourly}")
+        samples, began = [], time.monotonic()
+        for period in range(QUIET_PERIODS + 1):
+            time.sleep(max(0, began + period * PERIOD_SECONDS - time.monotonic()))
+            samples.append({name: traffic(home) for name, home in homes.items()})
+        # Each node refreshes its routing table in bursts, with or without watches. The median period has no such burst.
+        hourly = {}
+        for name in ("record", "providers", "many", "none"):
+            rates = [(after[name] - before[name]) * 3600 / PERIOD_SECONDS for before, after in pairwise(samples)]
+            hourly[name] = median(rates)
+            print(f"{name}: {hourly[name] / 1000:.0f} kB an hour, and {mean(rates) / 1000:.0f} kB with joining and bursts")
 
         changes = [(record, "records/state"), (providers, "providers/printers")]
         changes += [(many, f"records/n{number}") for number in range(10, MANY + 1, 10)]

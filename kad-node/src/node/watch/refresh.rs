@@ -19,7 +19,7 @@ use super::view::View;
 use crate::connectivity::backoff::Backoff;
 use crate::{JoinState, Node, NodeError};
 
-/// Other nodes at which a watch waits. Two of them may be dead or withhold changes.
+/// Holders at which a watch waits, including this node if it is known to be one. Two of them may be dead or withhold changes.
 const HOLDERS: usize = 3;
 
 /// The interval between refreshes begins with the minimum, and doubles while holders keep failing.
@@ -70,13 +70,13 @@ impl<A: WireAddress> Refresher<A> {
             let result = self.refresh().await;
             let (refreshed, mut pause) = (Instant::now(), backoff.next_delay());
             let mut interval = IDLE_INTERVAL_PER_NODE * self.nodes.max(1) as u32;
-            most_holders = most_holders.max(self.remote.len());
+            most_holders = most_holders.min(self.wanted_remote()).max(self.remote.len());
             if let Err(error) = result {
                 // The consumer may not have taken the previous error.
                 let _ = errors.try_send(error);
                 pause = pause.min(RETRY_INTERVAL);
                 interval = pause;
-            } else if self.has_to_poll() {
+            } else if self.remote.is_empty() && !self.is_holder() {
                 self.warn();
                 interval = pause;
             } else if self.remote.len() < most_holders {
@@ -115,9 +115,9 @@ impl<A: WireAddress> Refresher<A> {
         let closest = closest.map(|closest| closest.contacts).unwrap_or_default();
         self.nodes = closest.len();
         let (candidates, mut remote) = (self.by_preference(closest), Vec::new());
-        let mut candidates = candidates.iter();
-        while remote.len() < HOLDERS && candidates.len() > 0 {
-            let next = candidates.by_ref().take(HOLDERS - remote.len());
+        let (mut candidates, wanted) = (candidates.iter(), self.wanted_remote());
+        while remote.len() < wanted && candidates.len() > 0 {
+            let next = candidates.by_ref().take(wanted - remote.len());
             let started = join_all(next.map(|holder| Subscription::start(&node, holder, &self.view)));
             remote.extend(started.await.into_iter().flatten());
         }
@@ -173,11 +173,15 @@ impl<A: WireAddress> Refresher<A> {
         self.nodes < self.node.inner.config.k
     }
 
-    fn has_to_poll(&self) -> bool {
-        let is_holder = self.is_network_small()
+    fn is_holder(&self) -> bool {
+        self.is_network_small()
+            && self.local.is_some()
             && self.node.is_storing()
-            && self.node.inner.subscriptions.feed.is_writable();
-        self.remote.is_empty() && !(is_holder && self.local.is_some())
+            && self.node.inner.subscriptions.feed.is_writable()
+    }
+
+    fn wanted_remote(&self) -> usize {
+        HOLDERS - usize::from(self.is_holder())
     }
 
     fn warn(&self) {
@@ -196,7 +200,7 @@ impl<A: WireAddress> Refresher<A> {
 
     /// Waits until a subscription ends, the node joins again, or a missing holder may have appeared.
     async fn holders_changed(&mut self, mut events: broadcast::Receiver<Event<A>>) {
-        let lacks_holders = self.remote.len() < HOLDERS && self.is_network_small();
+        let lacks_holders = self.remote.len() < self.wanted_remote() && self.is_network_small();
         let subscriptions = self.remote.iter_mut().chain(&mut self.local);
         let mut ended: FuturesUnordered<_> = subscriptions.map(Subscription::ended).collect();
         loop {
