@@ -1,5 +1,6 @@
 """Watches behind NATs: their cost on the wire, and their delay after ten quiet minutes."""
 
+import os
 import time
 from contextlib import ExitStack
 from itertools import pairwise
@@ -16,8 +17,9 @@ from lab.topology import Home, Lab
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 # The time for which a holder lets a request wait.
-PERIOD_SECONDS = 18
-QUIET_PERIODS = 35
+PERIOD_SECONDS = 19
+QUIET_PERIODS = 33
+NODES = int(os.environ.get("KAD_WATCH_NODES", 100))
 MANY = 300
 
 
@@ -28,7 +30,7 @@ def traffic(home: Home) -> int:
 
 
 def test_an_idle_watch_is_cheap_and_reports_a_change_within_a_second(tmp_path: Path) -> None:
-    with Lab("watch") as lab, PublicNetwork(lab, 100) as network, ExitStack() as stack:
+    with Lab("watch") as lab, PublicNetwork(lab, NODES) as network, ExitStack() as stack:
         homes = {name: lab.home(name, "sym", delay=50) for name in ("record", "providers", "many", "none")}
         for home in homes.values():
             home.routers[0].expire_after(20)
@@ -64,7 +66,9 @@ def test_an_idle_watch_is_cheap_and_reports_a_change_within_a_second(tmp_path: P
         for name in ("record", "providers", "many", "none"):
             rates = [(after[name] - before[name]) * 3600 / PERIOD_SECONDS for before, after in pairwise(samples)]
             hourly[name] = median(rates)
-            print(f"{name}: {hourly[name] / 1000:.0f} kB an hour, and {mean(rates) / 1000:.0f} kB with joining and bursts")
+            print(
+                f"{name}: {hourly[name] / 1000:.0f} kB an hour, and {mean(rates) / 1000:.0f} kB with joining and bursts"
+            )
 
         changes = [(record, "records/state"), (providers, "providers/printers")]
         changes += [(many, f"records/n{number}") for number in range(10, MANY + 1, 10)]

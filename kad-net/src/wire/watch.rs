@@ -18,7 +18,7 @@ const CHANGES: u8 = 0x90;
 
 /// The time after which a holder answers without records. The answer and the next request keep a NAT mapping alive,
 /// which some routers drop after 20 s.
-pub const MAX_WAIT: Duration = Duration::from_secs(18);
+pub const MAX_WAIT: Duration = Duration::from_secs(19);
 
 /// Most filters in a request: 36 KiB.
 pub const MAX_FILTERS: usize = 4096;

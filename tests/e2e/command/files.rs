@@ -69,7 +69,7 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
         (key.to_owned(), "its secret is missing; give KEY#SECRET"),
         (format!("{key}#{other}"), "does not belong to this file"),
         (format!("{plain}#{other}"), "not encrypted"),
-        (format!("{key}#{}", &secret[1..]), "after the #"),
+        (format!("{key}#{}", &secret[1..]), "a secret has 64"),
     ] {
         let refused = run(&[get.as_slice(), &[name.as_str()]].concat()).failure(2);
         assert!(
