@@ -37,7 +37,7 @@ FIRST_SEED, _, LAST_SEED = os.environ.get("KAD_YEAR_SEEDS", "1-3").partition("-"
 
 
 class Operator:
-    """Owns one public server, members behind NATs, the authority's key and a secret, and remembers what was promised."""
+    """Owns a server, members behind NATs, the authority's key and a secret, and remembers what was promised."""
 
     def __init__(self, members: Members, seed: int) -> None:
         self.members, self.random, self.numbers = members, random.Random(seed), count(1)
@@ -189,8 +189,8 @@ class Operator:
         self.settle()
 
     def wait_until_connected(self) -> None:
-        for machine in self.running():
-            eventually(lambda: list(states(machine).values()).count("online") == len(self.running()))
+        running = self.running()
+        eventually(lambda: all(list(states(machine).values()).count("online") == len(running) for machine in running))
 
     def settle(self) -> None:
         """Waits until at least two members are healthy, and all have the expected pins."""
