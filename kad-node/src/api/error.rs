@@ -260,7 +260,7 @@ impl From<PinError> for Problem {
                 "give the saved secret with --secret-file, or in the header Kad-Secret; for another secret or none, use another name",
             ),
             PinError::UnknownSecret { ref name, .. } => Self::new(Code::Incomplete, &error).with_hint(format!(
-                "start the nodes that hold it, use another name, or remove all versions with 'kad-node pin rm {name}'"
+                "start the nodes that hold it; if it is lost for good, use another name, or remove all versions with 'kad-node pin rm {name}'"
             )),
             PinError::NotOwner(_) => Self::new(Code::NotOwner, error),
             PinError::Unconfirmed { ref file, ref source } | PinError::NotShared { ref file, ref source } => {
