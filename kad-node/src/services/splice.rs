@@ -47,6 +47,8 @@ impl ResetOnDrop {
     pub(super) fn new(socket: TcpStream) -> Self {
         // Typed characters must not wait for more. This fails only for a connection that has ended.
         let _ = socket.set_nodelay(true);
+        // Set from the start, so that the kernel also resets the connection if this process is killed.
+        let _ = socket.set_zero_linger();
         Self {
             socket,
             is_complete: SetOnce::new(),
@@ -64,9 +66,9 @@ impl ResetOnDrop {
 
 impl Drop for ResetOnDrop {
     fn drop(&mut self) {
-        if !self.is_complete.initialized() {
+        if self.is_complete.initialized() {
             // This fails if the connection was reset before.
-            let _ = self.socket.set_zero_linger();
+            let _ = socket2::SockRef::from(&self.socket).set_linger(None);
         }
     }
 }

@@ -65,7 +65,7 @@ fn invalid_arguments() {
         &["ping", "nowhere.invalid:1"],
         &["cannot be resolved", "IP address"],
     );
-    refused(&["connect", "home:22"], &["SERVICE@MEMBER"]);
+    refused(&["forward", "home:22", "2222"], &["name of a service"]);
     refused(&["get", KEY, "--max-bytes", "much"], &["500GB"]);
     refused(
         &["get", KEY, "--bootstrap", "mainline:key"],

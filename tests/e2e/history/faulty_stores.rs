@@ -36,7 +36,7 @@ fn broken(fault: Fault) -> PutRule {
 }
 
 /// Enough races to trigger a fault that depends on timing.
-const MAX_ROUNDS: u64 = 100;
+const MAX_ROUNDS: u64 = 300;
 
 /// Runs racing compare-and-swap writers and one reader on stores with a fault, until the fault shows.
 async fn violations_with(fault: Fault) -> Vec<Violation> {

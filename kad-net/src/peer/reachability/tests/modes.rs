@@ -78,7 +78,7 @@ async fn unsolicited_connections_put_a_node_into_server_mode() {
         dial(dialler, &subject).await;
     }
     // Twice from one host is once.
-    let again = node(11, NatConfig::default());
+    let again = Arc::new(QuicTransport::bind(QuicConfig::new(key(14), network(), vec![host(11)])).unwrap());
     dial(&again, &subject).await;
     assert_eq!(subject.reachability().network_report().borrow().reachable, []);
     dial(&diallers[2], &subject).await;
