@@ -78,7 +78,7 @@ pub(super) async fn remove(
 }
 
 pub(super) async fn restore(State(api): State<Api>, Query(query): Query<RestoreQuery>) -> Reply<Pins> {
-    let pins = api.node.pins().local(query.local).restore(&query.label).await?;
+    let pins = api.node.pins().restore(&query.label).await?;
     Ok(Json(Pins {
         pins: pins.into_iter().map(Pin::from).collect(),
         next: None,

@@ -176,9 +176,6 @@ pub struct RestoreQuery {
     /// The label or the name of the pins.
     #[cfg_attr(test, param(max_length = 255))]
     pub label: String,
-    /// Whether this member keeps full copies. Default false.
-    #[serde(default)]
-    pub local: bool,
 }
 
 /// The parameters for following a name.

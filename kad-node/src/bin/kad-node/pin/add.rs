@@ -66,6 +66,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     );
     if !is_key
         && !args.follow
+        && !args.local
         && args.label.is_none()
         && let Some(output) = restore(&args).await?
     {
@@ -95,7 +96,6 @@ async fn restore(args: &Args) -> Result<Option<Output>, Failure> {
     };
     let query = RestoreQuery {
         label: without_secret(&args.target).to_owned(),
-        local: args.local,
     };
     match client.post("/v1/restorations").query(&query).json::<Pins>().await {
         Ok(restored) => {
