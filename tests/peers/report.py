@@ -10,13 +10,15 @@ from results import ROOT, Table, load, markdown, number
 
 BEGIN, END = "<!-- begin of speed results -->", "<!-- end of speed results -->"
 
-# The figures in the README: their row, their label, and their text there.
+# The figures in the README: their row, their label, their text there, and the peer.
 QUOTED = [
-    ("files", "put, MB/s", "store a file on three nodes, MB/s"),
-    ("files", "get, MB/s", "read it back, MB/s"),
-    ("line-30ms", "get, MB/s", "read it over a line of 100 Mbit/s and 30 ms, MB/s"),
-    ("tunnel", "forward, MB/s", "one stream through `forward`, MB/s"),
-    ("small-values", "lookups/s", "lookups among 100 nodes, per second"),
+    ("members-30ms", "put, MB/s", "store a file on three members, over 100 Mbit/s and 30 ms, MB/s", "scp to all three"),
+    ("members-30ms", "get, MB/s", "read it back, MB/s", "scp"),
+    ("members-30ms", "forward, MB/s", "one stream through `forward`, MB/s", "ssh -L"),
+    ("members", "put, MB/s", "store a file on three members, without a limit on the line, MB/s", "scp to all three"),
+    ("members", "get, MB/s", "read it back, MB/s", "scp"),
+    ("members", "forward, MB/s", "one stream through `forward`, MB/s", "ssh -L"),
+    ("small-values", "lookups/s", "lookups among 100 nodes, per second", "rust-libp2p"),
 ]
 
 # These rows compare Nautilus KAD with itself.
@@ -41,10 +43,10 @@ def full_results(tables: dict[str, Table]) -> str:
 
 def quote(tables: dict[str, Table]) -> str:
     rows = [["", "Nautilus KAD", "peer"]]
-    for name, label, text in QUOTED:
+    for name, label, text, peer in QUOTED:
         if table := tables.get(name):
             (figure,) = (figure for figure in table.figures if figure.label == label)
-            rows.append([text, number(figure.ours), f"{table.peer.split(',')[0]}: {number(figure.theirs)}"])
+            rows.append([text, number(figure.ours), f"{peer}: {number(figure.theirs)}"])
     return markdown(rows)
 
 

@@ -28,6 +28,8 @@ from lab.topology import Lab
 from testbed import Testbed
 
 ROWS = {
+    "members": transfers.members,
+    "members-30ms": transfers.members_30ms,
     "files": transfers.files,
     "tunnel": transfers.tunnel,
     "line-30ms": transfers.line_30ms,
@@ -62,8 +64,8 @@ def parse_options() -> argparse.Namespace:
     add("--program", metavar="FILE", help="program to measure [default: kad-node on PATH]")
     add("--json", type=Path, metavar="FILE", help="results; other rows in the file stay [default: target/speed.json]")
     for flag, default, meaning in (
-        ("--size", "1GB", "files and tunnel"),
-        ("--line-size", "200MB", "line-30ms and line-100ms"),
+        ("--size", "1GB", "members, files and tunnel"),
+        ("--line-size", "200MB", "members-30ms, line-30ms and line-100ms"),
         ("--slow-size", "20MB", "slow-line"),
         ("--store-size", "10GB", "large-store"),
     ):

@@ -133,6 +133,21 @@ class Testbed:
                 network.run(node.machine, Usage(), "status", "--wait", *node.entry)
             yield network
 
+    @contextmanager
+    def members(self, client: Machine) -> Iterator[Network]:
+        """Yields a network of members on the servers. Commands use a further member on `client`, which stores nothing."""
+        with self.network(0) as network:
+            data = ["--data", network.directory / "node0"]
+            network.run(self.servers[0], Usage(), "network", "new", "speed", "--member", "first", *data)
+            network.add_node(self.servers[0], [])
+            for number, machine in enumerate([*self.servers[1:], client]):
+                file, role = network.directory / f"{number}.join", ["--no-store"] if machine is client else []
+                network.run(self.servers[0], Usage(), "member", "add", f"m{number}", "--out", file, *role, *data)
+                network.entry = network.add_node(machine, ["--join", file]).entry
+            for node in network.nodes:
+                network.run(node.machine, Usage(), "status", "--wait", *node.entry)
+            yield network
+
     def capacity(self, client: Machine, *options: str) -> float:
         """Bits per second that TCP carries from a client, or to it with `--reverse`."""
         server = self.servers[0]
@@ -216,10 +231,11 @@ class Network:
     def processes(self) -> list[Process]:
         return [node.process for node in self.nodes]
 
-    def add_node(self, machine: Machine) -> Node:
-        """Starts a daemon, and waits until it listens."""
+    def add_node(self, machine: Machine, role: list | None = None) -> Node:
+        """Starts a daemon, and waits until it listens. `role` replaces the options that select its network."""
         entry = ["--data", self.directory / f"node{len(self.nodes)}"]
-        role = self.entry if self.nodes else self._name
+        if role is None:
+            role = self.entry if self.nodes else self._name
         command = ["run", "--json", "--listen", f"{machine.address}:{self._port}", *entry, *role]
         process = self._stack.enter_context(machine.start(self.program, *command))
         process.first_line()

@@ -24,6 +24,28 @@ SMALL_BYTES = 1000
 MIN_SAMPLES, MAX_SAMPLES, SAMPLING_SECONDS = 5, 21, 8
 
 
+def members(testbed: Testbed, options: Options) -> Table:
+    return _members(testbed, testbed.client, options.size, "without delay")
+
+
+def members_30ms(testbed: Testbed, options: Options) -> Table:
+    client = testbed.add_machine(Line(down=100 * 10**6, up=100 * 10**6, round_trip=30))
+    return _members(testbed, client, options.line_size, "over a line of 100 Mbit/s and 30 ms")
+
+
+def _members(testbed: Testbed, client: Machine, size: int, path: str) -> Table:
+    ssh, (put, get, upload, download) = OpenSsh(testbed), (Usage() for _ in range(4))
+    with testbed.random_file(size) as original, testbed.members(client) as network:
+        ssh.upload(client, original, upload, SERVERS)
+        ssh.download(client, original, download)
+        network.get(client, network.put(client, original, put, "--min-copies", SERVERS), original, get)
+        forward = _tunnels(testbed, network, ssh, client, original)
+    table = Table(f"{size / MB:,g} MB between a laptop and three members, {path}", "scp, ssh -L")
+    for label, (ours, theirs) in {"put": (put, upload), "get": (get, download), "forward": forward}.items():
+        table.rate(f"{label}, MB/s", size / MB / ours.seconds, size / MB / theirs.seconds)
+    return table
+
+
 def files(testbed: Testbed, options: Options) -> Table:
     size, ssh, client = options.size, OpenSsh(testbed), testbed.client
     with testbed.random_file(size) as original, testbed.network() as network:

@@ -122,10 +122,10 @@ pub enum ErasureCodeError {
     #[error("a code is written as DATA+PARITY, such as 10+6")]
     Syntax,
     /// The number of data chunks is out of range.
-    #[error("a stripe has 1 to {MAX_DATA} data chunks, not {0}")]
+    #[error("parity needs 1 to {MAX_DATA} data chunks, not {0}")]
     Data(u8),
     /// The number of parity chunks is out of range.
-    #[error("a stripe has 1 to {MAX_PARITY} parity chunks, not {0}")]
+    #[error("parity needs 1 to {MAX_PARITY} parity chunks, not {0}")]
     Parity(u8),
 }
 

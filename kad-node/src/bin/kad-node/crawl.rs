@@ -210,7 +210,7 @@ fn caveats(crawl: &CrawlReport) -> Vec<String> {
     }
     if crawl.unknown > 0 && !crawl.stopped {
         all.push(format!(
-            "{} nodes were not asked, because too many in the same address group were dialled or dead",
+            "{} nodes were not asked, because too many in the same subnet were dialled or dead",
             crawl.unknown
         ));
     }

@@ -63,7 +63,7 @@ use self::log::Log;
 use self::output::{CommandResult, GlobalFlags, Output};
 use self::signals::Signals;
 
-/// Run a Kademlia node, store and fetch data, and connect to other nodes
+/// Keep files on several machines, and reach their ports by name
 #[derive(Debug, Parser)]
 #[command(name = "kad-node", version, propagate_version = true)]
 struct Cli {
@@ -119,7 +119,7 @@ enum Command {
     Run(Box<run::Args>),
     /// Show whether the data of a running node is safe, and what to do if it is not
     Status(status::Args),
-    /// List the peers in the routing table of a running node
+    /// List the peers or the members that a running node knows
     #[command(after_help = status::PEERS_HELP)]
     Peers(NodeArgs),
     /// Create a network of your own machines
