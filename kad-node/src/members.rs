@@ -102,7 +102,7 @@ impl<A: WireAddress> Members<'_, A> {
     /// The name of a node, or else its id: for output.
     #[must_use]
     pub fn name_or_id(&self, id: NodeId) -> NameOrId {
-        self.name_of(id).map_or(id.into(), NameOrId::Name)
+        self.name_of(id).map_or_else(|| id.into(), NameOrId::Name)
     }
 
     /// Whether this node has the revocation of that node.

@@ -135,7 +135,7 @@ class Testbed:
 
     @contextmanager
     def members(self, client: Machine) -> Iterator[Network]:
-        """Yields a network of members on the servers. Commands use a further member on `client`, which stores nothing."""
+        """Yields members on the servers. Commands use a further member on `client`, which stores nothing."""
         with self.network(0) as network:
             data = ["--data", network.directory / "node0"]
             network.run(self.servers[0], Usage(), "network", "new", "speed", "--member", "first", *data)

@@ -29,7 +29,7 @@ def members(testbed: Testbed, options: Options) -> Table:
 
 
 def members_30ms(testbed: Testbed, options: Options) -> Table:
-    client = testbed.add_machine(Line(down=100 * 10**6, up=100 * 10**6, round_trip=30))
+    client = testbed.add_machine(_symmetric(megabits=100, round_trip=30))
     return _members(testbed, client, options.line_size, "over a line of 100 Mbit/s and 30 ms")
 
 

@@ -48,7 +48,7 @@ impl Builder {
         self.parameters = file.parameters;
         self.network_kind = Some(NetworkKind::Own);
         self.copies
-            .get_or_insert(file.copies.min(file.parameters.k.into()));
+            .get_or_insert_with(|| file.copies.min(file.parameters.k.into()));
         self.parity.get_or_insert(file.parity);
         self.stores &= file.certificate().stores();
         self.peers.extend(file.bootstrap.iter().cloned());

@@ -37,7 +37,7 @@ pub(crate) async fn add_connected_members<A: WireAddress>(
                 if received == Err(RecvError::Closed) {
                     return;
                 }
-                lookup_at.get_or_insert(Instant::now() + LOOKUP_DELAY);
+                lookup_at.get_or_insert_with(|| Instant::now() + LOOKUP_DELAY);
                 if let Ok(member) = received && let Some(address) = A::from_sockets(member.address.sockets()) {
                     queries.push(engine.ping(Contact::new(member.id, address)).map(drop).boxed());
                 }

@@ -95,7 +95,7 @@ fn versions(api: &Api, name: &Name, key: Key, after: u64) -> BoxStream<'static, 
     let records = api.node.names().watch(name).map_ok(move |version| {
         seq = version
             .as_ref()
-            .map_or(seq.saturating_add(1), |version| version.seq);
+            .map_or_else(|| seq.saturating_add(1), |version| version.seq);
         let value = version.as_ref().map(Version::value).unwrap_or_default();
         Record {
             key: key.to_string(),

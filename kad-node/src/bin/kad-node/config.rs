@@ -327,7 +327,7 @@ impl Settings {
         }
         (self.network, self.parameters) = (Some(file.network.to_string()), file.parameters);
         self.copies
-            .get_or_insert(file.copies.min(file.parameters.k.into()));
+            .get_or_insert_with(|| file.copies.min(file.parameters.k.into()));
         self.parity.get_or_insert(file.parity);
     }
 

@@ -126,7 +126,7 @@ async fn dial(network: &Arc<PeerNetwork>, link: &Link, address: SocketAddr) {
         }
         // A new server at the address of a lost one cannot dial members behind NATs.
         Err(QuicError::WrongIdentity { found, .. }) => {
-            drop(get_or_open(network, found, &[address], Duration::ZERO))
+            drop(get_or_open(network, found, &[address], Duration::ZERO));
         }
         Err(error) => tracing::debug!(peer = %session.peer, %address, %error, "a path could not be opened"),
     }

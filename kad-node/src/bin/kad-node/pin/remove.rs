@@ -90,10 +90,10 @@ pub(super) async fn execute(args: Args) -> CommandResult {
                 " from the network\nunless another pin keeps the data, its space returns {}\n\
              until then, 'kad-node pin add' with the same key, label or name undoes the removal",
                 until(time)
-            )
+            );
         }
         None => {
-            text += "\nunless another pin keeps them, the remaining copies expire and free their space, usually within 24 hours"
+            text += "\nunless another pin keeps them, the remaining copies expire and free their space, usually within 24 hours";
         }
     }
     Ok(Output::new(total, text))
