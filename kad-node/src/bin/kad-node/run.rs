@@ -3,6 +3,7 @@
 mod announce;
 mod arguments;
 mod listeners;
+mod parent;
 mod shutdown;
 
 use std::os::unix::process::CommandExt as _;
@@ -56,6 +57,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let mut settings = args.settings()?;
     let log = Log::for_daemon(settings.log_format, &settings.log)?;
     let mut signals = Signals::for_daemon()?;
+    args.parent.map(parent::stop_with).transpose()?;
     let hangup = catch_signal(SignalKind::hangup())?;
     // With this signal caught, a write beyond the limit on file sizes fails instead of ending the process.
     let _too_large = catch_signal(SignalKind::from_raw(libc::SIGXFSZ))?;

@@ -71,6 +71,9 @@ pub(crate) struct Args {
     /// Use a store of another node id or network, and record the new id and network; needed once, so it has no config key
     #[arg(long)]
     reassign_store: bool,
+    /// Stop when the parent process, which has this id, ends; for programs that start a node, so it has no config key
+    #[arg(long, value_name = "PID")]
+    pub(super) parent: Option<u32>,
     /// Deny list: a file of keys and publishers that this node does not serve; reloaded on SIGHUP
     #[arg(long, value_name = "FILE")]
     deny: Option<PathBuf>,

@@ -1,0 +1,52 @@
+"""Files, signed records and services in a Kademlia network.
+
+    async with Node.start() as node:
+        stored = await node.put(b"hello")
+        assert await node.get(stored.key) == b"hello"
+
+`Node` starts the program `kad-node`, or attaches to a running node. `nautilus_kad.sync.Node` blocks instead.
+"""
+
+from ._errors import (
+    Conflict,
+    Deleted,
+    Forbidden,
+    InvalidRequest,
+    KadError,
+    NoSpace,
+    NotFound,
+    NotRunning,
+    StartFailed,
+    TooFewCopies,
+    Unavailable,
+)
+from ._node import Node, Opening
+from ._process import program
+from ._types import Entry, Member, NameVersion, Pin, Provider, Record, Service, Status, StoredFile, Written
+
+__all__ = [
+    "Conflict",
+    "Deleted",
+    "Entry",
+    "Forbidden",
+    "InvalidRequest",
+    "KadError",
+    "Member",
+    "NameVersion",
+    "NoSpace",
+    "Node",
+    "NotFound",
+    "NotRunning",
+    "Opening",
+    "Pin",
+    "Provider",
+    "Record",
+    "Service",
+    "StartFailed",
+    "Status",
+    "StoredFile",
+    "TooFewCopies",
+    "Unavailable",
+    "Written",
+    "program",
+]

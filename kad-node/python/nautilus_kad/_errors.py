@@ -1,0 +1,90 @@
+"""The exceptions, and the codes of the HTTP API that each stands for."""
+
+from typing import Any
+
+
+class KadError(Exception):
+    """A failed call. `code` is the stable code of the HTTP API; `detail` and `hint` are for people."""
+
+    copies: int | None = None
+    """The copies that a failed write has made."""
+    reference: str | None = None
+    """The reference of a stored file, if only the write of its name has failed."""
+
+    def __init__(self, code: str, detail: str, hint: str | None = None) -> None:
+        super().__init__(code, detail, hint)
+        self.code, self.detail, self.hint = code, detail, hint
+
+    def __str__(self) -> str:
+        return f"{self.detail}\nhint: {self.hint}" if self.hint else self.detail
+
+
+class InvalidRequest(KadError, ValueError):
+    """An argument is malformed, too large, or names the wrong kind of item."""
+
+
+class Forbidden(KadError):
+    """The token, the secret, the owner or a service does not allow the call."""
+
+
+class NotFound(KadError, LookupError):
+    """The item does not exist. A node that cannot ask its network raises `Unavailable` instead."""
+
+
+class Deleted(NotFound):
+    """The owner has deleted the record."""
+
+    version: int = 0
+    """The version of the deletion."""
+
+
+class Conflict(KadError):
+    """The record has another version, or the call contradicts the state of the node."""
+
+
+class NoSpace(KadError):
+    """The node or the network is full."""
+
+
+class Unavailable(KadError):
+    """The call may succeed later. A write may have taken effect."""
+
+
+class TooFewCopies(Unavailable):
+    """Too few nodes have acknowledged a write; `copies` has their number."""
+
+
+class NotRunning(Unavailable):
+    """The node cannot be reached, or has stopped during the call."""
+
+
+class StartFailed(KadError):
+    """The program was not found, or has refused to start."""
+
+
+_CODES: dict[type[KadError], str] = {
+    InvalidRequest: "invalid_request invalid_record is_a_directory local_file network_limit range_not_satisfiable "
+    "too_large unknown_method unknown_route wrong_kind",
+    Forbidden: "denied forbidden not_admitted not_owner unauthorized wrong_secret",
+    NotFound: "no_such_entry not_found not_pinned unknown_member unknown_peer",
+    Deleted: "deleted",
+    Conflict: "conflict precondition_failed version_conflict",
+    NoSpace: "no_space",
+    Unavailable: "client_too_slow connection_failed incomplete no_answer no_peers rate_limited store_failed "
+    "unavailable",
+    TooFewCopies: "too_few_copies",
+    NotRunning: "not_running",
+}
+_CLASSES = {code: kind for kind, codes in _CODES.items() for code in codes.split()}
+
+
+def from_problem(problem: dict[str, Any]) -> KadError:
+    """The exception for a problem document. Other codes, also those of later versions, give a plain `KadError`."""
+    error = _CLASSES.get(problem["code"], KadError)(problem["code"], problem["detail"], problem.get("hint"))
+    error.copies = (problem.get("copies") or {}).get("copies")
+    error.reference = problem.get("reference")
+    return error
+
+
+def invalid(detail: str, hint: str | None = None) -> InvalidRequest:
+    return InvalidRequest("invalid_request", detail, hint)

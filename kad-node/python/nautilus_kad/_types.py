@@ -1,0 +1,166 @@
+"""The results of calls. Keys and ids are 64 hexadecimal digits, sizes are bytes, and times are in UTC."""
+
+import base64
+import os
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, TypeAlias, TypeVar
+
+StrPath: TypeAlias = str | os.PathLike[str]
+Lifetime: TypeAlias = int | str
+"""Seconds, or a text such as "10m", "24h" or "7d"."""
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class StoredFile:
+    """A file or directory that has its copies. `repr` omits the secret, so that it does not end up in logs."""
+
+    key: str
+    reference: str = field(repr=False)
+    """What `get` needs: `KEY`, or `KEY#SECRET` for an encrypted file."""
+    secret: str | None = field(repr=False)
+    size: int
+    copies: int
+    """The copies of the chunk with the fewest."""
+    wanted: int
+    warning: str | None
+    """Why there are fewer copies than wanted."""
+    pinned: bool
+    expires: datetime | None
+    name: str | None
+    """The name that now points to the file, as other nodes write it."""
+    version: int | None
+
+
+@dataclass(frozen=True)
+class Entry:
+    """An entry of a directory; `kind` is "file", "directory" or "link"."""
+
+    name: str
+    kind: str
+    size: int
+    mode: int
+    modified_unix: int
+
+
+@dataclass(frozen=True)
+class Pin:
+    """An item that the node keeps until it is removed."""
+
+    key: str
+    kind: str
+    """One of "file", "version", "record" and "announcement"."""
+    label: str
+    version: int | None
+    since: datetime
+    state: str
+    """One of "queued", "pinning", "pinned" and "failed"."""
+    size: int | None
+    error: str | None
+
+
+@dataclass(frozen=True)
+class NameVersion:
+    """A version of a name, and the key of its file."""
+
+    name: str
+    version: int
+    key: str
+
+
+@dataclass(frozen=True)
+class Written:
+    """A signed record, an announcement, or the deletion of either, that has its copies."""
+
+    key: str
+    name: str | None
+    """The name of a record, as other nodes write it."""
+    version: int
+    copies: int
+    wanted: int
+    warning: str | None
+    renewed: bool
+    expires: datetime
+
+
+@dataclass(frozen=True)
+class Record:
+    """A version of a signed record. Only a watch yields deletions, whose value is empty."""
+
+    key: str
+    version: int
+    value: bytes
+    deleted: bool
+    expires: datetime | None
+
+
+@dataclass(frozen=True)
+class Provider:
+    """A node that has announced a topic, with the `value` of its announcement. Only members have a `name`."""
+
+    id: str
+    name: str | None
+    addresses: tuple[str, ...]
+    value: bytes
+    expires: datetime
+
+
+@dataclass(frozen=True)
+class Service:
+    """A service of one node; `state` is "up", "down", "full", "not_admitted" or "unreachable"."""
+
+    name: str
+    provider: str
+    state: str
+
+
+@dataclass(frozen=True)
+class Member:
+    """A member of the network; `state` is "online", "offline" or "revoked"."""
+
+    name: str
+    id: str
+    state: str
+    this_node: bool
+    stores: bool
+    path: str | None
+    round_trip_ms: float | None
+
+
+@dataclass(frozen=True)
+class Status:
+    """The state of a node; `health` is "healthy" (any one machine may be lost), "degraded" or "unhealthy"."""
+
+    health: str
+    problems: tuple[str, ...]
+    warnings: tuple[str, ...]
+    mode: str
+    contacts: int
+    storage_used_bytes: int
+    storage_free_bytes: int
+    version: str
+
+
+def parse_time(text: str) -> datetime:
+    # Python 3.10 does not accept the suffix Z.
+    return datetime.fromisoformat(text.replace("Z", "+00:00"))
+
+
+def parse(kind: type[T], body: dict[str, Any]) -> T:
+    """Builds a result from a JSON body, and skips fields that the result lacks."""
+    return kind(**{name: _parse_field(name, body) for name in kind.__annotations__})
+
+
+def _parse_field(name: str, body: dict[str, Any]) -> object:
+    match name, body.get(name):
+        case "size", _:
+            return body["bytes"]
+        case "value", _:
+            return base64.b64decode(body["value_base64"])
+        case "expires" | "since", str(text):
+            return parse_time(text)
+        case _, list(items):
+            return tuple(items)
+    return body.get(name)

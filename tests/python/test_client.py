@@ -1,0 +1,279 @@
+"""The calls of the Python package against real daemons."""
+
+import asyncio
+import json
+import os
+import pickle
+import signal
+import socket
+import subprocess
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+import nautilus_kad as kad
+from nautilus_kad import Node, sync
+from nautilus_kad._errors import from_problem
+
+pytestmark = pytest.mark.timeout(120)
+
+LOOPBACK = "127.0.0.1:0"
+
+
+def command(*arguments) -> str:
+    return subprocess.check_output([kad.program(), *arguments], text=True)
+
+
+@pytest.fixture(scope="module")
+def pair():
+    with sync.Node.start(listen=LOOPBACK) as a, sync.Node.start(listen=LOOPBACK, bootstrap=a.addresses) as b:
+        b.joined()
+        a.joined()
+        yield a, b
+
+
+@pytest.fixture
+async def a(pair):
+    return await Node.attach(pair[0].data)
+
+
+@pytest.fixture
+async def b(pair):
+    return await Node.attach(pair[1].data)
+
+
+async def shout(reader, writer):
+    writer.write((await reader.read()).upper())
+
+
+async def ask(node, service, question=b"hi"):
+    reader, writer = await node.connect(service)
+    with closing(writer):
+        writer.write(question)
+        writer.write_eof()
+        return await reader.read()
+
+
+async def test_files_arrive_whole_and_in_ranges(a, b, tmp_path):
+    data = os.urandom(700_000)
+    stored = await a.put(data, encrypt=True, ttl=3600)
+    assert (stored.size, stored.copies, stored.pinned) == (len(data), 2, False)
+    assert stored.secret not in repr(stored)
+    assert await b.get(stored.reference, offset=300_000, length=5) == data[300_000:300_005]
+    await b.download(stored.reference, tmp_path / "copy")
+    with pytest.raises(kad.Forbidden):
+        await b.download(stored.key, tmp_path / "copy")
+    assert [file.read_bytes() for file in tmp_path.iterdir()] == [data]
+    assert (await b.put_path(tmp_path / "copy")).key == (await b.put(a.stream(stored.reference))).key
+    assert await b.get((await a.put(b"")).key) == b""
+    with pytest.raises(kad.NotFound):
+        await b.get("0" * 64)
+
+
+async def test_directories_have_the_key_of_the_command_and_keep_odd_names(a, b, tmp_path, monkeypatch):
+    monkeypatch.setattr("nautilus_kad._files.PAGE", 2)
+    tree, names = tmp_path / "tree", ["a b#?%41", "z", os.fsdecode(b"\xff")]
+    (tree / "sub").mkdir(parents=True)
+    for name in names:
+        (tree / "sub" / name).write_bytes(os.fsencode(name))
+    assert (await a.put_path(tree)).key == json.loads(command("put", tree, "--json", "--data", a.data))["key"]
+    stored = await a.put_path(tree, encrypt=True, ttl=3600)
+    assert [entry.name for entry in await b.ls(stored.reference, "sub")] == names
+    for name in names:
+        assert await b.get(stored.reference, f"sub/{name}") == os.fsencode(name)
+    with pytest.raises(kad.Forbidden):
+        await b.extract(stored.key, tmp_path / "copy")
+    await b.extract(stored.reference, tmp_path / "copy", path="sub")
+    assert sorted(os.listdir(tmp_path / "copy")) == names
+
+
+async def test_pins_and_names(a, b, monkeypatch):
+    monkeypatch.setattr("nautilus_kad._files.PAGE", 1)
+    first, second = await a.put(b"1", name="docs"), await a.put(b"2", name="docs")
+    assert {pin.key for pin in await a.pins(name="docs")} == {first.key, second.key}
+    assert (await a.publish("docs", first.key)).version == 3
+    assert (await b.follow(first.name)).key == first.key
+    await b.remove_name(first.name)
+    assert await b.pins(name=first.name) == []
+    assert (await b.pin(second.key, label="a & b")).label == "a & b"
+    await b.unpin(second.key)
+    with pytest.raises(kad.NotFound):
+        await b.unpin(second.key)
+
+
+async def test_a_watch_sees_writes_and_deletions(a, b):
+    written = await a.put_record("epoch", b"\xff", if_version=0)
+    changes = b.watch(written.key)
+    assert await anext(changes) == await b.get_record(written.name)
+    with pytest.raises(kad.Conflict):
+        await a.put_record("epoch", b"8", if_version=5)
+    await a.delete_record("epoch", if_version=1)
+    assert (await anext(changes)).deleted
+    await changes.aclose()
+    with pytest.raises(kad.Deleted) as deleted:
+        await b.get_record(written.name)
+    assert pickle.loads(pickle.dumps(deleted.value)).version == 2
+
+
+def test_a_blocking_watch_follows_providers_and_times_out(pair):
+    a, b = pair[0], sync.Node.attach(pair[1].data)
+    a.provide("gpu/large ü", b"a100")
+    lists = b.watch_providers("gpu/large ü")
+    assert [(provider.id, provider.value) for provider in next(lists)] == [(a.id, b"a100")]
+    a.withdraw("gpu/large ü")
+    assert next(lists) == []
+    b.timeout = 0.05
+    with pytest.raises(TimeoutError):
+        next(lists)
+
+
+async def test_a_refusal_ends_an_endless_upload(a):
+    async def endless():
+        while True:
+            yield bytes(100_000)
+
+    with pytest.raises(kad.InvalidRequest, match="lifetime"):
+        await a.put(endless(), ttl="soon")
+
+
+@pytest.mark.parametrize("error", [asyncio.CancelledError, OSError])
+async def test_an_unfinished_upload_leaves_no_pin(a, error):
+    async def pieces():
+        yield bytes(600_000)
+        if error is OSError:
+            raise OSError
+        upload.cancel()
+        await asyncio.Future()
+
+    upload = asyncio.create_task(a.put(pieces(), label="unfinished"))
+    with pytest.raises(error):
+        await upload
+    stored = await a.put(b"later", label="unfinished")
+    assert [pin.key for pin in await a.pins(label="unfinished")] == [stored.key]
+
+
+async def test_cancelled_calls_release_their_connections(a):
+    before = len(os.listdir("/dev/fd"))
+    calls = [asyncio.create_task(a.request("GET", "/v1/records/silent/watch")) for _ in range(300)]
+    await asyncio.sleep(0.2)
+    assert before < len(os.listdir("/dev/fd")) <= before + 128
+    for call in calls:
+        call.cancel()
+    await asyncio.wait(calls)
+    assert (await a.status()).contacts == 1
+    await asyncio.sleep(0)
+    assert len(os.listdir("/dev/fd")) <= before
+
+
+async def test_a_service_admits_its_peers_and_ends_with_its_block(a, b):
+    async with a.serve("shout", shout, allow=b.id) as address:
+        assert await ask(b, address, b"x" * 500_000) == b"X" * 500_000
+        async with b.forward(address) as port:
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            with closing(writer):
+                writer.write(b"port")
+                writer.write_eof()
+                assert await reader.read() == b"PORT"
+    async with a.serve("private", shout, allow=[a.id]) as address:
+        with pytest.raises(kad.Forbidden):
+            await b.connect(address)
+    assert await a.services() == []
+
+
+async def test_a_failed_handler_resets_its_caller(a, b, caplog):
+    async def fail(reader, writer):
+        writer.write(await reader.read())
+        raise RuntimeError("half an answer")
+
+    async with a.serve("fail", fail, allow=b.id) as address:
+        with pytest.raises(ConnectionResetError):
+            await ask(b, address)
+    assert "half an answer" in caplog.text
+
+
+@pytest.mark.long
+async def test_an_old_connection_ends_regularly_among_many_new_connections(a):
+    async with a.serve("many", shout, allow=a.id) as address:
+        reader, writer = await a.connect(address)
+        for _ in range(1030):
+            assert await ask(a, address) == b"HI"
+        writer.write_eof()
+        for _ in range(10):
+            await ask(a, address)
+        assert await reader.read() == b""
+        writer.close()
+
+
+async def test_members_join_and_connect_by_name(tmp_path):
+    command("network", "new", "family", "--member", "server", "--data", tmp_path / "server")
+    async with Node.start(tmp_path / "server", listen=LOOPBACK) as server:
+        (tmp_path / "join").write_text(command("member", "add", "home", "--data", server.data))
+        async with Node.start(join=tmp_path / "join") as home:
+            await home.joined()
+            assert home.name == "home"
+            assert {member.name for member in await home.members() if member.state == "online"} == {"home", "server"}
+            async with server.serve("shout", shout):
+                assert await ask(home, "shout") == b"HI"
+
+
+async def test_attach_finds_the_node_of_the_command_and_a_url(tmp_path, monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        address = f"127.0.0.1:{free.getsockname()[1]}"
+    base = tmp_path / ("long" * 30)
+    monkeypatch.delenv("KAD_DATA")
+    monkeypatch.setenv("XDG_DATA_HOME", str(base))
+    async with Node.start(base / "kad-node", options=["--api", address]) as node:
+        async with Node.attach() as attached:
+            assert attached.id == node.id
+        assert (await Node.attach(f"http://{address}", token=command("token"))).id == node.id
+        with pytest.raises(kad.Forbidden):
+            await Node.attach(f"http://{address}", token="wrong")
+        monkeypatch.setenv("KAD_DATA", str(tmp_path))
+        with pytest.raises(kad.NotRunning):
+            await Node.attach()
+
+
+async def test_attach_uses_the_system_service_unless_the_user_has_a_node(a, tmp_path, monkeypatch):
+    monkeypatch.delenv("KAD_DATA")
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.setattr("pwd.getpwuid", lambda _: SimpleNamespace(pw_dir=tmp_path))
+    monkeypatch.setattr("nautilus_kad._endpoint.SYSTEM_DIRECTORY", a.data)
+    monkeypatch.setattr("nautilus_kad._endpoint.SYSTEM_CONFIG", __file__)
+    assert (await Node.attach()).id == a.id
+    async with Node.start(tmp_path / "kad-node") as own:
+        assert (await Node.attach()).id == own.id
+
+
+async def test_failures_to_start_and_to_join_name_their_cause(a):
+    with pytest.raises(kad.StartFailed, match="in use"):
+        await Node.start(listen=a.addresses)
+    with pytest.raises(kad.StartFailed, match="--colour"):
+        await Node.start(options=["--colour"])
+    async with Node.start(bootstrap=a.addresses, network="other") as stranger:
+        with pytest.raises(kad.Unavailable, match=a.addresses[0]):
+            await stranger.joined(timeout=0)
+
+
+async def test_a_killed_node_truncates_nothing_silently():
+    async with Node.start() as node:
+        await node.put_record("epoch", b"7")
+        changes, pieces = node.watch("epoch"), node.stream((await node.put(bytes(4_000_000))).key)
+        await anext(changes)
+        await anext(pieces)
+        os.kill(node.pid, signal.SIGKILL)
+        with pytest.raises(kad.NotRunning):
+            await anext(changes)
+        with pytest.raises(kad.Unavailable):
+            _ = [piece async for piece in pieces]
+
+
+def test_each_code_of_the_api_has_its_exception():
+    document = json.loads((Path(__file__).parents[2] / "kad-node/openapi.json").read_text())
+    errors = [from_problem({"code": code, "detail": ""}) for code in document["components"]["schemas"]["Code"]["enum"]]
+    assert {error.code for error in errors if type(error) is kad.KadError} == {"internal", "malformed"}
+
+
+def test_the_blocking_node_has_all_other_calls():
+    assert {name for name in set(dir(Node)) - set(dir(sync.Node)) if name[0] != "_"} == {"serve", "connect"}
