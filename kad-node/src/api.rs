@@ -18,7 +18,7 @@
 //! | router | serves | for |
 //! |---|---|---|
 //! | [`Api::router`] | `/v1` and `/metrics` | a Unix socket, or calls in memory |
-//! | [`Api::authenticated_router`] | the same routes, with a token | TCP |
+//! | [`Api::authenticated_router`] | the same routes with a token, and the web page | TCP |
 //! | [`Api::gateway_router`] | files, directories and names by path | browsers and download tools, on another port |
 //! | [`Api::metrics_router`] | `/metrics` and `/health` | monitoring |
 
@@ -31,9 +31,11 @@ mod gateway;
 mod metrics;
 #[cfg(test)]
 mod openapi;
+mod page;
 mod routes;
 mod server;
 mod status;
+mod tickets;
 mod tunnels;
 mod turns;
 pub mod types;
@@ -44,7 +46,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::Router;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use kad_core::Keypair;
 use tokio::sync::{Mutex, watch};
 
@@ -52,6 +54,7 @@ pub use self::access::{Access, Hosts};
 use self::directories::Directories;
 pub use self::gateway::GatewayContent;
 use self::metrics::Latencies;
+use self::page::Page;
 pub use self::server::{Listener, serve};
 use self::status::HealthCache;
 pub use self::status::STANDALONE_HINT;
@@ -139,6 +142,7 @@ struct Shared {
     directories: Directories,
     queues: Queues,
     tunnels: Tunnels,
+    page: Page,
     latencies: Latencies,
     /// Held while the node leaves, so that a second request waits.
     leave_turn: Mutex<()>,
@@ -158,6 +162,7 @@ impl Api {
             directories: Directories::default(),
             queues: Queues::default(),
             tunnels: Tunnels::default(),
+            page: Page::default(),
             latencies: Latencies::new(&node),
             leave_turn: Mutex::default(),
             leaving: watch::Sender::default(),
@@ -172,10 +177,22 @@ impl Api {
         self.finish(routes::all(self))
     }
 
-    /// The API for clients with a bearer token. It refuses other host names and requests from other web origins.
+    /// The API for clients with a bearer token, and the web page at `/`. It refuses other host names and requests from
+    /// other web origins.
     pub fn authenticated_router(&self, access: Access) -> Router {
-        self.router()
-            .layer(from_fn_with_state(Arc::new(access), access::authorize))
+        let hosts = access.hosts.clone();
+        let public = routes::without_token()
+            .merge(page::files())
+            .method_not_allowed_fallback(error::unknown_method)
+            .with_state(self.clone());
+        let with_token = self.router().layer(from_fn_with_state(
+            (self.clone(), Arc::new(access)),
+            access::check_token,
+        ));
+        public
+            .merge(with_token)
+            .layer(from_fn(access::check_origin))
+            .layer(from_fn_with_state(hosts, access::check_host))
     }
 
     /// `/files/KEY/path` and `/names/NAME/path` without authentication. Browsers show the content in a sandbox.

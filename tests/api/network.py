@@ -97,7 +97,7 @@ class Node:
     def __init__(self, process: subprocess.Popen, data: Path, started: dict) -> None:
         self.process, self.data, self.id, self.address = process, data, started["id"], started["addresses"][0]
         self.api, self.gateway, self.metrics = started["api"], started["gateway"], started["metrics"]
-        self.token = (data / "token").read_text().strip()
+        self.token = (data / "token").read_text().strip() if self.api else None
         self.authorization = {"Authorization": f"Bearer {self.token}"}
 
     def request(self, method: str, path: str, body: bytes | None = None, headers: dict | None = None) -> Response:
@@ -162,11 +162,11 @@ class Network(ExitStack):
         """The data directory of the next node."""
         return self.directory / str(len(self.nodes))
 
-    def start(self, *options: str, joins: bool = True) -> Node:
+    def start(self, *options: str, joins: bool = True, listeners: tuple = ("api", "gateway", "metrics")) -> Node:
         """Starts a node, and waits until it has a peer, unless it is the first node or does not join."""
         data = self.next_directory()
         command = [self.program, "run", "--json", "--no-mdns", "--no-port-mapping", "--data", data, *options]
-        command += [f"--{listener}=127.0.0.1:0" for listener in ("listen", "api", "gateway", "metrics")]
+        command += [f"--{listener}=127.0.0.1:0" for listener in ("listen", *listeners)]
         command += [f"--bootstrap={first.address}" for first in self.nodes[:1] if joins]
         with data.with_suffix(".log").open("wb") as log:
             process = self.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log))

@@ -47,7 +47,7 @@ def test_a_wrong_token_host_or_origin_reads_and_changes_nothing(network: Network
     wrong_tokens = ["", "Bearer", f"Bearer {node.token[:-1]}", f"Bearer {node.token}0", f"Basic {node.token}"]
     hosts = ["evil.example", "localhost.evil.example", "127.0.0.1.evil.example", "0.0.0.0", ""]
     origins = ["null", "http://evil.example", f"http://{node.gateway}", f"http://{node.api}.evil.example"]
-    for method, path in [("GET", "/v1/pins"), ("POST", "/v1/files"), ("DELETE", f"/v1/pins/{key}"), ("OPTIONS", "/")]:
+    for method, path in [("GET", "/v1/pins"), ("POST", "/v1/files"), ("DELETE", f"/v1/pins/{key}"), ("OPTIONS", "/v1")]:
         assert request(node.api, method, path).problem() == (401, "unauthorized")
         for name, values, status in (
             ("Authorization", wrong_tokens, 401),
@@ -66,6 +66,8 @@ def test_a_wrong_token_host_or_origin_reads_and_changes_nothing(network: Network
 
     reading = {"Authorization": f"Bearer {(node.data / 'token.read').read_text().strip()}"}
     assert node.request("DELETE", f"/v1/pins/{key}", headers=reading).problem() == (403, "forbidden")
+    link = node.request("POST", f"/v1/links/{key}", headers=reading).json()["url"]
+    assert request(node.api, "GET", link).body == b"kept"
     for headers in (reading, {"Host": "kad.example"}, {"Host": "localhost:1"}, {"Origin": f"http://{node.api}"}):
         assert node.request("GET", "/v1/pins", headers=headers).json() == pins
 

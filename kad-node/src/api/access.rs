@@ -12,7 +12,9 @@ use axum::http::uri::Authority;
 use axum::middleware::Next;
 use axum::response::Response;
 
+use super::Api;
 use super::extract::header;
+use super::tickets::Tickets;
 use super::types::{Code, Problem};
 
 /// The values of the `Host` header that a listener accepts. A page whose own DNS name resolves to this machine would
@@ -26,9 +28,9 @@ pub struct Hosts {
 /// The tokens and hosts of [`Api::authenticated_router`](super::Api::authenticated_router).
 #[derive(Clone)]
 pub struct Access {
-    hosts: Hosts,
+    pub(super) hosts: Hosts,
     /// Hashes are compared in constant time.
-    token: blake3::Hash,
+    token: Option<blake3::Hash>,
     read_token: Option<blake3::Hash>,
 }
 
@@ -63,12 +65,12 @@ impl Access {
     pub fn new(hosts: Hosts, token: &str) -> Self {
         Self {
             hosts,
-            token: blake3::hash(token.as_bytes()),
+            token: Some(blake3::hash(token.as_bytes())),
             read_token: None,
         }
     }
 
-    /// Adds a token that allows only GET and HEAD.
+    /// Adds a token that allows only GET, HEAD and download links.
     #[must_use]
     pub fn read_token(self, token: &str) -> Self {
         Self {
@@ -77,23 +79,20 @@ impl Access {
         }
     }
 
-    fn check(&self, request: &Request) -> Result<(), Problem> {
-        let headers = request.headers();
-        self.hosts.check(headers)?;
-        if let Some(origin) = header(headers, ORIGIN)
-            && origin.split_once("://").map(|(_, authority)| authority) != header(headers, HOST)
-        {
-            return Err(Problem::new(
-                Code::Forbidden,
-                "pages of other origins cannot use the API",
-            ));
+    /// Admits only the sessions of the web page.
+    pub(super) const fn sessions_only(hosts: Hosts) -> Self {
+        Self {
+            hosts,
+            token: None,
+            read_token: None,
         }
-        let credentials = header(headers, AUTHORIZATION).and_then(|value| value.split_once(' '));
-        let bearer =
-            credentials.filter(|(scheme, token)| scheme.eq_ignore_ascii_case("bearer") && !token.is_empty());
-        match bearer.map(|(_, token)| blake3::hash(token.as_bytes())) {
-            Some(token) if token == self.token => Ok(()),
-            Some(token) if Some(token) == self.read_token => match request.method().is_safe() {
+    }
+
+    fn check(&self, request: &Request, sessions: &Tickets<()>) -> Result<(), Problem> {
+        let is_reading = request.method().is_safe() || request.uri().path().starts_with("/v1/links/");
+        match bearer(request.headers()).map(|token| (token, Some(blake3::hash(token.as_bytes())))) {
+            Some((token, hash)) if hash == self.token || sessions.contains(token) => Ok(()),
+            Some((_, hash)) if hash == self.read_token => match is_reading {
                 true => Ok(()),
                 false => Err(Problem::new(Code::Forbidden, "this token allows only reading")),
             },
@@ -103,12 +102,30 @@ impl Access {
     }
 }
 
-pub(super) async fn authorize(
-    State(access): State<Arc<Access>>,
+/// The token in the `Authorization` header.
+pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = header(headers, AUTHORIZATION)?.split_once(' ')?;
+    (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then_some(token)
+}
+
+pub(super) async fn check_token(
+    State((api, access)): State<(Api, Arc<Access>)>,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    access.check(&request)?;
+    access.check(&request, &api.shared.page.sessions)?;
+    Ok(next.run(request).await)
+}
+
+pub(super) async fn check_origin(request: Request, next: Next) -> Result<Response, Problem> {
+    if let Some(origin) = header(request.headers(), ORIGIN)
+        && origin.split_once("://").map(|(_, authority)| authority) != header(request.headers(), HOST)
+    {
+        return Err(Problem::new(
+            Code::Forbidden,
+            "pages of other origins cannot use the API",
+        ));
+    }
     Ok(next.run(request).await)
 }
 

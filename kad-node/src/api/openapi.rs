@@ -22,12 +22,14 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     Leaving,
     Left,
     Lifetime,
+    Link,
     Listing,
     Lookup,
     Member,
     Members,
     Membership,
     NameVersion,
+    PageAddress,
     Peers,
     Pin,
     PinChange,
@@ -80,6 +82,11 @@ fn operations() -> Vec<Operation> {
         op("get /v1/files/{file}/", "listRoot", "List a directory").secret().query::<ListingQuery>().json::<Listing>(200),
         op("get /v1/files/{file}/{path}/", "listEntries", "List a subdirectory")
             .secret().query::<ListingQuery>().json::<Listing>(200),
+        op("post /v1/links/{file}", "linkFile", "Make a link for one download without a token").secret().json::<Link>(200),
+        op("post /v1/links/{file}/{path}", "linkEntry", "Make a link for one download of a file of a directory")
+            .secret().json::<Link>(200),
+        op("post /v1/page", "openPage", "Serve the web page on loopback, and make a sign-in code; only on the Unix socket")
+            .query::<PageQuery>().json::<PageAddress>(200),
         op("get /v1/pins", "listPins", "List pins").query::<PinsQuery>().json::<Pins>(200),
         op("get /v1/pins/{key}", "getPin", "Show the first pin of a key").json::<Pin>(200),
         op("put /v1/pins/{key}", "addPin", "Pin a stored file").query::<AddPinQuery>().json::<Pin>(200).json::<Pin>(202),
@@ -178,7 +185,7 @@ impl Operation {
                     ),
                     ("record", _) => ("`NAME`, `NAME@MEMBER` or `NAME@OWNER_ID`.", Some(&*record)),
                     ("key", _) => ("A key.", Some(KEY)),
-                    ("file", "get") => ("A key, `NAME` or `NAME@OWNER_ID`.", Some(&*key_or_name)),
+                    ("file", _) => ("A key, `NAME` or `NAME@OWNER_ID`.", Some(&*key_or_name)),
                     ("name", _) => ("`NAME` or `NAME@OWNER_ID`.", Some(NAME)),
                     ("path", _) => ("A path in the directory. Its slashes need not be encoded.", None),
                     ("service", _) => (

@@ -1,5 +1,6 @@
 //! The routes of the API.
 
+mod browsers;
 mod events;
 mod files;
 mod lookups;
@@ -62,6 +63,8 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/leave", post(node::leave))
         .route("/v1/events", get(node::events))
         .route("/v1/files/{*path}", get(files::get))
+        .route("/v1/links/{*path}", post(browsers::create_link))
+        .route("/v1/page", post(browsers::open_page))
         .route("/v1/pins/{key}/copies", get(pins::copies))
         .route("/v1/records", post(records::put_signed))
         .route("/v1/records/{record}", get(records::get).put(records::put).delete(records::delete))
@@ -76,6 +79,13 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/lookups/{key}", get(lookups::lookup))
         .route("/v1/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI)))
         .route("/metrics", get(metrics::respond))
+}
+
+/// The routes that take a ticket in place of a token.
+pub(super) fn without_token() -> Router<Api> {
+    Router::new()
+        .route("/session", post(browsers::sign_in))
+        .route("/downloads/{ticket}", get(browsers::download))
 }
 
 pub(super) fn monitoring() -> Router<Api> {

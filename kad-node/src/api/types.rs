@@ -2,6 +2,7 @@
 //!
 //! Keys and node ids are 64 hexadecimal digits, and sizes are bytes. Later versions may add fields.
 
+mod browsers;
 mod files;
 mod members;
 mod node;
@@ -10,6 +11,7 @@ mod records;
 mod services;
 mod time;
 
+pub use self::browsers::*;
 pub use self::files::*;
 pub use self::members::*;
 pub use self::node::*;

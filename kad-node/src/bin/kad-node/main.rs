@@ -48,6 +48,7 @@ mod status;
 mod store;
 mod testnet;
 mod token;
+mod ui;
 mod untrusted;
 
 use std::fmt::Write as _;
@@ -77,7 +78,9 @@ struct Cli {
 const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Node",
-        &["run", "status", "peers", "token", "leave", "forget", "store"],
+        &[
+            "run", "status", "peers", "ui", "token", "leave", "forget", "store",
+        ],
     ),
     ("Members", &["network", "member"]),
     ("Files", &["put", "get", "ls", "pin"]),
@@ -122,6 +125,8 @@ enum Command {
     /// List the peers or the members that a running node knows
     #[command(after_help = status::PEERS_HELP)]
     Peers(NodeArgs),
+    /// Open the web page of a running node
+    Ui(ui::Args),
     /// Create a network of your own machines
     #[command(subcommand)]
     Network(network::Command),
@@ -261,6 +266,7 @@ impl Command {
             Self::Completions { shell } => return Ok(completions(shell)),
             Self::Status(args) => interruptible(status::execute(args)),
             Self::Peers(args) => interruptible(status::peers(args)),
+            Self::Ui(args) => interruptible(ui::execute(args)),
             Self::Network(command) => interruptible(network::execute(command)),
             Self::Member(command) => interruptible(member::execute(command)),
             Self::Leave(args) => interruptible(leave::leave(args)),

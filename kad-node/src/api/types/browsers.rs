@@ -1,0 +1,38 @@
+//! The web page, its sessions, and download links.
+
+use serde::{Deserialize, Serialize};
+
+/// The parameters for opening the web page.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
+#[serde(default, deny_unknown_fields)]
+pub struct PageQuery {
+    /// The TCP port at 127.0.0.1, which replaces the page's current port. Default, or 0: that port, or any free port.
+    #[cfg_attr(test, param(maximum = 65535))]
+    pub port: Option<u16>,
+}
+
+/// Where a browser finds the web page.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct PageAddress {
+    /// The address, with a code that signs one browser tab in within 10 minutes.
+    pub url: String,
+    /// The TCP port at 127.0.0.1. It stays open until the node stops.
+    pub port: u16,
+}
+
+/// The session of a browser tab.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Session {
+    /// A token of the API. It is valid until the node stops, and for at most 7 days.
+    pub token: String,
+}
+
+/// A link to a file, for clients that cannot send headers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Link {
+    /// A path at the API's TCP port, which answers one request without a token within 60 s.
+    pub url: String,
+}

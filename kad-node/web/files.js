@@ -1,0 +1,131 @@
+// The list of pins, with their copies.
+
+import { call, download } from "./api.js";
+import { $, announce, badge, button, empty, failure, h, icon, loading, pager, submitted, table, update } from "./dom.js";
+import { date, short, size } from "./format.js";
+import { confirmUnpin, fileName, openPin, openReference } from "./open.js";
+import { Resource, emit, on, state } from "./state.js";
+import { drawUploads } from "./uploads.js";
+
+export const title = "Files";
+
+const PAGE_SIZE = 25;
+const COUNT_TIMEOUT_MS = 15_000;
+
+let cursors = [];
+let isOutdated = true;
+
+/** The copies of the shown files by key; null if the count has failed. */
+let copies = new Map();
+
+const isShown = () => location.hash === "#files" && !document.hidden;
+const isFile = (pin) => pin.kind === "file" || pin.kind === "version";
+const isComplete = (pin) => isFile(pin) && pin.state === "pinned";
+const searchText = () => $("search").value.trim().toLowerCase();
+
+const page = new Resource(async () => {
+  isOutdated = false;
+  const found = await (searchText() ? search(searchText()) : list(cursors));
+  copies = new Map([...copies].filter(([key]) => found.pins.some((pin) => pin.key === key)));
+  return found;
+});
+
+async function list(cursors) {
+  const found = await call("v1/pins", { query: { limit: PAGE_SIZE, after: cursors.at(-1) } });
+  return found.pins.length === 0 && cursors.length > 0 ? list(cursors.slice(0, -1)) : { ...found, cursors };
+}
+
+/** The API finds only whole labels, so the page reads the list until it has enough matches. */
+async function search(text) {
+  const matches = [];
+  let after;
+  do {
+    const { pins, next } = await call("v1/pins", { query: { limit: 1000, after } });
+    matches.push(...pins.filter((pin) => pin.label.toLowerCase().includes(text) || (text.length >= 8 && pin.key.startsWith(text))));
+    after = next;
+  } while (after && matches.length <= PAGE_SIZE && text === searchText());
+  return { pins: matches.slice(0, PAGE_SIZE), cursors: [], isSearch: true, isCut: matches.length > PAGE_SIZE };
+}
+
+const uncounted = () => page.value?.pins.find((pin) => isComplete(pin) && !copies.has(pin.key));
+
+/** A count takes up to 8 lookups, so only the shown files are counted, one at a time. */
+const counter = new Resource(async () => {
+  for (let pin = uncounted(); pin && isShown() && state.connection === "live"; pin = uncounted()) {
+    const count = await call(`v1/pins/${pin.key}/copies`, { signal: AbortSignal.timeout(COUNT_TIMEOUT_MS) }).catch(() => null);
+    copies.set(pin.key, count?.copies ?? null);
+    emit("change");
+  }
+});
+
+export const enter = () => copies.clear();
+
+export function refresh() {
+  if (isOutdated || page.error || page.value?.pins.some((pin) => pin.state !== "pinned")) page.refresh();
+}
+
+export function draw() {
+  drawUploads();
+  update($("pins"), page.error && failure(page.error), page.value ? pins(page.value) : !page.error && loading());
+  if (uncounted() && !counter.isLoading) counter.refresh();
+}
+
+function pins({ pins, cursors, next, isSearch, isCut }) {
+  if (pins.length === 0) {
+    return isSearch ? empty("lookup", "No pin matches", "search for a part of a label, or the first 8 digits of a key")
+      : empty("files", "Nothing is pinned", "store a file above, or with 'kad-node put FILE'");
+  }
+  return [
+    table("Pins", pins, (pin) => [pin.key, pin.kind, pin.version, pin.label], {
+      Label: (pin) => [pinName(pin), pin.error && h("p.muted", pin.error)],
+      Size: (pin) => size(pin.bytes),
+      State: pinState,
+      Copies: pinCopies,
+      Added: (pin) => h("span.muted", date(pin.since)),
+      Actions: actions,
+    }),
+    isCut && h("p.muted", `More than ${PAGE_SIZE} pins match. Type more of the label.`),
+    pager(cursors, next, turn),
+  ];
+}
+
+function turn(target) {
+  cursors = target;
+  page.refresh();
+}
+
+export function pinName(pin) {
+  const label = short(pin.label || pin.key);
+  return h("span.named", icon("files"),
+    isFile(pin) ? button(label, () => openPin(pin), { class: "link" }) : label,
+    pin.kind !== "file" && h("small", pin.kind === "version" ? `version ${pin.version}` : pin.kind));
+}
+
+function pinState(pin) {
+  if (pin.state === "pinning") return badge("idle", `fetched ${size(pin.pinned_bytes)}`);
+  if (pin.state === "failed") return badge("bad", "retrying");
+  return badge(pin.state === "pinned" ? "good" : "idle", pin.state);
+}
+
+function pinCopies(pin) {
+  if (!isComplete(pin)) return null;
+  const count = copies.get(pin.key);
+  if (count == null) return h("span.muted", count === null ? "unknown" : "counting…");
+  return count > 1 ? `${count} copies` : badge(count ? "warn" : "bad", count ? "1 copy" : "chunks missing");
+}
+
+function actions(pin) {
+  const action = (text, onclick) => button(text, onclick, { "aria-label": `${text} ${short(pin.label || pin.key)}` });
+  // The dialog asks for the secret of an encrypted file.
+  const failed = (error) => (error.code === "wrong_secret" ? openPin(pin) : announce("bad", error.message, error.hint));
+  const save = async () => download(pin.key, null, await fileName(pin));
+  return isFile(pin) && h("span.actions", action("Download", () => save().catch(failed)), action("Unpin", () => confirmUnpin(pin)));
+}
+
+on("pins", () => {
+  isOutdated = true;
+  if (isShown()) page.refresh();
+});
+on("copies", () => copies.clear());
+$("search").oninput = () => turn([]);
+$("open-form").onsubmit = submitted(({ reference }) => openReference(reference));

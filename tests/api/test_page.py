@@ -1,0 +1,208 @@
+"""`kad-node ui` and the web page. `--screenshot docs/page.png` saves the picture of the README."""
+
+import json
+import os
+import shutil
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Browser, expect, sync_playwright
+
+from network import MB, Network, Node, random_file, request, run, sizes, until, write_tree
+from tab import NARROW, WIDE, Tab
+
+MARKUP = "<img src=x onerror=alert(1)>"
+ALL_LOOKS = [("light", NARROW), ("dark", WIDE), ("dark", NARROW), ("light", WIDE)]
+
+
+@pytest.fixture
+def chromium() -> Iterator[Browser]:
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--disable-gpu"])
+        yield browser
+        browser.close()
+
+
+def family(network: Network, work: Path) -> list[Node]:
+    """The members server, home and laptop, with some files and a service."""
+    run(network.program, "network", "new", "family", "--member", "server", "--data", network.next_directory())
+    server = network.start("--max-storage=500MB")
+    for name in ("home", "laptop"):
+        (work / name).touch(0o600)
+        (work / name).write_bytes(run(network.program, "member", "add", name, "--data", server.data).stdout)
+        network.start("--join", work / name)
+    until("all have met", lambda: all(len(node.get("/v1/peers")["peers"]) == 2 for node in network.nodes))
+    server.command("put", write_tree(work / "recipes", {"baking/bread.txt": "flour", MARKUP: ""}), "--name", "recipes")
+    server.put(os.urandom(840_000), "label=tax-return.pdf")
+    server.put(os.urandom(2_400_000), "label=garden.jpg")
+    network.nodes[2].command("service", "add", "web", network.nodes[2].gateway)
+    return network.nodes
+
+
+@sizes("looks", [("dark", NARROW)], ALL_LOOKS)
+def test_a_keyboard_user_moves_a_file_traces_it_and_sees_a_member_fail(
+    network: Network, chromium: Browser, work: Path, looks: list, pytestconfig: pytest.Config
+) -> None:
+    server, home, laptop = family(network, work)
+    tab, film = Tab(chromium, server.command("ui")["url"]), random_file(work / "holiday.mp4", 50 * MB)
+    tab.go("Files")
+    tab.upload(film)
+    tab.sees("stored with")
+    server.command("status", "--wait")
+    tab.go("Overview")
+    expect(tab.find("heading", "Healthy")).to_be_visible()
+    tab.audit(looks)
+    if path := pytestconfig.getoption("screenshot"):
+        expect(tab.page.locator("svg.rates")).to_be_visible()
+        expect(tab.page.locator("#toast")).to_be_empty()
+        tab.page.emulate_media(color_scheme="light")
+        tab.page.set_viewport_size({"width": WIDE, "height": 650})
+        assert len(tab.page.screenshot(path=path)) < 150_000
+
+    other = Tab(chromium, home.command("ui")["url"])
+    other.go("Files")
+    assert other.download("Download holiday.mp4") == (film.name, film.read_bytes())
+    token = other.page.evaluate("sessionStorage.token")
+    assert not [url for url in [*other.urls, other.page.url] if token in url or "code=" in url]
+    assert other.page.context.cookies() == other.errors == []
+    other.page.close()
+
+    key = laptop.command("put", work / "recipes/baking/bread.txt", "--label", MARKUP, "--min-copies=3")["key"]
+    tab.go("Files")
+    expect(tab.rows("Pins", MARKUP)).to_contain_text("3 copies")
+    tab.audit(looks)
+
+    tab.go("Lookup")
+    tab.enter("Key, node id or member", key)
+    expect(tab.rows("Requests", "holder")).to_have_count(2)
+    expect(tab.page.locator(".timeline rect")).to_have_count(2)
+    tab.audit(looks)
+
+    tab.go("Members")
+    expect(tab.rows("Services", "web@laptop").get_by_text("up", exact=True)).to_be_visible()
+    laptop.kill()
+    tab.go("Routing")
+    expect(tab.rows("Peers", "home")).to_be_visible()
+    tab.audit(looks)
+    tab.go("Members")
+    expect(tab.rows("Members", "laptop")).to_contain_text("offline")
+    tab.audit(looks)
+    tab.go("Overview")
+    expect(tab.find("heading", "Degraded")).to_be_visible()
+    tab.sees("kad-node member revoke laptop")
+    tab.audit(looks)
+    assert tab.errors == []
+
+    server.stop()
+    expect(tab.find("heading", "No answer")).to_be_visible()
+
+
+def test_codes_and_links_work_once_and_need_no_api_flag(network: Network) -> None:
+    node = network.start(listeners=())
+    printed = run(network.program, "ui", "--no-open", "--data", node.data)
+    address, code = printed.stdout.decode().strip().removeprefix("http://").split("/#code=")
+    assert f"ssh -N -L {node.command('ui')['port']}:{address} " in printed.stderr.decode()
+    assert "default-src 'none'" in request(address, "GET", "/").headers["Content-Security-Policy"]
+
+    with_code = {"Authorization": f"Bearer {code}"}
+    for headers in ({}, with_code):
+        assert request(address, "GET", "/v1/pins", headers=headers).status == 401
+    for foreign in ({"Host": "evil.example"}, {"Origin": "http://127.0.0.1:1"}):
+        assert request(address, "POST", "/session", headers=with_code | foreign).status == 403
+    session = {"Authorization": f"Bearer {request(address, 'POST', '/session', headers=with_code).json()['token']}"}
+    assert request(address, "POST", "/session", headers=with_code).status == 401
+    assert request(address, "POST", "/v1/page", headers=session).status == 403
+
+    stored = request(address, "POST", "/v1/files?encrypt=true", b"<script>", session).json()
+    links = f"/v1/links/{stored['key']}"
+    assert request(address, "POST", links, headers=session).problem() == (403, "wrong_secret")
+    link = request(address, "POST", links, headers=session | {"Kad-Secret": stored["secret"]}).json()["url"]
+    file = request(address, "GET", link)
+    assert (file.body, file.headers["Content-Disposition"]) == (b"<script>", "attachment")
+    assert request(address, "GET", link).problem() == (403, "forbidden")
+
+    taken = network.start().api.split(":")[1]
+    assert "--port" in node.command("ui", "--port", taken, status=2)["hint"]
+    # The node restarts within its process, and must release the port and end the session.
+    node.command("network", "new", "family", "--member", "server")
+    node.command("ui", "--port", address.split(":")[1])
+    assert request(address, "GET", "/v1/pins", headers=session).status == 401
+
+
+@pytest.mark.long
+def test_directories_names_and_markup_from_peers(network: Network, chromium: Browser, work: Path) -> None:
+    _, home, _ = family(network, work)
+    tab, members = Tab(chromium, home.command("ui")["url"]), home.get("/v1/members")
+    tab.go("Files")
+    assert tab.download("Download recipes")[0] == "recipes.zip"
+    tab.enter("Key or name", "recipes")
+    tab.sees(MARKUP)
+    tab.audit(ALL_LOOKS)
+    tab.press("button", "baking")
+    assert tab.download("bread.txt") == ("bread.txt", b"flour")
+    tab.press("button", "Close")
+    tab.press("button", "Unpin recipes")
+    tab.audit(ALL_LOOKS)
+    tab.press("button", "Unpin all versions")
+    expect(tab.rows("Pins")).to_have_count(2)
+
+    # An honest daemon cannot be made to report such a version.
+    members["members"][1]["version"] = MARKUP
+    tab.page.route("**/v1/members", lambda route: route.fulfill(body=json.dumps(members)))
+    tab.go("Members")
+    expect(tab.rows("Members", "laptop")).to_contain_text(MARKUP)
+    assert tab.errors == []
+
+
+@pytest.mark.long
+def test_a_single_node_from_empty_to_thousands_of_pins(network: Network, chromium: Browser) -> None:
+    node = network.start()
+    tab = Tab(chromium, f"http://{node.api}/#code=0")
+    tab.sees("already used, or has expired")
+    tab.audit(ALL_LOOKS)
+    tab.errors.clear()
+    tab.enter("Token", node.token)
+    for screen, text in {
+        "Overview": "No other machines",
+        "Members": "No services",
+        "Routing": "The routing table is empty",
+        "Lookup": "See how the node finds a key",
+        "Files": "Nothing is pinned",
+    }.items():
+        tab.go(screen)
+        tab.sees(text)
+        tab.audit(ALL_LOOKS)
+    assert tab.errors == []
+
+    tab.press("checkbox", "Encrypt", "Space")
+    drop = """() => {
+        const dataTransfer = new DataTransfer();
+        dataTransfer.items.add(new File(["private"], "diary.txt"));
+        dispatchEvent(new DragEvent("drop", { dataTransfer }));
+    }"""
+    tab.page.evaluate(drop)
+    reference = tab.page.locator("#uploads .copyable code").inner_text()
+    tab.audit(ALL_LOOKS)
+    tab.press("button", "Download diary.txt")
+    tab.enter("Secret, or KEY#SECRET", reference)
+    assert tab.download("Download") == ("diary.txt", b"private")
+    assert not [url for url in tab.urls if reference.split("#")[1] in url]
+    tab.press("button", "Close")
+    tab.press("button", "Unpin diary.txt")
+    tab.press("button", "Unpin")
+    tab.sees("Nothing is pinned")
+
+    tab.go("Lookup")
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(lambda number: node.put(b"%d" % number, f"label=file-{number:04}"), range(2000)))
+    tab.go("Files")
+    tab.press("button", "Next")
+    expect(tab.rows("Pins").first).to_contain_text("file-0025")
+    expect(tab.find("button", "Next")).to_be_focused()
+    tab.enter("Search pins", "-199")
+    expect(tab.rows("Pins")).to_have_count(10)
+    node.kill()
+    tab.sees("this page is out of date")
+    tab.audit(ALL_LOOKS)
