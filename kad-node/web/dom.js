@@ -1,5 +1,7 @@
 // Builds and updates elements. Strings always become text nodes, as peers choose many of them.
 
+import { short } from "./format.js";
+
 export const $ = (id) => document.getElementById(id);
 
 const nodes = (children) => children.flat(Infinity).filter((child) => child || child === 0)
@@ -87,7 +89,7 @@ export function sentence(text) {
 }
 
 export const notice = (tone, what, remedy) =>
-  h(`div.notice.${tone}`, icon(tone), h("p", h("strong", sentence(what)), remedy && sentence(remedy)));
+  h(`div.notice.${tone}`, icon(tone), h("p", h("strong", sentence(short(what))), remedy && sentence(remedy)));
 
 export const failure = (error) => notice("bad", error.message, error.hint);
 

@@ -77,7 +77,7 @@ function pins({ pins, cursors, next, isSearch, isCut }) {
   }
   return [
     table("Pins", pins, (pin) => [pin.key, pin.kind, pin.version, pin.label], {
-      Label: (pin) => [pinName(pin), pin.error && h("p.muted", pin.error)],
+      Label: (pin) => [pinName(pin), pin.error && h("p.muted", short(pin.error))],
       Size: (pin) => size(pin.bytes),
       State: pinState,
       Copies: pinCopies,

@@ -24,7 +24,7 @@ export const refresh = () => firstPins.refresh();
 export function verdict() {
   const { health, contacts } = state.status;
   if (state.connection === "lost") return { tone: "idle", word: "No answer", text: `The node was last seen ${health}.` };
-  if (health === "healthy" && contacts === 0) return { ...VERDICTS.healthy, text: "The node works, and has no peers." };
+  if (health === "healthy" && contacts === 0) return { ...VERDICTS.healthy, text: "The node works." };
   return VERDICTS[health];
 }
 
@@ -42,7 +42,7 @@ function health({ problems, warnings }) {
   const explain = (tone) => (message) => notice(tone, ...withLocalTimes(message).split(/; (.*)/s));
   return h(`section.card.health.${tone}`,
     h("div.verdict", icon(tone), h("div", h("h2", word), h("p", text)),
-      button(check.isLoading ? "Checking…" : "Check now", () => check.refresh())),
+      state.connection === "live" && button(check.isLoading ? "Checking…" : "Check now", () => check.refresh())),
     problems.map(explain(tone)),
     warnings.map(explain("warn")),
     check.error && state.connection === "live" && failure(check.error));

@@ -64,7 +64,7 @@ fn spawn_listener(api: &Api, socket: TcpListener) -> io::Result<(SocketAddr, Abo
     let task = tokio::spawn(async move {
         tokio::select! {
             () = serve(socket, router) => {}
-            _ = node.stopped() => {}
+            () = node.stopped() => {}
         }
     });
     Ok((address, task.abort_handle()))
