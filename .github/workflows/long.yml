@@ -32,6 +32,7 @@ jobs:
           - fuzz
           - portability
           - packaging
+          - installation
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
@@ -41,7 +42,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - if: matrix.suite == 'portability' || matrix.suite == 'packaging' || matrix.suite == 'backends'
+      - if: matrix.suite == 'portability' || matrix.suite == 'packaging' || matrix.suite == 'backends' || matrix.suite == 'installation'
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -148,7 +148,7 @@ struct Shared {
     leave_turn: Mutex<()>,
     leaving: watch::Sender<Leaving>,
     has_left: watch::Sender<bool>,
-    has_created_network: watch::Sender<bool>,
+    has_saved_membership: watch::Sender<bool>,
 }
 
 impl Api {
@@ -167,7 +167,7 @@ impl Api {
             leave_turn: Mutex::default(),
             leaving: watch::Sender::default(),
             has_left: watch::Sender::default(),
-            has_created_network: watch::Sender::default(),
+            has_saved_membership: watch::Sender::default(),
         });
         Self { node, shared }
     }
@@ -217,15 +217,15 @@ impl Api {
             .await;
     }
 
-    /// Waits until a request has created a network of members. The owner of the node then starts it again, with the
+    /// Waits until a request has created or joined a network of members. The owner of the node then starts it again, with the
     /// [`MEMBER_FILE`] as its membership.
-    pub async fn network_created(&self) {
+    pub async fn membership_saved(&self) {
         // This value has the sender.
         let _ = self
             .shared
-            .has_created_network
+            .has_saved_membership
             .subscribe()
-            .wait_for(|has_created| *has_created)
+            .wait_for(|has_saved| *has_saved)
             .await;
     }
 

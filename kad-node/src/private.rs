@@ -36,6 +36,17 @@ pub(crate) fn is_exposed(_: &Path) -> bool {
     false
 }
 
+/// Whether other users of this machine may list or change a directory. Entering it shows no names.
+#[cfg(unix)]
+pub(crate) fn is_listable(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o066 != 0)
+}
+
+#[cfg(not(unix))]
+pub(crate) fn is_listable(_: &Path) -> bool {
+    false
+}
+
 /// Creates a directory with mode 0700, and its parents with the default mode. An existing directory keeps its mode, as
 /// it may be shared on purpose.
 pub(crate) fn create_dir(path: &Path) -> io::Result<()> {

@@ -20,8 +20,9 @@ WITH_SCRIPTS = ["README.md", "docs/tutorial.md", "docs/commands.md", "docs/api.m
 WITH_COMMANDS = [*WITH_SCRIPTS, "docs/embedding.md"]
 WITH_LINKS = ["*.md", "docs/*.md", "tests/*.md"]
 
-# tests/netns/test_members.py runs the blocks that are marked with a machine of the tutorial.
-MARKS = ["run", "server", "home", "office", "survivor"]
+# tests/netns/test_members.py runs the blocks that are marked with a machine of the tutorial, or `source`;
+# tests/packages/test_service.py runs them with `package`.
+MARKS = ["run", "server", "home", "office", "survivor", "source", "package"]
 
 TIMEOUT_SECONDS = 300
 

@@ -72,7 +72,10 @@ def test_the_tutorial_leads_to_three_members_a_stored_folder_and_ssh_by_name(tmp
         add_photo(home, "beach.jpg")
         set_up_ssh(home, office)
         steps = [(members[mark], commands) for mark, commands in BLOCKS if mark in members]
-        assert sum(len(commands.splitlines()) for _, commands in steps) == 11, "the page states this number"
+        assert sum(len(commands.splitlines()) for _, commands in steps) == 10, "the page states this number"
+        for machine in members.values():
+            type_into(machine, dict(BLOCKS)["source"])
+            eventually((machine.data / "api.sock").exists)
         for machine, commands in steps:
             type_into(machine, commands.replace(SERVER, server.client.address))
             carry_join_files(members, machine)

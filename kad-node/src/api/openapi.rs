@@ -66,6 +66,8 @@ fn operations() -> Vec<Operation> {
         op("delete /v1/peers/{id}", "forgetPeer", "Stop counting a machine that is gone for good").json::<Forgotten>(200),
         op("post /v1/network", "createNetwork", "Create a network of members with a new authority key, and restart as its first member")
             .authority().query::<NewNetworkQuery>().json::<Membership>(200),
+        op("put /v1/network", "joinNetwork", "Restart as a member; the body is the join file")
+            .query::<JoinQuery>().body().json::<Membership>(200),
         op("get /v1/members", "listMembers", "Ask all members for their state").json::<Members>(200),
         op("get /v1/members/{member}", "getMember", "Ask one member for its state").json::<Member>(200),
         op("post /v1/members/{member}", "addMember", "Add a member; the response is its join file")

@@ -57,7 +57,7 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/alive", get(node::alive))
         .route("/v1/peers", get(node::peers))
         .route("/v1/peers/{id}", delete(node::forget))
-        .route("/v1/network", post(members::create_network))
+        .route("/v1/network", post(members::create_network).put(members::join_network))
         .route("/v1/members", get(members::list))
         .route("/v1/members/{member}", get(members::get).post(members::add).delete(members::revoke))
         .route("/v1/leave", post(node::leave))

@@ -15,7 +15,7 @@ use crate::{DiskSpace, Node, NodeError, NodeStats, QuicAddress, StorageStats};
 
 /// What the status says about a node that belongs to no network.
 pub const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, run \
-    'kad-node network new NAME', and then 'kad-node member add NAME'";
+    'kad-node network new NAME', and then 'kad-node member add NAME'; to join a network, run 'kad-node network join FILE'";
 
 /// Clocks that differ by more seconds get a warning. Records of a clock ten minutes ahead are refused.
 const CLOCK_WARNING_SECS: u64 = 60;

@@ -127,6 +127,17 @@ impl Members<'_> {
         ))
     }
 
+    /// Checks that this node can be started again with `file` as its membership, and keep its store.
+    ///
+    /// # Errors
+    /// [`MemberError::AlreadyAMember`] if the node is a member with another name or network.
+    pub fn check_join(&self, file: &JoinFile) -> Result<(), MemberError> {
+        match &self.node.inner.join_file {
+            Some(own) if !file.can_replace(own) => Err(MemberError::AlreadyAMember(own.network.clone())),
+            _ => Ok(()),
+        }
+    }
+
     /// Adds a member with a new key, and returns its join file. No other copy of that key exists. The file has this node's
     /// copies and parity, and up to 16 addresses of members. No other member needs to be online.
     ///

@@ -20,7 +20,7 @@ use crate::peer::Peer;
 pub const DEFAULT_COPIES: usize = 3;
 
 /// A longer file cannot be parsed. The revocations of 4,096 members take 820 kB.
-const MAX_BYTES: u64 = 1 << 20;
+pub(crate) const MAX_BYTES: u64 = 1 << 20;
 
 const SEED_CONTEXT: &str = "nautilus-kad 2026-12 mainline seed";
 
@@ -121,6 +121,12 @@ impl JoinFile {
     #[must_use]
     pub fn network_id(&self) -> NetworkId {
         NetworkId::new(&self.authority.to_string(), &self.parameters)
+    }
+
+    /// Whether both files are for the same name in the same network, as after a member was revoked and added again.
+    #[must_use]
+    pub fn can_replace(&self, current: &Self) -> bool {
+        self.network_id() == current.network_id() && self.certificate.name() == current.certificate.name()
     }
 
     /// A new membership for a transport.

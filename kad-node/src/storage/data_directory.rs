@@ -19,7 +19,7 @@ impl DataDirectory {
             source,
         };
         private::create_dir(path).map_err(failed)?;
-        if private::is_exposed(path) {
+        if private::is_listable(path) {
             tracing::warn!(
                 "other users of this machine can see the names of files in {0}; 'chmod 700 {0}' keeps them out",
                 path.display()

@@ -1,6 +1,9 @@
 //! `/v1/network` and `/v1/members`. The node uses the authority's key for one request, and does not keep it.
 
+use std::path::PathBuf;
+
 use axum::Json;
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::HeaderMap;
 use axum::middleware::Next;
@@ -8,51 +11,74 @@ use axum::response::{IntoResponse as _, Response};
 use kad_core::{Key, Keypair};
 
 use super::{Reply, millis};
-use crate::api::extract::{Path, Query, header, parse};
+use crate::api::extract::{Path, Query, header, parse, small_body};
 use crate::api::types::{
-    AUTHORITY_HEADER, AddMemberQuery, Code, ISOLATED_HEADER, Member, MemberState, Members, Membership,
-    NewNetworkQuery, Problem, Revoked,
+    AUTHORITY_HEADER, AddMemberQuery, Code, ISOLATED_HEADER, JoinQuery, Member, MemberState, Members,
+    Membership, NewNetworkQuery, Problem, Revoked,
 };
 use crate::api::{Api, MEMBER_FILE};
 use crate::atomic_file::Existing;
 use crate::members::{
-    JoinFile, MemberError, MemberName, MemberOptions, MemberStatus, NameOrId, ResolveError,
+    JoinFile, MemberError, MemberName, MemberOptions, MemberStatus, NameOrId, ResolveError, join_file,
 };
 use crate::{Node, Peer};
 
 pub(super) async fn create_network(
-    State(Api { node, shared }): State<Api>,
+    State(api): State<Api>,
     Query(query): Query<NewNetworkQuery>,
     headers: HeaderMap,
 ) -> Reply<Membership> {
-    if query.confirm.parse() != Ok(node.id()) {
-        return Err(Problem::new(
-            Code::Conflict,
-            "the parameter confirm is not the id of this node",
-        ));
-    }
-    let Some(path) = shared.options.data.as_ref().map(|data| data.join(MEMBER_FILE)) else {
-        return Err(Problem::new(
-            Code::Conflict,
-            "a node needs a data directory to create a network",
-        ));
-    };
+    let path = member_file(&api, &query.confirm)?;
     let (network, name) = (parse("network", &query.network)?, parse("member", &query.member)?);
-    let mut file = node
+    let mut file = api
+        .node
         .members()
         .create_network(&authority(&headers)?, network, name)?;
     file.address = address(query.address.as_deref())?;
+    save_membership(api, file, path).await
+}
+
+pub(super) async fn join_network(
+    State(api): State<Api>,
+    Query(query): Query<JoinQuery>,
+    body: Body,
+) -> Reply<Membership> {
+    let path = member_file(&api, &query.confirm)?;
+    // The parser's message could quote a private key.
+    let file = serde_json::from_slice(&small_body(body, join_file::MAX_BYTES as usize).await?)
+        .map_err(|_| Problem::invalid("the body is not a valid join file"))?;
+    api.node.members().check_join(&file)?;
+    save_membership(api, file, path).await
+}
+
+/// The path of the node's join file, if the request has confirmed the node's id.
+fn member_file(api: &Api, confirm: &str) -> Result<PathBuf, Problem> {
+    let reason = match &api.shared.options.data {
+        _ if confirm.parse() != Ok(api.node.id()) => "the parameter confirm is not the id of this node",
+        Some(data) => return Ok(data.join(MEMBER_FILE)),
+        None => "a node needs a data directory to create or join a network",
+    };
+    Err(Problem::new(Code::Conflict, reason))
+}
+
+async fn save_membership(Api { node, shared }: Api, file: JoinFile, path: PathBuf) -> Reply<Membership> {
+    let membership = Membership {
+        network: file.network.to_string(),
+        member: file.certificate().name().to_string(),
+    };
+    let existing = if node.is_member() {
+        Existing::Replace
+    } else {
+        Existing::Keep
+    };
     // The restart follows the file, even if the client disconnects.
     let saved = tokio::task::spawn_blocking(move || {
-        file.write(&path, Existing::Keep)
-            .map(|()| shared.has_created_network.send_replace(true))
+        file.write(&path, existing)
+            .map(|()| shared.has_saved_membership.send_replace(true))
     });
     let saved = saved.await.unwrap_or_else(|error| Err(error.into()));
     saved.map_err(|error| Problem::new(Code::Internal, format!("cannot write {MEMBER_FILE}: {error}")))?;
-    Ok(Json(Membership {
-        network: query.network,
-        member: query.member,
-    }))
+    Ok(Json(membership))
 }
 
 pub(super) async fn list(State(Api { node, .. }): State<Api>) -> Reply<Members> {
@@ -191,7 +217,7 @@ impl From<MemberError> for Problem {
             MemberError::Key(_) => return Self::new(Code::Internal, error),
             MemberError::NotAMember => (
                 Code::Conflict,
-                "create a network with 'kad-node network new NAME', or join one with 'kad-node run --join FILE'",
+                "create a network with 'kad-node network new NAME', or join one with 'kad-node network join FILE'",
             ),
             MemberError::AlreadyAMember(_) => (
                 Code::Conflict,

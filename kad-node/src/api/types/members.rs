@@ -61,6 +61,15 @@ pub struct Membership {
     pub member: String,
 }
 
+/// The parameters for joining a network.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct JoinQuery {
+    /// The id of this node, so that a request to a wrong address takes no machine out of its network.
+    pub confirm: String,
+}
+
 /// The parameters for creating a network.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]

@@ -17,7 +17,8 @@ use crate::parse::{parse_count, parse_parity};
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Node")]
 pub(crate) struct NodeArgs {
-    /// Data directory of the node [default: KAD_DATA, or ~/.local/share/kad-node]
+    /// Data directory of the node [default: KAD_DATA, or ~/.local/share/kad-node, or /var/lib/kad-node of the system
+    /// service]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
     /// Config file (TOML); flags and environment variables override it

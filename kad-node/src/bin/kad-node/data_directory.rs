@@ -11,11 +11,13 @@ use std::{env, fmt};
 use etcetera::BaseStrategy as _;
 use kad_node::SpawnError;
 use kad_node::api::types::Code;
+use kad_node::atomic_file::{self, Existing};
 use nix::unistd::Uid;
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 use tokio::time::sleep;
 
 use crate::failure::Failure;
+use crate::system_service;
 
 const SOCKET: &str = "api.sock";
 
@@ -59,12 +61,45 @@ impl DataDirectory {
         let path = match named {
             Some(path) => path.to_owned(),
             None if variable.is_some() => return None,
-            None => etcetera::choose_base_strategy().ok()?.data_dir().join("kad-node"),
+            None => default_path()?,
         };
         Some(Self {
             path,
             is_default: named.is_none(),
         })
+    }
+
+    /// Whether this is the directory of the system service.
+    pub(crate) fn is_system(&self) -> bool {
+        self.path == Path::new(system_service::DIRECTORY) && system_service::exists()
+    }
+
+    /// Whether this process must create no file here, because the system service could not read that file.
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.is_system() && !self.is_owned_by(Uid::effective())
+    }
+
+    fn is_owned_by(&self, user: Uid) -> bool {
+        fs::metadata(&self.path).is_ok_and(|directory| directory.uid() == user.as_raw())
+    }
+
+    /// Replaces a file that all users of the socket may read.
+    pub(crate) fn write_for_commands(&self, path: &Path, text: &str) -> io::Result<()> {
+        if !self.is_system() {
+            return atomic_file::write(path, text.as_bytes(), Existing::Replace);
+        }
+        atomic_file::write(path, text.as_bytes(), Existing::ReplaceContent)?;
+        fs::set_permissions(path, Permissions::from_mode(0o640))
+    }
+
+    /// The failure to read a file of [`Self::write_for_commands`].
+    pub(crate) fn unreadable(&self, path: &Path, error: io::Error) -> Failure {
+        let is_outsider = self.is_reserved() && error.kind() == ErrorKind::PermissionDenied;
+        let failure = Failure::unreadable(path.display(), error);
+        match is_outsider {
+            true => failure.with_hint(system_service::ACCESS_HINT),
+            false => failure,
+        }
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
@@ -74,12 +109,13 @@ impl DataDirectory {
     /// The command that starts a node in this directory.
     pub(crate) fn run_command(&self) -> String {
         match self.is_default {
+            _ if self.is_system() => system_service::START_COMMAND.to_owned(),
             true => "kad-node run".to_owned(),
             false => format!("kad-node run --data {self}"),
         }
     }
 
-    /// Creates the directory, and opens a socket that only this user can connect to.
+    /// Creates the directory, and opens a socket that only this user can connect to, and the group of the system service.
     pub(crate) fn listen(&self) -> Result<(UnixListener, SocketGuard), SpawnError> {
         let failed = |source| SpawnError::Data {
             path: self.path.clone(),
@@ -114,7 +150,8 @@ impl DataDirectory {
         // A killed node leaves its socket. If the removal fails, so does the next step.
         let _ = fs::remove_file(&path);
         socket.bind(&path)?;
-        fs::set_permissions(&path, Permissions::from_mode(0o600))?;
+        let mode = if self.is_system() { 0o660 } else { 0o600 };
+        fs::set_permissions(&path, Permissions::from_mode(mode))?;
         socket.listen(BACKLOG)
     }
 
@@ -153,11 +190,11 @@ impl DataDirectory {
         UnixStream::connect(path).await
     }
 
-    /// A daemon sees all data and secrets of a command. Root may name the directory of a service user.
+    /// A daemon sees all data and secrets of a command. Root may name the directory of a service user, and only root
+    /// can create the directory of the system service.
     fn is_trusted(&self, daemon: Uid, user: Uid) -> bool {
-        let owns_directory =
-            || fs::metadata(&self.path).is_ok_and(|directory| directory.uid() == daemon.as_raw());
-        daemon == user || user.is_root() && !self.is_default && owns_directory()
+        let is_chosen_by_root = self.is_system() || user.is_root() && !self.is_default;
+        daemon == user || is_chosen_by_root && self.is_owned_by(daemon)
     }
 
     /// A path that fits into the address of a socket. It is valid while the returned directory is open.
@@ -175,9 +212,17 @@ impl DataDirectory {
     fn unreachable(&self, error: &io::Error) -> Failure {
         if is_stopped(error) {
             let failure = Failure::new(Code::NotRunning, format!("no node is running in {self}"));
-            return failure.with_hint(format!("start it with '{}'", self.run_command()));
+            let failure = failure.with_hint(format!("start it with '{}'", self.run_command()));
+            return match self.is_default && !self.is_system() && system_service::exists() {
+                true => failure.with_hint(format!(
+                    "or use the system service with 'export KAD_DATA={}'",
+                    system_service::DIRECTORY
+                )),
+                false => failure,
+            };
         }
         let (code, hint) = match error.kind() {
+            ErrorKind::PermissionDenied if self.is_system() => (Code::Forbidden, system_service::ACCESS_HINT),
             ErrorKind::PermissionDenied => (Code::Forbidden, "run the command as the user of the node"),
             ErrorKind::WouldBlock => (Code::Unavailable, "try again, or restart the node"),
             _ => (Code::LocalFile, "give the data directory of a node with --data"),
@@ -188,6 +233,23 @@ impl DataDirectory {
         )
         .with_hint(hint)
     }
+}
+
+/// `kad-node` in the data directory of the user.
+pub(crate) fn user_path() -> Option<PathBuf> {
+    Some(etcetera::choose_base_strategy().ok()?.data_dir().join("kad-node"))
+}
+
+/// A user's own node stays the default while it is stopped, so that no data goes to another network by accident.
+fn default_path() -> Option<PathBuf> {
+    let own = user_path()?;
+    let uses_service =
+        system_service::exists() && system_service::is_in_home(&own) && !own.join(SOCKET_LOCK).exists();
+    Some(if uses_service {
+        system_service::DIRECTORY.into()
+    } else {
+        own
+    })
 }
 
 fn is_stopped(error: &io::Error) -> bool {

@@ -17,13 +17,13 @@ use crate::pin::list::{self, Filter};
 use crate::progress::{NOTICE_INTERVAL, Progress, alongside};
 use crate::session::running_node;
 
-pub(crate) const LEAVE_HELP: &str = "Example:\n  kad-node leave --data /var/lib/kad-node\n\n\
+pub(crate) const LEAVE_HELP: &str = "Example:\n  kad-node leave\n\n\
     Exit status 0: other nodes hold all chunks, and the node has stopped; its data directory can be deleted. After a \
     failure or Ctrl-C, the node continues as before.\n\n\
     A network of members keeps its pins. Otherwise the command lists the pins, so that you can add them on another node.";
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  kad-node forget ID --data /var/lib/kad-node\n\n\
+#[command(after_help = "Example:\n  kad-node forget ID\n\n\
                   Puts and 'kad-node status' count a machine that does not answer for a week. Run this command on one of \
                   the others if the machine is gone for good. If it returns, it counts again.")]
 pub(crate) struct ForgetArgs {
@@ -66,6 +66,9 @@ pub(crate) async fn leave(args: NodeArgs) -> CommandResult {
         "left the network and stopped; other nodes hold all chunks ({} sent)",
         left.sent
     );
+    if data.is_system() {
+        text += "\nRun 'sudo systemctl disable kad-node', or the node joins again at the next boot.";
+    }
     if !pins.is_empty() {
         text += "\n\nThe node had these pins. To keep a file, run 'kad-node pin add KEY --label LABEL' on another node.\n";
         text += &list::table(&pins, &[]);

@@ -46,6 +46,7 @@ mod signals;
 mod signed;
 mod status;
 mod store;
+mod system_service;
 mod testnet;
 mod token;
 mod ui;
@@ -97,7 +98,7 @@ Examples:
   kad-node put notes.txt
   kad-node get KEY -o copy.txt
 
-Commands use the node that is running in the data directory. With --bootstrap or --mainline, they start a temporary node.
+Commands use the node that is running in the data directory, or the system service. With --bootstrap or --mainline, they start a temporary node.
 
 Exit status:
   0    success
@@ -127,7 +128,7 @@ enum Command {
     Peers(NodeArgs),
     /// Open the web page of a running node
     Ui(ui::Args),
-    /// Create a network of your own machines
+    /// Create or join a network of your own machines
     #[command(subcommand)]
     Network(network::Command),
     /// Add, list or revoke the members of that network

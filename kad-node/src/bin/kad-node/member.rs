@@ -31,7 +31,7 @@ Examples:
   kad-node member add laptop --no-store --out laptop.join
   kad-node member add server2 --address 192.0.2.8:4000 --authority authority.key > server2.join
 
-Copy the file to the new machine, and run 'kad-node run --join FILE' there. It contains the member's private key.")]
+Copy the file to the new machine, and run 'kad-node network join FILE' there. It contains the member's private key.")]
     Add(AddArgs),
     /// List the members: which are online, with path, round trip, version and free space
     #[command(after_help = "Example:\n  kad-node member ls")]
@@ -67,7 +67,8 @@ pub(crate) struct AddArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AuthorityArgs {
-    /// Key file that 'kad-node network new' wrote [default: authority.key in the data directory]
+    /// Key file that 'kad-node network new' wrote [default: authority.key in the data directory; with the
+    /// system service, in ~/.local/share/kad-node]
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
     #[command(flatten)]
@@ -163,7 +164,7 @@ fn instructions(file: &JoinFile) -> String {
         None => format!("it will dial {}", addresses.join(", ")),
     };
     format!(
-        "added {}; {contact}; copy its join file, which is secret, to that machine, and run 'kad-node run --join FILE' there",
+        "added {}; {contact}; copy its join file, which is secret, to that machine, and run 'kad-node network join FILE' there",
         file.certificate().name()
     )
 }

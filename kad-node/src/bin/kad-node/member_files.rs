@@ -6,12 +6,20 @@ use kad_node::api::MEMBER_FILE;
 use kad_node::atomic_file::Existing;
 use kad_node::members::JoinFile;
 
-use crate::data_directory::DataDirectory;
+use crate::data_directory::{DataDirectory, user_path};
 use crate::failure::Failure;
 
-/// The file of `--authority`, or else the default in the data directory.
+const AUTHORITY_FILE: &str = "authority.key";
+
+/// The file of `--authority`, or else the default in the data directory. The system service does not need the key, so its
+/// users keep the key in their own directory.
 pub(crate) fn authority_path(given: Option<&Path>, data: &DataDirectory) -> PathBuf {
-    given.map_or_else(|| data.path.join("authority.key"), Path::to_owned)
+    let default = data.path.join(AUTHORITY_FILE);
+    match (given, user_path()) {
+        (Some(given), _) => given.to_owned(),
+        (None, Some(own)) if data.is_reserved() && !default.exists() => own.join(AUTHORITY_FILE),
+        (None, _) => default,
+    }
 }
 
 /// Reads the given join file, or else the copy in the data directory. The given file may be deleted once that copy exists.

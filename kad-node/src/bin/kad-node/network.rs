@@ -1,11 +1,13 @@
-//! `network new`: creates a network of members, with the node of a data directory as its first member.
+//! `network new` and `network join`: make the node of a data directory a member, whether it is running or stopped.
 
-use std::path::PathBuf;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, process};
 
 use clap::Subcommand;
-use kad_node::api::types::{AUTHORITY_HEADER, Alive, Code, NewNetworkQuery};
+use kad_node::api::MEMBER_FILE;
+use kad_node::api::types::{AUTHORITY_HEADER, Alive, Code, JoinQuery, NewNetworkQuery, Problem};
 use kad_node::members::{JoinFile, MemberError, MemberName};
 use kad_node::{Key, Keypair, Peer, SpawnError, identity};
 use serde_json::json;
@@ -13,8 +15,8 @@ use tokio::time::sleep;
 
 use crate::arguments::NodeArgs;
 use crate::client::Client;
-use crate::data_directory::DataDirectory;
-use crate::failure::Failure;
+use crate::data_directory::{DataDirectory, SocketGuard};
+use crate::failure::{EXIT_USAGE, Failure};
 use crate::format::Columns;
 use crate::key::{client_key, read_key};
 use crate::member_files;
@@ -35,6 +37,19 @@ Examples:
 
 Run it on a machine that the other machines can reach. The node keeps its id and its data. If it is running, it restarts.")]
     New(Args),
+    /// Make this node a member, with the file from 'kad-node member add'
+    #[command(after_help = "\
+Example:
+  kad-node network join home.join
+
+The node keeps its files, which then belong to the network, and gets the id of the join file. If it is running, it \
+restarts. It keeps a copy of the join file.")]
+    Join {
+        /// The join file
+        file: PathBuf,
+        #[command(flatten)]
+        node: NodeArgs,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -47,23 +62,102 @@ pub(crate) struct Args {
     /// Address at which the other members reach this member [default: the addresses of this machine]
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<Peer>,
-    /// File for the key of the authority; it is never overwritten [default: authority.key in the data directory]
+    /// File for the key of the authority; it is never overwritten [default: authority.key in the data directory; with the
+    /// system service, in ~/.local/share/kad-node]
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
     #[command(flatten)]
     node: NodeArgs,
 }
 
-pub(crate) async fn execute(Command::New(args): Command) -> CommandResult {
-    let data = args.node.required_directory()?;
-    // The lock keeps a stopped node from starting meanwhile.
-    let lock = match data.listen() {
-        Err(SpawnError::InUse { .. }) => None,
-        lock => Some(lock?),
+pub(crate) async fn execute(command: Command) -> CommandResult {
+    let result = match command {
+        Command::New(args) => create(args).await,
+        Command::Join { file, node } => join(&file, &node.required_directory()?).await,
     };
-    if let Some(file) = member_files::read(None, Some(&data))? {
-        return Err(Failure::usage(MemberError::AlreadyAMember(file.network))
-            .with_hint("for another network, give another directory with --data"));
+    result.map_err(|failure| match failure.code() {
+        Some(Code::Conflict) => failure.with_status(EXIT_USAGE),
+        _ => failure,
+    })
+}
+
+/// Keeps a stopped node from starting. `None` if the change has to go through the running node.
+fn lock(data: &DataDirectory) -> Result<Option<SocketGuard>, Failure> {
+    if data.is_reserved() {
+        return Ok(None);
+    }
+    match data.listen() {
+        Err(SpawnError::InUse { .. }) => Ok(None),
+        listening => Ok(Some(listening?.1)),
+    }
+}
+
+async fn join(path: &Path, data: &DataDirectory) -> CommandResult {
+    let file = JoinFile::read(path).map_err(|error| {
+        Failure::unreadable(path.display(), error)
+            .with_hint("give the file that 'kad-node member add NAME' prints on a member")
+    })?;
+    let next = if let Some(_lock) = lock(data)? {
+        if let Some(current) = member_files::read(None, Some(data))?
+            && !file.can_replace(&current)
+        {
+            return Err(Problem::from(MemberError::AlreadyAMember(current.network)).into());
+        }
+        member_files::save(&file, data)?;
+        format!("Start the node with '{}'.", data.run_command())
+    } else {
+        let client = Client::Daemon(data.clone());
+        let query = JoinQuery {
+            confirm: client.get("/v1/alive").json::<Alive>().await?.node.id,
+        };
+        let id = file.certificate().id().to_string();
+        if query.confirm != id {
+            let body = serde_json::to_vec(&file).expect("a join file consists of numbers and text");
+            client.put("/v1/network").query(&query).body(body).send().await?;
+            wait_for_member(data, &id).await?;
+        }
+        "The node is running as a member. 'kad-node member ls' shows which members it reaches.".to_owned()
+    };
+    let (mut text, member) = (Columns::new(), file.certificate().name());
+    text.field("network", &file.network);
+    text.field("member", member);
+    Ok(Output::new(
+        json!({ "network": file.network.as_str(), "member": member.as_str() }),
+        format!("{text}\n\n{next}"),
+    ))
+}
+
+/// Waits until the node has restarted as the member with this id.
+async fn wait_for_member(data: &DataDirectory, id: &str) -> Result<(), Failure> {
+    let (client, deadline) = (Client::Daemon(data.clone()), Instant::now() + RESTART_TIMEOUT);
+    let is_member = |alive: Alive| alive.node.id == id && alive.node.name.is_some();
+    while !client.get("/v1/alive").json().await.is_ok_and(is_member) {
+        if Instant::now() > deadline {
+            return Err(Failure::new(
+                Code::NotRunning,
+                "the membership was saved, but the node has not restarted with it",
+            )
+            .with_hint(format!("see its log, and start it with '{}'", data.run_command())));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn create(args: Args) -> CommandResult {
+    let data = args.node.required_directory()?;
+    let lock = lock(&data)?;
+    if lock.is_none() {
+        data.connect().await?;
+    }
+    let has_membership = || data.path.join(MEMBER_FILE).exists();
+    if has_membership() {
+        // The users of the system service cannot read its join file.
+        let failure = match member_files::read(None, Some(&data)) {
+            Ok(Some(file)) => Failure::usage(MemberError::AlreadyAMember(file.network)),
+            _ => Failure::usage("this node is already a member of a network"),
+        };
+        return Err(failure.with_hint("for another network, give another directory with --data"));
     }
     let member = args.member.clone().or_else(host_name).ok_or_else(|| {
         Failure::usage("the host name cannot be the name of a member").with_hint("give a name with --member")
@@ -72,13 +166,20 @@ pub(crate) async fn execute(Command::New(args): Command) -> CommandResult {
         client_key(None)?,
         member_files::authority_path(args.authority.as_deref(), &data),
     );
+    if let (None, Some(directory)) = (&args.authority, path.parent()) {
+        let created = fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory);
+        created.map_err(|error| Failure::unwritable(directory.display(), error))?;
+    }
     identity::write_new(&path, &authority)
         .map_err(|error| Failure::usage(error).with_hint("give another file with --authority"))?;
     let created = match lock {
         Some(_) => args.create_in_directory(&data, &authority, &member),
         None => args.create_in_daemon(&data, &authority, &member).await,
     };
-    if created.is_err() && matches!(member_files::read(None, Some(&data)), Ok(None)) {
+    if created.is_err() && !has_membership() {
         // The key has certified nothing, and would block the next attempt.
         let _ = fs::remove_file(&path);
     }
@@ -147,18 +248,7 @@ impl Args {
             .header(AUTHORITY_HEADER, Some(secret))
             .send()
             .await?;
-        let deadline = Instant::now() + RESTART_TIMEOUT;
-        while client.get("/v1/members").send().await.is_err() {
-            if Instant::now() > deadline {
-                return Err(Failure::new(
-                    Code::NotRunning,
-                    "the network was created, but the node has not restarted",
-                )
-                .with_hint(format!("see its log, and start it with '{}'", data.run_command())));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
+        wait_for_member(data, &query.confirm).await
     }
 }
 

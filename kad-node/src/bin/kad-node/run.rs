@@ -5,6 +5,7 @@ mod arguments;
 mod listeners;
 mod parent;
 mod shutdown;
+mod systemd;
 
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
@@ -38,7 +39,7 @@ use crate::signals::{Signals, catch_signal};
 /// Open files for four listeners with 2,048 connections each, the store and tunnels. macOS allows no more.
 const OPEN_FILES: u16 = 10_240;
 
-/// The time for the response to `leave` or `network new`, before the node begins to stop.
+/// The time for the response to `leave`, `network new` or `network join`, before the node begins to stop.
 const RESPONSE_DELAY: Duration = Duration::from_millis(200);
 
 /// How long a stopped node waits for the reader of its standard output.
@@ -70,7 +71,8 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let data = data.as_ref();
     let (socket, socket_guard) = data.map(DataDirectory::listen).transpose()?.unzip();
     let listeners = Listeners::bind(&settings, data)?;
-    let node = signals.interruptible(spawn(&args, &mut settings, data)).await?;
+    let start = Box::pin(spawn(&args, &mut settings, data));
+    let node = signals.interruptible(systemd::while_starting(start)).await?;
 
     let (api, mut tasks) = (
         Api::new(node.clone(), api_options(&settings, data)),
@@ -80,6 +82,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         tasks.spawn(serve(socket, api.router()));
     }
     let addresses = listeners.serve(&api, &settings, &mut tasks);
+    tasks.spawn(systemd::report_running(node.clone()));
     tasks.spawn(watch_joining(node.clone()));
     tasks.spawn(reload(node.clone(), settings.deny.clone(), hangup));
     let first_lines = tokio::spawn(print(announce(&node, &settings, data, addresses)));
@@ -88,7 +91,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         tokio::select! {
             _ = signals.recv() => Stop::Signal,
             () = api.left() => Stop::Left,
-            () = api.network_created() => Stop::Restart,
+            () = api.membership_saved() => Stop::Restart,
             // This node has taken an external store over, so the other process is about to stop.
             () = node.refused_as_duplicate(), if ExternalStore::of(&settings).is_none() => Stop::DuplicateKey,
         }
@@ -99,13 +102,14 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         return Err(duplicate_key(&node));
     }
     if stop == Stop::Restart {
-        tracing::info!("restarting as the first member of a new network");
+        tracing::info!("restarting as a member");
         sleep(RESPONSE_DELAY).await;
         tasks.shutdown().await;
         node.shutdown().await?;
         drop((socket_guard, log));
         return Err(restart());
     }
+    systemd::report_stopping();
     let has_left = stop == Stop::Left;
     tracing::info!("stopping; a second signal ends the process at once");
     match has_left {

@@ -6,7 +6,6 @@ use std::{fs, io};
 use kad_core::{Keypair, Parameters};
 use kad_node::api::MEMBER_FILE;
 use kad_node::api::types::Code;
-use kad_node::atomic_file::{self, Existing};
 use kad_node::files::Parity;
 use kad_node::{Node, Peer};
 use serde::{Deserialize, Serialize};
@@ -72,15 +71,14 @@ impl SavedNetwork {
                     .with_hint("delete this file, and start the node with all options of its network")
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Failure::unreadable(path.display(), error)),
+            Err(error) => Err(data.unreadable(&path, error)),
         }
     }
 
     /// A failure is only logged, as a node has to start on a full disk.
     pub(crate) fn write(&self, data: &DataDirectory) {
         let json = serde_json::to_string(self).expect("the fields have only text as keys") + "\n";
-        if let Err(error) = atomic_file::write(&data.path.join(FILE_NAME), json.as_bytes(), Existing::Replace)
-        {
+        if let Err(error) = data.write_for_commands(&data.path.join(FILE_NAME), &json) {
             tracing::warn!(%error, "the network could not be saved in {data}; give its options again at the next start");
         }
     }

@@ -222,8 +222,11 @@ async fn is_selected(data: &DataDirectory, settings: &Settings) -> Result<bool, 
     if !data.is_default {
         return Ok(true);
     }
-    if let Some(saved) = SavedNetwork::read(data)? {
-        return Ok(saved.matches(settings));
+    match SavedNetwork::read(data) {
+        Ok(Some(saved)) => return Ok(saved.matches(settings)),
+        // Users outside the group of the system service can still use temporary nodes.
+        Err(failure) if !data.is_reserved() => return Err(failure),
+        _ => {}
     }
     if settings.has_bootstrap() {
         return Ok(false);

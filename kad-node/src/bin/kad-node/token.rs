@@ -6,7 +6,6 @@ use std::path::PathBuf;
 
 use kad_core::Key;
 use kad_node::api::types::Code;
-use kad_node::atomic_file::{self, Existing};
 use serde_json::json;
 
 use crate::arguments::NodeArgs;
@@ -44,10 +43,13 @@ pub(crate) fn execute(args: &Args) -> CommandResult {
         Token::Full
     };
     let token = kind.read(&data)?.ok_or_else(|| {
-        Failure::new(Code::NotFound, format!("{data} has no token")).with_hint(format!(
-            "start the node with '{} --api 127.0.0.1:4080'",
-            data.run_command()
-        ))
+        Failure::new(Code::NotFound, format!("{data} has no token")).with_hint(match data.is_system() {
+            true => "set 'api' in /etc/kad-node.toml, and run 'sudo systemctl restart kad-node'".to_owned(),
+            false => format!(
+                "start the node with '{} --api 127.0.0.1:4080'",
+                data.run_command()
+            ),
+        })
     })?;
     Ok(Output::new(json!({ "token": token }), token))
 }
@@ -59,7 +61,7 @@ impl Token {
             return Ok(token);
         }
         let (path, token) = (self.path(data), Key::from_bytes(random_secret()?).to_string());
-        atomic_file::write(&path, format!("{token}\n").as_bytes(), Existing::Replace)
+        data.write_for_commands(&path, &format!("{token}\n"))
             .map_err(|error| Failure::unwritable(path.display(), error))?;
         Ok(token)
     }
@@ -71,7 +73,7 @@ impl Token {
         match fs::read_to_string(&path).and_then(|text| text.trim().parse::<Key>().map_err(damaged)) {
             Ok(token) => Ok(Some(token.to_string())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Failure::unreadable(path.display(), error)),
+            Err(error) => Err(data.unreadable(&path, error)),
         }
     }
 

@@ -10,12 +10,13 @@ use kad_node::{Builder, DenyList, Mdns};
 
 use crate::arguments::JoinArgs;
 use crate::config::{ContentSetting, ModeSetting, Settings, given_or};
+use crate::data_directory::DataDirectory;
 use crate::external_store::ExternalStore;
 use crate::failure::Failure;
 use crate::key::read_key;
 use crate::log::LogFormat;
-use crate::member_files;
 use crate::parse::{parse_duration, parse_external_address, parse_listen, parse_max_storage, parse_rate};
+use crate::{member_files, system_service};
 
 /// The UDP port without `--listen`.
 const DEFAULT_PORT: u16 = 4000;
@@ -25,10 +26,10 @@ const DEFAULT_PORT: u16 = 4000;
 Examples:
   kad-node run
   kad-node run --join home.join
-  kad-node run --listen 0.0.0.0:4000 --data /var/lib/kad-node
+  kad-node run --listen 0.0.0.0:4000 --data /srv/kad-node
   kad-node run --bootstrap 192.0.2.7:4000 --api 127.0.0.1:4080 --gateway 127.0.0.1:8080
   kad-node run --mainline --network NAME
-  kad-node run --config /etc/kad-node.toml --log-format json
+  kad-node run --config kad-node.toml --log-format json
 
 Without --listen, --bootstrap, --network or a membership, a new node serves only the commands of this machine. The data \
 directory remembers the network and its addresses, so a later 'kad-node run' joins it again.
@@ -148,6 +149,9 @@ impl Args {
         settings.object_retention = self.object_retention.or(settings.object_retention);
         settings.join = self.join_file.clone().or(settings.join);
         let data = self.join.network.node.directory(&settings);
+        if data.as_ref().is_some_and(DataDirectory::is_reserved) {
+            return Err(system_service::refuse_run(settings.join.as_deref()));
+        }
         settings.membership = member_files::read(settings.join.as_deref(), data.as_ref())?;
         ExternalStore::check(&settings)?;
         Ok(settings)

@@ -1,0 +1,31 @@
+# Three nodes on one machine. docs/installing.md says how to build the image, and how to use them.
+name: kad
+
+x-node: &node
+  image: kad-node:latest
+  pull_policy: never
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  restart: on-failure
+
+# No port is published, so only these containers can join.
+services:
+  one:
+    <<: *node
+    command: run --network-kind own --copies 3 --parity none --bootstrap two:4000,three:4000 --mode server
+    volumes: ["one:/data"]
+  two:
+    <<: *node
+    command: run --network-kind own --copies 3 --parity none --bootstrap one:4000,three:4000 --mode server
+    volumes: ["two:/data"]
+  three:
+    <<: *node
+    command: run --network-kind own --copies 3 --parity none --bootstrap one:4000,two:4000 --mode server
+    volumes: ["three:/data"]
+
+volumes:
+  one:
+  two:
+  three:

@@ -1,0 +1,54 @@
+"""The content of the Debian package, and the container image without a container engine."""
+
+import gzip
+import json
+from pathlib import Path
+
+import pytest
+
+from lab.members import eventually, machines
+from systems import PACKAGING, build, output
+
+
+def test_the_package_has_the_program_man_pages_and_completions(tmp_path: Path) -> None:
+    root = tmp_path / "root"
+    output("dpkg-deb", "--extract", build("deb", tmp_path), root)
+    assert output(root / "usr/bin/kad-node", "--version").startswith("kad-node ")
+    assert rb"\fB\-\-no\-store\fR" in gzip.decompress(
+        (root / "usr/share/man/man1/kad-node-member-add.1.gz").read_bytes()
+    )
+    assert "--no-store" in (root / "usr/share/bash-completion/completions/kad-node").read_text()
+
+
+@pytest.mark.long
+def test_lintian_finds_no_error(tmp_path: Path) -> None:
+    print(output("lintian", "--allow-root", "--fail-on", "error", build("deb", tmp_path)))
+
+
+@pytest.mark.long
+def test_the_compose_file_forms_a_network_without_privileges_on_a_read_only_root(tmp_path: Path) -> None:
+    services = json.loads(output("docker-compose", "-f", PACKAGING / "compose.yaml", "config", "--format=json"))[
+        "services"
+    ]
+    output("tar", "-xf", build("image", tmp_path), "-C", tmp_path)
+    output("umoci", "unpack", "--image", f"{tmp_path}:latest", tmp_path / "bundle")
+    root, process = tmp_path / "bundle/rootfs", json.loads((tmp_path / "bundle/config.json").read_text())["process"]
+    assert process["user"]["uid"] != 0
+    mount = 'mount -o bind,ro "$0" "$0"; mount --bind data "$0/data"; exec "$@"'
+    inside = ["unshare", "--mount", "sh", "-ec", mount, str(root), "env", "-i", *process["env"], "/usr/sbin/chroot"]
+    inside += ["--userspec={uid}:{gid}".format_map(process["user"]), str(root), process["args"][0]]
+
+    with machines("compose", tmp_path) as nodes:
+        for name in services:
+            nodes.machine(name, nodes.lab.home(name, "open").client).run("cp", "-a", f"{root}/data", "data")
+        (root / "etc/hosts").write_text("".join(f"{node.client.address} {name}\n" for name, node in nodes.items()))
+        for name, node in nodes.items():
+            node.daemon = node.spawn(*inside, *services[name]["command"])
+            eventually((node.directory / "data/api.sock").exists)
+        one, three = nodes["one"], nodes["three"]
+        eventually(lambda: len(json.loads(one.run(*inside, "peers", "--json").stdout)["peers"]) == 2)
+        one.run(*inside, "status", "--wait")
+        stored = json.loads(one.run("sh", "-c", 'echo hello | "$@"', "-", *inside, "put", "-", "--json").stdout)
+        one.stop()
+        three.run(*inside, "status", "--alive")
+        assert three.run(*inside, "get", stored["key"]).stdout == "hello\n"

@@ -1,0 +1,115 @@
+"""The Debian package under systemd, used by an ordinary user."""
+
+import re
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from lab.members import eventually, machines
+from systems import build, container, virtual_machine
+from test_members import BLOCKS, SERVER, TUTORIAL
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
+
+INSTALL = dict(BLOCKS)["package"]
+SHOW = "systemctl show kad-node --value --property"
+
+
+def test_the_tutorial_works_word_for_word(tmp_path: Path) -> None:
+    package = build("deb", tmp_path)
+    with machines("package", tmp_path) as members, ExitStack() as stack:
+        systems = {
+            name: stack.enter_context(container(members.machine(name, members.lab.home(name, kind).client)))
+            for name, kind in {"server": "open", "home": "cone", "office": "sym"}.items()
+        }
+        server, home, office = systems.values()
+        home.run("mkdir photos; head -c 1000000 /dev/urandom >photos/beach.jpg")
+        began, transcript = time.monotonic(), ""
+        for system in systems.values():
+            system.upload(package)
+            # The new group does not apply to this login.
+            assert "hint: join the group" in system.run(INSTALL + "! kad-node put .profile")
+        for name, commands in (block for block in BLOCKS if block[0] in systems):
+            if f"{name}.join" in commands:
+                systems[name].run(f"cat >{name}.join", server.run(f"cat {name}.join", status=None).encode())
+            transcript += systems[name].run(commands.replace(SERVER, members["server"].client.address))
+        assert "copies   3" in transcript
+        office.run("cat >>.ssh/config", re.search(r"^Host home\n.*\n", TUTORIAL, re.MULTILINE)[0].encode())
+        office.run("ssh home 'test -e home.join && cat photos/beach.jpg' | cmp - photos/beach.jpg")
+        print(f"the tutorial took {time.monotonic() - began:.0f} s")
+
+        assert server.run("sudo kad-node member ls").count("online") == 3
+        assert "network join home.join" in home.run("kad-node run --join home.join", status=2)
+        assert "system service" in home.run("sudo kad-node run --data /var/lib/kad-node", status=2)
+        assert "already" in server.run("kad-node network join home.join", status=2)
+        assert "already" in server.run("sudo kad-node network new other", status=2)
+        assert server.run("sudo find /var/lib/kad-node ! -user kad-node") == ""
+        server.run("cat /var/lib/kad-node/member.json", status=1)
+        server.run("sudo systemctl reload kad-node; sudo journalctl -u kad-node -o cat")
+        assert server.run(f"{SHOW} NRestarts") == "0"
+        # A sandbox with another home does not reach the service.
+        server.run("HOME=/tmp kad-node status --alive", status=3)
+
+        assert "systemctl disable" in office.run("kad-node leave")
+        office.run("sudo dpkg -i kad-node_*.deb")
+        assert office.run(f"{SHOW} ActiveState") == "inactive"
+        assert "systemctl start" in office.run("kad-node status", status=3)
+        server.run("sudo dpkg -r kad-node; sudo dpkg -i kad-node_*.deb; kad-node status --alive")
+        server.run("sudo dpkg -P kad-node; sudo dpkg -i kad-node_*.deb; kad-node member revoke office")
+
+
+def test_mdns_port_mapping_and_tokens_work_in_the_sandbox(tmp_path: Path) -> None:
+    with machines("sandbox", tmp_path) as nodes:
+        house = nodes.lab.home("house", "upnp", clients=2)
+        machine, neighbour = map(nodes.machine, ("service", "neighbour"), house.clients)
+        with container(machine) as system:
+            system.upload(build("deb", tmp_path))
+            system.run(INSTALL)
+            system.run("sudo tee /etc/kad-node.toml", b'network = "house"\napi = "127.0.0.1:4080"\n')
+            system.run("sudo systemctl restart kad-node; kad-node token")
+            neighbour.start("--network", "house", "--no-port-mapping")
+            eventually(lambda: system.json("peers")["peers"])
+            router = house.routers[0].namespace
+            eventually(lambda: f"{machine.client.address}:4000" in router.output("nft", "list", "ruleset"))
+
+
+def test_a_member_keeps_its_id_and_pins_through_upgrade_reboot_and_sigstop(tmp_path: Path) -> None:
+    with machines("qemu", tmp_path) as members:
+        public = members.lab.home("server", "open").client
+        server = members.found(public, public.address)
+        machine = members.machine("home", members.lab.home("home", "cone").client)
+        member = server.json("member", "add", "home", "--out", "home.join")
+        with virtual_machine(machine) as home:
+            home.upload(build("deb", tmp_path))
+            home.upload(server.directory / "home.join")
+            home.run(INSTALL)
+            home.run("kad-node network join home.join; kad-node status --wait; kad-node put .profile --name notes")
+            # From here on, only its own disk can give the member its pins.
+            server.stop()
+
+            def check() -> None:
+                found = home.run("kad-node status --alive --json; kad-node pin ls; kad-node get notes | cmp - .profile")
+                assert member["id"] in found and "notes" in found
+
+            rating = home.run("systemd-analyze security kad-node | tail -n 1")
+            assert float(re.search(r"\d+\.\d", rating)[0]) <= 1.5
+
+            process = home.run(f"{SHOW} MainPID")
+            home.upload(build("deb", tmp_path, "--version", "99"))
+            assert home.run(f"sudo dpkg -i kad-node_99_*.deb >/dev/null; {SHOW} MainPID") != process
+            check()
+
+            home.run("sudo touch /run/old; sudo reboot", status=None)
+            home.wait_for("test ! -e /run/old; systemctl is-active kad-node")
+            check()
+
+            assert home.run(f"{SHOW} NRestarts; sudo kill -STOP $({SHOW} MainPID)") == "0"
+            home.wait_for(f"sleep 10; test $({SHOW} NRestarts) = 1; systemctl is-active kad-node")
+            assert "Watchdog timeout" in home.run("sudo journalctl -u kad-node -o cat")
+            check()
+
+            assert "was kept" in home.run("sudo dpkg --purge kad-node")
+            assert home.run("sudo find /etc /usr/bin /lib/systemd -name 'kad-node*'") == ""
+            home.run("sudo test -s /var/lib/kad-node/records.redb; ! systemctl is-active kad-node")
