@@ -58,7 +58,7 @@ def test_a_keyboard_user_moves_a_file_traces_it_and_sees_a_member_fail(
         expect(tab.page.locator("svg.rates")).to_be_visible()
         expect(tab.page.locator("#toast")).to_be_empty()
         tab.page.emulate_media(color_scheme="light")
-        tab.page.set_viewport_size({"width": WIDE, "height": 650})
+        tab.page.set_viewport_size({"width": WIDE, "height": 635})
         assert len(tab.page.screenshot(path=path)) < 150_000
 
     other = Tab(chromium, home.command("ui")["url"])
