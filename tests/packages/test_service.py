@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from lab.members import eventually, machines
-from systems import build, container, virtual_machine
+from systems import build, container, output, virtual_machine
 from test_members import BLOCKS, SERVER, TUTORIAL
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
@@ -71,8 +71,13 @@ def test_mdns_port_mapping_and_tokens_work_in_the_sandbox(tmp_path: Path) -> Non
             system.run("sudo systemctl restart kad-node; kad-node token")
             neighbour.start("--network", "house", "--no-port-mapping")
             eventually(lambda: system.json("peers")["peers"])
-            router = house.routers[0].namespace
-            eventually(lambda: f"{machine.client.address}:4000" in router.output("nft", "list", "ruleset"))
+
+            # A node maps its port once its network has a public address.
+            public = nodes.machine("public", nodes.lab.home("public", "open").client)
+            public.start("--network", "house")
+            system.run("sudo tee -a /etc/kad-node.toml", f'bootstrap = ["{public.client.address}:4000"]'.encode())
+            system.run("sudo systemctl restart kad-node")
+            eventually(lambda: "the router forwards a port" in system.run("sudo journalctl -u kad-node", status=None))
 
 
 def test_a_member_keeps_its_id_and_pins_through_upgrade_reboot_and_sigstop(tmp_path: Path) -> None:
@@ -113,3 +118,20 @@ def test_a_member_keeps_its_id_and_pins_through_upgrade_reboot_and_sigstop(tmp_p
             assert "was kept" in home.run("sudo dpkg --purge kad-node")
             assert home.run("sudo find /etc /usr/bin /lib/systemd -name 'kad-node*'") == ""
             home.run("sudo test -s /var/lib/kad-node/records.redb; ! systemctl is-active kad-node")
+
+
+def test_a_store_may_open_for_longer_than_the_timeout_and_the_watchdog(tmp_path: Path) -> None:
+    output("cc", "-shared", "-fPIC", "-o", tmp_path / "slow.so", Path(__file__).with_name("slow_store.c"))
+    settings = b"[Service]\nTimeoutStartSec=8\nWatchdogSec=8\nEnvironment=LD_PRELOAD=/opt/slow.so\n"
+    with (
+        machines("slow", tmp_path) as nodes,
+        container(nodes.machine("slow", nodes.lab.home("slow", "open").client)) as system,
+    ):
+        system.upload(build("deb", tmp_path))
+        system.upload(tmp_path / "slow.so")
+        system.run("sudo cp slow.so /opt; cd /etc/systemd/system; sudo mkdir kad-node.service.d")
+        system.run("sudo tee /etc/systemd/system/kad-node.service.d/slow.conf", settings)
+        system.run(INSTALL)
+        system.run("kad-node network new family; sleep 12")
+        assert system.run("sudo journalctl -u kad-node").count("the store was delayed") == 2
+        assert system.run(f"{SHOW} NRestarts") == "0"
