@@ -51,6 +51,7 @@ fn full(rng: &mut Rng) -> Kademlia<u32> {
                 let response = Response::Pong {
                     unix: UnixTime::from_secs(0),
                     observed: 0,
+                    version: None,
                 };
                 machine.handle(
                     now(n.into()),

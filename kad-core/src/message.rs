@@ -1,5 +1,6 @@
 //! The messages between nodes. The feature `wire` has their encoding.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::raw::{Difference, Fingerprint, Segment};
@@ -160,6 +161,8 @@ pub enum Response<A> {
         unix: UnixTime,
         /// The observed address of the requester.
         observed: A,
+        /// The software version of the responder. The core leaves it to the codec.
+        version: Option<String>,
     },
     /// To FIND_NODE: the closest known contacts to the target, 1.25 k and at most [`MAX_CLOSER`], sorted by round-trip
     /// time.

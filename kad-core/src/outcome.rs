@@ -3,6 +3,7 @@
 
 mod votes;
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 pub use self::votes::Votes;
@@ -151,6 +152,8 @@ pub struct Pong<A> {
     pub observed: A,
     /// The time until the response, including that to connect.
     pub rtt: Duration,
+    /// The software version that the peer claims: 1 to 32 printable ASCII characters.
+    pub version: Option<String>,
 }
 
 /// The response of one peer to FIND_NODE.

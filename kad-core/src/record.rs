@@ -71,6 +71,8 @@ impl Kind {
 }
 
 /// Which setting of the network decides how many nodes hold a record.
+///
+/// Repair compares each class separately. A new kind of record needs a new class, so that older releases never fetch it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum ReplicaClass {
     /// k nodes.

@@ -29,8 +29,8 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 pub use self::address::{
-    EncodeAddress, MAX_ADDRESS_BYTES, MAX_SOCKETS, MIN_SOCKET_BYTES, Scope, read_socket, read_sockets,
-    write_socket, write_sockets,
+    EncodeAddress, MAX_ADDRESS_BYTES, MAX_SOCKETS, MIN_SOCKET_BYTES, Scope, read_known_socket, read_socket,
+    read_sockets, write_socket, write_sockets,
 };
 use self::body::{BodyReader, BodyWriter};
 pub use self::contacts::{MIN_CONTACT_BYTES, read_contact, write_contact};
@@ -73,6 +73,21 @@ const EXTENSION_PEER_RECORD: u16 = 1;
 /// Number of the extension of any request that carries the external address of its sender.
 const EXTENSION_EXTERNAL_ADDRESS: u16 = 2;
 
+/// Number of the extension of PONG that carries the software version of its sender.
+const EXTENSION_SOFTWARE_VERSION: u16 = 3;
+
+/// The longest software version in bytes, which fits into a column of a table.
+const MAX_SOFTWARE_VERSION: usize = 32;
+
+/// Reads the software version of a peer; `None` unless it has 1 to 32 printable ASCII characters without spaces, as it
+/// is shown in terminals.
+#[must_use]
+pub fn parse_software_version(bytes: &[u8]) -> Option<&str> {
+    let is_valid =
+        (1..=MAX_SOFTWARE_VERSION).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic);
+    str::from_utf8(bytes).ok().filter(|_| is_valid)
+}
+
 /// Kinds of frames. The kind of a response is that of its request with the top bit set; OFFER is answered with STORED,
 /// and FORGET like SPACE.
 mod kind {
@@ -114,6 +129,7 @@ pub struct Codec {
     rules: Rules,
     scope: Scope,
     external_address: Option<SocketAddr>,
+    software_version: Option<&'static str>,
     dropped: Arc<AtomicUsize>,
 }
 
@@ -125,6 +141,7 @@ impl Codec {
             rules,
             scope,
             external_address: None,
+            software_version: None,
             dropped: Arc::default(),
         }
     }
@@ -133,6 +150,13 @@ impl Codec {
     #[must_use]
     pub const fn with_external_address(mut self, address: Option<SocketAddr>) -> Self {
         self.external_address = address;
+        self
+    }
+
+    /// Adds this [software version](parse_software_version) to each PONG that has none. Default none.
+    #[must_use]
+    pub const fn with_software_version(mut self, version: &'static str) -> Self {
+        self.software_version = Some(version);
         self
     }
 
@@ -218,7 +242,14 @@ impl Codec {
         let mut body = BodyWriter::new(responses::kind(response), 0, INITIAL_CAPACITY);
         responses::write(&mut body, now, response)?;
         let peer_record = responses::peer_record(now, response)?;
-        body.finish_with(&[peer_record.map(|peer_record| (EXTENSION_PEER_RECORD, peer_record))])
+        let version = match response {
+            Response::Pong { version, .. } => version.as_deref().or(self.software_version),
+            _ => None,
+        };
+        body.finish_with(&[
+            peer_record.map(|peer_record| (EXTENSION_PEER_RECORD, peer_record)),
+            version.map(|version| (EXTENSION_SOFTWARE_VERSION, version.as_bytes())),
+        ])
     }
 
     /// Decodes and verifies the response to `request`. Records share the memory of the frame.
@@ -234,7 +265,10 @@ impl Codec {
         let (header, mut body) = body::open(&frame)?;
         let mut cx = Context::new(self, now, &frame);
         let mut response = responses::read(&mut cx, header.kind, &mut body, request)?;
-        let [extension] = body.finish_with([EXTENSION_PEER_RECORD])?;
+        let [extension, software] = body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_SOFTWARE_VERSION])?;
+        if let Response::Pong { version, .. } = &mut response {
+            *version = software.and_then(parse_software_version).map(Into::into);
+        }
         if let (Response::Nodes { peer_record, .. }, Some(bytes)) = (&mut response, extension) {
             *peer_record = responses::read_peer_record(&cx, bytes, request)?;
         }

@@ -342,6 +342,7 @@ fn answer_except(
                     Request::Ping => Response::Pong {
                         unix: driven.now.unix,
                         observed: 0,
+                        version: None,
                     },
                     _ => Response::Nodes {
                         closer: Vec::new(),
@@ -398,6 +399,7 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
                         Request::Ping => Response::Pong {
                             unix: now.unix,
                             observed: 0,
+                            version: None,
                         },
                         Request::Store { .. } => {
                             repairs += 1;

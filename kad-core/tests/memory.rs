@@ -76,6 +76,7 @@ fn full(outbox: &mut Outbox<u32>, config: &Arc<Config>) -> Kademlia<u32> {
                 let response = Response::Pong {
                     unix: UnixTime::from_secs(0),
                     observed: 0,
+                    version: None,
                 };
                 machine.handle(
                     now(n.into()),

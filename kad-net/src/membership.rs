@@ -145,11 +145,9 @@ impl Membership {
     }
 
     #[cfg(feature = "quic")]
-    pub(crate) fn set_version(&self, id: NodeId, version: String) {
+    pub(crate) fn set_version(&self, id: NodeId, version: Option<String>) {
         self.members.send_if_modified(|members| {
-            members
-                .entry(id)
-                .and_modify(|member| member.version = Some(version));
+            members.entry(id).and_modify(|member| member.version = version);
             false
         });
     }

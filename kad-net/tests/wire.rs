@@ -2,6 +2,7 @@
 //! `docs/protocol.md`.
 
 mod hostile;
+mod later_releases;
 mod messages;
 mod nat;
 mod nat_messages;

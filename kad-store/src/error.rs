@@ -20,14 +20,17 @@ pub enum StoreError {
         /// The file.
         path: PathBuf,
     },
-    /// The store has another format. It was not changed.
-    #[error("the store {path} has format {found}, but this program reads only format {supported}", path = .path.display())]
-    Format {
-        /// The store.
-        path: PathBuf,
+    /// The store is older than the first format that can be migrated. It was not changed.
+    #[error("the store was written by version 0.3 or earlier, and cannot be migrated")]
+    ObsoleteFormat,
+    /// A later release has written or migrated the store. It was not changed.
+    #[error(
+        "the store was written by a newer version: it has format {found}, and this version reads format {supported}"
+    )]
+    NewerFormat {
         /// The format of the store.
         found: u64,
-        /// The format that this program reads and writes.
+        /// The format that this release writes.
         supported: u64,
     },
     /// The data read differs from the data written.
@@ -55,14 +58,6 @@ pub enum StoreError {
     /// A call has exceeded its [time limit](crate::Backend#time-limits). A commit may still take effect.
     #[error("the database does not answer in time")]
     Timeout,
-    /// The rows of the database have another layout. It was not changed.
-    #[error("the store has format {found}, but this program reads only format {supported}")]
-    OtherFormat {
-        /// The format of the store.
-        found: String,
-        /// The format that this program reads and writes.
-        supported: &'static str,
-    },
     /// The store belongs to another node. It was not changed.
     #[error("the store belongs to another node, {recorded}; use the key of that node, or another store")]
     OtherNode {

@@ -3,12 +3,9 @@
 use kad_core::{NetworkId, NodeId};
 
 use crate::backend::OBJECT_STORE_KEY;
+use crate::format::{self, FORMAT, FORMAT_KEY};
 use crate::{Backend, Meta, StoreError, Table};
 
-/// The version of the layout of keys and values, in any backend.
-const FORMAT: &str = "9";
-
-const FORMAT_KEY: &str = "identity/format";
 const NODE_KEY: &str = "identity/node";
 const NETWORK_KEY: &str = "identity/network";
 
@@ -25,12 +22,13 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Checks that a database has recorded no other format, node or network. Writes nothing.
+    /// Checks that a database has a usable format, and has recorded no other node or network. Writes nothing.
     ///
     /// `node: None` matches no recorded node. `network: None` matches any network, as such a node has no peers.
     ///
     /// # Errors
-    /// [`StoreError::OtherFormat`], [`StoreError::IncompleteCopy`], [`StoreError::OtherNode`],
+    /// [`StoreError::ObsoleteFormat`], [`StoreError::NewerFormat`],
+    /// [`StoreError::IncompleteCopy`], [`StoreError::OtherNode`],
     /// [`StoreError::OtherNetwork`], [`StoreError::NeedsBucket`], and errors of the backend.
     pub fn check(&self, backend: &dyn Backend) -> Result<(), StoreError> {
         check_format(backend)?;
@@ -65,7 +63,7 @@ impl Identity {
     /// Errors of the backend.
     pub fn record(&self, meta: &mut Meta<'_>) -> Result<(), StoreError> {
         let rows = [
-            Some((FORMAT_KEY, FORMAT.to_owned())),
+            Some((FORMAT_KEY, FORMAT.to_string())),
             self.node.map(|node| (NODE_KEY, node.to_string())),
             self.network.map(|network| (NETWORK_KEY, network.to_string())),
         ];
@@ -78,14 +76,9 @@ impl Identity {
     }
 }
 
-/// Fails if a database has another format, lacks its bucket, or is an incomplete copy.
+/// Fails if a database has a format that cannot be migrated, lacks its bucket, or is an incomplete copy.
 pub(crate) fn check_format(backend: &dyn Backend) -> Result<(), StoreError> {
-    if let Some(found) = read(backend, FORMAT_KEY)?.filter(|found| found != FORMAT) {
-        return Err(StoreError::OtherFormat {
-            found,
-            supported: FORMAT,
-        });
-    }
+    format::parse(read(backend, FORMAT_KEY)?.as_deref().map(str::as_bytes), FORMAT)?;
     if read(backend, OBJECT_STORE_KEY)?.is_some() {
         return Err(StoreError::NeedsBucket);
     }

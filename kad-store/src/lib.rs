@@ -70,6 +70,7 @@ pub mod conformance;
 mod copy;
 mod deadlines;
 mod error;
+mod format;
 mod identity;
 mod index;
 mod layout;

@@ -33,10 +33,13 @@ use ::redb::{
 use bytes::Bytes;
 
 use self::packs::{Extent, Packs, loss_detector};
-use crate::{Backend, Change, Commit, Pair, StoreError, Table};
+use crate::{Backend, Change, Commit, Pair, StoreError, Table, format};
 
-/// The version of the file format. Files of other versions are not opened.
-pub const FORMAT: u64 = 8;
+/// The version of the layout of tables and packs. The rows have a format of their own, which [`Store`](crate::Store) migrates.
+pub const FORMAT: u64 = 9;
+
+/// Serializes openings in this process: a check of the format locks the file for a moment.
+static OPENING: Mutex<()> = Mutex::new(());
 
 const METADATA: TableDefinition<'_, &str, u64> = TableDefinition::new("nautilus-kad about");
 
@@ -124,11 +127,10 @@ impl RedbBackend {
     /// Opens a file of records, or creates it in an existing directory.
     ///
     /// # Errors
-    /// [`StoreError::Locked`], [`StoreError::Foreign`], [`StoreError::Format`], [`StoreError::Corrupt`] and
+    /// [`StoreError::Locked`], [`StoreError::Foreign`], [`StoreError::ObsoleteFormat`], [`StoreError::NewerFormat`],
+    /// [`StoreError::Corrupt`] and
     /// [`StoreError::Io`].
     pub fn open(path: impl AsRef<Path>, config: &RedbConfig) -> Result<Self, StoreError> {
-        /// Serializes calls in this process: the check of the format below locks the file for a moment.
-        static OPENING: Mutex<()> = Mutex::new(());
         let _opening = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
         let path = path.as_ref().to_owned();
         if is_absent(&path) {
@@ -156,6 +158,26 @@ impl RedbBackend {
                 Ok(database)
             }),
         )
+    }
+
+    /// Checks that a file is not the store of an incompatible release, for callers that write other files before they
+    /// [`open`](Self::open) it. Blocks. The file does not change, except that redb recovers it after a crash.
+    ///
+    /// # Errors
+    /// [`StoreError::ObsoleteFormat`] and [`StoreError::NewerFormat`]. Only `open` reports other faults.
+    pub fn check_release(path: &Path) -> Result<(), StoreError> {
+        let _opening = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
+        let checked = catch_panic(|| match Builder::new().open_read_only(path) {
+            Ok(database) => check_format(&database, path),
+            Err(DatabaseError::RepairAborted) => {
+                check_format(&Database::open(path).map_err(store_error)?, path)
+            }
+            Err(_) => Ok(()),
+        });
+        match checked {
+            Err(StoreError::ObsoleteFormat | StoreError::NewerFormat { .. }) => checked,
+            _ => Ok(()),
+        }
     }
 
     fn with_opener(path: PathBuf, open: Open) -> Result<Self, StoreError> {
@@ -575,14 +597,23 @@ fn initialise(database: &Database) -> Result<(), RedbError> {
 fn check_format(database: &impl ReadableDatabase, path: &Path) -> Result<(), StoreError> {
     let path = path.to_owned();
     match format_of(database).map_err(store_error)? {
-        Some(FORMAT) => Ok(()),
-        Some(found) => Err(StoreError::Format {
-            path,
+        Some(FORMAT) => format::parse(
+            row_format_of(database).map_err(store_error)?.as_deref(),
+            format::FORMAT,
+        )
+        .map(drop),
+        Some(..FORMAT) => Err(StoreError::ObsoleteFormat),
+        Some(found) => Err(StoreError::NewerFormat {
             found,
             supported: FORMAT,
         }),
         None => Err(StoreError::Foreign { path }),
     }
+}
+
+fn row_format_of(database: &impl ReadableDatabase) -> Result<Option<Bytes>, RedbError> {
+    let rows = database.begin_read()?.open_table(definition(Table::Meta))?;
+    Ok(rows.get(format::FORMAT_KEY.as_bytes())?.map(to_bytes))
 }
 
 /// The format version of a record store; `None` for another database.

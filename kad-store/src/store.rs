@@ -27,6 +27,7 @@ use self::scrub::Scrub;
 pub use self::scrub::{SCRUB_PERIOD, Scrubbed};
 use self::totals::Totals;
 use crate::backend::SLOT_BYTES;
+use crate::format::{MIGRATIONS, migrate};
 use crate::identity::check_format;
 use crate::layout::{slot_to_bytes, timed_to_bytes};
 use crate::meta::{MetaChanges, RowCache};
@@ -124,11 +125,14 @@ enum Version<'a> {
 
 impl Store {
     /// Opens the store in a backend. Reads the metadata of all records, but no record. A damaged entry counts as
-    /// absent. Opening writes nothing, but the first commit [fences](StoreError::Fenced) any other store on the same
+    /// absent. A store of an earlier release is migrated, and an interrupted migration continues.
+    ///
+    /// Opening writes nothing else, but the first commit [fences](StoreError::Fenced) any other store on the same
     /// database; [`claim`](Self::claim) respects a running store.
     ///
     /// # Errors
-    /// [`StoreError::OtherFormat`], [`StoreError::IncompleteCopy`], and errors of the backend.
+    /// [`StoreError::ObsoleteFormat`], [`StoreError::NewerFormat`],
+    /// [`StoreError::IncompleteCopy`], and errors of the backend.
     pub fn open(backend: impl Backend, limits: Limits) -> Result<Self, StoreError> {
         let backend = Arc::new(backend);
         let ownership = Ownership::unclaimed(backend.clone())?;
@@ -137,10 +141,11 @@ impl Store {
 
     fn with_ownership(
         backend: Arc<dyn Backend>,
-        ownership: Ownership,
+        mut ownership: Ownership,
         limits: Limits,
     ) -> Result<Self, StoreError> {
         check_format(&*backend)?;
+        migrate(&*backend, &mut ownership, MIGRATIONS)?;
         let tables = Tables(backend);
         let scrub = Scrub::load(&tables)?;
         let shared = Shared {

@@ -230,7 +230,7 @@ fn a_store_of_another_format_is_refused_and_not_claimed() {
         }],
     );
     let refused = Store::claim(database.clone(), Limits::default(), HOUR);
-    assert!(matches!(refused, Err(StoreError::OtherFormat { found, .. }) if found == "99"));
+    assert!(matches!(refused, Err(StoreError::NewerFormat { found: 99, .. })));
     assert_eq!(database.version().unwrap(), 0);
 }
 

@@ -85,34 +85,35 @@ fn a_database_of_others_is_left_as_it_is() {
 }
 
 #[test]
-fn another_format_is_refused_by_its_number() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("records.redb");
-    drop(open(&path).unwrap());
-    let database = redb::Database::open(&path).unwrap();
-    let transaction = database.begin_write().unwrap();
-    transaction
-        .open_table(ABOUT)
-        .unwrap()
-        .insert("format", kad_store::redb::FORMAT + 1)
-        .unwrap();
-    transaction.commit().unwrap();
-    drop(database);
-    let before = std::fs::read(&path).unwrap();
-    let error = open(&path).unwrap_err();
-    assert!(
-        matches!(
-            error,
-            StoreError::Format {
-                found: 9,
-                supported: 8,
-                ..
-            }
-        ),
-        "{error:?}"
-    );
-    assert!(error.to_string().contains("format 8"), "{error}");
-    assert!(std::fs::read(&path).unwrap() == before, "not one byte changed");
+fn the_formats_of_version_0_3_and_of_later_releases_are_refused_also_after_a_crash() {
+    for (format, message) in [
+        (6, "version 0.3"),
+        (kad_store::redb::FORMAT + 1, "a newer version"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let [path, crashed] = ["records.redb", "crashed.redb"].map(|name| folder.path().join(name));
+        drop(open(&path).unwrap());
+        let database = redb::Database::open(&path).unwrap();
+        let transaction = database.begin_write().unwrap();
+        transaction
+            .open_table(ABOUT)
+            .unwrap()
+            .insert("format", format)
+            .unwrap();
+        transaction.commit().unwrap();
+        std::fs::copy(&path, &crashed).unwrap();
+        drop(database);
+        let before = std::fs::read(&path).unwrap();
+        for refused in [
+            open(&path).map(drop),
+            RedbBackend::check_release(&path),
+            RedbBackend::check_release(&crashed),
+        ] {
+            let error = refused.unwrap_err();
+            assert!(error.to_string().contains(message), "{error}");
+        }
+        assert!(std::fs::read(&path).unwrap() == before, "not one byte changed");
+    }
 }
 
 #[test]

@@ -18,6 +18,8 @@ MB, MIB, CHUNK = 10**6, 1 << 20, 256 << 10
 # The deadline for an outcome.
 SECONDS = 120
 
+LISTENERS = ("api", "gateway", "metrics")
+
 # A client stores only its pins, so it fetches all other files from its peers.
 CLIENT = ("--mode", "client")
 
@@ -162,22 +164,27 @@ class Network(ExitStack):
         """The data directory of the next node."""
         return self.directory / str(len(self.nodes))
 
-    def start(self, *options: str, joins: bool = True, listeners: tuple = ("api", "gateway", "metrics")) -> Node:
+    def start(self, *options: str, joins: bool = True, listeners: tuple = LISTENERS) -> Node:
         """Starts a node, and waits until it has a peer, unless it is the first node or does not join."""
-        data = self.next_directory()
-        command = [self.program, "run", "--json", "--no-mdns", "--no-port-mapping", "--data", data, *options]
-        command += [f"--{listener}=127.0.0.1:0" for listener in ("listen", *listeners)]
-        command += [f"--bootstrap={first.address}" for first in self.nodes[:1] if joins]
+        bootstrap = [f"--bootstrap={first.address}" for first in self.nodes[:1] if joins]
+        node = self.launch(
+            self.program, self.next_directory(), "--listen=127.0.0.1:0", *options, *bootstrap, listeners=listeners
+        )
+        if bootstrap:
+            until("the node has a peer", lambda: node.get("/v1/peers")["peers"])
+        self.nodes.append(node)
+        return node
+
+    def launch(self, program: str, data: Path, *options: str, listeners: tuple = LISTENERS) -> Node:
+        """Starts a daemon in a new or an existing data directory."""
+        command = [program, "run", "--json", "--no-mdns", "--no-port-mapping", "--data", data, *options]
+        command += [f"--{listener}=127.0.0.1:0" for listener in listeners]
         with data.with_suffix(".log").open("wb") as log:
             process = self.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log))
         self.callback(process.kill)
         started = json.loads(process.stdout.readline() or "{}")
         assert "id" in started, f"{started} {data.with_suffix('.log').read_text()}"
-        node = Node(process, data, started)
-        if self.nodes and joins:
-            until("the node has a peer", lambda: node.get("/v1/peers")["peers"])
-        self.nodes.append(node)
-        return node
+        return Node(process, data, started)
 
     def servers(self, count: int) -> list[Node]:
         """Starts the first nodes, and waits until each knows all others."""

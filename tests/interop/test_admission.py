@@ -62,7 +62,7 @@ async def test_only_a_member_with_its_key_is_admitted(family: Family, tmp_path) 
         (foreign.identity, foreign.introduce, NOT_A_MEMBER),
         (revoked.identity, revoked.introduce, REVOKED),
     ]
-    for alpn in (member.network.alpn, f"nkad-app/1/{member.network.alpn[-16:]}"):
+    for alpn in (member.network.alpn, f"nkad-app/9/{member.network.alpn[-16:]}"):
         for identity, attempt, code in attempts:
             config = replace(configuration(identity, member.network), alpn_protocols=[alpn])
             connection = await Recording.open_with(config, socket)
@@ -79,6 +79,17 @@ async def test_only_a_member_with_its_key_is_admitted(family: Family, tmp_path) 
     await asyncio.wait_for(connection.wait_closed(), TIMEOUT_SECONDS)
     await connection.end()
     assert connection.close_code == REVOKED
+
+
+async def test_a_later_release_is_admitted_with_the_common_version(family: Family) -> None:
+    member = await family.add("later")
+    versions = [f"nkad/999/{member.network.alpn[-16:]}", member.network.alpn]
+    config = replace(configuration(member.identity, member.network), alpn_protocols=versions)
+    connection = await Connection.open_with(config, family.nodes[0].socket)
+    introduction = bytes(member.certificate) + b"9.0.0\0" + bytes(500)
+    await connection.exchange(ADMISSION_STREAM + member.certificate.concealed, lambda _: introduction)
+    assert (await connection.request(wire.Ping())).version == (await family.kad("ping", "server"))["version"]
+    await connection.end()
 
 
 async def test_a_stranger_at_the_address_of_a_member_learns_no_name(family: Family) -> None:

@@ -92,7 +92,7 @@ REQUESTS = {
 }
 ANSWERS = {
     "pong, IPv4": Pong(NOW, CONTACTS[0].address),
-    "pong, IPv6": Pong(250, (Socket.of("2001:db8::1", 65535),)),
+    "pong, IPv6": Pong(250, (Socket.of("2001:db8::1", 65535),), "0.4.0"),
     "nodes": Nodes(CONTACTS),
     "nodes with peer record": Nodes(CONTACTS, RECORDS["peer record"].encode()),
     "values, immutable": Values([HELLO_ON_WIRE]),
@@ -357,6 +357,7 @@ class TestAnnouncements:
     def test_an_address_in_front_of_a_payload_is_read_and_anything_else_is_payload(self):
         at = bytes.fromhex("6b61642d61646472 01 00 c0000207 fba00f 68657265")
         assert wire.announced(at) == ((Socket.of("192.0.2.7", 4000),), b"here")
+        assert wire.announced(b"kad-addr\x02\x02\x05onion" + at[9:]) == wire.announced(at)
         assert wire.announced(b"kad-addr\x00kad-addr") == ((), b"kad-addr")
         for payload in (b"", b"here", b"kad-addr", b"kad-addr\x05", b"kad-addr\x01\x02\x01"):
             assert wire.announced(payload) == ((), payload)

@@ -359,6 +359,7 @@ mod tests {
                             Request::Ping => Response::Pong {
                                 unix: at.unix,
                                 observed: to.address,
+                                version: None,
                             },
                             _ => Response::Nodes {
                                 closer: there.clone(),

@@ -37,7 +37,14 @@ impl<A: Address> Kademlia<A> {
         let (deferred, op) = match request {
             Request::Ping => {
                 let (unix, observed) = (self.now.unix, from.address);
-                return self.respond(reply_to, Response::Pong { unix, observed });
+                return self.respond(
+                    reply_to,
+                    Response::Pong {
+                        unix,
+                        observed,
+                        version: None,
+                    },
+                );
             }
             // If the store is busy, contacts alone are better than nothing.
             Request::FindNode { target, peer_record } if !peer_record || self.is_store_busy() => {

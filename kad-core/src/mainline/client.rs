@@ -525,6 +525,7 @@ impl Transaction {
             (Some(_), Query::Ping) => crate::raw::Response::Pong {
                 unix: now.unix,
                 observed: self.to,
+                version: None,
             },
             (Some(_), _) => crate::raw::Response::Nodes {
                 closer,

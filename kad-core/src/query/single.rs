@@ -55,9 +55,18 @@ impl<A: Address> QueryTask<A> for SingleRequest<A> {
     /// Unlike a lookup, it also returns contacts that this node found dead, as the caller examines the peer's table.
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         Some(match self.response.clone() {
-            Some(Response::Pong { unix, observed }) => {
+            Some(Response::Pong {
+                unix,
+                observed,
+                version,
+            }) => {
                 let rtt = end.stats.elapsed;
-                Event::Pong(end.with(Some(outcome::Pong { unix, observed, rtt })))
+                Event::Pong(end.with(Some(outcome::Pong {
+                    unix,
+                    observed,
+                    rtt,
+                    version,
+                })))
             }
             Some(Response::Nodes { mut closer, .. }) => {
                 closer.truncate(MAX_CLOSER);

@@ -1,16 +1,13 @@
 //! Addresses in messages. A transport defines the encoding of its own; IP sockets have the one of the public network:
 //!
 //! ```text
-//! sockets  count  (0 ipv4:4 | 1 ipv6:16) port …
+//! sockets  count  (0 ipv4:4 port | 1 ipv6:16 port | kind length bytes…) …
 //! ```
 //!
-//! Sockets have a type of their own here: other codecs encode that of the standard library differently, and its scope
-//! ids are meaningless to other hosts.
+//! Kinds from 2 on are for later releases. They have a length, so that this release can skip them.
 
 use alloc::vec::Vec;
-use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-
-use bincode::{Decode, Encode};
+use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::body::{BodyReader, BodyWriter};
 use super::{DecodeError, EncodeError};
@@ -22,8 +19,11 @@ pub const MAX_ADDRESS_BYTES: usize = 128;
 /// Most sockets of one address: two of each IP family.
 pub const MAX_SOCKETS: usize = 4;
 
-/// Smallest size of an encoded socket.
-pub const MIN_SOCKET_BYTES: usize = 1 + 4 + 1;
+/// Smallest size of an encoded socket: an unknown kind without bytes.
+pub const MIN_SOCKET_BYTES: usize = 2;
+
+const IPV4: u32 = 0;
+const IPV6: u32 = 1;
 
 /// First port above the system ports (RFC 6335), on which nodes do not run.
 const FIRST_USER_PORT: u16 = 1024;
@@ -110,44 +110,36 @@ impl Scope {
     }
 }
 
-#[derive(Clone, Copy, Encode, Decode)]
-enum Socket {
-    V4([u8; 4], u16),
-    V6([u8; 16], u16),
-}
-
-impl From<SocketAddr> for Socket {
-    fn from(socket: SocketAddr) -> Self {
-        match socket.ip().to_canonical() {
-            IpAddr::V4(ip) => Self::V4(ip.octets(), socket.port()),
-            IpAddr::V6(ip) => Self::V6(ip.octets(), socket.port()),
-        }
-    }
-}
-
-impl From<Socket> for SocketAddr {
-    fn from(socket: Socket) -> Self {
-        match socket {
-            Socket::V4(ip, port) => Self::from((Ipv4Addr::from(ip), port)),
-            Socket::V6(ip, port) => Self::from((Ipv6Addr::from(ip).to_canonical(), port)),
-        }
-    }
-}
-
 /// Writes one socket.
 ///
 /// # Errors
 /// If the frame is full.
 pub fn write_socket(body: &mut BodyWriter, socket: SocketAddr) -> Result<(), EncodeError> {
-    body.value(&Socket::from(socket))
+    match socket.ip().to_canonical() {
+        IpAddr::V4(ip) => body.value(&(IPV4, ip.octets(), socket.port())),
+        IpAddr::V6(ip) => body.value(&(IPV6, ip.octets(), socket.port())),
+    }
 }
 
 /// Reads one socket, whatever its scope.
 ///
 /// # Errors
-/// If the bytes are not a socket.
+/// If the bytes are not a socket of a known kind.
 pub fn read_socket(body: &mut BodyReader<'_>) -> Result<SocketAddr, DecodeError> {
-    body.value::<Socket>().map(SocketAddr::from)
+    read_known_socket(body)?.ok_or(DecodeError::UnknownValue("kind of socket"))
+}
+
+/// Like [`read_socket`], but skips a socket of an unknown kind, and returns `None` for it.
+///
+/// # Errors
+/// If the bytes are not a socket.
+pub fn read_known_socket(body: &mut BodyReader<'_>) -> Result<Option<SocketAddr>, DecodeError> {
+    let ip = match body.value()? {
+        IPV4 => IpAddr::from(body.value::<[u8; 4]>()?),
+        IPV6 => IpAddr::from(body.value::<[u8; 16]>()?).to_canonical(),
+        _ => return body.bytes().map(|_| None),
+    };
+    Ok(Some(SocketAddr::new(ip, body.value()?)))
 }
 
 /// Writes an address that consists of IP sockets.
@@ -159,13 +151,16 @@ pub fn write_sockets(body: &mut BodyWriter, sockets: &[SocketAddr]) -> Result<()
     body.list("sockets", MAX_SOCKETS, sockets, write)
 }
 
-/// Reads what [`write_sockets`] wrote, without the sockets outside of the scope.
+/// Reads what [`write_sockets`] wrote, without the sockets of unknown kinds or outside of the scope.
 ///
 /// # Errors
 /// If the bytes are not a list of at most [`MAX_SOCKETS`] sockets.
 pub fn read_sockets(body: &mut BodyReader<'_>, scope: Scope) -> Result<Vec<SocketAddr>, DecodeError> {
     let count = body.count("sockets", MAX_SOCKETS, MIN_SOCKET_BYTES)?;
-    let mut sockets = body.elements(count, read_socket)?;
+    let mut sockets = Vec::with_capacity(count);
+    for _ in 0..count {
+        sockets.extend(read_known_socket(body)?);
+    }
     sockets.retain(|&socket| scope == Scope::Any || is_global(socket));
     Ok(sockets)
 }
@@ -278,10 +273,10 @@ mod tests {
     fn a_mapped_ipv6_address_is_the_ipv4_address() {
         let mapped: SocketAddr = "[::ffff:8.8.8.8]:4000".parse().unwrap();
         let plain: SocketAddr = "8.8.8.8:4000".parse().unwrap();
-        assert_eq!(SocketAddr::from(Socket::from(mapped)), plain);
-        let IpAddr::V6(ip) = mapped.ip() else {
-            unreachable!()
-        };
-        assert_eq!(SocketAddr::from(Socket::V6(ip.octets(), 4000)), plain);
+        let mut body = BodyWriter::part();
+        write_socket(&mut body, mapped).unwrap();
+        assert_eq!(body.into_part(), [0, 8, 8, 8, 8, 251, 160, 15]);
+        let as_ipv6 = [&[1][..], &[0; 10], &[255, 255, 8, 8, 8, 8, 251, 160, 15]].concat();
+        assert_eq!(read_socket(&mut BodyReader::new(&as_ipv6)), Ok(plain));
     }
 }

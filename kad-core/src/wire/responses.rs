@@ -105,7 +105,7 @@ pub(super) fn write<A: EncodeAddress>(
     let is_live = |record: &Record| record.expiry() > now;
     let mut writer = RecordWriter::new(now);
     match response {
-        Response::Pong { unix, observed } => {
+        Response::Pong { unix, observed, .. } => {
             body.value(&unix.as_secs())?;
             address::write(body, observed)
         }
@@ -171,12 +171,12 @@ pub(super) fn read_peer_record(
         return Err(DecodeError::TooManyRecordBytes);
     }
     // Signed records contain their expiry.
-    let raw = RawRecord::parse(cx.frame.slice_ref(bytes), cx.now).map_err(DecodeError::Record)?;
-    if raw.kind() != Kind::Mutable {
+    let raw = RawRecord::parse(cx.frame.slice_ref(bytes), cx.now);
+    if raw.as_ref().is_ok_and(|raw| raw.kind() != Kind::Mutable) {
         return Err(DecodeError::WrongRecordKind);
     }
-    let peer_record = match Record::verify(raw, &cx.codec.rules, cx.now) {
-        Err(error) if depends_on_clock(error) => return Ok(None),
+    let peer_record = match raw.and_then(|raw| Record::verify(raw, &cx.codec.rules, cx.now)) {
+        Err(error) if counts_as_absent(error) => return Ok(None),
         verified => verified.map_err(DecodeError::Record)?,
     };
     match peer_record.key() == target {
@@ -196,7 +196,12 @@ pub(super) fn read<A: EncodeAddress>(
             let unix = UnixTime::from_secs(body.value()?);
             // The observed address may be private; it is never dialled.
             let observed = address::read(body, Scope::Any)?.ok_or(DecodeError::BadAddress)?;
-            Ok(Response::Pong { unix, observed })
+            let version = None; // An extension, read when the body ends.
+            Ok(Response::Pong {
+                unix,
+                observed,
+                version,
+            })
         }
         (kind::NODES, Request::FindNode { .. }) => {
             let closer = contacts::read(cx.codec, body)?;
@@ -267,7 +272,7 @@ fn read_values<A: EncodeAddress>(
         (FOUND_RECORD, Want::Record | Want::Replica) => {
             let record = match cx.read_record(body)? {
                 // All holders may have the same bad provider, which must not hide the other providers.
-                Err(error) if depends_on_clock(error) || request.kind == Kind::Provider => return Ok(None),
+                Err(error) if counts_as_absent(error) || request.kind == Kind::Provider => return Ok(None),
                 verified => verified.map_err(DecodeError::Record)?,
             };
             check_requested(&record, request)?;
@@ -301,9 +306,15 @@ fn read_values<A: EncodeAddress>(
     Ok(Response::Values { found, next, closer })
 }
 
-/// Whether an honest peer with another clock may send a record with this error. Such a record counts as absent.
-const fn depends_on_clock(error: RecordError) -> bool {
-    matches!(error, RecordError::Expired | RecordError::FromTheFuture)
+/// Whether an honest peer with another clock, or of a later release, may send a record with this error.
+const fn counts_as_absent(error: RecordError) -> bool {
+    matches!(
+        error,
+        RecordError::Expired
+            | RecordError::FromTheFuture
+            | RecordError::UnknownVersion
+            | RecordError::UnknownKind
+    )
 }
 
 /// Checks that a valid record is the requested one.

@@ -300,6 +300,7 @@ impl Choices<'_> {
         Response::Pong {
             unix: UnixTime::from_secs([5, 1_000_000, u64::MAX][self.below(3)]),
             observed: 3,
+            version: None,
         }
     }
 

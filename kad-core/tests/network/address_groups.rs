@@ -62,7 +62,14 @@ impl Node {
 
     fn pong(&mut self, id: RequestId) {
         let (unix, observed) = (self.now.unix, peer(0, 0).address);
-        self.respond(id, Response::Pong { unix, observed });
+        self.respond(
+            id,
+            Response::Pong {
+                unix,
+                observed,
+                version: None,
+            },
+        );
     }
 
     /// The outputs, without deadlines.

@@ -107,6 +107,7 @@ impl World {
             _ => Response::Pong {
                 unix: UnixTime::from_secs(BEGINNING),
                 observed: to.address.clone(),
+                version: None,
             },
         };
         let rtt = Some(ROUND_TRIP);

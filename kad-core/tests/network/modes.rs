@@ -301,7 +301,11 @@ impl SingleNode {
 
     fn pong(&mut self, id: RequestId) {
         let (unix, observed) = (Self::now().unix, 1);
-        let response = Response::Pong { unix, observed };
+        let response = Response::Pong {
+            unix,
+            observed,
+            version: None,
+        };
         self.feed(Input::Response {
             id,
             response,

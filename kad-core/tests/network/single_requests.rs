@@ -168,7 +168,11 @@ fn a_peer_that_refuses_is_distinguished_from_a_silent_one() {
         rejected(Rejection::Busy),
         rejected(Rejection::ClientMode),
         rejected(Rejection::Unsupported),
-        Response::Pong { unix, observed },
+        Response::Pong {
+            unix,
+            observed,
+            version: None,
+        },
     ];
     let mut requester = Requester::new();
     let failed = |error| Some(Err(error));

@@ -22,6 +22,8 @@ pub struct Certificate {
     salt: [u8; 32],
     stores: bool,
     name: MemberName,
+    /// The attributes of later releases, at most 255 bytes. They are signed and passed on, but not read.
+    extension: Vec<u8>,
 }
 
 impl Certificate {
@@ -38,6 +40,7 @@ impl Certificate {
             salt,
             stores,
             name,
+            extension: Vec::new(),
         };
         certificate.signature = authority.sign(&signed_message(&key, &certificate.attributes_hash()));
         certificate
@@ -86,7 +89,7 @@ impl Certificate {
         parts.is_some_and(|(signature, hash)| authority.verifies(&signed_message(key, hash), signature))
     }
 
-    /// The encoding of `docs/protocol.md`: at most 193 bytes.
+    /// The encoding of `docs/protocol.md`: at most 449 bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         [&self.key.as_bytes()[..], &self.signature, &self.attributes()].concat()
@@ -103,6 +106,8 @@ impl Certificate {
         };
         let (name, rest) = rest.split_at_checked(length.into())?;
         let name = str::from_utf8(name).ok()?.parse().ok()?;
+        let (&length, rest) = rest.split_first()?;
+        let (extension, rest) = rest.split_at_checked(length.into())?;
         let (key, stores) = (PublicKey::from_bytes(key), stores == 1);
         Some((
             Self {
@@ -111,6 +116,7 @@ impl Certificate {
                 salt,
                 stores,
                 name,
+                extension: extension.to_vec(),
             },
             rest,
         ))
@@ -118,7 +124,14 @@ impl Certificate {
 
     fn attributes(&self) -> Vec<u8> {
         let name = self.name.as_str().as_bytes();
-        [&self.salt[..], &[self.stores.into(), name.len() as u8], name].concat()
+        [
+            &self.salt[..],
+            &[self.stores.into(), name.len() as u8],
+            name,
+            &[self.extension.len() as u8],
+            &self.extension,
+        ]
+        .concat()
     }
 
     fn attributes_hash(&self) -> [u8; 32] {

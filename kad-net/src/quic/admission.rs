@@ -10,6 +10,7 @@
 //! The certificates are not in the TLS handshake, where the callee would present its own first. TLS has proven both keys,
 //! so a copied certificate is useless. The exchange takes one round trip; the callers bound its time.
 
+use kad_core::wire::parse_software_version;
 use kad_core::{NodeId, PublicKey};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, Side};
 
@@ -20,8 +21,8 @@ use crate::membership::{Certificate, Membership, Revocation};
 /// The first byte of the stream.
 const STREAM_ADMISSION: u8 = 0x04;
 
-/// The longest certificate with a version, in bytes.
-const MAX_INTRODUCTION: usize = 256;
+/// The longest introduction in bytes. A certificate and a version take less than half; the rest is for later releases.
+const MAX_INTRODUCTION: usize = 1024;
 
 /// Exchanges the certificates. Closes the connection unless both ends are members.
 pub(crate) async fn admit(membership: &Membership, connection: &Connection) -> Result<(), QuicError> {
@@ -80,11 +81,14 @@ async fn introduce(membership: &Membership, send: &mut SendStream) -> Option<()>
 
 async fn read_introduction(membership: &Membership, recv: &mut RecvStream, key: PublicKey) -> Option<()> {
     let introduction = recv.read_to_end(MAX_INTRODUCTION).await.ok()?;
-    let (certificate, version) = Certificate::parse(&introduction)?;
+    let (certificate, rest) = Certificate::parse(&introduction)?;
     let is_member = certificate.key() == key && membership.insert(certificate);
-    // The version is shown in terminals.
-    is_member
-        .then(|| membership.set_version(NodeId::from_public_key(&key), version.escape_ascii().to_string()))
+    // The fields of later releases follow a zero byte.
+    let version = rest
+        .split(|&byte| byte == 0)
+        .next()
+        .and_then(parse_software_version);
+    is_member.then(|| membership.set_version(NodeId::from_public_key(&key), version.map(str::to_owned)))
 }
 
 /// The revocation of this node, or else of the peer.

@@ -23,8 +23,13 @@ use rustls::{
 /// The server name in every handshake. It is the same for all nodes, so that it reveals nothing to an observer.
 pub(crate) const SERVER_NAME: &str = "nkad";
 
-/// Prefix of the ALPN protocol name of application connections; the network follows.
-const APPLICATION_PREFIX: &[u8] = b"nkad-app/1/";
+/// The versions of the protocol, newest first. A server chooses the first version that the client offers too. The list
+/// must contain the newest version of the previous release.
+const VERSIONS: &[u32] = &[9];
+
+/// Prefixes of the ALPN protocol names of DHT and application connections. The version and the network follow.
+const DHT_PREFIX: &str = "nkad/";
+const APPLICATION_PREFIX: &str = "nkad-app/";
 
 /// The TLS configurations of a node: as client of DHT requests and of applications, and as server of both.
 pub(crate) struct Tls {
@@ -41,25 +46,27 @@ impl Tls {
         let provider = Arc::new(provider());
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Arc::new(Ed25519Only { algorithms });
-        let requests = format!("nkad/8/{network}").into_bytes();
-        let applications = [APPLICATION_PREFIX, network.to_string().as_bytes()].concat();
+        let [requests, applications] = [DHT_PREFIX, APPLICATION_PREFIX].map(|prefix| {
+            let name = |version| format!("{prefix}{version}/{network}").into_bytes();
+            Vec::from_iter(VERSIONS.iter().map(name))
+        });
 
         let mut client = rustls::ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(verifier.clone())
             .with_client_auth_cert(chain.clone(), key())?;
-        client.alpn_protocols = vec![requests.clone()];
+        client.alpn_protocols.clone_from(&requests);
         client.resumption = Resumption::disabled();
         client.enable_early_data = false;
         let mut application = client.clone();
-        application.alpn_protocols = vec![applications.clone()];
+        application.alpn_protocols.clone_from(&applications);
 
         let mut server = rustls::ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain, key())?;
-        server.alpn_protocols = vec![requests, applications];
+        server.alpn_protocols = [requests, applications].concat();
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         server.max_early_data_size = 0;
@@ -97,7 +104,7 @@ fn handshake_data(connection: &quinn::Connection) -> Option<Box<HandshakeData>> 
 /// Whether a connection is a path or an application connection; otherwise it is for DHT requests.
 pub(crate) fn is_peer_protocol(connection: &quinn::Connection) -> bool {
     let protocol = handshake_data(connection).and_then(|data| data.protocol);
-    protocol.is_some_and(|protocol| protocol.starts_with(APPLICATION_PREFIX))
+    protocol.is_some_and(|protocol| protocol.starts_with(APPLICATION_PREFIX.as_bytes()))
 }
 
 /// The Ed25519 key of a certificate.

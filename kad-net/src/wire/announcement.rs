@@ -85,7 +85,7 @@ mod tests {
             b"kad-addr",
             b"kad-addr\x05",
             b"kad-addr\x01\x00\x01",
-            b"kad-addr\x01\x02\x01\x01\x01\x01\x01",
+            b"kad-addr\x01\x02\x09\x01\x01\x01\x01",
         ] {
             assert_eq!(
                 back(payload.to_vec(), Scope::Any),

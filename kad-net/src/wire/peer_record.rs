@@ -15,7 +15,7 @@ use kad_core::{Contact, Record};
 use super::body::{BodyReader, BodyWriter};
 use super::{
     DecodeError, EncodeAddress, EncodeError, MIN_CONTACT_BYTES, MIN_SOCKET_BYTES, Scope, VERSION,
-    read_contact, read_socket, write_contact, write_socket,
+    read_contact, read_known_socket, write_contact, write_socket,
 };
 use crate::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
 use crate::nat::observation::NatMapping;
@@ -162,8 +162,8 @@ pub(super) fn read_candidates(
     let mapping = MAPPINGS.get(usize::from(body.value::<u8>()?));
     let mut candidates = Vec::new();
     for _ in 0..body.count("candidates", MAX_CANDIDATES, 1 + MIN_SOCKET_BYTES)? {
-        let (number, address) = (body.value::<u8>()?, read_socket(body)?);
-        let Some(&kind) = KINDS.get(usize::from(number)) else {
+        let (number, address) = (body.value::<u8>()?, read_known_socket(body)?);
+        let (Some(&kind), Some(address)) = (KINDS.get(usize::from(number)), address) else {
             continue;
         };
         let scope = if kind == CandidateKind::Lan {

@@ -81,18 +81,18 @@ impl Watch {
         body.finish()
     }
 
-    /// Decodes a request.
+    /// Decodes a request, without the filters for unknown kinds of records.
     ///
     /// # Errors
     /// If the frame is not a valid WATCH; answer with [`DecodeError::rejection`].
     pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
         let mut body = open(frame, WATCH)?;
         let cursor = body.value()?;
-        let filters = (0..body.count("filters", MAX_FILTERS, size_of::<Filter>())?).map(|_| {
-            let kind = Kind::from_u8(body.value()?).ok_or(DecodeError::UnknownValue("kind of record"))?;
-            Ok(Filter(kind, body.value()?))
-        });
-        let filters = filters.collect::<Result<_, _>>()?;
+        let mut filters = Vec::new();
+        for _ in 0..body.count("filters", MAX_FILTERS, size_of::<Filter>())? {
+            let (kind, prefix) = body.value()?;
+            filters.extend(Kind::from_u8(kind).map(|kind| Filter(kind, prefix)));
+        }
         body.finish().map(|()| Self { cursor, filters })
     }
 }

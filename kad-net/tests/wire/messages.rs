@@ -305,9 +305,17 @@ fn page_key(asked: &FindValue, found: &Found) -> Option<(bool, NodeId)> {
 
 /// A request, and an answer that may be given to it.
 pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Sockets>)> {
-    let pong = (any::<u64>(), address(family)).prop_map(|(unix, observed)| {
+    let version = option::of(any::<u8>().prop_map(|minor| format!("0.{minor}.0")));
+    let pong = (any::<u64>(), address(family), version).prop_map(|(unix, observed, version)| {
         let unix = UnixTime::from_secs(unix);
-        (Request::Ping, Response::Pong { unix, observed })
+        (
+            Request::Ping,
+            Response::Pong {
+                unix,
+                observed,
+                version,
+            },
+        )
     });
     let peer_record = option::of(record(Kind::Mutable));
     let nodes = (key(), peer_record, contacts(family)).prop_map(|(target, peer_record, closer)| {

@@ -197,9 +197,10 @@ proptest! {
     fn answers_have_the_same_bytes((_, response) in exchange(Family::V4)) {
         let frame = codec().encode_response(NOW, &response).unwrap();
         match &response {
-            Response::Pong { unix, observed } => {
+            Response::Pong { unix, observed, version } => {
+                let extensions = version.iter().map(|version| (3, version.as_bytes().to_vec())).collect();
                 let observed = observed.0.iter().map(v4).collect();
-                oracle!(&frame, (u64, Vec<V4>, Extensions), (unix.as_secs(), observed, none()));
+                oracle!(&frame, (u64, Vec<V4>, Extensions), (unix.as_secs(), observed, extensions));
             }
             Response::Nodes { closer, peer_record } => {
                 let extensions = peer_record.iter().map(|peer_record| (1, peer_record.as_bytes().to_vec())).collect();

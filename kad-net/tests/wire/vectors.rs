@@ -252,9 +252,10 @@ fn offer() -> Request {
 
 /// Each answer of the document, and what was asked.
 fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
-    let pong = |unix, socket: &str| Response::Pong {
+    let pong = |unix, socket: &str, version: Option<&str>| Response::Pong {
         unix: UnixTime::from_secs(unix),
         observed: contact(1, &[socket]).address,
+        version: version.map(Into::into),
     };
     let values = |found, next, closer| Response::Values { found, next, closer };
     let target = immutable_key(Content::PLAIN, b"hello");
@@ -287,8 +288,16 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
     let here = provider(Some(b"here"));
     let next = Some(here.slot().provider);
     vec![
-        ("pong, IPv4", Request::Ping, pong(1_800_000_000, "192.0.2.1:4000")),
-        ("pong, IPv6", Request::Ping, pong(250, "[2001:db8::1]:65535")),
+        (
+            "pong, IPv4",
+            Request::Ping,
+            pong(1_800_000_000, "192.0.2.1:4000", None),
+        ),
+        (
+            "pong, IPv6",
+            Request::Ping,
+            pong(250, "[2001:db8::1]:65535", Some("0.4.0")),
+        ),
         (
             "nodes",
             Request::FindNode {

@@ -69,7 +69,9 @@ impl Builder {
     ) -> Result<Node<T::Address>, SpawnError> {
         let (id, network) = (keypair.node_id(), self.network_id());
         let rules = Rules::new(network, &self.parameters);
-        let codec = Codec::new(rules, Scope::Any).with_external_address(self.external_address);
+        let codec = Codec::new(rules, Scope::Any)
+            .with_external_address(self.external_address)
+            .with_software_version(env!("CARGO_PKG_VERSION"));
         let addresses = Arc::new(AddressFilter::new(self.scope));
         let initial_mode = initial_mode(self.mode, reachability.as_ref());
         let config = Arc::new(self.core_config(initial_mode)?);

@@ -15,10 +15,10 @@ use super::Builder;
 use crate::files::purge::purge;
 use crate::members::entries::Entries;
 use crate::members::join_file::JoinFile;
-use crate::storage::data_directory::DataDirectory;
+use crate::storage::data_directory::{DataDirectory, RECORDS_FILE};
 use crate::storage::policy::Policy;
 use crate::storage::saved_state::SavedState;
-use crate::storage::{Storage, adoption};
+use crate::storage::{Storage, adoption, shared};
 use crate::{Mode, SpawnError, private};
 
 /// A store that belongs to the starting node.
@@ -65,7 +65,7 @@ impl Builder {
             .files
             .as_ref()
             .filter(|_| backend.is_none())
-            .map(|files| files.path("records.redb"));
+            .map(|files| files.path(RECORDS_FILE));
         let has_shared_set = self.membership.is_some();
         let (join_file, may_reassign) = (self.membership.clone(), self.reassign_store);
         let membership = self.membership.as_ref().map(JoinFile::membership);
@@ -95,6 +95,11 @@ impl Builder {
             let reader = store.reader();
             if let (Some(file), Some(membership)) = (&join_file, &membership) {
                 adoption::adopt(&mut store, file, &rules)?;
+// A node has to start on a full disk.
+if let Err(error) = shared::apply_unread(&mut store) {
+store.roll_back();
+tracing::warn!(%error, "entries that an earlier version could not read were not applied; the next start tries again");
+}
                 // The revocations apply before the transport accepts a connection.
                 reader.read_meta(|meta| Entries::load(meta, membership))?;
             }

@@ -18,7 +18,6 @@ const VERSION: u32 = 1;
 const MAX_CONTACTS: usize = 1024;
 
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Snapshot {
     version: u32,
     network: String,
@@ -26,7 +25,6 @@ struct Snapshot {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 struct SavedContact {
     id: String,
     addresses: Vec<SocketAddr>,

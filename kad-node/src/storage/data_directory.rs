@@ -3,8 +3,12 @@
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
+use kad_store::RedbBackend;
+
 use crate::error::SpawnError;
 use crate::private;
+
+pub(crate) const RECORDS_FILE: &str = "records.redb";
 
 /// A directory, locked for one node until this value is dropped.
 pub(crate) struct DataDirectory {
@@ -29,10 +33,14 @@ impl DataDirectory {
         options.create(true).truncate(false).write(true);
         let lock = private::open(&mut options, &path.join("lock")).map_err(failed)?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self {
-                path: path.to_owned(),
-                lock,
-            }),
+            Ok(()) => {
+                let directory = Self {
+                    path: path.to_owned(),
+                    lock,
+                };
+                RedbBackend::check_release(&directory.path(RECORDS_FILE))?;
+                Ok(directory)
+            }
             Err(TryLockError::WouldBlock) => Err(SpawnError::InUse {
                 path: path.to_owned(),
             }),

@@ -12,6 +12,12 @@ use tokio::sync::{broadcast, watch};
 
 use super::pins::{PAGE_SIZE, UNRETAINED, additions};
 
+/// The prefix of the rows with the entries that could not be read. The key of the entry follows.
+const UNREAD: &[u8] = b"shared/unread/";
+
+/// The largest entries then take 16 MiB.
+const UNREAD_PER_COMMIT: usize = 64;
+
 /// A part of the shared set, with its number in entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Collection {
@@ -82,30 +88,64 @@ impl SharedState {
     }
 }
 
-/// Derives the rows of an entry. Idempotent. An entry that this version cannot read has no rows, but is stored and passed on.
+/// Derives the rows of an entry. Idempotent. An entry that this release cannot read is stored and passed on, and waits for
+/// [`apply_unread`] of a later release.
 pub(super) fn apply(store: &mut Store, entry: &Record) -> Result<Option<Applied>, StoreError> {
-    let value = entry.value();
+    // The next call of `guard_deletion` finds out whether the entry has pinned a new file.
+    store.suspend_deletion(true);
+    store.update_meta(|meta| {
+        let applied = derive_rows(meta, entry.key(), &entry.value())?;
+        if applied.is_none() {
+            meta.insert([UNREAD, &entry.key().to_bytes()].concat(), entry.value().to_vec());
+        }
+        Ok(applied)
+    })
+}
+
+/// Applies the entries that an earlier release has stored but could not read, as repair does not fetch them again. Blocks.
+pub(crate) fn apply_unread(store: &mut Store) -> Result<(), StoreError> {
+    let mut after = None::<Bytes>;
+    loop {
+        let page = store.update_meta(|meta| meta.list(UNREAD, after.as_deref(), UNREAD_PER_COMMIT))?;
+        if page.is_empty() {
+            return Ok(());
+        }
+        store.update_meta(|meta| {
+            for (row, value) in &page {
+                if let Some(&key) = row.last_chunk()
+                    && derive_rows(meta, Key::from_bytes(key), value)?.is_some()
+                {
+                    meta.remove([UNREAD, row].concat());
+                }
+            }
+            Ok(())
+        })?;
+        store.flush()?;
+        after = page.last().map(|(row, _)| row.clone());
+    }
+}
+
+/// Returns `None`, and writes nothing, if this release cannot read the entry.
+fn derive_rows(meta: &mut Meta<'_>, key: Key, value: &[u8]) -> Result<Option<Applied>, StoreError> {
     let Some(&collection) = value
         .first()
         .and_then(|number| Collection::EACH.get(usize::from(*number)))
     else {
         return Ok(None);
     };
-    // The next call of `guard_deletion` finds out whether the entry has pinned a new file.
-    store.suspend_deletion(true);
-    let files = store.update_meta(|meta| match collection {
+    let files = match collection {
         Collection::Pins => match serde_json::from_slice(&value[1..]) {
-            Ok(edit) => additions::apply(meta, entry.key(), edit),
-            Err(_) => Ok(Vec::new()),
+            Ok(edit) => additions::apply(meta, key, edit)?,
+            Err(_) => return Ok(None),
         },
         _ => {
             meta.insert(
-                [&collection.prefix()[..], &entry.key().to_bytes()].concat(),
+                [&collection.prefix()[..], &key.to_bytes()].concat(),
                 value[1..].to_vec(),
             );
-            Ok(Vec::new())
+            Vec::new()
         }
-    })?;
+    };
     Ok(Some(Applied { collection, files }))
 }
 

@@ -25,6 +25,7 @@ fn answer_from_the_future(node: &Arc<QuicTransport>) {
                     let pong = Response::Pong {
                         unix: now() + AHEAD,
                         observed: inbound.from.address.clone(),
+                        version: None,
                     };
                     codec().encode_response(now(), &pong).unwrap()
                 }

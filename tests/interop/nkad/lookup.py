@@ -135,7 +135,8 @@ class Client:
             record = records.verify(item, self.network, int(time.time()))
         except records.Refused as refused:
             depends_on_clock = refused.reason in (records.Refusal.EXPIRED, records.Refusal.FROM_THE_FUTURE)
-            if depends_on_clock or question.record_kind == RecordKind.PROVIDER:
+            is_unknown = refused.reason in (records.Refusal.UNKNOWN_VERSION, records.Refusal.UNKNOWN_KIND)
+            if depends_on_clock or is_unknown or question.record_kind == RecordKind.PROVIDER:
                 return None
             raise BadAnswer(f"a record that does not verify: {refused}") from refused
         if record.KIND != question.record_kind or record.key != question.key:

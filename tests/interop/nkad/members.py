@@ -27,14 +27,15 @@ class Certificate:
     @classmethod
     def parse(cls, data: bytes) -> Certificate:
         """Ignores the bytes after the certificate."""
-        return cls(data[:32], data[32:96], data[96 : 130 + data[129]])
+        extension = 130 + data[129]
+        return cls(data[:32], data[32:96], data[96 : extension + 1 + data[extension]])
 
     def __bytes__(self) -> bytes:
         return self.key + self.signature + self.attributes
 
     @property
     def name(self) -> str:
-        return self.attributes[34:].decode()
+        return self.attributes[34 : 34 + self.attributes[33]].decode()
 
     @property
     def concealed(self) -> bytes:

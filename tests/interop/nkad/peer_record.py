@@ -71,7 +71,7 @@ class PeerRecord:
         if source.left:
             raise Malformed(f"{source.left} bytes are left over")
         return PeerRecord(
-            [(CandidateKind(kind), socket) for kind, socket in listed if kind in set(CandidateKind)],
+            [(CandidateKind(kind), socket) for kind, socket in listed if socket and kind in set(CandidateKind)],
             NatClass(nat) if nat in set(NatClass) else NatClass.UNKNOWN,
             relays,
             bool(flags & SERVES),

@@ -67,7 +67,7 @@ class Network:
 
     @property
     def alpn(self) -> str:
-        return "nkad/8/" + self.digest[:8].hex()
+        return "nkad/9/" + self.digest[:8].hex()
 
 
 class Identity:

@@ -6,6 +6,7 @@ its elements are read, and a frame must be filled exactly.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
@@ -36,6 +37,7 @@ MAX_PEER_RECORD_BYTES = 2048
 
 EXTENSION_PEER_RECORD = 1
 EXTENSION_EXTERNAL_ADDRESS = 2
+EXTENSION_SOFTWARE_VERSION = 3
 
 
 class Malformed(Exception):
@@ -176,19 +178,21 @@ class Socket:
         to.number(self.port)
 
     @staticmethod
-    def read(source: Reader) -> Socket:
+    def read(source: Reader) -> Socket | None:
+        """Returns None for a socket of a later release."""
         match source.u32():
             case 0:
                 ip = IPv4Address(source.fixed(4))
             case 1:
                 ip = IPv6Address(source.fixed(16))
-            case other:
-                raise Malformed(f"{other} is no variant of a socket")
+            case _:
+                source.list_of_bytes(MAX_FRAME)
+                return None
         return Socket(ip, source.u16())
 
 
 Address = tuple[Socket, ...]
-SMALLEST_SOCKET = 1 + 4 + 1
+SMALLEST_SOCKET = 1 + 1
 SMALLEST_CONTACT = 32 + 1
 SMALLEST_FOUND = 1 + 1 + 1
 SMALLEST_ENTRY = 1 + 1 + 1
@@ -219,7 +223,7 @@ def write_address(to: Writer, address: Address) -> None:
 
 
 def read_address(source: Reader) -> Address:
-    return tuple(source.list(MAX_SOCKETS, SMALLEST_SOCKET, lambda: Socket.read(source)))
+    return tuple(filter(None, source.list(MAX_SOCKETS, SMALLEST_SOCKET, lambda: Socket.read(source))))
 
 
 @dataclass(frozen=True)
@@ -392,6 +396,7 @@ class Pong:
     KIND: ClassVar[int] = 0x81
     unix: int
     observed: Address
+    version: str | None = None
 
     def write(self, to: Writer) -> None:
         to.number(self.unix)
@@ -403,6 +408,14 @@ class Pong:
         if not pong.observed:
             raise Malformed("a PONG without an address")
         return pong
+
+    @property
+    def extensions(self) -> dict[int, bytes]:
+        return {} if self.version is None else {EXTENSION_SOFTWARE_VERSION: self.version.encode()}
+
+    def with_extensions(self, known: dict[int, bytes]) -> Pong:
+        version = known.get(EXTENSION_SOFTWARE_VERSION, b"")
+        return replace(self, version=version.decode() if re.fullmatch(rb"[!-~]{1,32}", version) else None)
 
 
 @dataclass(frozen=True)
@@ -835,7 +848,7 @@ def read_extensions(source: Reader) -> dict[int, bytes]:
         number = source.u16()
         content = source.list_of_bytes(MAX_EXTENSION_BYTES - payload)
         payload += len(content)
-        if number == EXTENSION_PEER_RECORD:
+        if number in (EXTENSION_PEER_RECORD, EXTENSION_SOFTWARE_VERSION):
             if number in known:
                 raise Malformed("an extension is there twice")
             known[number] = content

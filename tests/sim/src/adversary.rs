@@ -92,6 +92,7 @@ impl Adversary for Lying {
             Request::Ping => Response::Pong {
                 unix: view.unix,
                 observed: from.address,
+                version: None,
             },
             Request::FindNode { target, .. } => Response::Nodes {
                 closer: lie(*target),

@@ -332,9 +332,10 @@ mod tests {
                 .collect()
         };
         match response {
-            Response::Pong { unix, observed } => Response::Pong {
+            Response::Pong { unix, observed, .. } => Response::Pong {
                 unix,
                 observed: socket(observed),
+                version: None,
             },
             Response::Nodes { closer, peer_record } => Response::Nodes {
                 closer: all(closer),
@@ -430,6 +431,7 @@ mod tests {
             Response::Pong {
                 unix: NOW,
                 observed: SimAddress::new(5, Site::Private),
+                version: None,
             },
             Response::Nodes {
                 closer: Vec::new(),

@@ -134,6 +134,7 @@ impl Harness {
                             Response::Pong {
                                 unix: self.now.unix,
                                 observed: 0,
+                                version: None,
                             },
                         ),
                         Request::Store { .. } => (

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::wire::body::{BodyReader, BodyWriter};
 use crate::wire::peer_record::{read_candidates, write_candidates};
-use crate::wire::{DecodeError, EncodeError, Scope, read_socket, write_socket};
+use crate::wire::{DecodeError, EncodeError, Scope, read_known_socket, read_socket, write_socket};
 
 /// Enough for all answers except CANDIDATES.
 const SIZE_HINT: usize = 64;
@@ -52,8 +52,7 @@ impl NatResponse {
                     is_server: read_flag(&mut body)?,
                     relays: read_flag(&mut body)?,
                     other_address: body.finish_with([EXTENSION_OTHER_ADDRESS])?[0]
-                        .map(read_other_address)
-                        .transpose()?,
+                        .map_or(Ok(None), read_other_address)?,
                 });
             }
             kind::RESERVE => Self::Reserved {
@@ -129,9 +128,9 @@ fn encode(answer: &NatResponse, asked: u8) -> Result<Bytes, EncodeError> {
     body.finish()
 }
 
-fn read_other_address(part: &[u8]) -> Result<SocketAddr, DecodeError> {
+fn read_other_address(part: &[u8]) -> Result<Option<SocketAddr>, DecodeError> {
     let mut reader = BodyReader::new(part);
-    let other_address = read_socket(&mut reader)?;
+    let other_address = read_known_socket(&mut reader)?;
     match reader.rest() {
         [] => Ok(other_address),
         _ => Err(DecodeError::TrailingBytes),

@@ -148,10 +148,10 @@ fn integers_options_and_variants_that_are_none_are_refused() {
     assert_eq!(find_value(0, 3, 0, 0), Err(DecodeError::UnknownValue("want")));
     assert_eq!(find_value(0, 0, 255, 0), Err(DecodeError::Body));
     assert_eq!(find_value(0, 0, 0, 2), Err(DecodeError::Body));
-    // A socket of neither family.
+    // A socket of neither family is skipped, which leaves no observed address.
     assert_eq!(
-        answer(&[1, 0x81, 0, 0, 1, 2, 1, 2, 3, 4, 80, 0], &Request::Ping),
-        Err(DecodeError::Body)
+        answer(&[1, 0x81, 0, 0, 1, 2, 4, 2, 3, 4, 80, 0], &Request::Ping),
+        Err(DecodeError::BadAddress)
     );
 }
 

@@ -12,10 +12,12 @@ use etcetera::BaseStrategy as _;
 use kad_node::SpawnError;
 use kad_node::api::types::Code;
 use kad_node::atomic_file::{self, Existing};
+use kad_store::{RedbBackend, StoreError};
 use nix::unistd::Uid;
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 use tokio::time::sleep;
 
+use crate::external_store::RECORDS_FILE;
 use crate::failure::Failure;
 use crate::system_service;
 
@@ -116,6 +118,7 @@ impl DataDirectory {
     }
 
     /// Creates the directory, and opens a socket that only this user can connect to, and the group of the system service.
+    /// Refuses the directory of an incompatible release, before the caller writes its other files.
     pub(crate) fn listen(&self) -> Result<(UnixListener, SocketGuard), SpawnError> {
         let failed = |source| SpawnError::Data {
             path: self.path.clone(),
@@ -126,11 +129,13 @@ impl DataDirectory {
             .mode(0o700)
             .create(&self.path)
             .map_err(failed)?;
+        let lock_path = self.path.join(SOCKET_LOCK);
+        let had_lock = lock_path.exists();
         let lock = File::options()
             .create(true)
             .append(true)
             .mode(0o600)
-            .open(self.path.join(SOCKET_LOCK))
+            .open(&lock_path)
             .map_err(failed)?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => SpawnError::InUse {
@@ -142,7 +147,19 @@ impl DataDirectory {
             path: self.socket(),
             _lock: lock,
         };
-        Ok((self.bind().map_err(failed)?, guard))
+        let listener = self.bind().map_err(failed)?;
+        self.check_release().inspect_err(|_| {
+            if !had_lock {
+                // An empty file that stays does no harm.
+                let _ = fs::remove_file(&lock_path);
+            }
+        })?;
+        Ok((listener, guard))
+    }
+
+    /// Fails if the store in the directory belongs to an incompatible release.
+    pub(crate) fn check_release(&self) -> Result<(), StoreError> {
+        RedbBackend::check_release(&self.path.join(RECORDS_FILE))
     }
 
     fn bind(&self) -> io::Result<UnixListener> {

@@ -31,6 +31,9 @@ pub(crate) fn read(given: Option<&Path>, data: Option<&DataDirectory>) -> Result
         return Ok(None);
     };
     JoinFile::read(path).map(Some).map_err(|error| {
+        if let Some(Err(cause)) = data.map(DataDirectory::check_release) {
+            return cause.into();
+        }
         Failure::unreadable(path.display(), error)
             .with_hint("give --join the file that 'kad-node member add NAME' prints on a member")
     })

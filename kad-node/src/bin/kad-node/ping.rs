@@ -32,6 +32,7 @@ pub(crate) struct Args {
 struct Pinged {
     #[serde(flatten)]
     contact: Contact,
+    version: Option<String>,
     round_trip_ms: f64,
     observed: Vec<std::net::SocketAddr>,
     clock_difference_s: i64,
@@ -117,6 +118,7 @@ async fn ping(node: &Node, peer: &Peer) -> CommandResult {
     };
     let pinged = Pinged {
         contact: Contact::from(&contact),
+        version: pong.version,
         round_trip_ms: millis(pong.rtt),
         observed: pong.observed.sockets().to_vec(),
         clock_difference_s: pong
@@ -130,6 +132,7 @@ async fn ping(node: &Node, peer: &Peer) -> CommandResult {
     let mut text = Columns::new();
     text.field("node id", contact.id);
     text.field("address", contact.address);
+    text.field("version", pinged.version.as_deref().unwrap_or("unknown"));
     text.field("round trip", format!("{} ms", pinged.round_trip_ms));
     text.field("observed", pong.observed);
     text.field("clock", format!("offset {:+} s", pinged.clock_difference_s));

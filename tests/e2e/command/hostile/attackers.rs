@@ -72,6 +72,7 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
             Request::Ping => Response::Pong {
                 unix,
                 observed: QuicAddress::from(SocketAddr::from(([127, 0, 0, 1], 1))),
+                version: None,
             },
             Request::FindNode { .. } => Response::Nodes {
                 closer,
@@ -145,7 +146,7 @@ impl Clients {
         number: u64,
         to: &Contact<QuicAddress>,
     ) -> Result<quinn::Connection, quinn::ConnectionError> {
-        let mut config = nodes::client(Some(&key(number)), &format!("nkad/8/{}", network()));
+        let mut config = nodes::client(Some(&key(number)), &format!("nkad/9/{}", network()));
         config.transport_config(self.transport.clone());
         let address = kad_net::WireAddress::sockets(&to.address)[0];
         self.endpoint.connect_with(config, address, "nkad").unwrap().await

@@ -44,6 +44,11 @@ impl From<JoinError> for Failure {
 
 impl From<SpawnError> for Failure {
     fn from(error: SpawnError) -> Self {
+        if let SpawnError::Store(error @ (StoreError::ObsoleteFormat | StoreError::NewerFormat { .. })) =
+            error
+        {
+            return error.into();
+        }
         let hint = match &error {
             SpawnError::InUse { .. } => "; give another directory with --data",
             SpawnError::Bind(_) => "; give another address with --listen (port 0 is any free port)",
@@ -74,6 +79,10 @@ impl From<kad_store::StoreError> for Failure {
             kad_store::StoreError::NeedsBucket => failure.with_hint(
                 "give its bucket with --object-store, or to 'store copy' with --from-object-store",
             ),
+StoreError::ObsoleteFormat => Self::usage(error.to_string())
+.with_hint("fetch your files with the old version, and store them in a new data directory (--data) or database")
+.with_hint("to keep the node id, copy the file 'key' into the new directory"),
+StoreError::NewerFormat { .. } => Self::usage(error.to_string()).with_hint("install the newer version again, or restore a backup from before the upgrade"),
             _ => failure,
         }
     }

@@ -1,0 +1,112 @@
+"""Turns the copy of the tree in the current directory into a made-up next release, which adds to every format."""
+
+import sys
+import tomllib
+from pathlib import Path
+
+
+def replace(file: str, old: str, new: str) -> None:
+    text = Path(file).read_text()
+    if old not in text:
+        sys.exit(f"error: {file} no longer contains {old!r}\nhint: update tests/upgrade/next_release.py")
+    Path(file).write_text(text.replace(old, new))
+
+
+def insert_after(file: str, anchor: str, code: str) -> None:
+    replace(file, anchor, anchor + code)
+
+
+def versions() -> None:
+    version = tomllib.loads(Path("Cargo.toml").read_text())["workspace"]["package"]["version"]
+    insert_after("Cargo.toml", f'\nversion = "{version}', "+next")
+    insert_after("kad-net/src/quic/tls.rs", "const VERSIONS: &[u32] = &[", "999, ")
+
+
+def fields_and_sockets() -> None:
+    """Each frame, introduction, certificate and join file gets a field, and each address a socket of a new kind."""
+    replace(
+        "kad-core/src/wire/body.rs",
+        "self.count(extensions.iter().flatten().count())?;",
+        'self.count(extensions.iter().flatten().count() + 1)?; self.value(&99_u16)?; self.bytes(b"next")?;',
+    )
+    insert_after(
+        "kad-core/src/wire/address.rs",
+        "sockets: &[SocketAddr]) -> Result<(), EncodeError> {",
+        """if sockets.len() < MAX_SOCKETS {
+            body.count(sockets.len() + 1)?;
+            body.value(&99_u32)?;
+            body.bytes(b"next.onion")?;
+            return sockets.iter().try_for_each(|socket| write_socket(body, *socket));
+        }""",
+    )
+    insert_after("kad-net/src/quic/admission.rs", 'env!("CARGO_PKG_VERSION").bytes()', r'.chain(*b"\0next")')
+    replace("kad-net/src/membership/certificate.rs", "extension: Vec::new()", 'extension: b"next".to_vec()')
+    insert_after("kad-node/src/members/join_file.rs", "struct Fields {", "next: Option<u8>,")
+    insert_after("kad-node/src/members/join_file.rs", "copies: file.copies,", "next: Some(1),")
+
+
+def records() -> None:
+    """Each member sends a record of a new content and class to all members every second, and prints its key."""
+    record = "kad-core/src/record.rs"
+    insert_after(record, "\n    Shared,", "\n/// The class of the new records.\nNext,")
+    replace(record, "EACH: [Self; 3]", "EACH: [Self; 4]")
+    insert_after(record, "[Self::All, Self::Chunk, Self::Shared", ", Self::Next")
+    insert_after(record, "Self::All | Self::Shared", " | Self::Next")
+    insert_after(record, "Self::SHARED => 3,", "Self::Plain(ReplicaClass::Next) => 99,")
+    insert_after(record, "3 => Some(Self::SHARED),", "99 => Some(Self::Plain(ReplicaClass::Next)),")
+    insert_after(
+        "kad-node/src/members/upkeep.rs",
+        "() = connect => {}",
+        """() = async {
+            let content = kad_core::raw::Content::Plain(kad_core::raw::ReplicaClass::Next);
+            loop {
+                sleep(Duration::from_secs(1)).await;
+                let now = kad_core::UnixTime::system();
+                let (value, expiry) = (format!("next {now:?}"), now + Duration::from_secs(86_400));
+                let record = kad_core::Record::with_content(content, value.as_bytes(), expiry, node.rules(), now);
+                let options = crate::PutOptions::default().min_copies(Some(1)).wait_for_all(true);
+                if node.store(record.clone().unwrap(), options).await.is_ok() {
+                    eprintln!("{}", format!("next record {}", record.unwrap().key()));
+                }
+            }
+        } => {}""",
+    )
+
+
+def shared_set() -> None:
+    """Pins with the label `next-only` are entries of a new collection."""
+    shared = "kad-node/src/storage/shared.rs"
+    replace(shared, "&[self as u8]", '&[if payload.windows(9).any(|it| it == b"next-only") { 99 } else { self as u8 }]')
+    replace(shared, "usize::from(*number)", "if *number == 99 { 3 } else { usize::from(*number) }")
+
+
+def store() -> None:
+    """Each entry gets a leading byte, so a row that is migrated twice or never is unreadable. Pages are slow."""
+    layout = "kad-store/src/layout.rs"
+    insert_after(layout, "Vec::with_capacity(ENTRY_BYTES);", "bytes.put_u8(0);")
+    insert_after(
+        layout,
+        "fn from_bytes(mut bytes: &[u8]) -> Result<Self, StoreError> {",
+        "take::<1>(&mut bytes)?; assert_eq!(bytes.len(), ENTRY_BYTES);",
+    )
+    replace(
+        "kad-store/src/format.rs",
+        "];\n\n/// The format that this release writes.",
+        """|backend, position| {
+            eprintln!("migrating a page");
+            std::thread::sleep(std::time::Duration::from_millis(50));
+            let mut rows = backend.range(Table::Entries, position..&[u8::MAX; 74][..], 17)?.into_iter();
+            let changes = rows.by_ref().take(16).map(|(key, value)| Change {
+                table: Table::Entries,
+                key,
+                value: Some([&[0], &value[..]].concat().into()),
+            });
+            Ok((changes.collect(), rows.next().map(|(key, _)| key)))
+        }];""",
+    )
+
+
+if Path(".git").exists():
+    sys.exit("error: this script changes the sources\nhint: run it in a copy of the tree, as `.ci/long upgrade` does")
+for change in (versions, fields_and_sockets, records, shared_set, store):
+    change()
