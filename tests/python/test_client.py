@@ -72,6 +72,23 @@ async def test_files_arrive_whole_and_in_ranges(a, b, tmp_path):
         await b.get("0" * 64)
 
 
+async def test_an_empty_path_is_not_the_current_directory(a, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for call in (a.put_path, Node.start):
+        with pytest.raises(kad.InvalidRequest, match="empty"):
+            await call("")
+
+
+async def test_the_text_of_a_secret_file_is_a_secret(a, tmp_path):
+    secret = "ab" * 32 + "\n"
+    (tmp_path / "note").write_bytes(b"hello")
+    file, directory = await a.put(b"hello", secret=secret), await a.put_path(tmp_path, secret=secret)
+    assert directory.secret == secret.strip()
+    assert await a.get(f"{file.key}#{secret}") == b"hello"
+    await a.extract(f"{directory.key}#{secret}", tmp_path / "copy")
+    assert (tmp_path / "copy/note").read_bytes() == b"hello"
+
+
 async def test_directories_have_the_key_of_the_command_and_keep_odd_names(a, b, tmp_path, monkeypatch):
     monkeypatch.setattr("nautilus_kad._files.PAGE", 2)
     tree, names = tmp_path / "tree", ["a b#?%41", "z", os.fsdecode(b"\xff")]

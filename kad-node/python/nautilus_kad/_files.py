@@ -23,7 +23,7 @@ def _split(reference: str, path: str) -> tuple[str, str | None, str]:
     head, *names = f"{reference}/{path}".split("/")
     file, has_secret, secret = head.partition("#")
     escaped = "".join(f"/{quote(os.fsencode(name))}" for name in names if name not in ("", "."))
-    return segment(file), secret if has_secret else None, escaped
+    return segment(file), secret.strip() if has_secret else None, escaped
 
 
 def _whole(reference: str) -> str:
@@ -85,7 +85,7 @@ class Files:
             TooFewCopies, NoSpace: If the network has not taken the file.
         """
         query = dict(label=label, name=name, keep=keep, ttl=ttl, encrypt=encrypt, min_copies=min_copies, local=local)
-        return await self._upload(data, query, {"Kad-Secret": secret})
+        return await self._upload(data, query, {"Kad-Secret": secret and secret.strip()})
 
     async def put_path(
         self,
@@ -105,7 +105,9 @@ class Files:
         The program packs a directory, which so gets the same key as with `kad-node put`. A node that is attached by
         URL takes a directory only as a ZIP file.
         """
-        path = Path(path).absolute()
+        if path == "":
+            raise invalid("the path is empty", 'write "." to store the current directory')
+        path, secret = Path(path).absolute(), secret and secret.strip()
         if label is None and name is None and ttl is None:
             label = os.fsencode(path.name).decode(errors="replace")
         query: dict[str, object] = dict(label=label, name=name, keep=keep, ttl=ttl, min_copies=min_copies, local=local)
@@ -176,7 +178,8 @@ class Files:
         The program does this, with the checks of `kad-node get --extract`. It cannot for a node attached by URL.
         """
         data = self._client.directory("extract a directory", "download() fetches it as a ZIP file").path
-        await run_command("get", data, ["-", *flags(extract=Path(destination))], f"{reference}/{path}/")
+        file, _, inner = f"{reference}/{path}/".partition("/")
+        await run_command("get", data, ["-", *flags(extract=Path(destination))], f"{file.strip()}/{inner}")
 
     async def ls(self, reference: str, path: str = "") -> list[Entry]:
         """Lists a directory, or its subdirectory `path`, by name."""

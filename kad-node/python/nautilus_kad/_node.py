@@ -99,6 +99,8 @@ class Node(Files, Services):
         async def open_node() -> Node:
             if isinstance(options, str):
                 raise invalid("options must be a list", 'write options=["--max-storage", "5GB"]')
+            if data == "":
+                raise invalid("data is an empty path", "give a directory, or None for a temporary node")
             addresses = listen or (_any_port() if data is None and (bootstrap or network or join) else ())
             arguments = flags(listen=addresses, bootstrap=bootstrap, network=network, join=join and Path(join))
             daemon = Daemon(None if data is None else Path(data).expanduser().absolute(), [*arguments, *options])
