@@ -95,11 +95,11 @@ impl Builder {
             let reader = store.reader();
             if let (Some(file), Some(membership)) = (&join_file, &membership) {
                 adoption::adopt(&mut store, file, &rules)?;
-// A node has to start on a full disk.
-if let Err(error) = shared::apply_unread(&mut store) {
-store.roll_back();
-tracing::warn!(%error, "entries that an earlier version could not read were not applied; the next start tries again");
-}
+                // A node has to start on a full disk.
+                if let Err(error) = shared::apply_unread(&mut store) {
+                    store.roll_back();
+                    tracing::warn!(%error, "entries that an earlier version could not read wait for the next start");
+                }
                 // The revocations apply before the transport accepts a connection.
                 reader.read_meta(|meta| Entries::load(meta, membership))?;
             }

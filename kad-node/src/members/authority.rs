@@ -77,6 +77,9 @@ pub enum MemberError {
     /// This node is revoked, so no member would get the change.
     #[error("this member was revoked")]
     Revoked,
+    /// The key in a join file is revoked.
+    #[error("the key in this join file was revoked")]
+    RevokedFile,
     /// The key is not the authority of this network.
     #[error("this key is not the authority of the network {0}")]
     WrongAuthority(MemberName),
@@ -130,9 +133,11 @@ impl Members<'_> {
     /// Checks that this node can be started again with `file` as its membership, and keep its store.
     ///
     /// # Errors
-    /// [`MemberError::AlreadyAMember`] if the node is a member with another name or network.
+    /// [`MemberError::AlreadyAMember`] if the node is a member with another name or network, or
+    /// [`MemberError::RevokedFile`].
     pub fn check_join(&self, file: &JoinFile) -> Result<(), MemberError> {
         match &self.node.inner.join_file {
+            _ if self.is_revoked(file.certificate().id()) => Err(MemberError::RevokedFile),
             Some(own) if !file.can_replace(own) => Err(MemberError::AlreadyAMember(own.network.clone())),
             _ => Ok(()),
         }

@@ -117,6 +117,14 @@ impl JoinFile {
         &self.keypair
     }
 
+    /// Whether the member of the other file was revoked before this file was made.
+    #[must_use]
+    pub fn supersedes(&self, other: &Self) -> bool {
+        self.revocations
+            .iter()
+            .any(|revocation| revocation.id() == other.certificate().id())
+    }
+
     /// The id of the network. Handshakes and mDNS show a part of it, so it does not depend on the network's name.
     #[must_use]
     pub fn network_id(&self) -> NetworkId {

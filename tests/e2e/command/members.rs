@@ -198,3 +198,34 @@ fn mistakes_are_refused_and_change_nothing() {
             .contains("another network")
     );
 }
+
+#[test]
+fn joining_fails_with_a_file_that_is_in_use_or_revoked() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let server = Daemon::first_member(root, "server");
+    let (old, new, data) = (root.join("old.join"), root.join("new.join"), root.join("home"));
+    server.run(&["member", "add", "home", "--out", path(&old)]).text();
+    server.run(&["member", "revoke", "home"]).text();
+    server.run(&["member", "add", "home", "--out", path(&new)]).text();
+    let home = Daemon::start_in(&data, &["--join", path(&new)]);
+    assert!(home.run(&["status", "--wait"]).status.success());
+
+    let other = Daemon::start_in(&root.join("other"), &[]);
+    let reused = other.run(&["network", "join", path(&new)]);
+    assert!(
+        !reused.status.success() && reused.stderr.contains("one machine only"),
+        "{}",
+        reused.stderr
+    );
+
+    let join_again = || run(&["network", "join", path(&old), "--data", path(&data)]).failure(2);
+    assert!(join_again().contains("revoked"));
+    home.stop(Signal::SIGTERM);
+    assert!(join_again().contains("revoked"));
+    assert!(
+        run(&["run", "--join", path(&old), "--data", path(&data)])
+            .failure(2)
+            .contains("revoked")
+    );
+}

@@ -221,7 +221,11 @@ impl From<MemberError> for Problem {
             ),
             MemberError::AlreadyAMember(_) => (
                 Code::Conflict,
-                "for another network, give another directory with --data",
+                "for another network, give another directory with --data; after joining with the wrong file, see docs/installing.md",
+            ),
+            MemberError::RevokedFile => (
+                Code::Conflict,
+                "use the latest file of this member, or make a new file with 'kad-node member add'",
             ),
             MemberError::Revoked | MemberError::OwnRevocation => (
                 Code::Conflict,

@@ -109,7 +109,7 @@ impl Api {
             Problem::StoreFails(_) => STORE_REMEDY,
             Problem::NotJoined(error) => join_remedy(error),
             Problem::Revoked => {
-                "to join again, run 'kad-node member add' with this name on a member, and restart this node with --join FILE"
+                "to join again, run 'kad-node member add' with this name on a member, and 'kad-node network join FILE' here"
             }
             Problem::Leaving => "wait for 'kad-node leave' to end, or interrupt it",
             Problem::IncompletePins { error: None, .. } => {

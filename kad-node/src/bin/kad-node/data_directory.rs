@@ -235,6 +235,9 @@ impl DataDirectory {
                     "or use the system service with 'export KAD_DATA={}'",
                     system_service::DIRECTORY
                 )),
+                false if self.is_system() => {
+                    failure.with_hint("'sudo journalctl -u kad-node' shows why it has stopped")
+                }
                 false => failure,
             };
         }

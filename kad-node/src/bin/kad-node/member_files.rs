@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use kad_node::api::MEMBER_FILE;
+use kad_node::api::types::Problem;
 use kad_node::atomic_file::Existing;
-use kad_node::members::JoinFile;
+use kad_node::members::{JoinFile, MemberError};
 
 use crate::data_directory::{DataDirectory, user_path};
-use crate::failure::Failure;
+use crate::failure::{EXIT_USAGE, Failure};
 
 const AUTHORITY_FILE: &str = "authority.key";
 
@@ -37,6 +38,16 @@ pub(crate) fn read(given: Option<&Path>, data: Option<&DataDirectory>) -> Result
         Failure::unreadable(path.display(), error)
             .with_hint("give --join the file that 'kad-node member add NAME' prints on a member")
     })
+}
+
+/// Refuses a revoked file in place of its successor, whose key may have no other copy.
+pub(crate) fn check_not_superseded(file: &JoinFile, data: &DataDirectory) -> Result<(), Failure> {
+    match JoinFile::read(&data.path.join(MEMBER_FILE)) {
+        Ok(saved) if saved.supersedes(file) => {
+            Err(Failure::from(Problem::from(MemberError::RevokedFile)).with_status(EXIT_USAGE))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Keeps a copy of the join file for later starts.

@@ -11,7 +11,7 @@ use kad_node::api::types::{AUTHORITY_HEADER, Alive, Code, JoinQuery, NewNetworkQ
 use kad_node::members::{JoinFile, MemberError, MemberName};
 use kad_node::{Key, Keypair, Peer, SpawnError, identity};
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::arguments::NodeArgs;
 use crate::client::Client;
@@ -26,6 +26,10 @@ use crate::saved_network::SavedNetwork;
 /// The wait for a running node to stop and to open its socket again, and the interval at which that is checked.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The wait for a new member to contact its network, and for a refused member to stop.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
+const STOP_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -103,6 +107,7 @@ async fn join(path: &Path, data: &DataDirectory) -> CommandResult {
         {
             return Err(Problem::from(MemberError::AlreadyAMember(current.network)).into());
         }
+        member_files::check_not_superseded(&file, data)?;
         member_files::save(&file, data)?;
         format!("Start the node with '{}'.", data.run_command())
     } else {
@@ -115,6 +120,7 @@ async fn join(path: &Path, data: &DataDirectory) -> CommandResult {
             let body = serde_json::to_vec(&file).expect("a join file consists of numbers and text");
             client.put("/v1/network").query(&query).body(body).send().await?;
             wait_for_member(data, &id).await?;
+            check_admitted(&client).await?;
         }
         "The node is running as a member. 'kad-node member ls' shows which members it reaches.".to_owned()
     };
@@ -125,6 +131,22 @@ async fn join(path: &Path, data: &DataDirectory) -> CommandResult {
         json!({ "network": file.network.as_str(), "member": member.as_str() }),
         format!("{text}\n\n{next}"),
     ))
+}
+
+/// Fails if the node stops at its first contact, as it does if another process has its key.
+async fn check_admitted(client: &Client) -> Result<(), Failure> {
+    // The request ends after the first attempt to join. Its verdict does not matter here.
+    let _ = timeout(CONTACT_TIMEOUT, client.get("/v1/status").send()).await;
+    sleep(STOP_DELAY).await;
+    client.get("/v1/alive").send().await.map(drop).map_err(|_| {
+        Failure::new(
+            Code::NotRunning,
+            "the node has stopped after joining, and its log says why",
+        )
+        .with_hint(
+            "a join file is for one machine only; if another machine uses this file, see docs/installing.md",
+        )
+    })
 }
 
 /// Waits until the node has restarted as the member with this id.

@@ -153,6 +153,9 @@ impl Args {
             return Err(system_service::refuse_run(settings.join.as_deref()));
         }
         settings.membership = member_files::read(settings.join.as_deref(), data.as_ref())?;
+        if let (Some(file), Some(data)) = (&settings.membership, &data) {
+            member_files::check_not_superseded(file, data)?;
+        }
         ExternalStore::check(&settings)?;
         Ok(settings)
     }
