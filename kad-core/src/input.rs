@@ -202,7 +202,7 @@ pub enum Command<A> {
     /// Fetches the entries of the [shared set](ReplicaClass::Shared) that a peer has and this node lacks. It does not wait
     /// for a running repair. Ends in [`Event::Synchronized`](crate::raw::Event::Synchronized).
     Synchronize {
-        /// The peer.
+        /// The peer. A node never asks itself.
         contact: Contact<A>,
     },
 }

@@ -101,9 +101,10 @@ impl<A: Address> Kademlia<A> {
             Command::Forget { contact, id } => (self.single(contact, Request::Forget { id }), None),
             Command::CountCopies { pins_only: true } => (self.census(CensusGoal::CountPins), None),
             Command::CountCopies { pins_only: false } => (self.census(CensusGoal::Count), None),
-            Command::Synchronize { contact } => {
-                (Task::AntiEntropy(AntiEntropy::of_shared_set(contact)), None)
-            }
+            Command::Synchronize { contact } => (
+                Task::AntiEntropy(AntiEntropy::of_shared_set(self.local_id(), contact)),
+                None,
+            ),
         };
         self.start(Some(id), task, lookup);
     }

@@ -154,9 +154,10 @@ impl<A: Clone> AntiEntropy<A> {
         }
     }
 
-    /// Compares the shared set with one peer.
-    pub(crate) fn of_shared_set(peer: Contact<A>) -> Self {
-        Self::new(NetworkKind::Own, vec![vec![(peer, vec![Segment::SHARED])]], true)
+    /// Compares the shared set with one peer, unless that is the `local` node.
+    pub(crate) fn of_shared_set(local: NodeId, peer: Contact<A>) -> Self {
+        let round = (peer.id != local).then(|| (peer, vec![Segment::SHARED]));
+        Self::new(NetworkKind::Own, vec![Vec::from_iter(round)], true)
     }
 
     /// Adds rounds that run only if the earlier rounds transfer no record: their peers may all lie, or have no records.
@@ -351,7 +352,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let was_same = self.confirmed && end.stats.requests == 1;
         Some(Event::Synchronized(
-            end.with(self.is_complete().then_some(Synchronized { was_same })),
+            end.with(self.has_completed.then_some(Synchronized { was_same })),
         ))
     }
 
