@@ -97,7 +97,7 @@ def test_blocked_udp_is_reported_as_an_error(keys: Keys) -> None:
             with Connector(blocked.client, network.bootstrap, listener.id) as connector:
                 outcome = converse(connector, listener, 0)
             print(f"  connector without UDP: {outcome.reason}")
-            assert outcome.status == 2 and "UDP" in outcome.reason, f"exit status {outcome.status}: {outcome.reason}"
+            assert outcome.status == 2 and "UDP" in outcome.report["hint"], outcome
         with Listener(blocked.client, network.bootstrap, keys) as listener:
             with Connector(cone.client, network.bootstrap, listener.id) as connector:
                 outcome = converse(connector, listener, 0)
