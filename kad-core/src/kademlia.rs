@@ -79,6 +79,8 @@ pub struct Kademlia<A> {
     /// Until when small requests may have to wait behind large ones.
     uplink_busy_until: Instant,
     liveness: PeerCache<A, Liveness>,
+    /// Failures of contacts in the routing table since the last response of any peer.
+    consecutive_failures: u32,
     maintenance: Maintenance,
     replication: Replication,
     storing_nodes: StoringNodes<A>,
@@ -114,6 +116,7 @@ impl<A: Address> Kademlia<A> {
             uplink_progress: now.monotonic,
             uplink_busy_until: now.monotonic,
             liveness: PeerCache::new(),
+            consecutive_failures: 0,
             replication: Replication::new(&config, &mut rng, now.monotonic),
             maintenance: Maintenance::new(&config, &mut rng, now.monotonic),
             samples: Samples::new(),

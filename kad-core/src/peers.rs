@@ -95,6 +95,13 @@ impl<A: Address> PeerCache<A, Liveness> {
         })
     }
 
+    /// Clears the failures that an outage of this node explains. Failures at addresses that peers have named remain, as they
+    /// limit the dials that a liar can cause.
+    pub(crate) fn clear_failed_contacts(&mut self) {
+        self.0
+            .retain(|_, entry| matches!(entry.value, Liveness::Down { referrers } if !referrers.is_empty()));
+    }
+
     /// A message of a peer has arrived. A failure at another host still counts against the peers that named that host,
     /// or a liar could clear its failures with the keys of the ids that it made up.
     pub(crate) fn mark_alive(&mut self, peer: &Contact<A>, now: Instant) {

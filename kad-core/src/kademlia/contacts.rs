@@ -14,6 +14,10 @@ use crate::requests::{PendingRequest, RequestEnd};
 use crate::table::{InsertResult, RemoveResult, ReplaceReason};
 use crate::{Address, Contact, Duration, Instant, NodeId};
 
+/// Failures of contacts without any response in between, which indicate an outage of this node. A contact fails twice
+/// before it leaves the table, so dead peers cause this only if 8 of them are asked in a row.
+const OUTAGE_FAILURES: u32 = 16;
+
 impl<A: Address> Kademlia<A> {
     /// Updates the routing table for the sender of a request. An unknown server enters it after it has answered a PING.
     pub(super) fn on_sender(&mut self, from: &Contact<A>, client_mode: bool) {
@@ -57,6 +61,10 @@ impl<A: Address> Kademlia<A> {
     /// A peer has answered: it may enter the table, or its entry is refreshed.
     pub(super) fn add_contact(&mut self, contact: &Contact<A>, rtt: Option<Duration>) {
         self.liveness.mark_alive(contact, self.now.monotonic);
+        // Otherwise lookups would skip the closest nodes for minutes, and writes would succeed at the wrong holders.
+        if core::mem::take(&mut self.consecutive_failures) >= OUTAGE_FAILURES {
+            self.liveness.clear_failed_contacts();
+        }
         let was_empty = self.table.is_empty();
         match self.table.on_response(self.now.monotonic, contact, rtt) {
             InsertResult::Added => {
@@ -86,6 +94,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn peer_failed(&mut self, contact: &Contact<A>, referrers: Referrers) {
         let until = self.now.monotonic + self.config.tuning.failed_peer_timeout;
         self.liveness.insert(contact, Liveness::Down { referrers }, until);
+        self.consecutive_failures += u32::from(self.is_in_table(contact));
         match self.table.on_failure(self.stale_before(), contact) {
             RemoveResult::Kept => self.probe(contact.clone()),
             RemoveResult::Removed { promoted } => self.on_removed(contact.id, promoted),

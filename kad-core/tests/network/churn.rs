@@ -74,6 +74,31 @@ fn the_last_survivor_reports_that_it_is_alone() {
     assert!(survivor.machine.machine().stats().isolated);
 }
 
+/// The outage costs the node some of its contacts, or all of them.
+#[test]
+fn a_node_finds_its_neighbours_right_after_its_own_outage() {
+    for failed_lookups in 1..=4 {
+        let mut world = Simulation::joined(106, 60, &Config::default());
+        let target = world.id(0).to_key();
+        let neighbours = world.closest(target)[1..=20].to_vec();
+        (1..60).for_each(|node| world.kill(node));
+        for _ in 0..failed_lookups {
+            let (found, _) = world.ask::<outcome::Closest<_>>(0, Command::FindNode { target });
+            assert!(found.is_err());
+        }
+        world.run_for(Duration::from_secs(5));
+        world.nodes.iter_mut().for_each(|node| node.alive = true);
+        if world.nodes[0].machine.machine().stats().isolated {
+            let contacts = vec![world.contact(1)];
+            world.command(0, Command::Bootstrap { contacts });
+            world.run_for(Duration::from_secs(1));
+        }
+        let outcome::Closest(found) = world.ask(0, Command::FindNode { target }).0.unwrap();
+        let found: Vec<u32> = found.iter().map(|contact| contact.address).collect();
+        assert_eq!(found, neighbours, "after {failed_lookups} failed lookups");
+    }
+}
+
 #[test]
 fn refresh_fills_the_buckets_of_the_earliest_nodes() {
     let mut world = Simulation::joined(104, 150, &Config::default());
