@@ -1,6 +1,7 @@
 //! Whole transports on hosts of the loopback network, of which some accept packets only from contacted hosts.
 
 mod limits;
+mod links;
 mod replays;
 
 use kad_core::Contact;

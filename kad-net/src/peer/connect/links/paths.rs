@@ -11,11 +11,12 @@ use futures::{FutureExt as _, StreamExt as _};
 use kad_core::Contact;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{Link, UNUSED_TIMEOUT, get_or_open};
+use super::{Link, UNUSED_TIMEOUT};
 use crate::peer::PeerNetwork;
 use crate::peer::connect::{direct, relayed};
 use crate::peer::session::path::{PathInfo, PathKind};
 use crate::quic::address::is_virtual;
+use crate::quic::dial::get_or_dial;
 use crate::quic::error::QuicError;
 use crate::quic::pool::PooledConnection;
 
@@ -124,9 +125,10 @@ async fn dial(network: &Arc<PeerNetwork>, link: &Link, address: SocketAddr) {
             );
             session.add_path(connection, path);
         }
-        // A new server at the address of a lost one cannot dial members behind NATs.
+        // A new server at the address of a lost one cannot dial members behind NATs. The node may also be a stranger,
+        // so only an admitted connection opens its link.
         Err(QuicError::WrongIdentity { found, .. }) => {
-            drop(get_or_open(network, found, &[address], Duration::ZERO));
+            drop(get_or_dial(&network.transport, &Contact::new(found, address.into())).await);
         }
         Err(error) => tracing::debug!(peer = %session.peer, %address, %error, "a path could not be opened"),
     }

@@ -1,0 +1,47 @@
+//! Links between members.
+
+use super::*;
+use crate::membership::{Certificate, Membership};
+use crate::peer::connect::links::get_or_open;
+use crate::peer::reachability::tests::{host, network};
+use crate::quic::QuicConfig;
+
+/// The node on host `n`, with a certificate of this authority.
+fn member(n: u8, authority: u8) -> QuicTransport {
+    let name = format!("host{n}").parse().unwrap();
+    let certificate = Certificate::new(&key(authority), name, key(n).public(), true);
+    let mut config = QuicConfig::new(key(n), network(), vec![host(n)]);
+    config.membership = Some(Membership::new(key(authority).public(), certificate));
+    config.nat.links_members = true;
+    QuicTransport::bind(config).unwrap()
+}
+
+#[tokio::test]
+async fn at_the_address_of_a_lost_member_another_member_gets_a_link_and_a_stranger_does_not() {
+    let (home, successor, stranger) = (member(241, 1), member(242, 1), member(243, 2));
+    let has_link = |peer: &QuicTransport| {
+        home.peers
+            .links
+            .as_ref()
+            .unwrap()
+            .session(&peer.local().id)
+            .is_some()
+    };
+    let dial_lost_member_at = |peer| {
+        get_or_open(
+            &home.peers,
+            key(244).node_id(),
+            &[socket_of(peer)],
+            Duration::ZERO,
+        )
+    };
+
+    dial_lost_member_at(&stranger);
+    eventually("the stranger was dialled twice", || {
+        home.stats().wrong_identity >= 2
+    })
+    .await;
+    dial_lost_member_at(&successor);
+    eventually("the successor has a link", || has_link(&successor)).await;
+    assert!(!has_link(&stranger));
+}
