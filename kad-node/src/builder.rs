@@ -375,7 +375,8 @@ impl Builder {
 
     /// Whether to accept a store of another node or network, and to record this node and network in it: after the loss of
     /// a key, or to move to another network. Pinned files stay. Signed records of the old key are no longer renewed, and
-    /// signed records of the old network are invalid. Default false.
+    /// signed records of the old network are invalid. The store of a member always needs a
+    /// [membership](Self::membership), and brings its pins and names into that network. Default false.
     #[must_use]
     pub fn reassign_store(mut self, reassign: bool) -> Self {
         self.reassign_store = reassign;

@@ -64,6 +64,13 @@ pub enum SpawnError {
         /// The name of that member, and the id of its network.
         recorded: String,
     },
+    /// The store belongs to a member, and the node has no membership. Such a store has only a share of each pinned file, and
+    /// would show the members, pins and services of its network to any peer.
+    #[error("the store belongs to the member {recorded}, and cannot be used without a join file")]
+    NeedsMembership {
+        /// The name of that member, and the id of its network.
+        recorded: String,
+    },
     /// The parameters of the network are invalid.
     #[error("invalid network parameters: {0}")]
     Parameters(&'static str),

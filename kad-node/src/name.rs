@@ -36,7 +36,9 @@ pub enum ParseNameError {
     )]
     Salt,
     /// The part after the `@` is malformed.
-    #[error("the owner after the @ is a node id of 64 hexadecimal digits")]
+    #[error(
+        "the owner after the @ is a node id of 64 hexadecimal digits; among members, a stored name needs no @"
+    )]
     Owner,
 }
 

@@ -114,7 +114,13 @@ impl<A: WireAddress> SharedSet<'_, A> {
         self.node.inner.storage.shared.is_current.load(Ordering::Acquire) || self.is_only_member()
     }
 
-    /// A new member knows no other certificate either, but it has bootstrap nodes.
+    /// Whether the join file shows that the network has other members.
+    fn expects_members(self) -> bool {
+        let file = self.node.inner.join_file.as_ref();
+        file.is_some_and(|file| file.has_other_members || !file.bootstrap.is_empty())
+    }
+
+    /// A member with an empty store knows no other certificate either.
     fn is_only_member(self) -> bool {
         let Some(membership) = &self.node.inner.membership else {
             return false;
@@ -124,7 +130,7 @@ impl<A: WireAddress> SharedSet<'_, A> {
         others
             .iter()
             .all(|other| membership.revocation(other.id()).is_some())
-            && (!others.is_empty() || self.node.join_state() == JoinState::Alone)
+            && (!others.is_empty() || self.node.join_state() == JoinState::Alone && !self.expects_members())
     }
 
     /// Fetches the new entries of the members that answer, which takes one round trip if there are none. Returns whether
@@ -145,15 +151,12 @@ impl<A: WireAddress> SharedSet<'_, A> {
         Ok(has_compared)
     }
 
-    /// Fails if another member has added this node, and this node has never reached a member. It would take itself for the only
-    /// storing node.
+    /// Fails if the network has other members, and this node has reached none since its store was empty. It would take itself for
+    /// the only storing node.
     pub(crate) async fn check_has_met_members(self) -> Result<(), NodeError> {
         let inner = &self.node.inner;
         let is_new = || {
-            inner
-                .join_file
-                .as_ref()
-                .is_some_and(|file| !file.bootstrap.is_empty())
+            self.expects_members()
                 && inner
                     .membership
                     .as_ref()

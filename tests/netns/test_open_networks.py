@@ -18,6 +18,7 @@ from attackers.stores import held
 from attackers.swarm import Swarm, ids_next_to
 from lab.nodes import NETWORK as NAME
 from lab.pairs import GENEROUS_SECONDS
+from lab.requirements import program
 from lab.topology import Home
 from nkad import wire
 from nkad.files import MAX_CHUNK
@@ -163,8 +164,7 @@ async def test_a_flood_from_60_address_groups_removes_nothing_and_locks_no_sende
         hostile[0].expiries.clear()
         pinned, pinned_at = await put(internet, home, content, *ttl), time.monotonic()
         assert pinned["status"] == 0, pinned
-        added = await internet.command(home, "pin", "add", pinned["key"], *data, known=[])
-        assert added["status"] == 0, added
+        await asyncio.to_thread(home.client.namespace.output, program("kad-node"), "pin", "add", pinned["key"], *data)
         early = await sender("66.1.0.1")
         await early.store([Immutable(os.urandom(30)) for _ in range(20)])
         assert len(early.unexpired()) == 20

@@ -139,6 +139,7 @@ impl Builder {
                 addresses: addresses.clone(),
                 claims: Claims::default(),
                 policy: policy.clone(),
+                membership: membership.clone(),
                 repair_bytes: repair_bytes.clone(),
                 watchers: watchers.start(),
             }),

@@ -16,7 +16,7 @@ impl Builder {
     /// adds bootstrap nodes, and has the defaults of [`copies`](Self::copies) and [`parity`](Self::parity). The kind of
     /// network is [`NetworkKind::Own`]. The node stores for others only if its certificate says so.
     ///
-    /// Members reach each other by id, also behind NATs. So [`ModePolicy::Auto`] is server mode, no peer record is
+    /// Members reach each other by id, also behind NATs. So the [`mode`](Self::mode) is always server mode, no peer record is
     /// published, the default [`scope`](Self::scope) is [`Scope::Any`], and the node [relays](Self::relay) without limits
     /// other than `QuicLimits::max_upload`.
     ///
@@ -53,8 +53,6 @@ impl Builder {
         self.stores &= file.certificate().stores();
         self.peers.extend(file.bootstrap.iter().cloned());
         self.scope.get_or_insert(Scope::Any);
-        if self.mode == ModePolicy::Auto {
-            self.mode = ModePolicy::Server;
-        }
+        self.mode = ModePolicy::Server;
     }
 }

@@ -72,6 +72,9 @@ impl Builder {
         // Opening reads an index entry of each record, which takes a second for a million of them.
         blocking(move || {
             let claim = |backend: Deadlines| {
+                if join_file.is_none() {
+                    adoption::check_not_adopted(&backend)?;
+                }
                 match &join_file {
                     _ if may_reassign => {}
                     Some(file) => adoption::check(&backend, file)?,

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kad_core::raw::{Failure, Request, Response};
-use kad_core::{Contact, UnixTime};
+use kad_core::{Contact, Record, UnixTime};
+use kad_net::membership::Membership;
 use kad_net::wire::Codec;
 use kad_net::wire::watch::Watch;
 use kad_net::{Inbound, Reply as _, Transport, TransportError as _, WireAddress as _};
@@ -15,6 +16,7 @@ use tokio::sync::{Semaphore, mpsc};
 use super::address_filter::AddressFilter;
 use super::claims::Claims;
 use crate::storage::policy::Policy;
+use crate::storage::shared::revocation_of;
 
 /// A transport that carries messages instead of frames. The policy filters the records in them.
 pub(crate) struct Rpc<T: Transport> {
@@ -24,6 +26,7 @@ pub(crate) struct Rpc<T: Transport> {
     pub(crate) addresses: Arc<AddressFilter>,
     pub(crate) claims: Claims,
     pub(crate) policy: Arc<Policy>,
+    pub(crate) membership: Option<Membership>,
     /// Counts the bytes of comparisons and of the resulting fetches.
     pub(crate) repair_bytes: Arc<AtomicU64>,
     /// Takes the WATCH requests, which the state machine does not see.
@@ -88,6 +91,9 @@ impl<T: Transport> Rpc<T> {
             Failure::Malformed
         })?;
         self.addresses.filter(&to.address, response.contacts_mut());
+        if let Response::Fetched { records } = &response {
+            self.apply_revocations(records.iter());
+        }
         // Only requests that are answered from memory measure the round-trip time.
         let measures_rtt = match request {
             Request::Ping => true,
@@ -99,6 +105,15 @@ impl<T: Transport> Rpc<T> {
             response: self.policy.filter_response(response),
             rtt: measures_rtt.then_some(answer.rtt),
         })
+    }
+
+    /// A revocation takes effect before it is stored, as a member whose store fails still provides its services.
+    fn apply_revocations<'a>(&self, records: impl Iterator<Item = &'a Record>) {
+        if let Some(membership) = &self.membership {
+            for revocation in records.filter_map(revocation_of) {
+                membership.revoke(revocation);
+            }
+        }
     }
 
     /// Decodes requests from the transport, and passes them to the driver. A STORE is decoded in a task of its own, as
@@ -132,6 +147,9 @@ impl<T: Transport> Rpc<T> {
         let Inbound { from, frame, reply } = inbound;
         match self.codec.decode_request(UnixTime::system(), frame) {
             Ok(decoded) => {
+                if let Request::Store { entries } = &decoded.request {
+                    self.apply_revocations(entries.iter().flat_map(|entry| &entry.record));
+                }
                 let incoming = Incoming {
                     from,
                     client_mode: decoded.client_mode,

@@ -53,7 +53,7 @@ pub enum PutFileError {
     },
     /// The network has too little space for a file of the [expected size](super::PutFileOptions::size). Nothing new
     /// was stored.
-    #[error("not enough space: the file takes {needed}  bytes, and the nodes have space for {available}")]
+    #[error("not enough space: the file takes {needed} bytes, and the nodes have space for {available}")]
     NoSpace {
         /// Bytes that stores count for its chunks, parity chunks and index nodes.
         needed: u64,

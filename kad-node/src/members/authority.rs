@@ -180,7 +180,7 @@ impl Members<'_> {
         );
         (file.copies, file.parity) = (node.inner.config.chunk_replicas, node.inner.parity);
         file.revocations = membership.revocations();
-        file.address = options.address;
+        (file.address, file.has_other_members) = (options.address, true);
         for address in self.addresses(own, &entries).await? {
             if !file.bootstrap.contains(&address) && file.address.as_ref() != Some(&address) {
                 file.bootstrap.push(address);

@@ -41,6 +41,9 @@ pub struct JoinFile {
     pub bootstrap: Vec<Peer>,
     /// The address at which the other members dial this member. Default none.
     pub address: Option<Peer>,
+    /// Whether the network has had another member. With an empty store, the node then accepts no write before it has met a
+    /// member. Set it in the saved file of the first member when you add the second member. Default false.
+    pub has_other_members: bool,
     /// The revocations at the time when the member was added.
     pub(crate) revocations: Vec<Revocation>,
     /// Determines where the members meet in the Mainline DHT. It admits no node.
@@ -68,6 +71,7 @@ impl JoinFile {
             parity: Parity::None,
             bootstrap: Vec::new(),
             address: None,
+            has_other_members: false,
             revocations: Vec::new(),
             mainline_seed: blake3::derive_key(SEED_CONTEXT, &authority.secret()),
             authority: authority.public(),
@@ -164,6 +168,8 @@ struct Fields {
     member: String,
     bootstrap: Vec<String>,
     address: Option<String>,
+    #[serde(default)]
+    has_other_members: bool,
     copies: usize,
     parity: String,
     k: u16,
@@ -183,6 +189,7 @@ impl From<JoinFile> for Fields {
             member: file.certificate.name().to_string(),
             bootstrap: file.bootstrap.iter().map(Peer::to_string).collect(),
             address: file.address.as_ref().map(Peer::to_string),
+            has_other_members: file.has_other_members,
             copies: file.copies,
             parity: file.parity.to_string(),
             k: file.parameters.k,
@@ -233,6 +240,7 @@ impl TryFrom<Fields> for JoinFile {
                 .map(|peer| peer.parse())
                 .collect::<Result<_, _>>()?,
             address: fields.address.map(|peer| peer.parse()).transpose()?,
+            has_other_members: fields.has_other_members,
             revocations: revocations
                 .collect::<Option<_>>()
                 .ok_or("its field 'revocations' is invalid")?,

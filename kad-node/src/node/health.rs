@@ -236,7 +236,9 @@ impl<A: WireAddress> Node<A> {
     async fn check_shared_pins(&self) -> Result<Option<Problem<A>>, NodeError> {
         let mut changes = self.inner.transfers.changed_pins.subscribe();
         self.inner.transfers.retry_pins();
-        let is_shared = self.shared().synchronize().await? && self.shared().is_replicated().await?;
+        let is_shared = self.shared().synchronize().await?
+            && self.pins().is_imported().await?
+            && self.shared().is_replicated().await?;
         let deadline = Instant::now() + QUICK_PINS;
         while !self
             .read_meta(|meta| pins::INCOMPLETE.list(meta, &[], None, 1))

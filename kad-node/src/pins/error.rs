@@ -31,10 +31,10 @@ pub enum PinError {
     /// The signed record with this name has another content than the key of a file.
     #[error("{0} is a signed record that does not point to a file")]
     NotAName(Name),
-    /// The current version of the name is encrypted, and the new version has another secret or none. Nothing was stored.
+    /// The current version of the name is encrypted, and the new version has another secret or none. Nothing was pinned.
     #[error("{} is encrypted, and its next version needs the same secret", .0.salt())]
     OtherSecret(Name),
-    /// The root of the current version is unavailable, so its secret cannot be compared. Nothing was stored.
+    /// The root of the current version is unavailable, so its secret cannot be compared. Nothing was pinned.
     #[error("the current version of {} may be encrypted, and cannot be checked: {source}", .name.salt())]
     UnknownSecret {
         /// The name.

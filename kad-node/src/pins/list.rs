@@ -12,7 +12,7 @@ use kad_store::{Meta, StoreError};
 use super::{PinError, Pins};
 use crate::node::Transfers;
 use crate::storage::pins::{
-    FILES, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, leases,
+    FILES, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, leases, request_check,
 };
 use crate::{Name, NodeError};
 
@@ -185,11 +185,18 @@ impl<A: WireAddress> Pins<'_, A> {
                 Err(_) => return Ok(Some(file)),
             };
             sample.retain(|record| !self.node.inner.reader.may_hold(*record));
-            let is_safe = self
-                .count_holders(sample)
-                .await
-                .is_ok_and(|counts| counts.iter().all(|count| *count >= 2));
-            Ok((!is_safe).then_some(file))
+            let Ok(counts) = self.count_holders(sample).await else {
+                return Ok(Some(file));
+            };
+            // The next sample may miss this file. An incomplete file is reported until all its records are found.
+            if counts.contains(&0) {
+                self.node
+                    .inner
+                    .storage
+                    .update_meta(move |meta| request_check(meta, file))
+                    .await?;
+            }
+            Ok(counts.iter().any(|count| *count < 2).then_some(file))
         };
         Ok(try_join_all(files.await?.into_keys().map(check))
             .await?

@@ -277,7 +277,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let was_pinned = self.is_pinned(name).await?;
         let version = self.follow_in_background(name, keep).await?;
         if let Some(pins) = self.shared() {
-            return pins.verify(version.key, progress).await.map(|()| version);
+            return pins.verify_version(version, progress).await;
         }
         if let Err(error) = self.node.pins().complete(version.key, progress).await {
             if !was_pinned && error.is_final() {

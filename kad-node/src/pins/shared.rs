@@ -27,7 +27,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
     /// until [`Unpinned::expires`], on each member that had the pins.
     ///
     /// # Errors
-    /// [`PinError::NotPinned`] if there are no such pins, and otherwise as for [`add`](Self::add).
+    /// [`PinError::NotPinned`] if there are no such pins, and otherwise as for [`add`](Self::add). If the root of a file
+    /// is unavailable, only the other pins are restored, and the error is [`PinError::Get`].
     ///
     /// # Cancel safety
     /// After dropping the future, some of the pins may be restored.
@@ -37,7 +38,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
             .parse()
             .ok()
             .map(|name: Name| Reason::Name(name.without_owner()));
-        let mut restored = Vec::new();
+        let (mut restored, mut availability) = (Vec::new(), Ok(()));
         for reason in [labelled(label)?].into_iter().chain(name) {
             for removed in self
                 .node
@@ -51,6 +52,11 @@ impl<'a, A: WireAddress> Pins<'a, A> {
                     keep,
                     ..
                 } = removed;
+                // A member that was off remembers a removal for longer than the holders keep the file.
+                if let Err(error) = self.node.files().size(file).await {
+                    availability = Err(PinError::Get(error));
+                    continue;
+                }
                 restored.push((file, pin.reason.clone()));
                 self.edit(move |meta| addition_of(meta, file, pin, bytes, keep))
                     .await?;
@@ -61,6 +67,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
             self.verify(file, |_| ()).await?;
             pins.push(self.get(file, &reason).await?);
         }
+        availability?;
         (!pins.is_empty()).then_some(pins).ok_or(PinError::NotPinned)
     }
 

@@ -27,6 +27,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The interval at which a contact is compared although nothing is known to have changed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The interval while the store fails. The node may then answer no peer, so it has to ask for revocations.
+const FAILING_STORE_INTERVAL: Duration = Duration::from_secs(3);
+
 /// The pause after each comparison, so that a burst of entries causes few comparisons.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
@@ -41,11 +44,11 @@ struct Partner {
 }
 
 impl Partner {
-    fn is_due(&self, own: Fingerprint) -> bool {
+    fn is_due(&self, own: Fingerprint, interval: Duration) -> bool {
         !self.is_comparing
             && self
                 .compared
-                .is_none_or(|(at, sent)| sent != own || at.elapsed() >= IDLE_INTERVAL)
+                .is_none_or(|(at, sent)| sent != own || at.elapsed() >= interval)
     }
 }
 
@@ -73,9 +76,12 @@ async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeErro
         if peers.is_empty() {
             shared.set_current(shared.is_only_member());
         }
+        let interval = node
+            .store_error()
+            .map_or(IDLE_INTERVAL, |_| FAILING_STORE_INTERVAL);
         for peer in peers {
             let (id, partner) = (peer.contact.id, partners.entry(peer.contact.id).or_default());
-            if partner.is_due(own) && comparisons.len() < MAX_COMPARISONS {
+            if partner.is_due(own, interval) && comparisons.len() < MAX_COMPARISONS {
                 (partner.compared, partner.is_comparing) = (Some((Instant::now(), own)), true);
                 comparisons.push(async move {
                     let is_complete = shared.compare(peer.contact).await.is_ok();

@@ -10,7 +10,7 @@ use kad_core::record::{Announcement, MutableVersion, RawRecord};
 use kad_core::{Keypair, Kind, NodeId, Record, Rules, UnixTime};
 use kad_store::{Backend, Identity, Put, Scan, Store, StoreError, Table};
 
-use super::pins::names::NAMES;
+use super::pins::names::{FORMER_IDS, NAMES};
 use super::pins::{self, Reason};
 use crate::SpawnError;
 use crate::members::join_file::JoinFile;
@@ -30,18 +30,25 @@ fn member_row(file: &JoinFile) -> String {
     )
 }
 
-/// Fails if the store belongs to a member with another name or network. Blocks.
-pub(crate) fn check(backend: &dyn Backend, file: &JoinFile) -> Result<(), SpawnError> {
-    match backend
+fn recorded_member(backend: &dyn Backend) -> Result<Option<String>, StoreError> {
+    let row = backend
         .get(Table::Meta, &[MEMBER_ROW.as_bytes()])?
         .pop()
-        .flatten()
-    {
-        Some(recorded) if recorded != member_row(file) => Err(SpawnError::OtherMember {
-            recorded: String::from_utf8_lossy(&recorded).into_owned(),
-        }),
+        .flatten();
+    Ok(row.map(|row| String::from_utf8_lossy(&row).into_owned()))
+}
+
+/// Fails if the store belongs to a member with another name or network. Blocks.
+pub(crate) fn check(backend: &dyn Backend, file: &JoinFile) -> Result<(), SpawnError> {
+    match recorded_member(backend)? {
+        Some(recorded) if recorded != member_row(file) => Err(SpawnError::OtherMember { recorded }),
         _ => Ok(()),
     }
+}
+
+/// Fails if the store belongs to any member. Blocks.
+pub(crate) fn check_not_adopted(backend: &dyn Backend) -> Result<(), SpawnError> {
+    recorded_member(backend)?.map_or(Ok(()), |recorded| Err(SpawnError::NeedsMembership { recorded }))
 }
 
 /// Makes the store that of this member, unless it is already. Blocks.
@@ -63,6 +70,9 @@ pub(crate) fn adopt(store: &mut Store, file: &JoinFile, rules: &Rules) -> Result
     }
     store.update_meta(|meta| {
         meta.insert(MEMBER_ROW, member_row(file));
+        if let Some(old_id) = old_id {
+            FORMER_IDS.insert(meta, [old_id.to_key()], &());
+        }
         Identity {
             node: Some(id),
             network: Some(rules.network),

@@ -49,6 +49,9 @@ pub(crate) const UNSHARED: Table<2> = Table::new("unshared/");
 /// The files of the network's pins whose records may not be retained yet. A member deletes nothing while it has any.
 pub(crate) const UNRETAINED: Table<1> = Table::new("unretained/");
 
+/// The files of the network's pins whose leases are empty, because this member stored nothing when they were pinned.
+pub(crate) const SKIPPED: Table<1> = Table::new("skipped/");
+
 /// Rows that one read or one commit handles.
 pub(crate) const PAGE_SIZE: usize = 1024;
 
@@ -221,6 +224,7 @@ fn detach(meta: &mut Meta<'_>, key: Key) -> Result<Option<LeaseId>, StoreError> 
     FILES.remove(meta, [key]);
     INCOMPLETE.remove(meta, [key]);
     UNRETAINED.remove(meta, [key]);
+    SKIPPED.remove(meta, [key]);
     leases::OWNERS.remove(meta, [lease, key]);
     leases::UNOWNED.insert(meta, [lease], &());
     Ok(Some(lease))
@@ -267,6 +271,14 @@ pub(crate) fn end_attempt(
     Ok(())
 }
 
+/// Marks a file as incomplete if it is pinned, so that the node checks its records.
+pub(crate) fn request_check(meta: &mut Meta<'_>, key: Key) -> Result<(), StoreError> {
+    if FILES.has_any(meta, key)? {
+        INCOMPLETE.insert(meta, [key], &Attempts::default());
+    }
+    Ok(())
+}
+
 /// Marks a page of files as incomplete, so that the node checks their records. Returns the last file of the page.
 pub(crate) fn mark_incomplete(
     meta: &mut Meta<'_>,
@@ -277,6 +289,17 @@ pub(crate) fn mark_incomplete(
         INCOMPLETE.insert(meta, *file, &Attempts::default());
     }
     Ok(page.last().map(|(file, _)| *file))
+}
+
+/// Lets a storing member retain a page of the [`SKIPPED`] files. Returns whether none are left.
+pub(crate) fn resume_skipped(meta: &mut Meta<'_>) -> Result<bool, StoreError> {
+    let page = SKIPPED.list(meta, &[], None, PAGE_SIZE)?;
+    for &(file, ()) in &page {
+        SKIPPED.remove(meta, file);
+        UNRETAINED.insert(meta, file, &());
+        INCOMPLETE.insert(meta, file, &Attempts::default());
+    }
+    Ok(page.len() < PAGE_SIZE)
 }
 
 /// The number of incomplete files, and the error of one of them.

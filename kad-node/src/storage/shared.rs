@@ -1,12 +1,14 @@
 //! The shared set in the store: the layout of its entries, and the rows that are derived from them.
 //!
-//! An entry is an immutable value with [`Content::SHARED`](kad_core::raw::Content::SHARED). Its first byte is the number of
+//! An entry is an immutable value with [`Content::SHARED`]. Its first byte is the number of
 //! its collection. Its rows are written in the commit of the entry, and do not depend on the order in which entries arrive.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use kad_core::raw::Content;
 use kad_core::{Key, Record};
+use kad_net::membership::Revocation;
 use kad_store::{Meta, Store, StoreError};
 use tokio::sync::{broadcast, watch};
 
@@ -86,6 +88,12 @@ impl SharedState {
         }
         Ok(())
     }
+}
+
+/// The revocation in a record, if the record is such an entry. Its signature is not verified.
+pub(crate) fn revocation_of(record: &Record) -> Option<Revocation> {
+    let value = (record.content() == Content::SHARED).then(|| record.value())?;
+    Revocation::parse(value.strip_prefix(&[Collection::Revocations as u8])?)
 }
 
 /// Derives the rows of an entry. Idempotent. An entry that this release cannot read is stored and passed on, and waits for

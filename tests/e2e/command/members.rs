@@ -176,6 +176,7 @@ fn mistakes_are_refused_and_change_nothing() {
         (&["member", "revoke", "server"], "itself"),
         (&["member", "revoke", "new"], "no member is named new"),
         (&["crawl"], "member ls"),
+        (&["run", "--data", &file("home"), "--mode=client"], "client mode"),
         (
             &["run", "--data", &file("new"), "--join", &authority],
             "not a join file",
@@ -221,11 +222,40 @@ fn joining_fails_with_a_file_that_is_in_use_or_revoked() {
 
     let join_again = || run(&["network", "join", path(&old), "--data", path(&data)]).failure(2);
     assert!(join_again().contains("revoked"));
+    let id = home.id.clone();
     home.stop(Signal::SIGTERM);
     assert!(join_again().contains("revoked"));
-    assert!(
-        run(&["run", "--join", path(&old), "--data", path(&data)])
-            .failure(2)
-            .contains("revoked")
+    // The command line of a node may still name its revoked file.
+    assert_eq!(Daemon::start_in(&data, &["--join", path(&old)]).id, id);
+}
+
+#[test]
+fn the_first_member_on_an_empty_disk_accepts_no_version_before_it_has_met_a_member() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    let mut server = Daemon::first_member(root, "server");
+    let home = server.add_member(root, "home", &[]);
+    wait_until_healthy(&home);
+    server.put(b"old", &["--name=docs"]);
+    server.stop(Signal::SIGTERM);
+
+    let (data, join) = (
+        root.join("new"),
+        format!("--join={}", root.join("server/member.json").display()),
     );
+    let server = Daemon::start_in(&data, &[&join]);
+    let refused = feed(&mut server.command(&["put", "-", "--name=docs"]), b"new");
+    assert!(!refused.status.success() && server.pins().is_empty());
+    server.stop(Signal::SIGTERM);
+    let server = Daemon::start_in(&data, &[&home.bootstrap()]);
+    assert_eq!(server.put(b"new", &["--name=docs"])["version"], 2);
+}
+
+#[test]
+fn a_watch_prints_the_key_of_a_version() {
+    let root = tempfile::tempdir().unwrap();
+    let server = Daemon::first_member(root.path(), "server");
+    let key = text(&server.put(b"first", &["--name=docs"])["key"]);
+    let printed = server.run(&["record", "watch", "docs", "--count=1"]).text();
+    assert_eq!(printed.trim(), format!("version 1 kad:{key}"));
 }

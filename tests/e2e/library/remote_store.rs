@@ -370,3 +370,30 @@ async fn a_member_without_a_data_directory_starts_with_the_members_and_revocatio
     assert_eq!(node.members().id_of(&"home".parse().unwrap()), Some(ids[0]));
     assert!(node.members().is_revoked(ids[1]));
 }
+
+#[tokio::test]
+async fn a_member_whose_store_fails_applies_a_revocation() {
+    let (database, others) = (Remote::default(), members::network(["server", "stolen"]).await);
+    let home = members::builder(members::join_file("home", true), &others).store(database.clone());
+    let (home, [server, stolen]) = (home.spawn().await.unwrap(), others);
+    eventually("home counts", async || {
+        server.storing_nodes().await.unwrap().len() == 2
+    })
+    .await;
+    // A thief's node would not pass on its revocation.
+    assert!(stolen.blackhole());
+    database.set_fault(Some(Fault::Refuses));
+    eventually("home answers no peer", async || {
+        server.ping(home.local().clone()).await.is_err()
+    })
+    .await;
+    server
+        .members()
+        .revoke(&members::authority(), &stolen.id().into())
+        .await
+        .unwrap();
+    eventually("home has the revocation", async || {
+        home.members().is_revoked(stolen.id())
+    })
+    .await;
+}

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kad_node::files::{GetFileOptions, PutFileOptions};
-use kad_node::pins::{PinError, PinFilter};
-use kad_node::{Builder, HealthState, Key, Name, Node, Problem};
+use kad_node::members::JoinFile;
+use kad_node::pins::{PinError, PinFilter, PinState};
+use kad_node::{Builder, HealthState, Key, Keypair, Name, Node, Problem, SpawnError, WireAddress as _};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -358,4 +359,135 @@ async fn a_new_member_that_has_reached_no_member_acknowledges_nothing() {
         .await;
     assert!(matches!(put, Err(PinError::Put(_))), "{put:?}");
     assert!(node.members().is_isolated() && pinned(&node).await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_begins_to_store_retains_the_pins_from_before() {
+    let machines = Machines::new(LIFETIME);
+    let a = machines.start(["a"], &[]).await;
+    let b = machines.builder("b", &a).stores(false).spawn().await.unwrap();
+    let file = put(&a[0], "early", &content(0)).await;
+    eventually("b has handled the pin", async || {
+        let page = b.pins().list(PinFilter::All, None, 1).await.unwrap();
+        page.pins.iter().any(|pin| pin.state == PinState::Pinned)
+    })
+    .await;
+    stop([b]).await;
+
+    let b = machines.start(["b"], &a).await;
+    wait_until_healthy(&b).await;
+    stop(a).await;
+    sleep(LIFETIME).await;
+    assert!(read(&b[0], file).await == Some(content(0)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undoing_a_removal_pins_no_file_that_has_expired() {
+    let machines = Machines::new(LIFETIME);
+    let [a] = machines.start(["a"], &[]).await;
+    let (expired, kept) = (put_version(&a, None, 0).await, put_version(&a, None, 1).await);
+    a.pins().add(kept, Some("other"), |_| ()).await.unwrap();
+    a.names().remove(&docs()).await.unwrap();
+    eventually("the file expires", async || {
+        !matches!(a.get(expired).await, Ok(Some(_)))
+    })
+    .await;
+    let restored = a.pins().restore("docs").await;
+    assert!(matches!(restored, Err(PinError::Get(_))), "{restored:?}");
+    assert_eq!(pinned(&a).await, [kept].into());
+    assert_eq!(a.names().resolve(&docs()).await.unwrap().key, kept);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_copies_of_a_name_end_with_the_name() {
+    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let [a, laptop] = machines.start(["a", "laptop"], &[]).await;
+    put_version(&a, None, 0).await;
+    let names = laptop.names().local(true);
+    names.follow(&docs(), None, |_| ()).await.unwrap();
+    names.remove(&docs()).await.unwrap();
+    let next = put_version(&a, None, 1).await;
+    laptop.names().follow(&docs(), None, |_| ()).await.unwrap();
+    stop([a]).await;
+    assert!(read(&laptop, next).await.is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows() {
+    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let other = super::pins::builder().spawn().await.unwrap();
+    let before = super::pins::builder()
+        .bootstrap(other.local().address.sockets()[0])
+        .data(machines.directory.path().join("a"));
+    let (before, mut own) = (before.spawn().await.unwrap(), Vec::new());
+    before.joined().await.unwrap();
+    // The store lists names in the order of their hashes.
+    for number in 0..10 {
+        let name: Name = format!("name{number}").parse().unwrap();
+        for (node, bytes) in [(&other, &b"followed"[..]), (&before, b"own")] {
+            node.names()
+                .put(&name, None, bytes, options(), |_| ())
+                .await
+                .unwrap();
+        }
+        let followed = name.qualified(other.id());
+        before.names().follow(&followed, None, |_| ()).await.unwrap();
+        own.push(name);
+    }
+    stop([before, other]).await;
+
+    let [a] = machines.start(["a"], &[]).await;
+    for name in own {
+        let renamed = format!("{name}.2").parse().unwrap();
+        for (name, bytes) in [(name, &b"own"[..]), (renamed, b"followed")] {
+            let version = a.names().resolve(&name).await.unwrap();
+            assert_eq!(read(&a, version.key).await.unwrap(), bytes, "{name}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
+    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let [a] = machines.start(["a"], &[]).await;
+    let version = put_version(&a, None, 0).await;
+    stop([a]).await;
+    let reassign = |builder: Builder| {
+        builder
+            .data(machines.directory.path().join("a"))
+            .reassign_store(true)
+    };
+    let outside = reassign(super::pins::builder()).spawn().await;
+    assert!(matches!(outside, Err(SpawnError::NeedsMembership { .. })));
+
+    let [first, second] = [(1, "new"), (2, "a")].map(|(secret, name)| {
+        let [authority, keypair] = [0, secret].map(|secret| Keypair::from_secret(&[secret; 32]));
+        JoinFile::new(
+            &authority,
+            "family".parse().unwrap(),
+            name.parse().unwrap(),
+            keypair,
+            true,
+        )
+    });
+    let new = [members::builder(first, &[]).spawn().await.unwrap()];
+    let a = [reassign(members::builder(second, &new)).spawn().await.unwrap()];
+    wait_until_healthy(&a).await;
+    assert_eq!(new[0].names().resolve(&docs()).await.unwrap().key, version);
+    stop(a).await;
+    assert_eq!(read(&new[0], version).await, Some(content(0)));
+    assert_eq!(new[0].members().certificates().len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_joining_node_is_healthy_only_once_another_member_has_its_names() {
+    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let before = super::pins::builder().data(machines.directory.path().join("b"));
+    let before = before.spawn().await.unwrap();
+    let version = put_version(&before, None, 0).await;
+    stop([before]).await;
+    let [a, b] = machines.start(["a", "b"], &[]).await;
+    wait_until_healthy(std::slice::from_ref(&b)).await;
+    assert!(b.blackhole());
+    assert_eq!(pinned(&a).await, [version].into());
 }

@@ -1,5 +1,6 @@
 //! `/v1/network` and `/v1/members`. The node uses the authority's key for one request, and does not keep it.
 
+use std::io;
 use std::path::PathBuf;
 
 use axum::Json;
@@ -97,7 +98,7 @@ pub(super) async fn get(State(Api { node, .. }): State<Api>, Path(member): Path<
 }
 
 pub(super) async fn add(
-    State(Api { node, .. }): State<Api>,
+    State(Api { node, shared }): State<Api>,
     Path(name): Path<MemberName>,
     Query(query): Query<AddMemberQuery>,
     headers: HeaderMap,
@@ -109,7 +110,26 @@ pub(super) async fn add(
     let options = MemberOptions::default()
         .stores(!query.no_store)
         .address(address(query.address.as_deref())?);
-    Ok(Json(node.members().add(&authority, name, options).await?))
+    let file = node.members().add(&authority, name, options).await?;
+    if let Some(data) = &shared.options.data
+        && let Err(error) = record_other_members(data.join(MEMBER_FILE)).await
+    {
+        // The response has the only copy of the new member's key.
+        tracing::warn!(%error, "{MEMBER_FILE} could not record that the network has other members");
+    }
+    Ok(Json(file))
+}
+
+/// Sets [`JoinFile::has_other_members`] in the saved file of this member.
+async fn record_other_members(path: PathBuf) -> io::Result<()> {
+    let update = move || {
+        let mut own = JoinFile::read(&path)?;
+        match std::mem::replace(&mut own.has_other_members, true) {
+            true => Ok(()),
+            false => own.write(&path, Existing::Replace),
+        }
+    };
+    tokio::task::spawn_blocking(update).await?
 }
 
 pub(super) async fn revoke(

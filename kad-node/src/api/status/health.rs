@@ -117,7 +117,7 @@ impl Api {
             }
             Problem::IncompletePins { .. } if self.node.is_member() => {
                 "the node keeps trying, and may delete no expired chunks meanwhile; 'kad-node pin ls' lists the errors; start \
-                 the members that hold the file, store the file again, or run 'kad-node pin rm KEY'"
+                 the members that hold the file, store the file again, raise --max-storage for --local, or run 'kad-node pin rm KEY'"
             }
             Problem::IncompletePins { .. } => {
                 "the node keeps trying; 'kad-node pin ls' lists the errors; start the nodes that hold the file, raise \

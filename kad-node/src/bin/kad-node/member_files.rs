@@ -9,6 +9,7 @@ use kad_node::members::{JoinFile, MemberError};
 
 use crate::data_directory::{DataDirectory, user_path};
 use crate::failure::{EXIT_USAGE, Failure};
+use crate::output::warn;
 
 const AUTHORITY_FILE: &str = "authority.key";
 
@@ -48,6 +49,18 @@ pub(crate) fn check_not_superseded(file: &JoinFile, data: &DataDirectory) -> Res
         }
         _ => Ok(()),
     }
+}
+
+/// A node keeps its command line, with the revoked file, after `network join` has saved the member's new file.
+pub(crate) fn replace_if_superseded(file: &mut JoinFile, data: &DataDirectory) -> Result<(), Failure> {
+    if let Ok(saved) = JoinFile::read(&data.path.join(MEMBER_FILE))
+        && saved.supersedes(file)
+        && saved.can_replace(file)
+    {
+        warn("the file of --join was revoked, so the node uses the newer file in its data directory");
+        *file = saved;
+    }
+    check_not_superseded(file, data)
 }
 
 /// Keeps a copy of the join file for later starts.

@@ -254,8 +254,12 @@ async fn watch(client: &Client, url: String, mut after: u64, count: Option<usize
 
 fn summary(record: &Record) -> String {
     let (version, value) = (record.version, record.value.to_bytes().unwrap_or_default());
-    let Some(expires) = record.expires else {
+    if record.deleted {
         return format!("version {version} deleted");
+    }
+    // The version of a name among members has no expiry, and its value is a key.
+    let Some(expires) = record.expires else {
+        return format!("version {version} {}", Untrusted(&value));
     };
     let text = String::from_utf8_lossy(&value);
     let shown: String = text

@@ -157,9 +157,7 @@ impl SavedNetwork {
                 self.network
             ))
             .with_hint("give the member's join file with --join")
-            .with_hint(format!(
-                "or, to leave that network, delete {FILE_NAME} there, and start once with --reassign-store"
-            )));
+            .with_hint("or, for a node outside that network, give another directory with --data"));
         } else if self.standalone_key.is_none() {
             let hint = format!(
                 "to move this node to the other network, delete {}, and start it once with --reassign-store",

@@ -8,7 +8,7 @@ use kad_net::WireAddress;
 use super::addition_of;
 use crate::pins::Pins;
 use crate::storage::pins::additions::Edit;
-use crate::storage::pins::names::{self, NAMES, NameRow, VersionRow};
+use crate::storage::pins::names::{self, NameRow, VersionRow};
 use crate::storage::pins::{PAGE_SIZE, PINS, PinRow, Reason, UNSHARED};
 use crate::{Name, NodeError};
 
@@ -16,19 +16,22 @@ use crate::{Name, NodeError};
 const PARALLEL_PINS: usize = 64;
 
 impl<A: WireAddress> Pins<'_, A> {
+    /// Whether all pins of this member are in the shared set.
+    pub(crate) async fn is_imported(self) -> Result<bool, NodeError> {
+        self.node
+            .read_meta(|meta| Ok(UNSHARED.list(meta, &[], None, 1)?.is_empty()))
+            .await
+    }
+
     /// Takes one read if there is nothing to import. Names wait until the node knows the names of its network.
     pub(super) async fn import(self) -> Result<(), NodeError> {
         let (node, mut after) = (self.node, None);
-        if node
-            .read_meta(|meta| UNSHARED.list(meta, &[], None, 1))
-            .await?
-            .is_empty()
-        {
+        if self.is_imported().await? {
             return Ok(());
         }
         let _turn = node.inner.transfers.naming.lock().await;
         while node.shared().is_current()
-            && let Some(([key], row)) = node.read_meta(|meta| NAMES.list(meta, &[], None, 1)).await?.pop()
+            && let Some((key, row)) = node.read_meta(names::next_to_import).await?
         {
             self.import_name(key, row).await?;
         }

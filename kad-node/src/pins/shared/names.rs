@@ -6,7 +6,8 @@ use kad_net::WireAddress;
 use tokio::io::AsyncRead;
 
 use super::{addition_of, ids_of};
-use crate::files::{Progress, PutFileOptions, StoredFile};
+use crate::files::{GetFileError, Progress, PutFileOptions, StoredFile};
+use crate::pins::secrets::check_secret;
 use crate::pins::{DEFAULT_KEEP, PinError, Pins, Unpinned, Version};
 use crate::shared::Collection;
 use crate::storage::pins::additions::{self, MIRRORED};
@@ -22,9 +23,10 @@ impl<A: WireAddress> Pins<'_, A> {
         options: PutFileOptions,
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<(StoredFile<A>, Version), PinError> {
-        let min_copies = options.put.min_copies;
+        let (min_copies, secret) = (options.put.min_copies, options.secret.clone());
         let (stored, lease) = self.upload(reader, options, progress).await?;
-        self.refresh().await?;
+        // This fetches the versions that other members have stored during the upload.
+        check_secret(self.node, name, secret.as_ref()).await?;
         let turn = self.node.inner.transfers.naming.lock().await;
         let version = self.next_version(name, stored.key).await?;
         self.keep_copy(lease, &stored, &pin_of(&version)).await?;
@@ -57,19 +59,40 @@ impl<A: WireAddress> Pins<'_, A> {
         name: &Name,
         keep: Option<u16>,
     ) -> Result<Version, PinError> {
-        let (version, tag) = (self.resolve(name).await?, reason_of(name).tag());
+        let version = self.resolve(name).await?;
         if keep.is_some() {
             self.add_version(&version, None, keep).await?;
         }
         if self.is_local {
-            let mirrored = self.node.inner.storage.update_meta(move |meta| {
-                MIRRORED.insert(meta, [tag], &());
-                Ok(())
-            });
-            mirrored.await?;
+            self.set_mirrored(name, true).await?;
         }
         self.request_copy(version.key).await?;
         Ok(version)
+    }
+
+    /// Like [`verify`](Self::verify). If a full copy does not fit, the node fetches no further versions either.
+    pub(in crate::pins) async fn verify_version(
+        self,
+        version: Version,
+        progress: impl FnMut(Progress) + Send,
+    ) -> Result<Version, PinError> {
+        let result = self.verify(version.key, progress).await;
+        if matches!(result, Err(PinError::Get(GetFileError::PinLimit { .. }))) {
+            self.set_mirrored(&version.name, false).await?;
+        }
+        result.map(|()| version)
+    }
+
+    async fn set_mirrored(self, name: &Name, is_mirrored: bool) -> Result<(), NodeError> {
+        let tag = reason_of(name).tag();
+        let updated = self.node.inner.storage.update_meta(move |meta| {
+            match is_mirrored {
+                true => MIRRORED.insert(meta, [tag], &()),
+                false => MIRRORED.remove(meta, [tag]),
+            }
+            Ok(())
+        });
+        updated.await
     }
 
     pub(in crate::pins) async fn remove_versions(self, name: &Name) -> Result<Unpinned, PinError> {

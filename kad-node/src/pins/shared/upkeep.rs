@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use crate::files::lease::Lease;
 use crate::files::{GetFileError, Progress};
 use crate::pins::Pins;
-use crate::storage::pins::{self as tables, FILES, FileRow, UNRETAINED};
+use crate::storage::pins::{self as tables, FILES, FileRow, SKIPPED, UNRETAINED};
 use crate::{Node, NodeError};
 
 /// The interval at which the node looks for pins that are not in the shared set.
@@ -19,9 +19,12 @@ const IMPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
 pub(in crate::pins) async fn run<A: WireAddress>(node: &Node<A>) -> Infallible {
+    // The store reports its own failures.
     let importing = async {
+        while node.inner.config.stores && resume_skipped(node).await.is_err() {
+            sleep(IMPORT_INTERVAL).await;
+        }
         loop {
-            // The store reports its own failures.
             let _ = node.pins().import().await;
             sleep(IMPORT_INTERVAL).await;
         }
@@ -31,6 +34,13 @@ pub(in crate::pins) async fn run<A: WireAddress>(node: &Node<A>) -> Infallible {
         never = report_changes(node) => never,
         never = follow_holders(node) => never,
     }
+}
+
+/// Repair gives a storing member the chunks of all pins, also of pins from a run in which it stored nothing.
+async fn resume_skipped<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError> {
+    while !node.inner.storage.update_meta(tables::resume_skipped).await? {}
+    node.inner.transfers.retry_pins();
+    Ok(())
 }
 
 async fn report_changes<A: WireAddress>(node: &Node<A>) -> Infallible {
@@ -95,6 +105,9 @@ impl<A: WireAddress> Pins<'_, A> {
                 let finished = self.node.inner.storage.update_meta(move |meta| {
                     if FILES.get(meta, [key])? == Some(file) {
                         UNRETAINED.remove(meta, [key]);
+                        if !has_part {
+                            SKIPPED.insert(meta, [key], &());
+                        }
                     }
                     check(meta)
                 });

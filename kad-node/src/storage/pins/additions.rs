@@ -65,7 +65,7 @@ pub(crate) fn apply(
     id: Key,
     Edit { add, remove }: Edit,
 ) -> Result<Vec<Key>, StoreError> {
-    let (mut files, is_replacement) = (Vec::new(), add.is_some());
+    let (mut files, successor) = (Vec::new(), add.as_ref().map(|addition| addition.file));
     if let Some(addition) = add
         && addition.pin.reason.signed_slot(addition.file).is_none()
         && REMOVED.get(meta, [id])?.is_none()
@@ -84,8 +84,18 @@ pub(crate) fn apply(
             BY_PIN.remove(meta, [pin_id(addition.file, &addition.pin.reason), id]);
             update_pin(meta, addition.file, &addition.pin.reason)?;
             files.push(addition.file);
-            if !is_replacement {
-                remember(meta, addition)?;
+            match (successor, &addition.pin.reason) {
+                (None, reason) => {
+                    if !PINS.has_any(meta, reason.tag())? {
+                        MIRRORED.remove(meta, [reason.tag()]);
+                    }
+                    remember(meta, addition)?;
+                }
+                // With the key, a user can pin the version again after a mistake or a theft.
+                (Some(file), Reason::Name(name)) if file != addition.file => {
+                    tracing::info!(%name, version = addition.pin.seq, key = %addition.file, "an old version was unpinned");
+                }
+                _ => {}
             }
         }
     }

@@ -3,7 +3,7 @@
 //! A version is pinned when it is [proposed](propose), and replaces the current version when it is [promoted](promote).
 //! Only a promotion unpins complete versions, so a crash between the two steps loses nothing.
 
-use kad_core::Key;
+use kad_core::{Key, NodeId};
 use kad_store::{Meta, StoreError};
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,9 @@ use crate::storage::table::Table;
 
 /// The names by the key of their record.
 pub(crate) const NAMES: Table<1, NameRow> = Table::new("name/");
+
+/// The ids with which this node has published names before it became a member.
+pub(crate) const FORMER_IDS: Table<1> = Table::new("former/");
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct NameRow {
@@ -52,6 +55,21 @@ impl NameRow {
             .chain(&self.proposed)
             .any(|version| version.file == file)
     }
+}
+
+/// The next name that a new member adds to its network. There a name has no owner, so the node's own `docs` must come
+/// before a `docs` that it follows.
+pub(crate) fn next_to_import(meta: &Meta<'_>) -> Result<Option<(Key, NameRow)>, StoreError> {
+    let Some(([key], row)) = NAMES.list(meta, &[], None, 1)?.pop() else {
+        return Ok(None);
+    };
+    for ([id], ()) in FORMER_IDS.list(meta, &[], None, PAGE_SIZE)? {
+        let own_key = row.name.without_owner().key(NodeId::from_bytes(id.to_bytes()));
+        if let Some(own) = NAMES.get(meta, [own_key])? {
+            return Ok(Some((own_key, own)));
+        }
+    }
+    Ok(Some((key, row)))
 }
 
 /// Pins the next version of the name with this record key.

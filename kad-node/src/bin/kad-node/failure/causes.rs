@@ -58,6 +58,7 @@ impl From<SpawnError> for Failure {
             SpawnError::OtherMember { .. } => {
                 "; give another directory with --data, or start once with --reassign-store"
             }
+            SpawnError::NeedsMembership { .. } => "; give that file with --join, or use an empty store",
             SpawnError::Store(_) => "; move it away, or give another directory with --data",
             SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => io_hint(source),
             SpawnError::Key(

@@ -153,8 +153,12 @@ impl Args {
             return Err(system_service::refuse_run(settings.join.as_deref()));
         }
         settings.membership = member_files::read(settings.join.as_deref(), data.as_ref())?;
-        if let (Some(file), Some(data)) = (&settings.membership, &data) {
-            member_files::check_not_superseded(file, data)?;
+        if let (Some(file), Some(data)) = (&mut settings.membership, &data) {
+            member_files::replace_if_superseded(file, data)?;
+        }
+        if settings.membership.is_some() && matches!(settings.mode, ModeSetting::Client) {
+            return Err(Failure::usage("a member cannot run in client mode")
+                .with_hint("leave out --mode; with --no-store, the member holds no copies"));
         }
         ExternalStore::check(&settings)?;
         Ok(settings)
