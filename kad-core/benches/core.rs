@@ -21,7 +21,12 @@ impl Rng {
     }
 
     fn key(&mut self) -> Key {
-        Key::from_limbs([self.next_u64(), self.next_u64(), self.next_u64(), self.next_u64()])
+        Key::from_limbs([
+            self.next_u64(),
+            self.next_u64(),
+            self.next_u64(),
+            self.next_u64(),
+        ])
     }
 }
 
@@ -34,7 +39,12 @@ fn now(micros: u64) -> Now {
 
 /// A state machine that received requests from 100,000 nodes, each of which answered the resulting PING.
 fn full(rng: &mut Rng) -> Kademlia<u32> {
-    let mut machine = Kademlia::new(rng.key().to_node_id(), Arc::new(Config::default()), 1, now(0));
+    let mut machine = Kademlia::new(
+        rng.key().to_node_id(),
+        Arc::new(Config::default()),
+        1,
+        now(0),
+    );
     let mut outbox = Outbox::new();
     for n in 0..100_000 {
         let from = Contact::new(rng.key().to_node_id(), n);
@@ -72,16 +82,22 @@ fn closest(c: &mut Criterion) {
     let mut rng = Rng(1);
     let mut table = RoutingTable::new(NodeId::default(), TableConfig::new(20));
     while table.len() < 266 {
-        let _ = table.on_response(Instant::ZERO, &Contact::new(rng.key().to_node_id(), 0u32), None);
+        let _ = table.on_response(
+            Instant::ZERO,
+            &Contact::new(rng.key().to_node_id(), 0u32),
+            None,
+        );
     }
     let targets: Vec<Key> = (0..1024).map(|_| rng.key()).collect();
     let (mut scratch, mut turn) = (ClosestScratch::default(), 0);
     c.bench_function("closest 20 of 266", |b| {
         b.iter(|| {
             turn = (turn + 1) % targets.len();
-            table.closest(targets[turn], 20, &mut scratch).for_each(|entry| {
-                black_box(entry);
-            });
+            table
+                .closest(targets[turn], 20, &mut scratch)
+                .for_each(|entry| {
+                    black_box(entry);
+                });
         });
     });
 }

@@ -36,7 +36,11 @@ impl Driver {
         let start = Instant::now();
         Ok(Self {
             client: Client::new(scope, random()?, Now::system(start)),
-            socket: UdpSocket::bind(if entry.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?,
+            socket: UdpSocket::bind(if entry.is_ipv4() {
+                "0.0.0.0:0"
+            } else {
+                "[::]:0"
+            })?,
             start,
         })
     }
@@ -74,7 +78,8 @@ impl Driver {
     }
 
     fn peers(&mut self, topic: &str) -> Result<String> {
-        let answers = self.run(|client, now| client.get_peers(now, Id::sha1(&[topic.as_bytes()])))?;
+        let answers =
+            self.run(|client, now| client.get_peers(now, Id::sha1(&[topic.as_bytes()])))?;
         let peers: BTreeSet<_> = answers.iter().flat_map(|answer| &answer.peers).collect();
         Ok(format!(
             "{} nodes answered with the peers {peers:?}",
@@ -85,7 +90,8 @@ impl Driver {
     fn announce(&mut self, topic: &str, port: &str) -> Result<String> {
         let (info_hash, port) = (Id::sha1(&[topic.as_bytes()]), port.parse()?);
         let closest = self.run(|client, now| client.get_peers(now, info_hash))?;
-        let holders = self.run(|client, now| client.announce(now, info_hash, Some(port), &closest))?;
+        let holders =
+            self.run(|client, now| client.announce(now, info_hash, Some(port), &closest))?;
         Ok(format!(
             "{} nodes took the announcement of {info_hash}",
             holders.len()
@@ -114,7 +120,9 @@ impl Driver {
         let item = newest.ok_or("no node has the item")?;
         Ok(format!(
             "the item is {}",
-            item.value().unwrap_or_else(|| item.encoded()).escape_ascii()
+            item.value()
+                .unwrap_or_else(|| item.encoded())
+                .escape_ascii()
         ))
     }
 }
@@ -129,7 +137,10 @@ fn main() -> Result<()> {
     let entry = std::env::args()
         .nth(1)
         .ok_or("give a node of the DHT as HOST:PORT")?;
-    let entry = entry.to_socket_addrs()?.min().ok_or("the host has no address")?;
+    let entry = entry
+        .to_socket_addrs()?
+        .min()
+        .ok_or("the host has no address")?;
     let mut driver = Driver::new(entry)?;
     driver.run(|client, now| client.bootstrap(now, &[entry]))?;
     for line in std::io::stdin().lines() {
@@ -139,7 +150,10 @@ fn main() -> Result<()> {
             ["peers", topic] => driver.peers(topic),
             ["put", salt, value] => driver.put(salt, value),
             ["get", key, salt] => driver.get(key, salt),
-            _ => Err("give announce TOPIC PORT, peers TOPIC, put SALT VALUE or get PUBLIC_KEY SALT".into()),
+            _ => Err(
+                "give announce TOPIC PORT, peers TOPIC, put SALT VALUE or get PUBLIC_KEY SALT"
+                    .into(),
+            ),
         };
         let result = result.unwrap_or_else(|error| format!("failed: {error}"));
         println!("{:.1} ms: {result}", began.elapsed().as_secs_f64() * 1000.0);

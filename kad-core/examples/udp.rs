@@ -65,7 +65,9 @@ impl Node {
         let mut buffer = [0; 1 << 16]; // On Windows, a datagram that exceeds the buffer is an error.
         self.socket.set_read_timeout(Some(timeout))?;
         match self.socket.recv_from(&mut buffer) {
-            Ok((length, from)) => self.dht.handle_datagram(self.now(), from, &buffer[..length]),
+            Ok((length, from)) => self
+                .dht
+                .handle_datagram(self.now(), from, &buffer[..length]),
             Err(error)
                 if matches!(
                     error.kind(),
@@ -95,9 +97,16 @@ pub(crate) fn main() -> Result<()> {
 
     let mut writer = Node::start(8, &peers)?;
     let now = writer.now().unix;
-    let record = Record::immutable(b"hello", now + Duration::from_secs(3600), writer.dht.rules(), now)?;
+    let record = Record::immutable(
+        b"hello",
+        now + Duration::from_secs(3600),
+        writer.dht.rules(),
+        now,
+    )?;
     let key = record.key();
-    writer.dht.put(writer.now(), record, PutOptions::default())?;
+    writer
+        .dht
+        .put(writer.now(), record, PutOptions::default())?;
     match writer.next_event()? {
         Event::Put(_, stored) => println!("stored on {} peers", stored?.holders.len()),
         event => return Err(format!("not stored: {event:?}").into()),
@@ -107,7 +116,9 @@ pub(crate) fn main() -> Result<()> {
     let mut reader = Node::start(9, &peers)?;
     reader.dht.get(reader.now(), key, Kind::Immutable);
     match reader.next_event()? {
-        Event::Got(_, records) => println!("read {:?}", records?.first().ok_or("not found")?.value()),
+        Event::Got(_, records) => {
+            println!("read {:?}", records?.first().ok_or("not found")?.value())
+        }
         event => return Err(format!("not read: {event:?}").into()),
     }
     Ok(())

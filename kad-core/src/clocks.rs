@@ -287,7 +287,12 @@ mod tests {
         assert!(clocks.earliest(now(3_600, 0), 3).is_some());
         clocks.on_input(now(5_000, 0), now(5_000, 300_000_000));
         // The contacts share its time server.
-        clocks.read(id(1), None, now(5_001, 300_000_000).unix, now(5_001, 0).monotonic);
+        clocks.read(
+            id(1),
+            None,
+            now(5_001, 300_000_000).unix,
+            now(5_001, 0).monotonic,
+        );
         assert_eq!(clocks.earliest(now(8_599, 300_000_000), 3), None);
         assert!(clocks.earliest(now(8_600, 300_000_000), 3).is_some());
     }
@@ -314,7 +319,9 @@ mod tests {
         for liars in 0..16usize {
             for lie in [i64::MIN, -1_000_000, 61, i64::MAX] {
                 let honest = (0..32 - liars).map(|_| {
-                    state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                    state = state
+                        .wrapping_mul(6_364_136_223_846_793_005)
+                        .wrapping_add(1);
                     (state >> 33) as i64 % 5 - 2
                 });
                 let clocks = read(honest.chain(core::iter::repeat_n(lie, liars)));

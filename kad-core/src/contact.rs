@@ -50,7 +50,10 @@ impl AddressGroups {
     pub fn of_ip(ip: IpAddr) -> Option<Self> {
         match ip.to_canonical() {
             IpAddr::V4(v4) => {
-                let local = v4.is_loopback() || v4.is_private() || v4.is_link_local() || v4.is_unspecified();
+                let local = v4.is_loopback()
+                    || v4.is_private()
+                    || v4.is_link_local()
+                    || v4.is_unspecified();
                 let bits = u64::from(v4.to_bits());
                 // A marker in the top byte keeps the families and the widths apart.
                 (!local).then_some(Self {
@@ -116,7 +119,11 @@ mod tests {
             "fd00::1",
             "::",
         ] {
-            assert_eq!(AddressGroups::of_ip(local.parse().unwrap()), None, "{local}");
+            assert_eq!(
+                AddressGroups::of_ip(local.parse().unwrap()),
+                None,
+                "{local}"
+            );
         }
         let of = |ip: &str| AddressGroups::of_ip(ip.parse().unwrap()).unwrap();
         assert_eq!(of("8.8.8.8").narrow, of("8.8.8.9").narrow);

@@ -8,8 +8,8 @@ use alloc::sync::Arc;
 use core::fmt::{self, Write as _};
 
 use crate::raw::{
-    Command, Config, Event, Finished, Input, Kademlia, MAX_CLOSER, MAX_REPUBLISHED_REGIONS, Outbox, Output,
-    QUERY_TIMEOUT, ReplyId, Request, RequestId, StoreId, StoreOp, StoreReply,
+    Command, Config, Event, Finished, Input, Kademlia, MAX_CLOSER, MAX_REPUBLISHED_REGIONS, Outbox,
+    Output, QUERY_TIMEOUT, ReplyId, Request, RequestId, StoreId, StoreOp, StoreReply,
 };
 use crate::{Address, Contact, Instant, NodeId, Now, QueryId};
 
@@ -111,7 +111,10 @@ impl<A: Address> Checked<A> {
         self.check_clock(now);
         let before = out.len();
         let query = self.machine.query(now, command, out);
-        assert!(self.running_queries.insert(query), "{query:?} was used again");
+        assert!(
+            self.running_queries.insert(query),
+            "{query:?} was used again"
+        );
         self.check(out, before);
         query
     }
@@ -128,7 +131,11 @@ impl<A: Address> Checked<A> {
         self.check(out, before);
         if is_timeout {
             let (last, next) = (out.iter().skip(before).last(), self.deadline);
-            assert_eq!(last, Some(&Output::Deadline(next)), "a timeout left no deadline");
+            assert_eq!(
+                last,
+                Some(&Output::Deadline(next)),
+                "a timeout left no deadline"
+            );
             assert!(
                 next > now.monotonic || next == Instant::MAX,
                 "a timeout at {now:?} left one at {next:?}"
@@ -167,20 +174,35 @@ impl<A: Address> Checked<A> {
             let ids: BTreeSet<NodeId> = table.contacts().map(|entry| entry.contact.id).collect();
             assert_eq!(ids, self.contacts, "the events describe another table");
         }
-        assert_eq!(table.len(), self.contacts.len(), "a table change has no event");
+        assert_eq!(
+            table.len(),
+            self.contacts.len(),
+            "a table change has no event"
+        );
         let stats = self.machine.stats();
-        assert_eq!(stats.in_flight, self.pending_requests.len(), "requests in flight");
+        assert_eq!(
+            stats.in_flight,
+            self.pending_requests.len(),
+            "requests in flight"
+        );
         // Operations without a reply for `QUERY_TIMEOUT` count as failed.
-        let is_recent = |(since, _): &&(Instant, StoreOp)| self.last.monotonic.since(*since) < QUERY_TIMEOUT;
+        let is_recent =
+            |(since, _): &&(Instant, StoreOp)| self.last.monotonic.since(*since) < QUERY_TIMEOUT;
         let recent = self.pending_store_ops.values().filter(is_recent).count();
         let operations = recent..=self.pending_store_ops.len();
-        assert!(operations.contains(&stats.pending), "operations of the store");
+        assert!(
+            operations.contains(&stats.pending),
+            "operations of the store"
+        );
         // An OFFER is served by a query.
         assert!(
             self.unanswered.len() <= self.pending_store_ops.len() + stats.queries,
             "a request was lost"
         );
-        assert!(self.running_queries.len() <= stats.queries, "a query was lost");
+        assert!(
+            self.running_queries.len() <= stats.queries,
+            "a query was lost"
+        );
         // Twice those of the application with the repairs of its reads, republishing, one refresh, one repair, 64 OFFERs.
         let most = 2 * self.config.max_queries + MAX_REPUBLISHED_REGIONS + 2 + 64;
         assert!(stats.queries <= most, "{} queries", stats.queries);
@@ -197,7 +219,10 @@ impl<A: Address> Checked<A> {
                 self.running_queries.remove(query);
             }
             Input::Request { reply_to, .. } => {
-                assert!(self.unanswered.insert(*reply_to), "{reply_to:?} was used again");
+                assert!(
+                    self.unanswered.insert(*reply_to),
+                    "{reply_to:?} was used again"
+                );
             }
             Input::Response { id, .. } | Input::Failure { id, .. } => {
                 self.pending_requests.remove(id);
@@ -205,7 +230,10 @@ impl<A: Address> Checked<A> {
             Input::Store { id, reply } => {
                 let operation = self.pending_store_ops.remove(id);
                 assert!(
-                    !self.checks_driver || operation.as_ref().is_some_and(|(_, op)| is_reply_to(op, reply)),
+                    !self.checks_driver
+                        || operation
+                            .as_ref()
+                            .is_some_and(|(_, op)| is_reply_to(op, reply)),
                     "{reply:?} does not answer {operation:?}"
                 );
             }
@@ -249,7 +277,10 @@ impl<A: Address> Checked<A> {
             Output::Deadline(at) => self.deadline = *at,
             // One input can add and remove a contact; the table is compared after all outputs.
             Output::Event(Event::ContactAdded(contact)) => {
-                assert!(self.contacts.insert(contact.id), "{contact:?} was in the table");
+                assert!(
+                    self.contacts.insert(contact.id),
+                    "{contact:?} was in the table"
+                );
             }
             Output::Event(Event::ContactRemoved(id)) => {
                 assert!(self.contacts.remove(id), "{id:?} was not in the table");
@@ -262,7 +293,10 @@ impl<A: Address> Checked<A> {
                     assert!(traced.requests.len() <= crate::outcome::MAX_TRACED_REQUESTS);
                 }
                 if let Some(Finished { query, .. }) = event.ended() {
-                    assert!(self.running_queries.remove(&query), "{query:?} had ended before");
+                    assert!(
+                        self.running_queries.remove(&query),
+                        "{query:?} had ended before"
+                    );
                 }
             }
         }
@@ -272,14 +306,19 @@ impl<A: Address> Checked<A> {
 /// Whether a reply has the kind and length that the operation asks for.
 fn is_reply_to(op: &StoreOp, reply: &StoreReply) -> bool {
     match (op, reply) {
-        (StoreOp::Put { entries, .. }, StoreReply::Put(verdicts)) => entries.len() == verdicts.len(),
-        (StoreOp::Renew { values, .. } | StoreOp::Reschedule { values, .. }, StoreReply::Put(verdicts)) => {
-            values.len() == verdicts.len()
+        (StoreOp::Put { entries, .. }, StoreReply::Put(verdicts)) => {
+            entries.len() == verdicts.len()
         }
+        (
+            StoreOp::Renew { values, .. } | StoreOp::Reschedule { values, .. },
+            StoreReply::Put(verdicts),
+        ) => values.len() == verdicts.len(),
         (StoreOp::Summarize { segments }, StoreReply::Summaries(summaries)) => {
             segments.len() == summaries.len()
         }
-        (StoreOp::Compare { parts }, StoreReply::Compared(differences)) => parts.len() == differences.len(),
+        (StoreOp::Compare { parts }, StoreReply::Compared(differences)) => {
+            parts.len() == differences.len()
+        }
         (_, StoreReply::Failed)
         | (StoreOp::Get { .. }, StoreReply::Found { .. })
         | (StoreOp::Space { .. }, StoreReply::Space(_))

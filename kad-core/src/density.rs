@@ -26,7 +26,11 @@ pub(crate) struct Density<'a, A> {
 }
 
 impl<'a, A: Address> Density<'a, A> {
-    pub(crate) const fn new(samples: &'a Samples, table: &'a RoutingTable<A>, config: &'a Config) -> Self {
+    pub(crate) const fn new(
+        samples: &'a Samples,
+        table: &'a RoutingTable<A>,
+        config: &'a Config,
+    ) -> Self {
         Self {
             samples,
             table,
@@ -36,7 +40,9 @@ impl<'a, A: Address> Density<'a, A> {
 
     /// The sampled estimate, or the local one before the first sample.
     pub(crate) fn estimate(&self) -> Option<NetworkSize> {
-        self.samples.network_size(self.config.k).or_else(|| self.local())
+        self.samples
+            .network_size(self.config.k)
+            .or_else(|| self.local())
     }
 
     fn local(&self) -> Option<NetworkSize> {
@@ -45,8 +51,14 @@ impl<'a, A: Address> Density<'a, A> {
             self.table.local().to_key(),
             ClosestScratch::default(),
         );
-        let last = self.table.closest(own, k, &mut scratch).nth(k.checked_sub(1)?)?;
-        Some(NetworkSize::from_neighbours(k, last.contact.id.distance(own)))
+        let last = self
+            .table
+            .closest(own, k, &mut scratch)
+            .nth(k.checked_sub(1)?)?;
+        Some(NetworkSize::from_neighbours(
+            k,
+            last.contact.id.distance(own),
+        ))
     }
 
     /// The smallest likely network according to the samples alone.
@@ -63,7 +75,9 @@ impl<'a, A: Address> Density<'a, A> {
     /// In a network that has grown since the samples, honest nodes would look like a cluster, so the local estimate
     /// counts as well. An attacker who adds nodes around this node hides a cluster from this node alone.
     pub(crate) fn for_sybil_defence(&self) -> Option<NetworkSize> {
-        let size = self.estimate().filter(|_| self.config.tuning.sybil_defence)?;
+        let size = self
+            .estimate()
+            .filter(|_| self.config.tuning.sybil_defence)?;
         let local = self.local().map_or(0, |local| local.nodes);
         let high = size.high.max(local).max(self.table.len() as u64 + 1);
         Some(NetworkSize { high, ..size })

@@ -31,7 +31,9 @@ use self::requester::Requester;
 use self::responder::Responder;
 use crate::raw::{Command, Event as RawEvent, Input, Kademlia, Outbox, Output as RawOutput, Read};
 use crate::wire::EncodeAddress;
-use crate::{Contact, Instant, Key, Keypair, Kind, NodeId, Now, QueryId, Record, RecordStore, Rules};
+use crate::{
+    Contact, Instant, Key, Keypair, Kind, NodeId, Now, QueryId, Record, RecordStore, Rules,
+};
 
 /// A Kademlia node that exchanges datagrams with addresses of type `A`, and keeps its records in `S`. It does no I/O.
 ///
@@ -138,7 +140,12 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     /// # Errors
     /// [`PutError::Record`], [`PutError::LifetimeTooShort`] or [`PutError::NotASuccessor`]. Nothing is stored then, and no
     /// event follows.
-    pub fn put(&mut self, now: Now, record: Record, options: PutOptions) -> Result<QueryId, PutError> {
+    pub fn put(
+        &mut self,
+        now: Now,
+        record: Record,
+        options: PutOptions,
+    ) -> Result<QueryId, PutError> {
         let (put, command) = Put::start(record, options, self.rules(), now.unix)?;
         let query = self.core.query(now, command, &mut self.outbox);
         self.puts.insert(query, (query, put));
@@ -161,11 +168,15 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         }
         let out = &mut self.outputs;
         let input = match Packet::parse(bytes) {
-            Some(Packet::Request { id, token, message }) => {
-                self.responder.on_request(now, from, id, token, message, out)
+            Some(Packet::Request { id, token, message }) => self
+                .responder
+                .on_request(now, from, id, token, message, out),
+            Some(Packet::Response { id, message }) => {
+                self.requester.on_response(now, from, id, message, out)
             }
-            Some(Packet::Response { id, message }) => self.requester.on_response(now, from, id, message, out),
-            Some(Packet::Retry { id, token }) => return self.requester.on_retry(now, id, token, out),
+            Some(Packet::Retry { id, token }) => {
+                return self.requester.on_retry(now, id, token, out);
+            }
             None => None,
         };
         if let Some(input) = input {
@@ -237,19 +248,22 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
             match output {
                 RawOutput::Request { id, to, request } => {
                     let rtt = self.core.table().get(to.id).and_then(|entry| entry.rtt);
-                    if let Some(failure) = self.requester.start(now, id, to, request, rtt, &mut self.outputs)
+                    if let Some(failure) =
+                        self.requester
+                            .start(now, id, to, request, rtt, &mut self.outputs)
                     {
                         self.core.handle(now, failure, &mut self.outbox);
                     }
                 }
                 RawOutput::Cancel { id } => self.requester.end(now, id),
                 RawOutput::Response { reply_to, response } => {
-                    self.responder.respond(now, reply_to, response, &mut self.outputs);
+                    self.responder
+                        .respond(now, reply_to, response, &mut self.outputs);
                 }
                 RawOutput::Store { id, op } => {
-                    let reply = self
-                        .store
-                        .execute(op, &self.keypair, self.config.rules(), now.unix);
+                    let reply =
+                        self.store
+                            .execute(op, &self.keypair, self.config.rules(), now.unix);
                     self.core
                         .handle(now, Input::Store { id, reply }, &mut self.outbox);
                 }
@@ -268,7 +282,9 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
                 return self.continue_put(now, id, put.on_written(write.result));
             }
             RawEvent::Found(read) => Event::Got(read.query, read.result.map(|found| found.records)),
-            RawEvent::Closest(lookup) => Event::Closest(lookup.query, lookup.result.map(|closest| closest.0)),
+            RawEvent::Closest(lookup) => {
+                Event::Closest(lookup.query, lookup.result.map(|closest| closest.0))
+            }
             RawEvent::Bootstrapped(join) => {
                 Event::Bootstrapped(join.query, join.result.map(|table| table.contacts))
             }

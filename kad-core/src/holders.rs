@@ -22,7 +22,9 @@ use crate::{Address, Contact, Distance, Key};
 /// an open network with address groups (IPv4 /24, IPv6 /48) taking turns. A node without a public address is a group of
 /// its own.
 pub fn sort_holders<A: Address>(nodes: &mut Vec<Contact<A>>, key: Key, kind: NetworkKind) {
-    sort(nodes, kind, |node| (node.id.distance(key), Some(&node.address)));
+    sort(nodes, kind, |node| {
+        (node.id.distance(key), Some(&node.address))
+    });
 }
 
 /// The number of first nodes in the order that may hold a record if others refuse it. A read that finds nothing at the
@@ -43,7 +45,10 @@ pub(crate) fn sort<T, A: Address>(
         return false;
     }
     let mut turns = Turns::default();
-    let turns: Vec<u32> = nodes.iter().map(|node| turns.take(locate(node).1)).collect();
+    let turns: Vec<u32> = nodes
+        .iter()
+        .map(|node| turns.take(locate(node).1))
+        .collect();
     if turns.is_sorted() {
         return false;
     }
@@ -60,7 +65,8 @@ pub(crate) fn count<'a, A: Address + 'a>(
     kind: NetworkKind,
 ) -> usize {
     let mut turns = Turns::default();
-    let counts = |node: &&Contact<A>| kind == NetworkKind::Own || turns.take(Some(&node.address)) == 0;
+    let counts =
+        |node: &&Contact<A>| kind == NetworkKind::Own || turns.take(Some(&node.address)) == 0;
     nodes.filter(counts).count()
 }
 

@@ -121,7 +121,10 @@ impl<A: Address> Kademlia<A> {
             maintenance: Maintenance::new(&config, &mut rng, now.monotonic),
             samples: Samples::new(),
             forwarding: None,
-            write_limits: WriteLimits::new(admission::REWRITE_BURST, config.tuning.rewrite_interval),
+            write_limits: WriteLimits::new(
+                admission::REWRITE_BURST,
+                config.tuning.rewrite_interval,
+            ),
             clocks: Clocks::new(now.monotonic),
             stats: Stats::default(),
             rng,
@@ -176,7 +179,9 @@ impl<A: Address> Kademlia<A> {
                 self.on_address_verified(Handle::from_u64(id.0), address);
             }
             Input::Progress { id, sent } => self.on_progress(Handle::from_u64(id.0), sent),
-            Input::Response { id, response, rtt } => self.on_response(Handle::from_u64(id.0), response, rtt),
+            Input::Response { id, response, rtt } => {
+                self.on_response(Handle::from_u64(id.0), response, rtt)
+            }
             Input::Failure { id, failure } => self.on_failure(Handle::from_u64(id.0), failure),
             Input::Store { id, reply } => self.on_store_reply(Handle::from_u64(id.0), reply),
             Input::SetMode { client_mode } => self.set_mode(client_mode),

@@ -191,7 +191,9 @@ impl<A: Address> Lookup<A> {
 
     /// Whether responses return no closer nodes any more, so that the closest known ones are likely the closest of all.
     pub(crate) fn has_converged(&self) -> bool {
-        self.paths.iter().all(|path| path.idle >= self.config.parallelism)
+        self.paths
+            .iter()
+            .all(|path| path.idle >= self.config.parallelism)
     }
 
     /// Whether a node with this id is likely one of the results, by the estimated size of the network.
@@ -206,7 +208,9 @@ impl<A: Address> Lookup<A> {
 
     /// Whether a node is among the closest, not counting peers whose responses are late.
     pub(crate) fn is_among_closest_in_time(&self, id: NodeId) -> bool {
-        let in_time = self.closer(id).filter(|candidate| candidate.state != State::Late);
+        let in_time = self
+            .closer(id)
+            .filter(|candidate| candidate.state != State::Late);
         in_time.count() < self.config.results
     }
 
@@ -283,7 +287,9 @@ impl<A: Address> Lookup<A> {
             // Each path confirms its share, all of them together the k closest.
             for path in 0..self.paths.len() {
                 let share = self.share(path);
-                match self.choose(share, share, |candidate| usize::from(candidate.path) == path) {
+                match self.choose(share, share, |candidate| {
+                    usize::from(candidate.path) == path
+                }) {
                     Step::Ask(contact) => return self.ask(contact),
                     step => are_paths_done &= step == Step::Done,
                 }
@@ -310,15 +316,20 @@ impl<A: Address> Lookup<A> {
     ///
     /// A peer cannot divert a lookup by being fast: only the `may_ask` closest are considered, all of which are asked
     /// in the end. Round trips decide in which order.
-    fn choose(&self, must_answer: usize, may_ask: usize, among: impl Fn(&Candidate<A>) -> bool) -> Step<A> {
+    fn choose(
+        &self,
+        must_answer: usize,
+        may_ask: usize,
+        among: impl Fn(&Candidate<A>) -> bool,
+    ) -> Step<A> {
         let closest = || {
             self.shortlist
                 .live()
                 .filter(|candidate| among(candidate))
                 .take(may_ask)
         };
-        let ready =
-            closest().filter(|candidate| candidate.state == State::New && self.may_send_to(candidate));
+        let ready = closest()
+            .filter(|candidate| candidate.state == State::New && self.may_send_to(candidate));
         let ready = ready.take(self.config.choices);
         if let Some(best) = ready.min_by_key(|candidate| self.estimated_cost(candidate)) {
             return self.shortlist.contact(best).map_or(Step::Wait, Step::Ask);
@@ -346,7 +357,11 @@ impl<A: Address> Lookup<A> {
     }
 
     /// A peer has answered with contacts closer to the target. Unknown and repeated responses change nothing.
-    pub(crate) fn on_response(&mut self, from: &Contact<A>, closer: impl Iterator<Item = Contact<A>>) {
+    pub(crate) fn on_response(
+        &mut self,
+        from: &Contact<A>,
+        closer: impl Iterator<Item = Contact<A>>,
+    ) {
         let Some((path, referrer_hint)) = self.end_request(from.id, State::Answered) else {
             return;
         };
@@ -441,8 +456,13 @@ impl<A: Address> Lookup<A> {
 
     /// Whether the response of one of the closest is overdue and may still come.
     pub(crate) fn is_response_overdue(&self) -> bool {
-        let alive = |candidate: &&Candidate<A>| !matches!(candidate.state, State::Refused | State::Failed);
-        let mut closest = self.shortlist.iter().filter(alive).take(self.config.results);
+        let alive =
+            |candidate: &&Candidate<A>| !matches!(candidate.state, State::Refused | State::Failed);
+        let mut closest = self
+            .shortlist
+            .iter()
+            .filter(alive)
+            .take(self.config.results);
         closest.any(|candidate| candidate.state == State::Abandoned)
     }
 
@@ -508,7 +528,8 @@ impl<A: Address> Lookup<A> {
         let path = self.paths[usize::from(candidate.path)];
         if self.config.is_sequential {
             return path.pending == 0
-                && self.shortlist.count(&[State::Late, State::Abandoned]) < self.config.parallelism;
+                && self.shortlist.count(&[State::Late, State::Abandoned])
+                    < self.config.parallelism;
         }
         let limit = match path.idle >= self.config.parallelism {
             true => self.config.results,
@@ -543,7 +564,9 @@ impl<A: Address> Lookup<A> {
         match candidate.state {
             State::Waiting => path.pending = path.pending.saturating_sub(1),
             State::Late | State::Abandoned => {}
-            State::New | State::Deferred | State::Answered | State::Refused | State::Failed => return None,
+            State::New | State::Deferred | State::Answered | State::Refused | State::Failed => {
+                return None;
+            }
         }
         candidate.state = state;
         let ended = (candidate.path, candidate.hint);

@@ -101,7 +101,8 @@ impl Maintenance {
 
     /// Ends the filling if no bucket is left, and returns whether it has ended now.
     pub(crate) fn poll_filled<A: Address>(&mut self, table: &RoutingTable<A>, k: usize) -> bool {
-        let is_filled = self.is_filling() && !self.is_refreshing && self.next_filling(table, k).is_none();
+        let is_filled =
+            self.is_filling() && !self.is_refreshing && self.next_filling(table, k).is_none();
         if is_filled {
             (self.filling, self.is_urgent) = (None, false);
         }
@@ -147,14 +148,16 @@ impl Maintenance {
             return self.stale_buckets.pop_first();
         };
         self.filling = Some(filling);
-        self.stale_buckets.retain(|&stale| Some(stale) != filling.bucket);
+        self.stale_buckets
+            .retain(|&stale| Some(stale) != filling.bucket);
         filling.bucket
     }
 
     /// Schedules the checks of a young node for one that has become a server.
     pub(crate) fn restart(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
         self.checks = 0;
-        self.next_refresh = now.after(rng.with_jitter(FIRST_REFRESH_DELAY.min(config.refresh_interval)));
+        self.next_refresh =
+            now.after(rng.with_jitter(FIRST_REFRESH_DELAY.min(config.refresh_interval)));
     }
 
     /// Checks the buckets if that is due, and returns whether it was. A bucket is stale if it had no lookup for the
@@ -169,7 +172,8 @@ impl Maintenance {
         if now < self.next_refresh {
             return false;
         }
-        let backoff = |checks: u8| FIRST_REFRESH_DELAY.saturating_mul(4u32.saturating_pow(checks.into()));
+        let backoff =
+            |checks: u8| FIRST_REFRESH_DELAY.saturating_mul(4u32.saturating_pow(checks.into()));
         let is_young = backoff(self.checks) < config.refresh_interval;
         // The first check is for the neighbourhood only, and so are those while the other buckets are being filled.
         let is_filled = self.checks > 0 && !self.is_filling();
@@ -205,9 +209,11 @@ impl Maintenance {
         self.next_pings = now.after(pause);
         // Early enough to ping the whole table, with two rounds left for the second attempt at a dead contact.
         let rounds = u32::try_from(table.len().div_ceil(PINGS_PER_ROUND) + 2).unwrap_or(u32::MAX);
-        let idle_before = now.before(config.refresh_interval - pause * rounds.min(ROUNDS_PER_INTERVAL / 2));
+        let idle_before =
+            now.before(config.refresh_interval - pause * rounds.min(ROUNDS_PER_INTERVAL / 2));
         let order = |entry: &Entry<'_, A>| Some((entry.last_seen, entry.contact.id));
-        let is_due = |entry: &Entry<'_, A>| entry.last_seen < idle_before && order(entry) > self.last_pinged;
+        let is_due =
+            |entry: &Entry<'_, A>| entry.last_seen < idle_before && order(entry) > self.last_pinged;
         let mut due: Vec<_> = table.contacts().filter(is_due).collect();
         due.sort_unstable_by_key(order);
         due.truncate(PINGS_PER_ROUND);
@@ -216,14 +222,21 @@ impl Maintenance {
     }
 
     /// A key of this bucket is being looked up. From the bucket `sparse` on, a lookup refreshes all closer buckets.
-    pub(crate) fn on_lookup(&mut self, bucket: u32, now: Instant, sparse: u32, closest_bucket: u32) {
+    pub(crate) fn on_lookup(
+        &mut self,
+        bucket: u32,
+        now: Instant,
+        sparse: u32,
+        closest_bucket: u32,
+    ) {
         let buckets = match bucket >= sparse {
             true => [sparse, closest_bucket],
             false => [bucket, bucket],
         };
         let [first, last] = buckets.map(|bucket| bucket.min(ID_BITS - 1) as usize);
         if self.looked_up.len() <= last {
-            self.looked_up.reserve_exact(last + 1 - self.looked_up.len());
+            self.looked_up
+                .reserve_exact(last + 1 - self.looked_up.len());
             self.looked_up.resize(last + 1, Instant::ZERO);
         }
         self.looked_up[first..=last].fill(now);

@@ -209,9 +209,9 @@ impl<A> Response<A> {
     /// The contacts in the response.
     pub fn contacts_mut(&mut self) -> Option<&mut Vec<Contact<A>>> {
         match self {
-            Self::Nodes { closer, .. } | Self::Values { closer, .. } | Self::Stored { closer, .. } => {
-                Some(closer)
-            }
+            Self::Nodes { closer, .. }
+            | Self::Values { closer, .. }
+            | Self::Stored { closer, .. } => Some(closer),
             Self::Pong { .. }
             | Self::Compared { .. }
             | Self::Fetched { .. }

@@ -97,7 +97,11 @@ mod tests {
             ),
         ];
         for (i, one) in all.iter().enumerate() {
-            assert!(all.iter().skip(i + 1).all(|other| other.short() != one.short()));
+            assert!(
+                all.iter()
+                    .skip(i + 1)
+                    .all(|other| other.short() != one.short())
+            );
         }
     }
 }

@@ -26,7 +26,11 @@ impl<T> Finished<T> {
     /// Combines the id and the cost of this query with a result of another type.
     pub(crate) fn with<U>(&self, result: Result<U, QueryError>) -> Finished<U> {
         let (query, stats) = (self.query, self.stats);
-        Finished { query, result, stats }
+        Finished {
+            query,
+            result,
+            stats,
+        }
     }
 }
 

@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use crate::outcome::{self, Finished};
 use crate::raw::{
-    FindValue, Fingerprint, Prefix, ReplyId, Request, RequestId, Response, Segment, Slot, Source, StoreEntry,
-    StoreId,
+    FindValue, Fingerprint, Prefix, ReplyId, Request, RequestId, Response, Segment, Slot, Source,
+    StoreEntry, StoreId,
 };
 use crate::record::Record;
 use crate::{Contact, Instant, Key, NodeId, UnixTime};

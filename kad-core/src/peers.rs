@@ -89,17 +89,19 @@ impl<A: Address> PeerCache<A, Liveness> {
 
     /// The addresses at which peers are down, each with the peers that named it.
     pub(crate) fn down(&self, now: Instant) -> impl Iterator<Item = (&A, Referrers)> {
-        self.iter(now).filter_map(|(address, liveness)| match *liveness {
-            Liveness::Down { referrers } => Some((address, referrers)),
-            Liveness::Unresponsive => None,
-        })
+        self.iter(now)
+            .filter_map(|(address, liveness)| match *liveness {
+                Liveness::Down { referrers } => Some((address, referrers)),
+                Liveness::Unresponsive => None,
+            })
     }
 
     /// Clears the failures that an outage of this node explains. Failures at addresses that peers have named remain, as they
     /// limit the dials that a liar can cause.
     pub(crate) fn clear_failed_contacts(&mut self) {
-        self.0
-            .retain(|_, entry| matches!(entry.value, Liveness::Down { referrers } if !referrers.is_empty()));
+        self.0.retain(
+            |_, entry| matches!(entry.value, Liveness::Down { referrers } if !referrers.is_empty()),
+        );
     }
 
     /// A message of a peer has arrived. A failure at another host still counts against the peers that named that host,

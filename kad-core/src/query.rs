@@ -93,7 +93,12 @@ impl<A: Address> Task<A> {
 }
 
 impl<A: Address> Query<A> {
-    pub(crate) fn new(id: Option<QueryId>, task: Task<A>, lookup: Option<Lookup<A>>, now: Instant) -> Self {
+    pub(crate) fn new(
+        id: Option<QueryId>,
+        task: Task<A>,
+        lookup: Option<Lookup<A>>,
+        now: Instant,
+    ) -> Self {
         Self {
             id,
             is_reported: false,
@@ -153,7 +158,12 @@ impl<A: Address> Query<A> {
     }
 
     /// Records the timing of the valid response to a request.
-    pub(crate) fn record_timing(&mut self, request: &PendingRequest<A>, rtt: Duration, now: Instant) {
+    pub(crate) fn record_timing(
+        &mut self,
+        request: &PendingRequest<A>,
+        rtt: Duration,
+        now: Instant,
+    ) {
         self.last_rtt = rtt;
         if request.kind.waits_for_disk() {
             self.timeout_from = now;
@@ -255,7 +265,9 @@ impl<A: Address> Query<A> {
 
     /// Whether it can do without a late peer.
     pub(crate) fn can_replace_peer(&self, peer: NodeId) -> bool {
-        self.task.as_dyn().can_replace_peer(peer, self.lookup.as_ref())
+        self.task
+            .as_dyn()
+            .can_replace_peer(peer, self.lookup.as_ref())
     }
 
     /// Whether a request of a bulk transfer takes much longer than the others.
@@ -270,7 +282,8 @@ impl<A: Address> Query<A> {
 
     /// Whether most of the peers that were asked have answered.
     pub(crate) fn is_mostly_answered(&self) -> bool {
-        self.task.as_dyn().is_mostly_answered() && self.lookup.as_ref().is_none_or(Lookup::is_mostly_answered)
+        self.task.as_dyn().is_mostly_answered()
+            && self.lookup.as_ref().is_none_or(Lookup::is_mostly_answered)
     }
 
     fn closest_result(&self) -> Option<NodeId> {
@@ -289,7 +302,12 @@ impl<A: Address> Query<A> {
     }
 
     /// The event for the application, with the result so far. `contacts` is the size of the routing table.
-    pub(crate) fn event(&self, contacts: usize, storing_nodes: usize, now: Instant) -> Option<Event<A>> {
+    pub(crate) fn event(
+        &self,
+        contacts: usize,
+        storing_nodes: usize,
+        now: Instant,
+    ) -> Option<Event<A>> {
         let end = QueryEnd {
             query: self.id?,
             stats: QueryStats {

@@ -104,20 +104,21 @@
 //! | versions of a record stored for others | 16 and one each [`Tuning::rewrite_interval`] | [`Verdict::RateLimited`](crate::Verdict::RateLimited) |
 
 pub use crate::config::{
-    Config, MAX_REPUBLISHED_REGIONS, NetworkKind, QUERY_TIMEOUT, RENEWED_LIFETIME, RequestTimeouts, Tuning,
+    Config, MAX_REPUBLISHED_REGIONS, NetworkKind, QUERY_TIMEOUT, RENEWED_LIFETIME, RequestTimeouts,
+    Tuning,
 };
 pub use crate::contact::{AddressGroups, MAX_HOSTS};
 pub use crate::density::NetworkSize;
 pub use crate::holders::sort_holders;
 pub use crate::id::{ID_BITS, ID_BYTES};
 pub use crate::input::{
-    Command, DueRecord, Input, MAX_BULK, MAX_SEEDS, Pinned, Read, ReplyId, RequestId, StoreId, StoreReply,
-    UnreadValue,
+    Command, DueRecord, Input, MAX_BULK, MAX_SEEDS, Pinned, Read, ReplyId, RequestId, StoreId,
+    StoreReply, UnreadValue,
 };
 pub use crate::kademlia::Kademlia;
 pub use crate::message::{
-    Failure, FindValue, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES, MAX_RECORD_BYTES,
-    MAX_RECORDS, Offered, Rejection, Request, Response, Space, StoreEntry, Want,
+    Failure, FindValue, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES,
+    MAX_RECORD_BYTES, MAX_RECORDS, Offered, Rejection, Request, Response, Space, StoreEntry, Want,
 };
 pub use crate::outcome::{Finished, Holder, Placement, QueryStats};
 pub use crate::output::{Due, Event, Origin, Outbox, Outcome, Output, StoreOp};

@@ -23,7 +23,8 @@ use bytes::Bytes;
 
 pub use self::error::RecordError;
 pub use self::layout::{
-    IMMUTABLE_HEADER_BYTES, MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_RECORD_OVERHEAD, MAX_SALT, RawRecord,
+    IMMUTABLE_HEADER_BYTES, MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_RECORD_OVERHEAD, MAX_SALT,
+    RawRecord,
 };
 pub use self::precedence::{Verdict, precedence, put_status};
 pub use self::versions::{next_clock_version, next_issued, next_version, renew};
@@ -250,7 +251,11 @@ impl Record {
         now: UnixTime,
     ) -> Result<Self, RecordError> {
         let digest = |unsigned: &[u8]| signed_digest(&rules.network, announcement.key, unsigned);
-        Self::verify(RawRecord::provider(provider, announcement, digest)?, rules, now)
+        Self::verify(
+            RawRecord::provider(provider, announcement, digest)?,
+            rules,
+            now,
+        )
     }
 
     /// Verifies a record: sizes, dates, and the hash or the signature.
@@ -282,7 +287,9 @@ impl Record {
         }
         let key = match raw.kind() {
             Kind::Provider => raw.provider_key(),
-            Kind::Mutable | Kind::Immutable => mutable_key(NodeId::from_public_key(&author), raw.salt()),
+            Kind::Mutable | Kind::Immutable => {
+                mutable_key(NodeId::from_public_key(&author), raw.salt())
+            }
         };
         let (unsigned, signature) = raw.split_signature();
         if !author.verifies(&signed_digest(&rules.network, key, unsigned), &signature) {
@@ -383,7 +390,10 @@ pub struct Announcement<'a> {
 /// The key of an immutable value.
 #[must_use]
 pub fn immutable_key(content: Content, value: &[u8]) -> Key {
-    Key::from_bytes(crypto::hash(Domain::ImmutableValue, &[&[content.to_u8()], value]))
+    Key::from_bytes(crypto::hash(
+        Domain::ImmutableValue,
+        &[&[content.to_u8()], value],
+    ))
 }
 
 /// The key of the mutable record that `owner` has under `salt`. The empty salt is that of the peer record.

@@ -13,5 +13,6 @@ pub trait RecordStore {
     ///
     /// Writes must be durable when the call returns. Records that are read must be [verified](crate::Record::verify) by
     /// `rules`. `owner` is the key of the node, with which [`StoreOp::Due`] [renews](crate::record::renew) pinned records.
-    fn execute(&mut self, op: StoreOp, owner: &Keypair, rules: &Rules, now: UnixTime) -> StoreReply;
+    fn execute(&mut self, op: StoreOp, owner: &Keypair, rules: &Rules, now: UnixTime)
+    -> StoreReply;
 }

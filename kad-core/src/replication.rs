@@ -123,7 +123,9 @@ impl Replication {
             .min(self.next_scan)
             .min(self.next_repair)
             .min(self.next_heartbeat);
-        self.early_scans.first().map_or(next, |&scan| scan.min(next))
+        self.early_scans
+            .first()
+            .map_or(next, |&scan| scan.min(next))
     }
 
     pub(crate) fn poll_expiry(&mut self, config: &Config, rng: &mut Rng, now: Instant) -> bool {
@@ -193,7 +195,8 @@ impl Replication {
         if wait <= 2 * scan_interval(config) {
             // The records may expire before a regular scan finds them.
             let secs = (now.monotonic + wait).as_micros().div_ceil(1_000_000);
-            self.early_scans.insert(Instant::ZERO + Duration::from_secs(secs));
+            self.early_scans
+                .insert(Instant::ZERO + Duration::from_secs(secs));
         }
         now.unix + wait
     }

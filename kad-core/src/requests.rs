@@ -60,14 +60,23 @@ impl<A: Address> Requests<A> {
     }
 
     /// The matching requests to a contact, at most [`MAX_ENDED_AT_ONCE`].
-    pub(crate) fn to(&self, contact: &Contact<A>, matches: fn(&PendingRequest<A>) -> bool) -> Vec<Handle> {
+    pub(crate) fn to(
+        &self,
+        contact: &Contact<A>,
+        matches: fn(&PendingRequest<A>) -> bool,
+    ) -> Vec<Handle> {
         let handles = self.handles(|request| request.contact == *contact && matches(request));
         handles.take(MAX_ENDED_AT_ONCE).collect()
     }
 
     /// Records are moving to or from a peer. Other records wait for the same link, disk or rate limit, so their wait is
     /// not a silence of the peer, for up to their [`progress_limit`](PendingRequest::progress_limit).
-    pub(crate) fn on_transfer_progress(&mut self, peer: NodeId, direction: Direction, now: Instant) {
+    pub(crate) fn on_transfer_progress(
+        &mut self,
+        peer: NodeId,
+        direction: Direction,
+        now: Instant,
+    ) {
         for request in self.values_mut() {
             if request.contact.id == peer
                 && request.kind.transfer() == Some(direction)
@@ -180,7 +189,9 @@ impl RequestEnd {
         match self {
             Self::Refused | Self::ClientMode | Self::Invalid => QueryError::Refused,
             Self::NotSent | Self::UplinkStalled => QueryError::NotAsked,
-            Self::Unreachable | Self::TimedOut | Self::Late | Self::Cancelled => QueryError::Unanswered,
+            Self::Unreachable | Self::TimedOut | Self::Late | Self::Cancelled => {
+                QueryError::Unanswered
+            }
         }
     }
 }
@@ -283,14 +294,21 @@ impl RequestKind {
     pub(crate) const fn waits_for_disk(&self) -> bool {
         matches!(
             self,
-            Self::Store { .. } | Self::Offer { .. } | Self::Compare { .. } | Self::Fetch | Self::Space
+            Self::Store { .. }
+                | Self::Offer { .. }
+                | Self::Compare { .. }
+                | Self::Fetch
+                | Self::Space
         )
     }
 
     /// Whether the response time shows how fast the peer transfers records. That of an OFFER depends on the peers that
     /// it fetches from.
     pub(crate) const fn is_transfer(&self) -> bool {
-        matches!(self, Self::Store { .. } | Self::Compare { .. } | Self::Fetch)
+        matches!(
+            self,
+            Self::Store { .. } | Self::Compare { .. } | Self::Fetch
+        )
     }
 
     /// Whether a response matches the request. A rejection always does.
@@ -302,10 +320,13 @@ impl RequestKind {
             | (Self::FindValue, Response::Values { .. })
             | (Self::Space, Response::Space(_))
             | (Self::Fetch, Response::Fetched { .. }) => true,
-            (Self::Store { entries } | Self::Offer { entries, .. }, Response::Stored { verdicts, .. }) => {
-                verdicts.len() == *entries
+            (
+                Self::Store { entries } | Self::Offer { entries, .. },
+                Response::Stored { verdicts, .. },
+            ) => verdicts.len() == *entries,
+            (Self::Compare { parts, .. }, Response::Compared { differences }) => {
+                differences.len() == *parts
             }
-            (Self::Compare { parts, .. }, Response::Compared { differences }) => differences.len() == *parts,
             (_, _) => false,
         }
     }

@@ -22,7 +22,12 @@ impl Rng {
 
     /// A random distance whose first set bit is `index`: a key of that bucket, relative to the local id.
     pub(crate) fn distance_in_bucket(&mut self, index: u32) -> Distance {
-        let mut limbs = [self.next_u64(), self.next_u64(), self.next_u64(), self.next_u64()];
+        let mut limbs = [
+            self.next_u64(),
+            self.next_u64(),
+            self.next_u64(),
+            self.next_u64(),
+        ];
         for (i, limb) in limbs.iter_mut().enumerate() {
             let first = 64 * i as u32;
             if index >= first + 64 {
@@ -38,7 +43,12 @@ impl Rng {
     /// A random key with this prefix.
     pub(crate) fn key_in(&mut self, prefix: Prefix) -> Key {
         let free = prefix.bits() ^ prefix.last().to_limbs()[0];
-        Key::from_limbs([prefix.bits() | self.next_u64() & free, self.next_u64(), 0, 0])
+        Key::from_limbs([
+            prefix.bits() | self.next_u64() & free,
+            self.next_u64(),
+            0,
+            0,
+        ])
     }
 
     /// Puts a list into random order (Fisher and Yates).

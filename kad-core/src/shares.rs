@@ -49,9 +49,16 @@ impl Shares {
     /// For the record of another group, the equal share leaves space for one more group. Otherwise two groups could fill the
     /// resource for ever: one stores its first record again and again, and the other takes it over.
     #[must_use]
-    pub fn admits_renewal(&self, source: Source, previous: Source, amount: u64, capacity: u64) -> bool {
+    pub fn admits_renewal(
+        &self,
+        source: Source,
+        previous: Source,
+        amount: u64,
+        capacity: u64,
+    ) -> bool {
         let held = self.held_by(source);
-        let groups = self.groups.len() as u64 + u64::from(held == 0) + u64::from(source != previous);
+        let groups =
+            self.groups.len() as u64 + u64::from(held == 0) + u64::from(source != previous);
         source.is_unknown()
             || held.saturating_add(amount) <= capacity / groups
             || self.admits(source, amount, capacity)
@@ -63,7 +70,9 @@ impl Shares {
         let (mut admitted, mut most) = (0, capacity);
         while admitted < most {
             let amount = admitted + (most - admitted).div_ceil(2);
-            match self.fits(source, amount, capacity) && self.is_within_threshold(source, amount, capacity) {
+            match self.fits(source, amount, capacity)
+                && self.is_within_threshold(source, amount, capacity)
+            {
                 true => admitted = amount,
                 false => most = amount - 1,
             }
@@ -72,7 +81,10 @@ impl Shares {
     }
 
     fn held_by(&self, source: Source) -> u64 {
-        self.groups.get(&source.to_u64()).copied().unwrap_or_default()
+        self.groups
+            .get(&source.to_u64())
+            .copied()
+            .unwrap_or_default()
     }
 
     fn fits(&self, source: Source, amount: u64, capacity: u64) -> bool {
@@ -91,7 +103,10 @@ impl Shares {
     fn change(&mut self, source: Source, change: impl Fn(u64) -> u64) {
         self.total = change(self.total);
         let group = (!source.is_unknown()).then_some(source.to_u64());
-        for (amounts, key) in [(&mut self.groups, group), (&mut self.blocks, source.ipv6_block())] {
+        for (amounts, key) in [
+            (&mut self.groups, group),
+            (&mut self.blocks, source.ipv6_block()),
+        ] {
             let Some(key) = key else { continue };
             match change(amounts.get(&key).copied().unwrap_or_default()) {
                 0 => amounts.remove(&key),
@@ -135,7 +150,11 @@ pub fn eviction_victim<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Cl
 /// A sender may hold as many as are free, and its widest address group twice as many (dynamic thresholds, Choudhury and
 /// Hahne 1998). The last quarter is for groups that hold none. So one sender gets half at most, and using up all
 /// permits takes more than `capacity / 4` groups.
-pub fn is_within_share(held: impl Iterator<Item = Source>, newcomer: Source, capacity: usize) -> bool {
+pub fn is_within_share(
+    held: impl Iterator<Item = Source>,
+    newcomer: Source,
+    capacity: usize,
+) -> bool {
     let (mut free, mut of_group, mut of_sender) = (capacity, 0, 0);
     for source in held {
         free = free.saturating_sub(1);
@@ -172,7 +191,9 @@ mod tests {
             IpAddr::V4(ip) => (4, u128::from(ip.to_bits() >> (32 - v4))),
             IpAddr::V6(ip) => (6, ip.to_bits() >> (128 - v6)),
         };
-        all.iter().filter(|other| prefix(other) == prefix(&one)).count() as u64
+        all.iter()
+            .filter(|other| prefix(other) == prefix(&one))
+            .count() as u64
     }
 
     proptest! {
@@ -222,8 +243,9 @@ mod tests {
         for (group, amount) in [(1, 700), (2, 200), (3, 50), (4, 40)] {
             shares.add(Source::new(group), amount);
         }
-        let may_renew =
-            |group, amount| shares.admits_renewal(Source::new(group), Source::new(group), amount, 1000);
+        let may_renew = |group, amount| {
+            shares.admits_renewal(Source::new(group), Source::new(group), amount, 1000)
+        };
         assert!(may_renew(2, 50) && may_renew(5, 200) && may_renew(0, 900));
         assert!(!may_renew(1, 10) && !may_renew(2, 51) && !may_renew(5, 201));
     }
@@ -231,8 +253,10 @@ mod tests {
     #[test]
     fn the_groups_of_an_ipv6_provider_get_half_together() {
         let group = |provider, site| {
-            let address =
-                core::net::SocketAddr::from((Ipv6Addr::new(0x2a00, provider, site, 0, 0, 0, 0, 1), 1));
+            let address = core::net::SocketAddr::from((
+                Ipv6Addr::new(0x2a00, provider, site, 0, 0, 0, 0, 1),
+                1,
+            ));
             Source::of(&crate::Contact::new(crate::NodeId::default(), address))
         };
         let mut shares = Shares::default();
@@ -248,7 +272,8 @@ mod tests {
     #[test]
     fn members_without_a_sender_are_evicted_once_they_are_more_than_half() {
         let victim = |unknown| {
-            let sources = core::iter::repeat_n(Source::UNKNOWN, unknown).chain((1..=10).map(Source::new));
+            let sources =
+                core::iter::repeat_n(Source::UNKNOWN, unknown).chain((1..=10).map(Source::new));
             eviction_victim(sources.map(|source| (source, source, ())))
         };
         assert_ne!(victim(10), Some(Source::UNKNOWN));

@@ -116,7 +116,8 @@ impl<T> Index<Handle> for Slab<T> {
 
 impl<T> IndexMut<Handle> for Slab<T> {
     fn index_mut(&mut self, handle: Handle) -> &mut T {
-        self.get_mut(handle).expect("the caller has checked the handle")
+        self.get_mut(handle)
+            .expect("the caller has checked the handle")
     }
 }
 

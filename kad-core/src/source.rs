@@ -100,7 +100,10 @@ mod tests {
     fn nodes_of_one_site_are_one_sender_whatever_their_ids() {
         assert_eq!(source(1, "8.8.8.8:1"), source(2, "8.8.8.9:2"));
         assert_ne!(source(1, "8.8.8.8:1"), source(1, "8.8.9.8:1"));
-        assert_eq!(source(1, "[2001:db8:1::1]:1"), source(2, "[2001:db8:1:2::1]:1"));
+        assert_eq!(
+            source(1, "[2001:db8:1::1]:1"),
+            source(2, "[2001:db8:1:2::1]:1")
+        );
     }
 
     #[test]

@@ -192,8 +192,15 @@ mod tests {
         for (n, verdict) in (1..).zip(verdicts) {
             (0..n).for_each(|_| refused.count(verdict));
         }
-        assert!(refused.by_name().into_iter().map(|(_, count)| count).eq(1..=15));
-        for verdict in [RecordError::UnknownVersion, RecordError::UnknownKind].map(Verdict::Refused) {
+        assert!(
+            refused
+                .by_name()
+                .into_iter()
+                .map(|(_, count)| count)
+                .eq(1..=15)
+        );
+        for verdict in [RecordError::UnknownVersion, RecordError::UnknownKind].map(Verdict::Refused)
+        {
             refused.count(verdict);
         }
         for verdict in [Verdict::Stored, Verdict::Unchanged] {
@@ -201,7 +208,11 @@ mod tests {
         }
         assert_eq!(refused.malformed, 3);
         assert_eq!(
-            refused.by_name().into_iter().map(|(_, count)| count).sum::<u64>(),
+            refused
+                .by_name()
+                .into_iter()
+                .map(|(_, count)| count)
+                .sum::<u64>(),
             122
         );
         // The names are those of the fields.

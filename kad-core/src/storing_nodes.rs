@@ -59,7 +59,12 @@ impl<A: Address> StoringNodes<A> {
 
     /// A peer has answered. `is_storing` says whether its response shows that it stores records. Returns whether the
     /// list of contacts has changed.
-    pub(crate) fn on_response(&mut self, from: &Contact<A>, is_storing: bool, now: UnixTime) -> bool {
+    pub(crate) fn on_response(
+        &mut self,
+        from: &Contact<A>,
+        is_storing: bool,
+        now: UnixTime,
+    ) -> bool {
         let is_replaced = |node: &StoringNode<A>| {
             node.contact.id != from.id && node.contact.address.overlaps(&from.address)
         };
@@ -68,7 +73,11 @@ impl<A: Address> StoringNodes<A> {
             contact: from.clone(),
             last_seen: now,
         };
-        if let Some(known) = self.nodes.iter_mut().find(|node| node.contact.id == from.id) {
+        if let Some(known) = self
+            .nodes
+            .iter_mut()
+            .find(|node| node.contact.id == from.id)
+        {
             return !core::mem::replace(known, seen)
                 .contact
                 .address
@@ -76,7 +85,8 @@ impl<A: Address> StoringNodes<A> {
                 || has_replaced;
         }
         if is_storing {
-            self.nodes.sort_by_key(|node| core::cmp::Reverse(node.last_seen));
+            self.nodes
+                .sort_by_key(|node| core::cmp::Reverse(node.last_seen));
             self.nodes.truncate(MAX_STORING_NODES - 1);
             self.nodes.push(seen);
         }

@@ -70,7 +70,8 @@ pub const LEAF: usize = 32;
 pub const UPLOAD_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// An immutable value is *expiring* if it has at most 70 min left: [`UPLOAD_LIFETIME`] and the tolerated clock skew.
-pub const EXPIRING_LIFETIME: Duration = UPLOAD_LIFETIME.saturating_add(crate::record::MAX_CLOCK_SKEW);
+pub const EXPIRING_LIFETIME: Duration =
+    UPLOAD_LIFETIME.saturating_add(crate::record::MAX_CLOCK_SKEW);
 
 /// The last bit of a mark.
 const EXPIRING: u128 = 1 << (128 - 8 * MARK_BYTES);
@@ -167,7 +168,12 @@ impl Prefix {
     /// The last of its keys.
     #[must_use]
     pub const fn last(self) -> Key {
-        Key::from_limbs([self.bits | !Self::mask(self.length), u64::MAX, u64::MAX, u64::MAX])
+        Key::from_limbs([
+            self.bits | !Self::mask(self.length),
+            u64::MAX,
+            u64::MAX,
+            u64::MAX,
+        ])
     }
 
     /// Its two halves; `None` if it has the maximum length.
@@ -309,7 +315,9 @@ impl Fingerprint {
     /// linear time; an index that keeps the hashes of its nodes is faster.
     #[must_use]
     pub fn of(records: impl IntoIterator<Item = (u64, u128)>) -> Self {
-        let positions = records.into_iter().map(|(key, mark)| Position::new(key, mark));
+        let positions = records
+            .into_iter()
+            .map(|(key, mark)| Position::new(key, mark));
         let mut positions: Vec<_> = positions.collect();
         positions.sort_unstable();
         positions.dedup();
@@ -340,7 +348,10 @@ impl Fingerprint {
             0 | 1 => core::array::from_fn(|byte| marks[byte]),
             length => hash(
                 Domain::Fingerprint,
-                &[&count.to_be_bytes(), &marks[..MARK_BYTES * length.min(LEAF)]],
+                &[
+                    &count.to_be_bytes(),
+                    &marks[..MARK_BYTES * length.min(LEAF)],
+                ],
             ),
         };
         Self { count, hash }
@@ -382,16 +393,22 @@ mod tests {
         assert_eq!(Prefix::ALL.last(), Key::from_limbs([u64::MAX; 4]));
         let one = Prefix::new(7, 200);
         assert_eq!((one.len(), one.halves(), one.parts()), (64, None, None));
-        assert!(one.contains(Key::from_limbs([7, 9, 9, 9])) && !one.contains(Key::from_limbs([6, 9, 9, 9])));
+        assert!(
+            one.contains(Key::from_limbs([7, 9, 9, 9]))
+                && !one.contains(Key::from_limbs([6, 9, 9, 9]))
+        );
         assert_eq!(Prefix::new(0, 61).parts(), None);
     }
 
     #[test]
     fn a_lasting_replica_covers_an_expiring_replica_but_not_the_reverse() {
-        let [lasting, expiring] = [false, true].map(|is_expiring| listed_mark(7 << 32, is_expiring));
+        let [lasting, expiring] =
+            [false, true].map(|is_expiring| listed_mark(7 << 32, is_expiring));
         assert_eq!((lasting, expiring), (6 << 32, 7 << 32));
         assert!(is_same_record(lasting, expiring) && !is_same_record(lasting, 5 << 32));
-        assert!(covers(lasting, lasting) && covers(lasting, expiring) && covers(expiring, expiring));
+        assert!(
+            covers(lasting, lasting) && covers(lasting, expiring) && covers(expiring, expiring)
+        );
         assert!(!covers(expiring, lasting) && !covers(lasting, 4 << 32));
         assert_eq!(find_record(&[5 << 32, expiring, 8 << 32], lasting), Some(1));
         assert_eq!(find_record(&[5 << 32, 8 << 32], expiring), None);

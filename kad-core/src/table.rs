@@ -172,7 +172,8 @@ impl<A: Address> RoutingTable<A> {
             return false;
         };
         if let Some(entry) = self.get(contact.id) {
-            return entry.contact.address != contact.address && self.is_within_group_limits(index, contact);
+            return entry.contact.address != contact.address
+                && self.is_within_group_limits(index, contact);
         }
         let is_cache_full = self.replacements.bucket(index).len() >= self.config.replacements;
         let fits = self.has_capacity(index)
@@ -291,7 +292,11 @@ impl<A: Address> RoutingTable<A> {
     /// The replacement that would enter the bucket of this id if it answered now.
     #[must_use]
     pub fn next_replacement(&self, id: NodeId) -> Option<&Contact<A>> {
-        Some(&self.best_replacement(self.index(id)?, Instant::ZERO)?.contact)
+        Some(
+            &self
+                .best_replacement(self.index(id)?, Instant::ZERO)?
+                .contact,
+        )
     }
 
     /// The best replacement for a bucket, among those that have answered since `min_last_seen` and may still enter: the
@@ -300,7 +305,8 @@ impl<A: Address> RoutingTable<A> {
         let cache = self.replacements.bucket(index);
         let eligible = || {
             let may_enter = |entry: &&TableEntry<A>| {
-                entry.last_seen >= min_last_seen && self.is_within_group_limits(index, &entry.contact)
+                entry.last_seen >= min_last_seen
+                    && self.is_within_group_limits(index, &entry.contact)
             };
             cache.iter().filter(may_enter)
         };
@@ -359,11 +365,19 @@ impl<A: Address> RoutingTable<A> {
             return true;
         };
         let count = |entries: &[TableEntry<A>], group: fn(&AddressGroups) -> u64| {
-            let others = entries.iter().filter(|entry| entry.contact.id != contact.id);
+            let others = entries
+                .iter()
+                .filter(|entry| entry.contact.id != contact.id);
             let others = others.filter_map(|entry| entry.contact.address.groups());
-            others.filter(|other| group(other) == group(&groups)).count()
+            others
+                .filter(|other| group(other) == group(&groups))
+                .count()
         };
-        let (bucket, table, limits) = (self.live.bucket(index), self.live.all(), &self.config.groups);
+        let (bucket, table, limits) = (
+            self.live.bucket(index),
+            self.live.all(),
+            &self.config.groups,
+        );
         count(bucket, |groups| groups.narrow) < limits.narrow_per_bucket
             && count(table, |groups| groups.narrow) < limits.narrow_per_table
             && count(bucket, |groups| groups.wide) < limits.wide_per_bucket

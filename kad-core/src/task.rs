@@ -8,10 +8,12 @@ use alloc::vec::Vec;
 use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::raw::{
-    DueRecord, Event, FindValue, Finished, Found, Prefix, QueryStats, Request, Response, StoreEntry, StoreOp,
-    StoreReply, Want,
+    DueRecord, Event, FindValue, Finished, Found, Prefix, QueryStats, Request, Response,
+    StoreEntry, StoreOp, StoreReply, Want,
 };
-use crate::{Address, Contact, Duration, Key, Kind, NodeId, QueryError, QueryId, Record, UnixTime, Verdict};
+use crate::{
+    Address, Contact, Duration, Key, Kind, NodeId, QueryError, QueryId, Record, UnixTime, Verdict,
+};
 
 /// What one kind of query does. The defaults are those of a plain lookup.
 pub(crate) trait QueryTask<A: Address> {
@@ -104,7 +106,13 @@ impl<A: Address> QueryAction<A> {
     /// Asks a peer for the contacts closest to the target of a lookup.
     pub(crate) fn find_node(contact: Contact<A>, lookup: &Lookup<A>) -> Self {
         let (target, peer_record) = (lookup.target(), false);
-        Self::Ask(contact, Request::FindNode { target, peer_record })
+        Self::Ask(
+            contact,
+            Request::FindNode {
+                target,
+                peer_record,
+            },
+        )
     }
 
     /// Continues the Sybil defence with the next part of the result radius, or ends the query after the last one.
@@ -148,7 +156,10 @@ impl<A> LookupUpdate<A> {
     /// From the response to a FIND_NODE that wanted no peer record.
     pub(crate) fn from_nodes(response: Response<A>) -> Result<Self, InvalidResponse> {
         match response {
-            Response::Nodes { closer, peer_record } if peer_record.is_none() => Ok(closer.into()),
+            Response::Nodes {
+                closer,
+                peer_record,
+            } if peer_record.is_none() => Ok(closer.into()),
             _ => Err(InvalidResponse),
         }
     }
@@ -157,7 +168,10 @@ impl<A> LookupUpdate<A> {
 impl<A> From<Vec<Contact<A>>> for LookupUpdate<A> {
     fn from(closer: Vec<Contact<A>>) -> Self {
         let is_excluded = false;
-        Self { closer, is_excluded }
+        Self {
+            closer,
+            is_excluded,
+        }
     }
 }
 

@@ -35,15 +35,20 @@ impl TokenBucket {
         }
         let missing = self.full_at.saturating_sub(self.scaled(now));
         let missing = missing.div_ceil(self.period_micros.into());
-        self.burst.saturating_sub(missing.try_into().unwrap_or(u64::MAX))
+        self.burst
+            .saturating_sub(missing.try_into().unwrap_or(u64::MAX))
     }
 
     /// Takes tokens. Those that are not available are a debt, which is limited to a second burst.
     pub fn take(&mut self, now: Instant, tokens: u64) {
         let time_for = |tokens: u64| u128::from(tokens) * u128::from(self.period_micros);
         let now = self.scaled(now);
-        let missing = self.full_at.saturating_sub(now).saturating_add(time_for(tokens));
-        self.full_at = now.saturating_add(missing.min(time_for(self.burst.saturating_mul(2).max(1))));
+        let missing = self
+            .full_at
+            .saturating_sub(now)
+            .saturating_add(time_for(tokens));
+        self.full_at =
+            now.saturating_add(missing.min(time_for(self.burst.saturating_mul(2).max(1))));
     }
 
     /// When the bucket is full again.

@@ -29,8 +29,8 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 pub use self::address::{
-    EncodeAddress, MAX_ADDRESS_BYTES, MAX_SOCKETS, MIN_SOCKET_BYTES, Scope, read_known_socket, read_socket,
-    read_sockets, write_socket, write_sockets,
+    EncodeAddress, MAX_ADDRESS_BYTES, MAX_SOCKETS, MIN_SOCKET_BYTES, Scope, read_known_socket,
+    read_socket, read_sockets, write_socket, write_sockets,
 };
 use self::body::{BodyReader, BodyWriter};
 pub use self::contacts::{MIN_CONTACT_BYTES, read_contact, write_contact};
@@ -185,7 +185,8 @@ impl Codec {
         let flags = u8::from(client_mode) * FLAG_CLIENT_MODE;
         let mut body = BodyWriter::new(requests::kind(request), flags, INITIAL_CAPACITY);
         requests::write(&mut body, now, request)?;
-        let wants_peer_record = matches!(request, Request::FindNode { peer_record, .. } if *peer_record);
+        let wants_peer_record =
+            matches!(request, Request::FindNode { peer_record, .. } if *peer_record);
         let external_address = self.external_address.map(|address| {
             let mut part = BodyWriter::part();
             write_socket(&mut part, address).map(|()| part.into_part())
@@ -214,15 +215,22 @@ impl Codec {
     /// # Errors
     /// If the frame is not a valid request; answer with [`DecodeError::rejection`]. An invalid record in a STORE
     /// fails only its own entry.
-    pub fn decode_request(&self, now: UnixTime, frame: Bytes) -> Result<IncomingRequest, DecodeError> {
+    pub fn decode_request(
+        &self,
+        now: UnixTime,
+        frame: Bytes,
+    ) -> Result<IncomingRequest, DecodeError> {
         let (header, mut body) = body::open(&frame)?;
-        let mut request = requests::read(&mut Context::new(self, now, &frame), header.kind, &mut body)?;
-        let [extension, address] = body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_EXTERNAL_ADDRESS])?;
+        let mut request =
+            requests::read(&mut Context::new(self, now, &frame), header.kind, &mut body)?;
+        let [extension, address] =
+            body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_EXTERNAL_ADDRESS])?;
         if let Request::FindNode { peer_record, .. } = &mut request {
             *peer_record = extension.is_some();
         }
         let client_mode = header.flags & FLAG_CLIENT_MODE != 0;
-        let external_address = address.and_then(|address| read_socket(&mut BodyReader::new(address)).ok());
+        let external_address =
+            address.and_then(|address| read_socket(&mut BodyReader::new(address)).ok());
         Ok(IncomingRequest {
             client_mode,
             external_address,
@@ -265,7 +273,8 @@ impl Codec {
         let (header, mut body) = body::open(&frame)?;
         let mut cx = Context::new(self, now, &frame);
         let mut response = responses::read(&mut cx, header.kind, &mut body, request)?;
-        let [extension, software] = body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_SOFTWARE_VERSION])?;
+        let [extension, software] =
+            body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_SOFTWARE_VERSION])?;
         if let Response::Pong { version, .. } = &mut response {
             *version = software.and_then(parse_software_version).map(Into::into);
         }

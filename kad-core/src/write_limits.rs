@@ -47,7 +47,10 @@ impl WriteLimits {
         if self.buckets.len() >= MAX_LIMITED_RECORDS && !self.buckets.contains_key(&slot) {
             self.buckets.retain(|_, bucket| bucket.full_at() > now);
             if self.buckets.len() >= MAX_LIMITED_RECORDS
-                && let Some((&first, _)) = self.buckets.iter().min_by_key(|(_, bucket)| bucket.full_at())
+                && let Some((&first, _)) = self
+                    .buckets
+                    .iter()
+                    .min_by_key(|(_, bucket)| bucket.full_at())
             {
                 self.buckets.remove(&first);
             }
@@ -82,7 +85,9 @@ mod tests {
         let mut state = 1u64;
         let (mut write_limits, mut tokens, mut before) = (WriteLimits::new(16, SECOND), 16_000, 0);
         for _ in 0..10_000 {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
             let now = before + (state >> 33) % 1_800;
             tokens = 16_000.min(tokens + (now - before));
             before = now;
@@ -93,7 +98,11 @@ mod tests {
                 tokens -= 1_000;
             }
         }
-        assert_eq!(write_limits.available(&slot(2), at(before)), 16, "another slot");
+        assert_eq!(
+            write_limits.available(&slot(2), at(before)),
+            16,
+            "another slot"
+        );
     }
 
     #[test]
@@ -114,7 +123,10 @@ mod tests {
         for (n, burst) in [(2, 0), (3, 1), (4, usize::MAX)] {
             let mut write_limits = WriteLimits::new(burst, Duration::MAX);
             write_limits.record(slot(n), at(0));
-            assert_eq!(write_limits.available(&slot(n), at(0)), burst.saturating_sub(1));
+            assert_eq!(
+                write_limits.available(&slot(n), at(0)),
+                burst.saturating_sub(1)
+            );
         }
     }
 

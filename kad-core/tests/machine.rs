@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use kad_core::contract::Checked;
 use kad_core::raw::{
-    Command, Config, Failure, Found, Input, Output, Read, Rejection, ReplyId, Request, RequestId, Response,
-    StoreReply,
+    Command, Config, Failure, Found, Input, Output, Read, Rejection, ReplyId, Request, RequestId,
+    Response, StoreReply,
 };
 use kad_core::{Contact, Duration, Instant, Key, Kind, NodeId, Now, UnixTime};
 
@@ -21,7 +21,9 @@ fn bytes(seed: u64) -> Vec<u8> {
     let mut word = || {
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb).to_be_bytes()
+        (z ^ (z >> 27))
+            .wrapping_mul(0x94d0_49bb_1331_11eb)
+            .to_be_bytes()
     };
     (0..300).flat_map(|_| word()).collect()
 }
@@ -45,7 +47,9 @@ fn every_kind_of_message_is_generated() {
     }
     assert_eq!((kinds.requests.len(), kinds.responses.len()), (9, 8));
     // The machine sends an OFFER only after a complete lookup, so this shows that the runs get that far.
-    let offer = Request::Offer { entries: Vec::new() };
+    let offer = Request::Offer {
+        entries: Vec::new(),
+    };
     assert!(
         kinds.answered.contains(&discriminant(&offer)),
         "{:?}",
@@ -62,9 +66,11 @@ fn the_same_inputs_give_the_same_outputs() {
 
 #[test]
 fn arbitrary_bytes_as_a_driver() {
-    bolero::check!().with_iterations(2_000).for_each(|bytes: &[u8]| {
-        run(bytes);
-    });
+    bolero::check!()
+        .with_iterations(2_000)
+        .for_each(|bytes: &[u8]| {
+            run(bytes);
+        });
 }
 
 #[test]
@@ -74,7 +80,11 @@ fn the_clock_may_stand_at_the_end_of_time() {
         unix: UnixTime::from_secs(u64::MAX),
     };
     let machine = Checked::new(NodeId::default(), Arc::new(Config::default()), 7, now);
-    let mut driven = Driven { machine, now, ids: 0 };
+    let mut driven = Driven {
+        machine,
+        now,
+        ids: 0,
+    };
     let contacts = (1..90)
         .map(|n| Contact::new(NodeId::from_limbs([0, 0, 0, n]), 1))
         .collect();
@@ -99,7 +109,11 @@ fn with_contacts(contacts: u32) -> Driven {
         unix: UnixTime::from_secs(1_000_000),
     };
     let machine = Checked::new(NodeId::default(), Arc::new(config), 7, now);
-    let mut driven = Driven { machine, now, ids: 0 };
+    let mut driven = Driven {
+        machine,
+        now,
+        ids: 0,
+    };
     for n in 0..contacts {
         driven.now.monotonic = driven.now.monotonic + Duration::from_micros(1);
         let mut outputs_left = send_request(&mut driven, member(n));
@@ -247,7 +261,12 @@ fn a_contact_that_sends_from_another_address_is_still_pinged_at_its_known_one() 
         // It answers at neither, and asks again whenever the PING to it has timed out.
         let mut outputs_left = tick(&mut driven);
         outputs_left.extend(send_request(&mut driven, elsewhere));
-        answer_except(&mut driven, &mut outputs_left, |_| true, |to| to.id == silent.id);
+        answer_except(
+            &mut driven,
+            &mut outputs_left,
+            |_| true,
+            |to| to.id == silent.id,
+        );
     }
     let table = driven.machine.machine().table();
     assert_eq!((table.len(), table.get(silent.id)), (29, None));
@@ -269,7 +288,8 @@ fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
     assert!(driven.machine.machine().table().get(contact.id).is_some());
     while driven.now.monotonic < Instant::ZERO + refresh {
         let mut outputs_left = tick(&mut driven);
-        while let Some(id) = answer_except(&mut driven, &mut outputs_left, |_| true, |to| to == contact).pop()
+        while let Some(id) =
+            answer_except(&mut driven, &mut outputs_left, |_| true, |to| to == contact).pop()
         {
             // The transport uses the connection to the new address.
             let (response, rtt) = (Response::Rejected(Rejection::ClientMode), None);
@@ -315,7 +335,11 @@ fn unknown_peers_that_delay_pings_do_not_keep_the_dead_in_the_table() {
 }
 
 /// Answers what the machine asks, with no news; what it asks those at other addresses than these never leaves it.
-fn answer_all(driven: &mut Driven, outputs_left: &mut Vec<Output<u32>>, is_reachable: impl Fn(u32) -> bool) {
+fn answer_all(
+    driven: &mut Driven,
+    outputs_left: &mut Vec<Output<u32>>,
+    is_reachable: impl Fn(u32) -> bool,
+) {
     answer_except(driven, outputs_left, is_reachable, |_| false);
 }
 
@@ -375,12 +399,19 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
     let mut config = Config::default();
     config.max_queries = 2;
     let machine = Checked::new(NodeId::default(), Arc::new(config), 7, now);
-    let mut driven = Driven { machine, now, ids: 0 };
+    let mut driven = Driven {
+        machine,
+        now,
+        ids: 0,
+    };
     let (old, new) = (RECORDS[1].clone(), RECORDS[2].clone());
     let mut repairs = 0;
     for round in 0..20 {
         // Two holders, one of which has the older version and never answers when it is sent the newer one.
-        let from = Contact::new(NodeId::from_limbs([0, 0, 0, 1 + round % 2]), 1 + round as u32 % 2);
+        let from = Contact::new(
+            NodeId::from_limbs([0, 0, 0, 1 + round % 2]),
+            1 + round as u32 % 2,
+        );
         let request = Request::Ping;
         let reply_to = ReplyId(driven.next_id());
         let mut outputs_left = driven.feed(Input::Request {

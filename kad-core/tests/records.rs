@@ -7,8 +7,8 @@ use bytes::Bytes;
 use kad_core::raw::{Content, MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE, RawRecord};
 use kad_core::record::{MAX_PROVIDER_PAYLOAD, precedence, put_status};
 use kad_core::{
-    Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record, RecordError,
-    Rules, UnixTime, Verdict,
+    Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record,
+    RecordError, Rules, UnixTime, Verdict,
 };
 use proptest::prelude::*;
 
@@ -88,7 +88,11 @@ fn received(record: &Record, rules: &Rules, now: UnixTime) -> Result<Record, Rec
 #[test]
 fn a_new_record_verifies_and_keeps_its_fields() {
     for record in one_of_each() {
-        assert_eq!(received(&record, &rules(), NOW), Ok(record.clone()), "{record:?}");
+        assert_eq!(
+            received(&record, &rules(), NOW),
+            Ok(record.clone()),
+            "{record:?}"
+        );
     }
 }
 
@@ -98,14 +102,18 @@ fn the_same_bytes_as_another_content_have_another_key() {
     let keys = BTreeSet::from([&all, &index, &chunk].map(Record::key));
     assert_eq!(keys.len(), 3);
     assert_eq!(
-        [&all, &index, &chunk].map(|record| kad_core::raw::Config::default().replicas(record.replicas())),
+        [&all, &index, &chunk]
+            .map(|record| kad_core::raw::Config::default().replicas(record.replicas())),
         [20, 20, 5]
     );
 }
 
 #[test]
 fn a_signature_is_bound_to_its_network() {
-    for record in one_of_each().iter().filter(|record| record.author().is_some()) {
+    for record in one_of_each()
+        .iter()
+        .filter(|record| record.author().is_some())
+    {
         assert_eq!(
             received(record, &rules_of("another"), NOW),
             Err(RecordError::BadSignature)
@@ -115,7 +123,10 @@ fn a_signature_is_bound_to_its_network() {
 
 #[test]
 fn a_signature_is_bound_to_its_kind() {
-    for record in one_of_each().iter().filter(|record| record.author().is_some()) {
+    for record in one_of_each()
+        .iter()
+        .filter(|record| record.author().is_some())
+    {
         for kind in [1, 2] {
             let mut bytes = record.as_bytes().to_vec();
             if bytes[1] == kind {
@@ -123,21 +134,28 @@ fn a_signature_is_bound_to_its_kind() {
             }
             bytes[1] = kind;
             let raw = RawRecord::parse(bytes.into(), record.expiry());
-            assert!(raw.and_then(|raw| Record::verify(raw, &rules(), NOW)).is_err());
+            assert!(
+                raw.and_then(|raw| Record::verify(raw, &rules(), NOW))
+                    .is_err()
+            );
         }
     }
 }
 
 #[test]
 fn a_changed_byte_is_a_bad_signature_or_worse() {
-    for record in one_of_each().iter().filter(|record| record.author().is_some()) {
+    for record in one_of_each()
+        .iter()
+        .filter(|record| record.author().is_some())
+    {
         // Not the kind: any bytes are an immutable value, which has another key.
         for place in (0..record.as_bytes().len()).filter(|place| *place != 1) {
             let mut bytes = record.as_bytes().to_vec();
             bytes[place] ^= 1;
             let raw = RawRecord::parse(bytes.into(), record.expiry());
             assert!(
-                raw.and_then(|raw| Record::verify(raw, &rules(), NOW)).is_err(),
+                raw.and_then(|raw| Record::verify(raw, &rules(), NOW))
+                    .is_err(),
                 "byte {place} of {record:?}"
             );
         }
@@ -158,16 +176,25 @@ fn a_record_expires_with_its_last_second() {
 
 #[test]
 fn a_record_from_the_future_is_refused() {
-    for record in one_of_each().iter().filter(|record| record.author().is_some()) {
+    for record in one_of_each()
+        .iter()
+        .filter(|record| record.author().is_some())
+    {
         assert!(received(record, &rules(), NOW - Duration::from_secs(600)).is_ok());
         let early = NOW - Duration::from_secs(601);
-        assert_eq!(received(record, &rules(), early), Err(RecordError::FromTheFuture));
+        assert_eq!(
+            received(record, &rules(), early),
+            Err(RecordError::FromTheFuture)
+        );
     }
 }
 
 #[test]
 fn nothing_lives_longer_than_the_network_allows() {
-    let (long, err) = (NOW + WEEK + Duration::from_secs(1), Err(RecordError::BadLifetime));
+    let (long, err) = (
+        NOW + WEEK + Duration::from_secs(1),
+        Err(RecordError::BadLifetime),
+    );
     assert_eq!(Record::immutable(b"v", long, &rules(), NOW), err);
     let mut greedy = version(1, Some(b"v"));
     greedy.expiry = long;
@@ -245,12 +272,17 @@ fn an_unknown_layout_is_refused_with_its_reason() {
     assert_eq!(parse(&[1, 0, 4]), Err(RecordError::UnknownKind));
     for record in [mutable(1, Some(b"")), provider(Some(b""))] {
         let bytes = record.as_bytes();
-        assert_eq!(parse(&bytes[..bytes.len() - 5]), Err(RecordError::Malformed));
+        assert_eq!(
+            parse(&bytes[..bytes.len() - 5]),
+            Err(RecordError::Malformed)
+        );
         let mut flagged = bytes.to_vec();
         flagged[2] = 2;
         assert_eq!(parse(&flagged), Err(RecordError::Malformed));
     }
-    let mut valued = mutable(1, Some(b"a tombstone has none")).as_bytes().to_vec();
+    let mut valued = mutable(1, Some(b"a tombstone has none"))
+        .as_bytes()
+        .to_vec();
     valued[2] = 1;
     assert_eq!(parse(&valued), Err(RecordError::Malformed));
 }
@@ -287,7 +319,11 @@ fn a_renewed_record_differs_in_its_expiry_only() {
 
 #[test]
 fn the_table_of_verdicts() {
-    let (old, new, gone) = (mutable(1, Some(b"a")), mutable(2, Some(b"a")), mutable(2, None));
+    let (old, new, gone) = (
+        mutable(1, Some(b"a")),
+        mutable(2, Some(b"a")),
+        mutable(2, None),
+    );
     let (short, long) = (immutable(b"v"), immutable(b"v").with_expiry(NOW + WEEK));
     let stale = |current| Verdict::Stale { current };
     let conflict = |current| Verdict::Conflict { current };
@@ -299,7 +335,12 @@ fn the_table_of_verdicts() {
         (Some(&old), &new, None, Verdict::Stored),
         (Some(&old), &new, Some(1), Verdict::Stored),
         (Some(&old), &new, Some(0), conflict(1)),
-        (Some(&old), &mutable(3, Some(b"a")), Some(2), Verdict::Stored),
+        (
+            Some(&old),
+            &mutable(3, Some(b"a")),
+            Some(2),
+            Verdict::Stored,
+        ),
         (Some(&new), &old, None, stale(2)),
         (Some(&new), &old, Some(1), conflict(2)),
         (Some(&new), &gone, None, Verdict::Stored),
@@ -338,7 +379,8 @@ fn raws() -> impl Strategy<Value = RawRecord> {
         }
         bytes.extend(&value);
         bytes.extend(if signed { &[0; 64][..] } else { &[] });
-        RawRecord::parse(bytes.into(), UnixTime::from_secs(NOW.as_secs() + lifetime)).expect("a layout")
+        RawRecord::parse(bytes.into(), UnixTime::from_secs(NOW.as_secs() + lifetime))
+            .expect("a layout")
     })
 }
 
@@ -398,20 +440,22 @@ proptest! {
 
 #[test]
 fn arbitrary_bytes_are_a_record_or_an_error() {
-    bolero::check!().with_iterations(20_000).for_each(|bytes: &[u8]| {
-        // Half of them get far enough to be a signed layout.
-        let mut shaped = vec![1, bytes.first().map_or(0, |first| first % 4), 0];
-        shaped.extend(bytes);
-        shaped.extend([0; 100]);
-        for bytes in [Bytes::copy_from_slice(bytes), shaped.into()] {
-            let Ok(raw) = RawRecord::parse(bytes.clone(), NOW + DAY) else {
-                continue;
-            };
-            assert_eq!(raw.as_bytes(), &bytes);
-            assert!(raw.value().len() <= MAX_VALUE);
-            if let Ok(record) = Record::verify(raw, &rules(), NOW) {
-                assert_eq!(received(&record, &rules(), NOW), Ok(record));
+    bolero::check!()
+        .with_iterations(20_000)
+        .for_each(|bytes: &[u8]| {
+            // Half of them get far enough to be a signed layout.
+            let mut shaped = vec![1, bytes.first().map_or(0, |first| first % 4), 0];
+            shaped.extend(bytes);
+            shaped.extend([0; 100]);
+            for bytes in [Bytes::copy_from_slice(bytes), shaped.into()] {
+                let Ok(raw) = RawRecord::parse(bytes.clone(), NOW + DAY) else {
+                    continue;
+                };
+                assert_eq!(raw.as_bytes(), &bytes);
+                assert!(raw.value().len() <= MAX_VALUE);
+                if let Ok(record) = Record::verify(raw, &rules(), NOW) {
+                    assert_eq!(received(&record, &rules(), NOW), Ok(record));
+                }
             }
-        }
-    });
+        });
 }

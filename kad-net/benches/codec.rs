@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use criterion::{Criterion, criterion_group, criterion_main};
 use kad_core::raw::{Request, Response, StoreEntry};
 use kad_core::{
-    Contact, Duration, Key, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Record, Rules, UnixTime,
+    Contact, Duration, Key, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Record, Rules,
+    UnixTime,
 };
 use kad_net::wire::{Codec, Scope};
 
@@ -59,13 +60,18 @@ fn store(criterion: &mut Criterion) {
             expected: None,
         }];
         let request = Request::Store { entries };
-        let frame = codec.encode_request(NOW, false, &request).expect("one record");
+        let frame = codec
+            .encode_request(NOW, false, &request)
+            .expect("one record");
         criterion.bench_function(&format!("encode store, {name} of 1 KiB"), |bench| {
             bench.iter(|| codec.encode_request(NOW, false, black_box(&request)));
         });
-        criterion.bench_function(&format!("decode and verify store, {name} of 1 KiB"), |bench| {
-            bench.iter(|| codec.decode_request(NOW, black_box(&frame).clone()));
-        });
+        criterion.bench_function(
+            &format!("decode and verify store, {name} of 1 KiB"),
+            |bench| {
+                bench.iter(|| codec.decode_request(NOW, black_box(&frame).clone()));
+            },
+        );
     }
 }
 

@@ -207,7 +207,11 @@ async fn drain(mut from: impl AsyncRead + Unpin) {
 /// Compares an application stream with one of bare quinn. Runs alternate, so that both see the same load.
 fn streams(runtime: &Runtime) {
     const TOTAL: usize = 64 * 1024 * 1024;
-    print("64 MiB one way", "wall us/MiB", "processor us/MiB, both ends");
+    print(
+        "64 MiB one way",
+        "wall us/MiB",
+        "processor us/MiB, both ends",
+    );
     let bare = runtime.block_on(Bare::new(true));
     let (one, other) = runtime.block_on(async {
         (
@@ -226,8 +230,8 @@ fn streams(runtime: &Runtime) {
         }],
         ..PeerRecord::default()
     };
-    let (connection, sink) =
-        runtime.block_on(async { tokio::join!(one.connect(to.id, &record, protocol), listener.accept()) });
+    let (connection, sink) = runtime
+        .block_on(async { tokio::join!(one.connect(to.id, &record, protocol), listener.accept()) });
     let (connection, sink) = (connection.unwrap(), sink.unwrap());
     runtime.spawn(async move {
         while let Ok(mut stream) = sink.accept().await {
@@ -256,7 +260,12 @@ fn streams(runtime: &Runtime) {
     for _ in 0..3 {
         let before = [bare_wire(), our_wire()];
         measure(runtime, "bare quinn", TOTAL >> 20, bare.send_bulk(TOTAL));
-        measure(runtime, "a stream of an application", TOTAL >> 20, send_bulk());
+        measure(
+            runtime,
+            "a stream of an application",
+            TOTAL >> 20,
+            send_bulk(),
+        );
         let wire = [bare_wire() - before[0], our_wire() - before[1]];
         let each = wire.map(|bytes| format!("{:.4}", bytes as f64 / TOTAL as f64));
         print(

@@ -54,7 +54,9 @@ pub trait Factory: Sync {
     fn open(&self, keypair: Keypair) -> impl Future<Output = Self::Transport> + Send;
 
     /// An address of the network without a node.
-    fn unused_address(&self) -> impl Future<Output = <Self::Transport as Transport>::Address> + Send;
+    fn unused_address(
+        &self,
+    ) -> impl Future<Output = <Self::Transport as Transport>::Address> + Send;
 
     /// Sends `frame` as a request to `to`, in the name of the public key `claimed` and without its secret. Returns when
     /// that has failed or the request was answered.

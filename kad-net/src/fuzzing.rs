@@ -80,14 +80,18 @@ pub fn seeds() -> Vec<Vec<u8>> {
         let length = packet.write(&mut buffer).expect("a short packet");
         buffer[..length].to_vec()
     });
-    let (protocol, kind) = (Protocol::new("chat/1").expect("a short name"), PathKind::Punched);
+    let (protocol, kind) = (
+        Protocol::new("chat/1").expect("a short name"),
+        PathKind::Punched,
+    );
     let headers = [
         Header::Connect { id, protocol },
         Header::Known { id },
         Header::Path { kind },
     ];
     let headers = headers.map(|header| header.bytes()[1..].to_vec());
-    let certificate = tls::certificate(&tls::pkcs8(&Keypair::from_secret(&[1; 32]))).expect("a valid key");
+    let certificate =
+        tls::certificate(&tls::pkcs8(&Keypair::from_secret(&[1; 32]))).expect("a valid key");
     [
         &packets[..],
         &headers,

@@ -39,6 +39,7 @@ pub mod wire;
 pub use kad_core::raw::Failure;
 
 pub use self::transport::{
-    Answer, BoxFuture, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats, WireAddress,
+    Answer, BoxFuture, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats,
+    WireAddress,
 };
 pub use self::wire::peer_record;

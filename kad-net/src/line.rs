@@ -183,7 +183,9 @@ impl Queues {
     /// Cancels the unsent part of a frame for which [`send`](Self::send) returned `sent_at`. Frames queued behind it
     /// keep their times; later ones are sent earlier.
     pub fn cancel(&mut self, now: Instant, bytes: usize, sent_at: Instant) {
-        let unsent = sent_at.since(now).min(transmission_time(self.line.up, bytes));
+        let unsent = sent_at
+            .since(now)
+            .min(transmission_time(self.line.up, bytes));
         self.up = before(self.up, unsent);
     }
 
@@ -235,10 +237,16 @@ mod tests {
         let mut queues = Queues::new(Line::CABLE);
         for n in 1..=20 {
             let sent_at = queues.send(at(0), LARGE);
-            assert!(sent_at.since(at(55 * n)).as_millis() <= n.into(), "{sent_at:?}");
+            assert!(
+                sent_at.since(at(55 * n)).as_millis() <= n.into(),
+                "{sent_at:?}"
+            );
         }
         // Idle time does not accumulate.
-        assert_eq!(queues.send(at(60_000), LARGE).since(at(60_000)).as_millis(), 55);
+        assert_eq!(
+            queues.send(at(60_000), LARGE).since(at(60_000)).as_millis(),
+            55
+        );
     }
 
     #[test]
@@ -303,14 +311,17 @@ mod tests {
         let mut queues = Queues::default();
         assert_eq!(queues.send(at(1), LARGE), at(1));
         assert_eq!(queues.receive(at(1), LARGE, u64::MAX), at(1));
-        let transit = Line::IDEAL.transit(&Line::IDEAL, Duration::from_millis(7), LARGE, || panic!("drawn"));
+        let transit = Line::IDEAL.transit(&Line::IDEAL, Duration::from_millis(7), LARGE, || {
+            panic!("drawn")
+        });
         assert_eq!(transit.as_millis(), 7);
     }
 
     #[test]
     fn a_lost_packet_costs_a_round_trip() {
         let mut draws = [0.0, 0.999, 0.0].into_iter();
-        let transit = Line::MOBILE.transit(&Line::IDEAL, Duration::ZERO, 100, || draws.next().unwrap());
+        let transit =
+            Line::MOBILE.transit(&Line::IDEAL, Duration::ZERO, 100, || draws.next().unwrap());
         assert_eq!(transit.as_millis(), 30 + 60 + 25);
     }
 

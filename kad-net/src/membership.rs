@@ -129,7 +129,8 @@ impl Membership {
 
     /// Resolves at the first new certificate or revocation after this call. Cancel-safe.
     pub fn changed(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (mut members, mut revocations) = (self.members.subscribe(), self.revocations.subscribe());
+        let (mut members, mut revocations) =
+            (self.members.subscribe(), self.revocations.subscribe());
         async move {
             tokio::select! {
                 _ = members.changed() => {}
@@ -147,7 +148,9 @@ impl Membership {
     #[cfg(feature = "quic")]
     pub(crate) fn set_version(&self, id: NodeId, version: Option<String>) {
         self.members.send_if_modified(|members| {
-            members.entry(id).and_modify(|member| member.version = version);
+            members
+                .entry(id)
+                .and_modify(|member| member.version = version);
             false
         });
     }

@@ -141,7 +141,12 @@ impl Network {
         let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         let mut inner = self.0.inner.lock();
         inner.joined += 1;
-        let member = Arc::new(Member::new(Contact::new(id, address), inner.joined, sender, line));
+        let member = Arc::new(Member::new(
+            Contact::new(id, address),
+            inner.joined,
+            sender,
+            line,
+        ));
         let previous = inner.members.insert(address, Arc::clone(&member));
         drop(inner);
         if let Some(previous) = previous {
@@ -210,7 +215,13 @@ impl Network {
     }
 
     /// Transmits a frame over the line of the sender, the network and the line of the recipient.
-    async fn transmit(&self, from: &Member, to: Option<&Member>, bytes: usize, direction: &Direction) {
+    async fn transmit(
+        &self,
+        from: &Member,
+        to: Option<&Member>,
+        bytes: usize,
+        direction: &Direction,
+    ) {
         let now = self.now();
         let line = from.line();
         let transit = self.transit(&line, to, bytes, direction);
@@ -231,9 +242,17 @@ impl Network {
     }
 
     /// The time of a frame between two lines, without queuing delays.
-    fn transit(&self, from: &Line, to: Option<&Member>, bytes: usize, direction: &Direction) -> Duration {
+    fn transit(
+        &self,
+        from: &Line,
+        to: Option<&Member>,
+        bytes: usize,
+        direction: &Direction,
+    ) -> Duration {
         let to = to.map_or(Line::IDEAL, Member::line);
-        from.transit(&to, direction.delay, bytes, || self.0.inner.lock().next_f64())
+        from.transit(&to, direction.delay, bytes, || {
+            self.0.inner.lock().next_f64()
+        })
     }
 
     fn now(&self) -> kad_core::Instant {
@@ -313,8 +332,13 @@ impl MemoryTransport {
         let [forward, back] = self.network.sample();
         self.handshake(to.address).await;
         let started = Instant::now();
-        let peer = self.dial(to.address, frame.len(), &forward, progress).await?;
-        let answer_with = |bytes| self.network.transmit(&peer, Some(&self.member), bytes, &back);
+        let peer = self
+            .dial(to.address, frame.len(), &forward, progress)
+            .await?;
+        let answer_with = |bytes| {
+            self.network
+                .transmit(&peer, Some(&self.member), bytes, &back)
+        };
         if peer.contact.id != to.id {
             answer_with(0).await;
             self.member.count(|stats| stats.wrong_identity += 1);
@@ -367,14 +391,16 @@ impl MemoryTransport {
     /// Whether a frame between this node and `address` arrives, as far as this node and the network are concerned.
     fn arrives(&self, address: SocketAddr, direction: &Direction) -> bool {
         let partition = &self.network.0.inner.lock().partition;
-        let same_side = partition.contains(&self.member.contact.address) == partition.contains(&address);
+        let same_side =
+            partition.contains(&self.member.contact.address) == partition.contains(&address);
         !direction.lost && self.member.is_up() && same_side
     }
 
     /// Waits for a handshake if the address belongs to a node without a connection to this one. Lost handshakes are
     /// repeated, so none fails. If no node is there, the request fails instead.
     async fn handshake(&self, address: SocketAddr) {
-        let unconnected = |peer: &Arc<Member>| peer.is_up() && !self.member.is_connected_to(peer.number);
+        let unconnected =
+            |peer: &Arc<Member>| peer.is_up() && !self.member.is_connected_to(peer.number);
         if let Some(peer) = self.network.find(address).filter(unconnected) {
             let [forward, back] = self.network.sample();
             // Its few bytes queue only on the uplink of this node.
@@ -429,7 +455,9 @@ impl Transport for MemoryTransport {
     async fn identify(&self, address: &SocketAddr) -> Result<Contact<SocketAddr>, MemoryError> {
         self.unless_closed(async {
             let [forward, back] = self.network.sample();
-            let peer = self.dial(*address, HANDSHAKE_BYTES, &forward, &|_| ()).await?;
+            let peer = self
+                .dial(*address, HANDSHAKE_BYTES, &forward, &|_| ())
+                .await?;
             self.network
                 .transmit(&peer, Some(&self.member), HANDSHAKE_BYTES, &back)
                 .await;

@@ -118,9 +118,14 @@ impl PeerNetwork {
         alive: &TaskToken,
     ) -> io::Result<Arc<Self>> {
         let path_config = endpoint::path_client_config(&transport.setup);
-        let factory = EndpointFactory::new(&transport.setup, path_config.clone(), extension.sideband.clone());
+        let factory = EndpointFactory::new(
+            &transport.setup,
+            path_config.clone(),
+            extension.sideband.clone(),
+        );
         let server = factory.server(endpoint::server_config(&transport.setup))?;
-        let relayed = factory.relayed(config.links_members.then(|| transport.setup.server.clone()))?;
+        let relayed =
+            factory.relayed(config.links_members.then(|| transport.setup.server.clone()))?;
         if config.links_members {
             tokio::spawn(accept::listen(
                 transport.clone(),
@@ -137,7 +142,11 @@ impl PeerNetwork {
             .reachability
             .initial_mode(config.scope, config.is_first_node);
         let network = Arc::new_cyclic(|network| Self {
-            sessions: SessionTable::new(transport, factory, connect::candidates_handler(network.clone())),
+            sessions: SessionTable::new(
+                transport,
+                factory,
+                connect::candidates_handler(network.clone()),
+            ),
             inbound_paths: FairSemaphore::new(transport.limits.connections),
             transport: transport.clone(),
             path_config,
@@ -150,8 +159,20 @@ impl PeerNetwork {
         });
         // Each transport has an extension of its own.
         let _ = extension.network.set(Arc::downgrade(&network));
-        tokio::spawn(accept::listen(transport.clone(), server, None, alive.clone()));
-        let service = Service::new(network.clone(), config, keypair, bound, requests, closed_circuits);
+        tokio::spawn(accept::listen(
+            transport.clone(),
+            server,
+            None,
+            alive.clone(),
+        ));
+        let service = Service::new(
+            network.clone(),
+            config,
+            keypair,
+            bound,
+            requests,
+            closed_circuits,
+        );
         transport.tasks.spawn(service.run());
         Ok(network)
     }
@@ -277,9 +298,9 @@ impl Extension for PeerExtension {
         let id = tls::server_name(&connection).and_then(|name| ConnectionId::from_name(&name));
         if let Some(id) = id {
             let transport = network.transport.clone();
-            transport
-                .tasks
-                .spawn(session::accept::accept_connection(network, connection, peer, id));
+            transport.tasks.spawn(session::accept::accept_connection(
+                network, connection, peer, id,
+            ));
             return None;
         }
         if Scope::Global.admits_host(from.ip()) {

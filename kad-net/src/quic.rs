@@ -189,13 +189,16 @@ impl QuicTransport {
             Clock::new(),
             TaskTracker::new(),
         );
-        let token = tasks.token().expect("the tracker is new, so it is not closed");
+        let token = tasks
+            .token()
+            .expect("the tracker is new, so it is not closed");
         let extension = Arc::new(PeerExtension::new(sockets.clone(), clock));
         let (mut bound, mut endpoints) = (Vec::new(), Vec::new());
         for socket in opened {
             let address = socket.address;
             let failed = |e| BindError::from_io(address, e);
-            let socket = DemuxSocket::wrap(socket, sockets.clone(), extension.clone(), token.clone());
+            let socket =
+                DemuxSocket::wrap(socket, sockets.clone(), extension.clone(), token.clone());
             let endpoint = setup.endpoint(socket).map_err(failed)?;
             bound.push(endpoint.local_addr().map_err(failed)?);
             endpoints.push(endpoint);
@@ -240,7 +243,12 @@ impl QuicTransport {
         let peers = peers.map_err(|e| BindError::from_io(first, e))?;
         for endpoint in endpoints {
             let probing = Some(state.setup.probing_server.clone());
-            tokio::spawn(accept::listen(state.clone(), endpoint, probing, token.clone()));
+            tokio::spawn(accept::listen(
+                state.clone(),
+                endpoint,
+                probing,
+                token.clone(),
+            ));
         }
         Ok(Self {
             state,
@@ -447,7 +455,15 @@ impl Transport for QuicTransport {
                 revocation = admission::revoked(state.membership.as_ref(), to.id) => Err(QuicError::Revoked { id: revocation.id() }),
                 connected = peer::connect::links::get_or_dial(&self.peers, to, progress) => connected,
             }?;
-            match rpc::request_with_progress(state, &pooled, rpc::STREAM_RPC, frame.clone(), progress).await {
+            match rpc::request_with_progress(
+                state,
+                &pooled,
+                rpc::STREAM_RPC,
+                frame.clone(),
+                progress,
+            )
+            .await
+            {
                 Ok((frame, rtt)) => {
                     return Ok(Answer { frame, reused, rtt });
                 }
@@ -481,7 +497,9 @@ impl Transport for QuicTransport {
     /// IPv6-only nodes could not reach the contact until then.
     fn add_confirmed_addresses(&self, contact: &mut Contact<QuicAddress>) {
         if self.peers.connector.scope() == Scope::Global {
-            contact.address = self.state.with_other_family(&contact.id, contact.address.clone());
+            contact.address = self
+                .state
+                .with_other_family(&contact.id, contact.address.clone());
         }
     }
 

@@ -42,7 +42,11 @@ impl FairSemaphore {
     /// The number of permits that a host holds.
     #[must_use]
     pub fn held_by(&self, source: Source) -> usize {
-        self.holders.lock().iter().filter(|held| **held == source).count()
+        self.holders
+            .lock()
+            .iter()
+            .filter(|held| **held == source)
+            .count()
     }
 }
 
@@ -76,7 +80,11 @@ mod tests {
         for host in 0..60 {
             holders.extend(std::iter::from_fn(|| semaphore.take(at(host, 1))));
         }
-        assert!(semaphore.take(at(99, 1)).is_some(), "{} are taken", holders.len());
+        assert!(
+            semaphore.take(at(99, 1)).is_some(),
+            "{} are taken",
+            holders.len()
+        );
     }
 
     #[test]
@@ -84,14 +92,21 @@ mod tests {
         let semaphore = FairSemaphore::new(256);
         let mut holders: Vec<Permit> = std::iter::from_fn(|| semaphore.take(at(0, 1))).collect();
         assert_eq!((holders.len(), semaphore.held_by(at(0, 1))), (128, 128));
-        assert!(semaphore.take(at(1, 1)).is_some(), "other hosts get a permit");
+        assert!(
+            semaphore.take(at(1, 1)).is_some(),
+            "other hosts get a permit"
+        );
         holders.clear();
         assert_eq!(semaphore.held_by(at(0, 1)), 0);
         // Eight hosts take permits at the same rate and return none.
         for round in 0..=255 {
             holders.extend(semaphore.take(at(round % 8, 1)));
         }
-        assert!(holders.len() <= 256 * 8 / 9 + 1, "{} are taken", holders.len());
+        assert!(
+            holders.len() <= 256 * 8 / 9 + 1,
+            "{} are taken",
+            holders.len()
+        );
         assert!(semaphore.take(at(9, 1)).is_some());
     }
 
@@ -106,7 +121,9 @@ mod tests {
     #[test]
     fn unknown_sources_are_not_counted() {
         let semaphore = FairSemaphore::new(1);
-        let holders: Vec<_> = (0..100).map_while(|_| semaphore.take(Source::UNKNOWN)).collect();
+        let holders: Vec<_> = (0..100)
+            .map_while(|_| semaphore.take(Source::UNKNOWN))
+            .collect();
         assert_eq!(holders.len(), 100);
     }
 }

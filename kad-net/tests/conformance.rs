@@ -102,21 +102,33 @@ async fn each_fault_violates_its_requirement() {
     for (fault, requirement) in [
         (Fault::None, None),
         (Fault::WrongSender, Some(Requirement::Authentication)),
-        (Fault::IgnoresPeerId, Some(Requirement::WrongIdentityRefused)),
+        (
+            Fault::IgnoresPeerId,
+            Some(Requirement::WrongIdentityRefused),
+        ),
         (Fault::AcceptsAnyKey, Some(Requirement::ImpostorRefused)),
         (Fault::IdentifiesItself, Some(Requirement::Identify)),
         (Fault::TruncatesFrames, Some(Requirement::FrameSizes)),
         (Fault::AnswersAnything, Some(Requirement::FrameSizes)),
         (Fault::MixesUpAnswers, Some(Requirement::ConcurrentRequests)),
-        (Fault::SendsHalfWhenDropped, Some(Requirement::CancelledRequest)),
+        (
+            Fault::SendsHalfWhenDropped,
+            Some(Requirement::CancelledRequest),
+        ),
         (
             Fault::LosesWhenAcceptIsDropped,
             Some(Requirement::CancelledAccept),
         ),
         (Fault::NeverDropsReplies, Some(Requirement::DroppedReply)),
-        (Fault::HangsOnUnusedAddress, Some(Requirement::UnusedAddress)),
+        (
+            Fault::HangsOnUnusedAddress,
+            Some(Requirement::UnusedAddress),
+        ),
         (Fault::NeverReportsReuse, Some(Requirement::ConnectionReuse)),
-        (Fault::AlwaysReportsReuse, Some(Requirement::ConnectionReuse)),
+        (
+            Fault::AlwaysReportsReuse,
+            Some(Requirement::ConnectionReuse),
+        ),
         (Fault::CountsTheDial, Some(Requirement::RoundTripTime)),
         (Fault::ZeroRoundTrip, Some(Requirement::RoundTripTime)),
         (Fault::NeverDialsAgain, Some(Requirement::Redial)),

@@ -30,7 +30,12 @@ impl Backend for Slow {
         self.0.get(table, keys)
     }
 
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         std::thread::sleep(READ);
         self.0.range(table, range, limit)
     }
@@ -50,13 +55,23 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let builder = || Node::builder().network("bench").listen(listen);
     let server = builder().store(Slow::default()).spawn().await?;
     let address = server.local().address.sockets()[0];
-    let client = || builder().mode(ModePolicy::Client).bootstrap(address).spawn();
+    let client = || {
+        builder()
+            .mode(ModePolicy::Client)
+            .bootstrap(address)
+            .spawn()
+    };
     let (reader, pinger) = (client().await?, client().await?);
     reader.joined().await?;
     pinger.joined().await?;
     let mut keys = Vec::new();
     for number in 0..GETS {
-        keys.push(reader.put(number.to_be_bytes(), PutOptions::default()).await?.key);
+        keys.push(
+            reader
+                .put(number.to_be_bytes(), PutOptions::default())
+                .await?
+                .key,
+        );
     }
 
     println!("{PINGS} PINGs, ms     median     p90     p99    most");

@@ -34,7 +34,11 @@ async fn work(requests: Listener) {
     }
 }
 
-async fn call(client: &Node, worker: &Provider, protocol: Protocol) -> Result<String, Box<dyn Error>> {
+async fn call(
+    client: &Node,
+    worker: &Provider,
+    protocol: Protocol,
+) -> Result<String, Box<dyn Error>> {
     let connection = client.connect(worker, protocol).await?;
     let (mut stream, mut answer) = (connection.open().await?, String::new());
     stream.write_all(b"hello").await?;
@@ -50,7 +54,11 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let known = first.local().address.sockets()[0];
     let mut workers = Vec::new();
     for _ in 0..3 {
-        let worker = Node::builder().listen(here).bootstrap(known).spawn().await?;
+        let worker = Node::builder()
+            .listen(here)
+            .bootstrap(known)
+            .spawn()
+            .await?;
         tokio::spawn(work(worker.listen(protocol.clone())?));
         let options = PutOptions::default().ttl(LIFETIME).pin(true);
         worker
@@ -61,7 +69,11 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     // This worker ends without `stop_providing`, so the client still finds it.
     workers[0].shutdown().await?;
 
-    let client = Node::builder().listen(here).bootstrap(known).spawn().await?;
+    let client = Node::builder()
+        .listen(here)
+        .bootstrap(known)
+        .spawn()
+        .await?;
     let mut answers = Vec::new();
     for worker in client.providers(topic_key(TOPIC), workers.len()).await? {
         match timeout(DEADLINE, call(&client, &worker, protocol.clone())).await {

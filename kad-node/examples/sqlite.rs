@@ -44,7 +44,10 @@ impl SqliteBackend {
         Ok(backend)
     }
 
-    fn run<T>(&self, work: impl FnOnce(&mut Connection) -> rusqlite::Result<T>) -> Result<T, StoreError> {
+    fn run<T>(
+        &self,
+        work: impl FnOnce(&mut Connection) -> rusqlite::Result<T>,
+    ) -> Result<T, StoreError> {
         let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let taken = idle().pop();
         let mut connection = match taken {
@@ -70,7 +73,11 @@ impl Backend for SqliteBackend {
         self.run(|connection| {
             let sql = format!("SELECT value FROM {} WHERE key = ?", table.name());
             let mut query = connection.prepare_cached(&sql)?;
-            let value = |key| query.query_row([key], |row| row.get::<_, Vec<u8>>(0)).optional();
+            let value = |key| {
+                query
+                    .query_row([key], |row| row.get::<_, Vec<u8>>(0))
+                    .optional()
+            };
             keys.iter()
                 .map(value)
                 .map(|value| Ok(value?.map(Bytes::from)))
@@ -78,7 +85,12 @@ impl Backend for SqliteBackend {
         })
     }
 
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         self.run(|connection| {
             let sql = format!(
                 "SELECT key, value FROM {} WHERE key >= ? AND key < ? ORDER BY key LIMIT ?",
@@ -86,7 +98,10 @@ impl Backend for SqliteBackend {
             );
             let limit = i64::try_from(limit).unwrap_or(i64::MAX);
             let pair = |row: &rusqlite::Row<'_>| {
-                Ok((row.get::<_, Vec<u8>>(0)?.into(), row.get::<_, Vec<u8>>(1)?.into()))
+                Ok((
+                    row.get::<_, Vec<u8>>(0)?.into(),
+                    row.get::<_, Vec<u8>>(1)?.into(),
+                ))
             };
             let mut query = connection.prepare_cached(&sql)?;
             query
@@ -104,9 +119,11 @@ impl Backend for SqliteBackend {
 
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
         let is_applied = self.run(|connection| {
-            let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+            let transaction =
+                connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
             let versions = [commit.next, commit.expected].map(u64::cast_signed);
-            if transaction.execute("UPDATE version SET number = ? WHERE number = ?", versions)? == 0 {
+            if transaction.execute("UPDATE version SET number = ? WHERE number = ?", versions)? == 0
+            {
                 return Ok(false);
             }
             for Change { table, key, value } in commit.changes {

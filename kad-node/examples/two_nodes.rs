@@ -11,7 +11,11 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let here = "127.0.0.1:0".parse()?;
     let ada = Node::builder().listen(here).spawn().await?;
     let there = ada.local().address.sockets()[0];
-    let ben = Node::builder().listen(here).bootstrap(there).spawn().await?;
+    let ben = Node::builder()
+        .listen(here)
+        .bootstrap(there)
+        .spawn()
+        .await?;
     ben.joined().await?;
 
     let stored = ada.put("Hello, Ben!", PutOptions::default()).await?;

@@ -46,10 +46,16 @@ impl DatagramSocket for UnixSocket {
         self.sender.send_to(datagram, file).map(drop)
     }
 
-    fn poll_recv(&self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<(usize, SocketAddr)>> {
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<(usize, SocketAddr)>> {
         let mut buffer = ReadBuf::new(buffer);
         let sender = ready!(self.receiver.poll_recv_from(cx, &mut buffer))?;
-        let name = sender.as_pathname().and_then(|path| path.file_name()?.to_str());
+        let name = sender
+            .as_pathname()
+            .and_then(|path| path.file_name()?.to_str());
         let from = name.and_then(|name| name.parse().ok());
         Poll::Ready(Ok((
             buffer.filled().len(),
@@ -69,7 +75,10 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     second.joined().await?;
 
     let stored = second.put("hello", PutOptions::default()).await?;
-    let value = first.get(stored.key).await?.ok_or("the value was not found")?;
+    let value = first
+        .get(stored.key)
+        .await?
+        .ok_or("the value was not found")?;
     println!("{address} has read {:?}", value.bytes);
 
     let protocol: Protocol = "example/greeting/1".parse()?;
@@ -80,9 +89,16 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     stream.shutdown().await?;
     let accepted = listener.accept().await.ok_or("the node has stopped")?;
     let mut message = String::new();
-    accepted.accept().await?.read_to_string(&mut message).await?;
+    accepted
+        .accept()
+        .await?
+        .read_to_string(&mut message)
+        .await?;
     println!("{address} has received {message:?}");
-    assert_eq!((&value.bytes[..], &message[..]), (&b"hello"[..], "hello again"));
+    assert_eq!(
+        (&value.bytes[..], &message[..]),
+        (&b"hello"[..], "hello again")
+    );
 
     second.shutdown().await?;
     first.shutdown().await?;

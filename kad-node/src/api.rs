@@ -91,7 +91,10 @@ impl ApiOptions {
     /// Sets `is_temporary`.
     #[must_use]
     pub fn temporary(self, is_temporary: bool) -> Self {
-        Self { is_temporary, ..self }
+        Self {
+            is_temporary,
+            ..self
+        }
     }
 
     /// Sets `signer`.

@@ -5,7 +5,10 @@ use std::str::FromStr;
 
 use serde::{Deserialize as _, Deserializer, Serializer, de};
 
-pub(crate) fn serialize<S: Serializer>(value: &impl Display, serializer: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn serialize<S: Serializer>(
+    value: &impl Display,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     serializer.collect_str(value)
 }
 

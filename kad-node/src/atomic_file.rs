@@ -84,7 +84,9 @@ pub(crate) fn write_json(target: &Path, value: &impl serde::Serialize) -> io::Re
 
 /// The directory that contains a file.
 pub(crate) fn directory_of(file: &Path) -> &Path {
-    let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = file
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty());
     parent.unwrap_or_else(|| Path::new("."))
 }
 
@@ -105,10 +107,18 @@ mod tests {
             let target = directory.path().join("file");
             write(&target, b"old", existing).unwrap();
             fs::set_permissions(&target, fs::Permissions::from_mode(0o640)).unwrap();
-            let error = write(&target, b"new", existing).err().map(|error| error.kind());
-            assert_eq!(error, (content == "old").then_some(io::ErrorKind::AlreadyExists));
+            let error = write(&target, b"new", existing)
+                .err()
+                .map(|error| error.kind());
+            assert_eq!(
+                error,
+                (content == "old").then_some(io::ErrorKind::AlreadyExists)
+            );
             assert_eq!(fs::read_to_string(&target).unwrap(), content);
-            assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o777, mode);
+            assert_eq!(
+                fs::metadata(&target).unwrap().permissions().mode() & 0o777,
+                mode
+            );
             assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
         }
     }

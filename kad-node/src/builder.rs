@@ -20,7 +20,9 @@ use futures::future::BoxFuture;
 use kad_core::raw::{Config, NetworkKind};
 use kad_core::{Keypair, NetworkId, Parameters};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
-use kad_net::quic::{DatagramSocket, NatConfig, QuicAddress, QuicConfig, QuicLimits, QuicTransport};
+use kad_net::quic::{
+    DatagramSocket, NatConfig, QuicAddress, QuicConfig, QuicLimits, QuicTransport,
+};
 use kad_net::wire::Scope;
 use kad_net::{Transport, WireAddress as _};
 use kad_store::store::PutRule;
@@ -395,7 +397,9 @@ impl Builder {
     /// container on Linux, and [`QuicLimits::default`] elsewhere.
     #[must_use]
     pub fn default_quic_limits() -> QuicLimits {
-        memory::limit().map(QuicLimits::for_memory).unwrap_or_default()
+        memory::limit()
+            .map(QuicLimits::for_memory)
+            .unwrap_or_default()
     }
 
     /// The limits of the QUIC transport. Default [`default_quic_limits`](Self::default_quic_limits); many nodes in one
@@ -488,7 +492,8 @@ impl Builder {
         };
         if let Some(socket) = &self.socket {
             self.listen = vec![socket.local_addr()];
-            (self.mdns, self.port_mapping, self.mainline) = (Mdns::Off, false, MainlineSettings::default());
+            (self.mdns, self.port_mapping, self.mainline) =
+                (Mdns::Off, false, MainlineSettings::default());
         }
         let network = self.network_id();
         let saved = self.saved_state(files).await?;
@@ -514,11 +519,12 @@ impl Builder {
         if self.external_address.is_some() && self.mode == ModePolicy::Auto {
             self.mode = ModePolicy::Server;
         }
-        let scope =
-            match self.scope == Some(Scope::Global) || bootstrap.is_public && !is_loopback(&self.listen) {
-                true => Scope::Global,
-                false => Scope::Any,
-            };
+        let scope = match self.scope == Some(Scope::Global)
+            || bootstrap.is_public && !is_loopback(&self.listen)
+        {
+            true => Scope::Global,
+            false => Scope::Any,
+        };
         let mut config = QuicConfig {
             socket: self.socket.clone(),
             limits: self.quic.clone(),
@@ -559,8 +565,14 @@ impl Builder {
         let reachability = self
             .nat
             .then(|| Reachability::follow(transport.reachability().network_report()));
-        self.assemble(keypair, transport.clone(), store, reachability, Some(transport))
-            .await
+        self.assemble(
+            keypair,
+            transport.clone(),
+            store,
+            reachability,
+            Some(transport),
+        )
+        .await
     }
 
     /// Sets the kind of network, and makes the node standalone if it has no network. Returns the kind if it is final: a
@@ -646,7 +658,9 @@ impl Builder {
             reachability,
             relay: (self.nat && self.relay).then(RelayConfig::default),
             // With the Mainline DHT, a node is the first only after it has found no other there.
-            is_first_node: self.peers.is_empty() && !has_contacts && self.mainline.entry_points().is_empty(),
+            is_first_node: self.peers.is_empty()
+                && !has_contacts
+                && self.mainline.entry_points().is_empty(),
             // Members need neither proofs nor reservations.
             is_passive: !self.nat || self.membership.is_some(),
             links_members: self.membership.is_some(),
@@ -657,7 +671,9 @@ impl Builder {
 
 /// Listens on all interfaces, and leaves the addresses that were used in `config`.
 fn bind_default(config: &mut QuicConfig, port: u16) -> Result<QuicTransport, SpawnError> {
-    config.listen = DEFAULT_LISTEN.map(|any| SocketAddr::new(any.ip(), port)).into();
+    config.listen = DEFAULT_LISTEN
+        .map(|any| SocketAddr::new(any.ip(), port))
+        .into();
     let bound = QuicTransport::bind(config.clone()).or_else(|_| {
         // The machine may have no IPv6.
         config.listen.truncate(1);
@@ -686,11 +702,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_transport_of_another_key_pair_or_network_is_refused() {
-        let (own, other) = (Keypair::from_secret(&[1; 32]), Keypair::from_secret(&[2; 32]));
+        let (own, other) = (
+            Keypair::from_secret(&[1; 32]),
+            Keypair::from_secret(&[2; 32]),
+        );
         let spawn = async |keypair: &Keypair, network: &str| {
             let network = NetworkId::new(network, &Parameters::default());
             let listen = vec![(Ipv4Addr::LOCALHOST, 0).into()];
-            let transport = QuicTransport::bind(QuicConfig::new(keypair.clone(), network, listen)).unwrap();
+            let transport =
+                QuicTransport::bind(QuicConfig::new(keypair.clone(), network, listen)).unwrap();
             Node::builder().spawn_with(own.clone(), transport).await
         };
         let refused = spawn(&other, DEFAULT_NETWORK).await;
@@ -699,7 +719,10 @@ mod tests {
             "{refused:?}"
         );
         let refused = spawn(&own, "another").await;
-        assert!(matches!(refused, Err(SpawnError::OtherNetwork)), "{refused:?}");
+        assert!(
+            matches!(refused, Err(SpawnError::OtherNetwork)),
+            "{refused:?}"
+        );
         spawn(&own, DEFAULT_NETWORK).await.unwrap();
     }
 }

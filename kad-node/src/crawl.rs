@@ -22,7 +22,9 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::QueryError;
 
 use self::crawler::Crawler;
-pub use self::report::{AddressGroupStats, BucketStats, CrawlReport, GroupSizes, Latency, MAX_GROUPS};
+pub use self::report::{
+    AddressGroupStats, BucketStats, CrawlReport, GroupSizes, Latency, MAX_GROUPS,
+};
 use crate::{Node, NodeError};
 
 /// The default of [`CrawlOptions::max_nodes`]: more nodes than any public network has, which take about 200 MB.
@@ -92,7 +94,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Cancel safety
     /// Dropping the future cancels the requests in flight, and discards the result.
     pub async fn crawl(&self, options: CrawlOptions) -> Result<CrawlReport, NodeError> {
-        self.crawl_until(options, std::future::pending(), |_| {}).await
+        self.crawl_until(options, std::future::pending(), |_| {})
+            .await
     }
 
     /// Like [`crawl`](Self::crawl), but returns a partial result as soon as `stop` completes. `progress` is called

@@ -98,7 +98,9 @@ pub enum NodeError {
         needed: usize,
     },
     /// This node could not pin the record. Other nodes may have stored it.
-    #[error("the local store could not pin it: the disk failed, or the store is overloaded; try again")]
+    #[error(
+        "the local store could not pin it: the disk failed, or the store is overloaded; try again"
+    )]
     NotPinned,
     /// The lifetime of a pinned record is too short to renew it in time. No node has stored it.
     #[error("a pinned record must live for at least {} s to be renewed in time; give a longer ttl", .min.as_secs())]

@@ -62,7 +62,8 @@ pub enum KeyFileError {
 /// [`KeyFileError::Entropy`].
 pub fn generate() -> Result<Keypair, KeyFileError> {
     let mut secret = Zeroizing::new([0; 32]);
-    getrandom::fill(secret.as_mut()).map_err(|error| KeyFileError::Entropy(io::Error::other(error)))?;
+    getrandom::fill(secret.as_mut())
+        .map_err(|error| KeyFileError::Entropy(io::Error::other(error)))?;
     Ok(Keypair::from_secret(&secret))
 }
 
@@ -154,7 +155,11 @@ mod tests {
             Err(KeyFileError::Exists { .. })
         ));
         assert_eq!(read(&path).unwrap().public(), made.public());
-        fs::write(&path, format!("\u{feff}{}", fs::read_to_string(&path).unwrap())).unwrap();
+        fs::write(
+            &path,
+            format!("\u{feff}{}", fs::read_to_string(&path).unwrap()),
+        )
+        .unwrap();
         assert_eq!(
             read(&path).unwrap().public(),
             made.public(),
@@ -168,7 +173,10 @@ mod tests {
         #[cfg(unix)]
         {
             use std::os::unix::fs::PermissionsExt as _;
-            assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+            assert_eq!(
+                fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+                0o600
+            );
         }
     }
 
@@ -177,7 +185,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("empty"), "").unwrap();
         let empty = read_or_create(&dir.path().join("empty")).unwrap_err();
-        assert!(matches!(empty, KeyFileError::Empty { .. }) && empty.to_string().contains("delete"));
+        assert!(
+            matches!(empty, KeyFileError::Empty { .. }) && empty.to_string().contains("delete")
+        );
         for (name, content) in [
             ("short", b"abc".as_slice()),
             ("binary", &[255; 64]),

@@ -115,10 +115,10 @@ pub use self::engine::membership::JoinState;
 pub use self::error::{JoinError, NodeError, SpawnError};
 pub use self::name::{Name, ParseNameError};
 pub use self::node::{
-    BatchReport, Change, Closest, ConnectError, CopyCount, DEFAULT_LIFETIME, Destination, ForgetError,
-    Health, HealthState, KeyOutcome, LeaveError, LeaveProgress, MutableOptions, MutableValue, Node,
-    NodeAddresses, NodeStats, PeerContacts, PeerInfo, Pong, Problem, Provider, PutOptions, ShutdownReport,
-    Stored, Value, Watch, WatchOptions, topic_key,
+    BatchReport, Change, Closest, ConnectError, CopyCount, DEFAULT_LIFETIME, Destination,
+    ForgetError, Health, HealthState, KeyOutcome, LeaveError, LeaveProgress, MutableOptions,
+    MutableValue, Node, NodeAddresses, NodeStats, PeerContacts, PeerInfo, Pong, Problem, Provider,
+    PutOptions, ShutdownReport, Stored, Value, Watch, WatchOptions, topic_key,
 };
 pub use self::peer::Peer;
 pub use self::storage::StorageStats;
@@ -134,21 +134,22 @@ pub use {futures, kad_core, kad_net, kad_store};
 pub use bytes::Bytes;
 pub use kad_core::outcome::{Copies, RequestOutcome, Traced, TracedRequest};
 pub use kad_core::raw::{
-    Config, Event, Failure, Finished, Holder, NetworkKind, QueryStats, Rejection, ReplicaClass, Space, Stats,
-    StoringNode,
+    Config, Event, Failure, Finished, Holder, NetworkKind, QueryStats, Rejection, ReplicaClass,
+    Space, Stats, StoringNode,
 };
 pub use kad_core::record::{Content, mutable_key};
 pub use kad_core::{
-    Contact, Key, Keypair, Kind, NetworkId, NodeId, Parameters, PublicKey, QueryError, QueryId, Record,
-    RecordError, Rules, UnixTime,
+    Contact, Key, Keypair, Kind, NetworkId, NodeId, Parameters, PublicKey, QueryError, QueryId,
+    Record, RecordError, Rules, UnixTime,
 };
 pub use kad_net::nat::candidates::{Candidate, CandidateKind};
 pub use kad_net::nat::observation::NatMapping;
 pub use kad_net::peer_record::PeerRecord;
 pub use kad_net::quic::ConnectError as DialError;
 pub use kad_net::quic::{
-    Admission, BindError, Connection, ConnectionError, DatagramError, DatagramSocket, InvalidProtocol,
-    ListenError, Listener, PathKind, PathReport, Protocol, QuicAddress, QuicLimits, Stream, StreamError,
+    Admission, BindError, Connection, ConnectionError, DatagramError, DatagramSocket,
+    InvalidProtocol, ListenError, Listener, PathKind, PathReport, Protocol, QuicAddress,
+    QuicLimits, Stream, StreamError,
 };
 pub use kad_net::wire::Scope;
 pub use kad_net::{Answer, Transport, TransportStats, WireAddress};

@@ -125,8 +125,9 @@ impl<A: WireAddress> Members<'_, A> {
             return Err(ResolveError::NoMembers(name));
         };
         let named = all.iter().filter(|certificate| *certificate.name() == name);
-        let (revoked, current): (Vec<_>, Vec<_>) =
-            named.map(Certificate::id).partition(|id| self.is_revoked(*id));
+        let (revoked, current): (Vec<_>, Vec<_>) = named
+            .map(Certificate::id)
+            .partition(|id| self.is_revoked(*id));
         match current[..] {
             [id] => Ok(id),
             [] if revoked.is_empty() => Err(ResolveError::Unknown(name)),

@@ -12,7 +12,9 @@ pub(crate) fn limit() -> Option<u64> {
 fn limit_below(root: &Path) -> Option<u64> {
     let read = |path: &Path| fs::read_to_string(root.join(path)).unwrap_or_default();
     let info = read(Path::new("proc/meminfo"));
-    let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let total = info
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kibibytes: u64 = total.trim().strip_suffix(" kB")?.parse().ok()?;
     // A service has its limit in its own group or a parent. A container sees its group as the root.
     let groups = read(Path::new("proc/self/cgroup"));
@@ -46,7 +48,11 @@ mod tests {
                 7_000_000,
             ),
             ("sys/fs/cgroup/memory.max", "6000000\n", 6_000_000),
-            ("sys/fs/cgroup/system.slice/memory.max", "5000000\n", 6_000_000),
+            (
+                "sys/fs/cgroup/system.slice/memory.max",
+                "5000000\n",
+                6_000_000,
+            ),
             (
                 "proc/self/cgroup",
                 "0::/system.slice/kad-node.service\n",

@@ -88,7 +88,10 @@ impl FromStr for Name {
 
     fn from_str(text: &str) -> Result<Self, ParseNameError> {
         let (salt, owner) = match text.split_once('@') {
-            Some((salt, owner)) => (salt, Some(owner.parse().map_err(|_| ParseNameError::Owner)?)),
+            Some((salt, owner)) => (
+                salt,
+                Some(owner.parse().map_err(|_| ParseNameError::Owner)?),
+            ),
             None => (text, None),
         };
         let is_valid = salt.len() <= MAX_LENGTH
@@ -96,7 +99,9 @@ impl FromStr for Name {
             && salt
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-        let salt = is_valid.then(|| salt.to_owned()).ok_or(ParseNameError::Salt)?;
+        let salt = is_valid
+            .then(|| salt.to_owned())
+            .ok_or(ParseNameError::Salt)?;
         Ok(Self { salt, owner })
     }
 }

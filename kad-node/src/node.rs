@@ -49,7 +49,9 @@ pub use self::many::{BatchReport, KeyOutcome};
 pub use self::mutable::MutableOptions;
 pub use self::records::topic_key;
 pub(crate) use self::renew::Renewed;
-pub use self::results::{Closest, MutableValue, PeerContacts, PeerInfo, Pong, Provider, Stored, Value};
+pub use self::results::{
+    Closest, MutableValue, PeerContacts, PeerInfo, Pong, Provider, Stored, Value,
+};
 pub(crate) use self::transfers::{LeaseUse, Transfers};
 pub(crate) use self::version_cache::VersionCache;
 pub(crate) use self::watch::Subscriptions;
@@ -257,7 +259,11 @@ impl<A: kad_net::WireAddress> Node<A> {
     pub async fn set_deny_list(&self, list: DenyList) -> Result<u64, NodeError> {
         self.inner.policy.set_deny_list(list);
         let node = &self.inner;
-        let (reader, storage, policy) = (node.reader.clone(), node.storage.clone(), node.policy.clone());
+        let (reader, storage, policy) = (
+            node.reader.clone(),
+            node.storage.clone(),
+            node.policy.clone(),
+        );
         let rules = node.rules;
         storage::blocking(move || purge(&reader, &storage, &policy, &rules)).await
     }
@@ -379,7 +385,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Peer`] if a peer cannot be used, [`NodeError::Query`] if no peer answers.
     pub async fn bootstrap(&self, peers: &[Peer]) -> Result<usize, NodeError> {
-        let found = futures::future::try_join_all(peers.iter().map(|peer| self.identify(peer))).await?;
+        let found =
+            futures::future::try_join_all(peers.iter().map(|peer| self.identify(peer))).await?;
         self.inner.engine.bootstrap(found).await
     }
 
@@ -401,7 +408,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
     pub async fn closest(&self, target: Key) -> Result<Closest<A>, NodeError> {
-        let (outcome::Closest(contacts), stats) = self.inner.engine.ask(Command::FindNode { target }).await?;
+        let (outcome::Closest(contacts), stats) =
+            self.inner.engine.ask(Command::FindNode { target }).await?;
         Ok(Closest { contacts, stats })
     }
 
@@ -427,7 +435,11 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`]: with [`QueryError::Unanswered`](kad_core::QueryError) if it does not answer, with
     /// `Refused` if it refuses, with `NotAsked` if the dial limit of its address group prevented the request.
-    pub async fn ask_closest(&self, contact: Contact<A>, target: Key) -> Result<PeerContacts<A>, NodeError> {
+    pub async fn ask_closest(
+        &self,
+        contact: Contact<A>,
+        target: Key,
+    ) -> Result<PeerContacts<A>, NodeError> {
         let (answer, _) = self
             .inner
             .engine
@@ -438,8 +450,14 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     /// Calls `observer` with the kind (`lookup`, `read` or `write`) and the cost of each such query of the application,
     /// for example for a histogram. It must not block. A node has one observer; later calls have no effect.
-    pub fn observe_queries(&self, observer: impl Fn(&'static str, QueryStats) + Send + Sync + 'static) {
-        self.inner.engine.observer.get_or_init(|| Box::new(observer));
+    pub fn observe_queries(
+        &self,
+        observer: impl Fn(&'static str, QueryStats) + Send + Sync + 'static,
+    ) {
+        self.inner
+            .engine
+            .observer
+            .get_or_init(|| Box::new(observer));
     }
 
     /// Events from now on. A receiver that falls more than 1024 events behind misses the oldest ones, and gets their
@@ -459,8 +477,12 @@ impl<A: kad_net::WireAddress> Node<A> {
             .engine
             .inspect(|machine| {
                 let local = machine.local_id().to_key();
-                let contacts = machine.table().contacts().map(|entry| entry.contact.clone());
-                let with_bucket = |contact: Contact<A>| (contact.id.distance(local).leading_zeros(), contact);
+                let contacts = machine
+                    .table()
+                    .contacts()
+                    .map(|entry| entry.contact.clone());
+                let with_bucket =
+                    |contact: Contact<A>| (contact.id.distance(local).leading_zeros(), contact);
                 contacts.map(with_bucket).collect()
             })
             .await
@@ -516,7 +538,12 @@ impl<A: kad_net::WireAddress> Node<A> {
         // A shutdown that is cancelled before the driver gets the command can be repeated. A driver that has already
         // stopped is no error.
         let _ = self.inner.engine.send(DriverCommand::Shutdown).await;
-        let stop = self.inner.running.lock().ok().and_then(|mut stop| stop.take());
+        let stop = self
+            .inner
+            .running
+            .lock()
+            .ok()
+            .and_then(|mut stop| stop.take());
         Ok(stop.ok_or(NodeError::Stopped)?().await)
     }
 
@@ -533,7 +560,12 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     /// For tasks that a test runs besides those of the node.
     #[cfg(test)]
-    pub(crate) fn for_tasks(&self) -> (crate::engine::handle::WeakDriverHandle<A>, Receiver<JoinState>) {
+    pub(crate) fn for_tasks(
+        &self,
+    ) -> (
+        crate::engine::handle::WeakDriverHandle<A>,
+        Receiver<JoinState>,
+    ) {
         (self.inner.engine.downgrade(), self.inner.join.clone())
     }
 }

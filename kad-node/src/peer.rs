@@ -39,8 +39,9 @@ impl Peer {
     /// A sentence with the host name and the reason.
     pub async fn resolve(&self) -> Result<Vec<SocketAddr>, String> {
         let lookup = tokio::net::lookup_host((self.host.as_str(), self.port));
-        let unresolved =
-            |reason: &dyn fmt::Display| format!("the name {} cannot be resolved: {reason}", self.host);
+        let unresolved = |reason: &dyn fmt::Display| {
+            format!("the name {} cannot be resolved: {reason}", self.host)
+        };
         let found = timeout(RESOLVE_TIMEOUT, lookup).await;
         let found = found.map_err(|_| unresolved(&"no answer in time"))?;
         let found = found.map_err(|error| unresolved(&error))?;
@@ -87,7 +88,9 @@ impl FromStr for Peer {
             .ok_or_else(|| invalid("the port is missing"))?;
         let port = port.parse().ok().filter(|&port| port != 0);
         let port = port.ok_or_else(|| invalid("the port must be a number from 1 to 65535"))?;
-        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let bare = host
+            .strip_prefix('[')
+            .and_then(|host| host.strip_suffix(']'));
         if host.is_empty() || bare.is_none() && host.contains(':') {
             return Err(invalid("an IPv6 address needs brackets, as in [::1]:4000"));
         }
@@ -122,8 +125,8 @@ pub(crate) async fn identify<T: Transport>(
     peer: &Peer,
 ) -> Result<Contact<T::Address>, String> {
     let sockets = peer.resolve().await?;
-    let address =
-        T::Address::from_sockets(&sockets).ok_or_else(|| format!("{peer} has no usable address"))?;
+    let address = T::Address::from_sockets(&sockets)
+        .ok_or_else(|| format!("{peer} has no usable address"))?;
     let contact = identify_at(transport, &address).await;
     // The id does not explain the error, and fills a line.
     let address_only = Peer {
@@ -148,7 +151,10 @@ pub(crate) async fn identify_at<T: Transport>(
 ) -> Result<Contact<T::Address>, String> {
     match timeout(IDENTIFY_TIMEOUT, transport.identify(address)).await {
         Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer in {} seconds", IDENTIFY_TIMEOUT.as_secs())),
+        Err(_) => Err(format!(
+            "no answer in {} seconds",
+            IDENTIFY_TIMEOUT.as_secs()
+        )),
     }
 }
 

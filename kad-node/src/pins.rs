@@ -112,7 +112,13 @@ impl<A: WireAddress> Pins<'_, A> {
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<StoredFile<A>, PinError> {
         if self.node.is_member() {
-            return Box::pin(self.put_shared(labelled(label)?, &mut reader, options, &mut progress)).await;
+            return Box::pin(self.put_shared(
+                labelled(label)?,
+                &mut reader,
+                options,
+                &mut progress,
+            ))
+            .await;
         }
         Ok(self
             .node
@@ -148,8 +154,9 @@ impl<A: WireAddress> Pins<'_, A> {
         if let Err(error) = self.complete(key, progress).await {
             if is_new && error.is_final() {
                 let storage = &self.node.inner.storage;
-                let lease =
-                    storage.shrink(move |store| store.update_meta(|meta| tables::remove(meta, key, &reason)));
+                let lease = storage.shrink(move |store| {
+                    store.update_meta(|meta| tables::remove(meta, key, &reason))
+                });
                 self.release(key, vec![lease.await?]).await?;
             }
             return Err(error);
@@ -182,7 +189,8 @@ impl<A: WireAddress> Pins<'_, A> {
     /// # Cancel safety
     /// If the future is dropped after the pins were removed, the node frees their space in the background.
     pub async fn remove(self, key: Key, label: Option<&str>) -> Result<Unpinned, PinError> {
-        let (only, local, mut leases) = (label.map(labelled).transpose()?, self.node.id(), Vec::new());
+        let (only, local, mut leases) =
+            (label.map(labelled).transpose()?, self.node.id(), Vec::new());
         // The pins of signed records belong to their node.
         if self.node.is_member()
             && let Some(unpinned) = self.remove_shared(key, only.clone()).await?
@@ -217,16 +225,24 @@ impl<A: WireAddress> Pins<'_, A> {
     /// # Errors
     /// [`NodeError::Store`].
     pub async fn stop_renewing_record(self, name: &Name) -> Result<(), NodeError> {
-        self.stop_renewing(name.key(self.node.id()), Reason::Record(name.salt().to_owned()))
-            .await
+        self.stop_renewing(
+            name.key(self.node.id()),
+            Reason::Record(name.salt().to_owned()),
+        )
+        .await
     }
 
     /// Stops renewing an announcement, which stays until it expires.
     ///
     /// # Errors
     /// [`NodeError::Store`].
-    pub async fn stop_renewing_announcement(self, provider: NodeId, key: Key) -> Result<(), NodeError> {
-        self.stop_renewing(key, Reason::Announcement(provider)).await
+    pub async fn stop_renewing_announcement(
+        self,
+        provider: NodeId,
+        key: Key,
+    ) -> Result<(), NodeError> {
+        self.stop_renewing(key, Reason::Announcement(provider))
+            .await
     }
 
     async fn stop_renewing(self, key: Key, reason: Reason) -> Result<(), NodeError> {
@@ -248,7 +264,11 @@ impl<A: WireAddress> Pins<'_, A> {
     }
 
     /// Downloads what a pinned file lacks. If another task is doing that, this one continues in its place.
-    async fn complete(self, key: Key, mut progress: impl FnMut(Progress) + Send) -> Result<(), PinError> {
+    async fn complete(
+        self,
+        key: Key,
+        mut progress: impl FnMut(Progress) + Send,
+    ) -> Result<(), PinError> {
         let mut takes_over = true;
         while let Some(id) = self.lease_of(key).await? {
             // Only the first attempt cancels another task, or two callers would cancel each other forever.
@@ -269,7 +289,10 @@ impl<A: WireAddress> Pins<'_, A> {
         progress: Option<&mut (dyn FnMut(Progress) + Send)>,
     ) -> Result<Option<Result<(), PinError>>, NodeError> {
         let id = lease.id;
-        let file = self.node.read_meta(move |meta| FILES.get(meta, [key])).await?;
+        let file = self
+            .node
+            .read_meta(move |meta| FILES.get(meta, [key]))
+            .await?;
         let Some(file) = file.filter(|file| file.lease == id) else {
             return Ok(None);
         };
@@ -287,12 +310,17 @@ impl<A: WireAddress> Pins<'_, A> {
             () = lease.cancelled() => return Ok(None),
             result = self.detached(key, id) => return result.map(|()| None),
         };
-        let recorded = downloaded.as_ref().copied().map_err(GetFileError::to_string);
+        let recorded = downloaded
+            .as_ref()
+            .copied()
+            .map_err(GetFileError::to_string);
         let check = lease.loss_check();
         self.node
             .inner
             .storage
-            .update_meta(move |meta| check(meta).and_then(|()| tables::end_attempt(meta, key, id, recorded)))
+            .update_meta(move |meta| {
+                check(meta).and_then(|()| tables::end_attempt(meta, key, id, recorded))
+            })
             .await?;
         self.node.inner.transfers.on_pin_changed(key);
         Ok(Some(
@@ -312,7 +340,10 @@ impl<A: WireAddress> Pins<'_, A> {
     }
 
     async fn lease_of(self, key: Key) -> Result<Option<LeaseId>, NodeError> {
-        let file = self.node.read_meta(move |meta| FILES.get(meta, [key])).await?;
+        let file = self
+            .node
+            .read_meta(move |meta| FILES.get(meta, [key]))
+            .await?;
         Ok(file.map(|file| file.lease))
     }
 

@@ -50,7 +50,10 @@ pub(crate) fn is_listable(_: &Path) -> bool {
 /// Creates a directory with mode 0700, and its parents with the default mode. An existing directory keeps its mode, as
 /// it may be shared on purpose.
 pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
-    if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+    if let Some(parent) = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+    {
         fs::create_dir_all(parent)?;
     }
     let builder = &mut fs::DirBuilder::new();

@@ -193,12 +193,18 @@ impl<'a> Services<'a> {
         if let Some(running) = running {
             running.stop().await;
         }
-        tokio::join!(self.claim(&name, None), announce::withdraw(self.node, &name)).0
+        tokio::join!(
+            self.claim(&name, None),
+            announce::withdraw(self.node, &name)
+        )
+        .0
     }
 
     /// Starts the saved services, unless they run already.
     async fn restore(self) -> Result<(), ServiceError> {
-        let State { restored, change, .. } = self.state();
+        let State {
+            restored, change, ..
+        } = self.state();
         if restored.initialized() {
             return Ok(());
         }
@@ -246,7 +252,10 @@ impl<'a> Services<'a> {
         match running.get(&service.name) {
             Some(running) => running.replace(service),
             None => {
-                running.insert(service.name.clone(), RunningService::start(self.node, service)?);
+                running.insert(
+                    service.name.clone(),
+                    RunningService::start(self.node, service)?,
+                );
             }
         }
         Ok(())
@@ -268,10 +277,13 @@ pub(crate) fn run<A: WireAddress>(node: &Node<A>) -> impl Future<Output = ()> + 
         .cloned()
         .map(StopServices);
     async move {
-        let Some(StopServices(node)) = &node else { return };
+        let Some(StopServices(node)) = &node else {
+            return;
+        };
         let services = node.services();
         let work = async {
-            while let Err(error) = async { services.restore().await.and(services.claim_saved().await) }.await
+            while let Err(error) =
+                async { services.restore().await.and(services.claim_saved().await) }.await
             {
                 tracing::warn!(%error, "the saved services cannot be started; trying again");
                 sleep(RESTORE_DELAY).await;

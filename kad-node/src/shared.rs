@@ -49,17 +49,23 @@ impl<A: WireAddress> Node<A> {
 impl<A: WireAddress> SharedSet<'_, A> {
     /// Adds an entry, also while no other member answers. Returns the number of members that are known to have it, with
     /// this node.
-    pub(crate) async fn insert(self, collection: Collection, payload: &[u8]) -> Result<usize, NodeError> {
-        self.offer(self.insert_locally(collection, payload).await?).await
+    pub(crate) async fn insert(
+        self,
+        collection: Collection,
+        payload: &[u8],
+    ) -> Result<usize, NodeError> {
+        self.offer(self.insert_locally(collection, payload).await?)
+            .await
     }
 
     /// Like [`send`](Self::send), but needs no acknowledgement, and counts this node.
     pub(crate) async fn offer(self, entry: Record) -> Result<usize, NodeError> {
         match self.send(entry, Some(0)).await {
             Ok(others) => Ok(others + 1),
-            Err(NodeError::Query(QueryError::NoContacts | QueryError::Unanswered) | NodeError::StoreFull) => {
-                Ok(1)
-            }
+            Err(
+                NodeError::Query(QueryError::NoContacts | QueryError::Unanswered)
+                | NodeError::StoreFull,
+            ) => Ok(1),
             Err(error) => Err(error),
         }
     }
@@ -84,7 +90,11 @@ impl<A: WireAddress> SharedSet<'_, A> {
 
     /// Sends an entry to the storing members, and returns the number of other members that have acknowledged it. It succeeds
     /// by the same rule as the write of a chunk.
-    pub(crate) async fn send(self, entry: Record, min_copies: Option<usize>) -> Result<usize, NodeError> {
+    pub(crate) async fn send(
+        self,
+        entry: Record,
+        min_copies: Option<usize>,
+    ) -> Result<usize, NodeError> {
         let options = PutOptions::default()
             .wanted(ReplicaClass::Chunk)
             .min_copies(min_copies)
@@ -111,7 +121,13 @@ impl<A: WireAddress> SharedSet<'_, A> {
 
     /// Whether the node has compared the set with another member since it last had no contact, or is the only member.
     pub(crate) fn is_current(self) -> bool {
-        self.node.inner.storage.shared.is_current.load(Ordering::Acquire) || self.is_only_member()
+        self.node
+            .inner
+            .storage
+            .shared
+            .is_current
+            .load(Ordering::Acquire)
+            || self.is_only_member()
     }
 
     /// Whether the join file shows that the network has other members.
@@ -130,7 +146,8 @@ impl<A: WireAddress> SharedSet<'_, A> {
         others
             .iter()
             .all(|other| membership.revocation(other.id()).is_some())
-            && (!others.is_empty() || self.node.join_state() == JoinState::Alone && !self.expects_members())
+            && (!others.is_empty()
+                || self.node.join_state() == JoinState::Alone && !self.expects_members())
     }
 
     /// Fetches the new entries of the members that answer, which takes one round trip if there are none. Returns whether

@@ -147,7 +147,9 @@ impl Storage {
         origin: Origin,
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> bool {
-        let records = entries.iter().filter_map(|entry| entry.record.as_ref().ok());
+        let records = entries
+            .iter()
+            .filter_map(|entry| entry.record.as_ref().ok());
         let bytes: usize = records.map(|record| record.as_bytes().len()).sum();
         let bytes = bytes.min(MAX_WAITING_BYTES) as u32;
         let Ok(permit) = self.waiting_bytes.clone().try_acquire_many_owned(bytes) else {
@@ -197,7 +199,11 @@ impl Storage {
 
     /// Calls `done` with the space for new data of an address group, once all earlier writes are applied.
     #[must_use]
-    pub(crate) fn space(&self, source: Source, done: impl FnOnce(StoreReply) + Send + 'static) -> bool {
+    pub(crate) fn space(
+        &self,
+        source: Source,
+        done: impl FnOnce(StoreReply) + Send + 'static,
+    ) -> bool {
         self.send(Write::Space(source, Box::new(done)))
     }
 
@@ -209,7 +215,10 @@ impl Storage {
         limit: usize,
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> bool {
-        self.send(Write::removal(move |writer| writer.expire(now, limit), done))
+        self.send(Write::removal(
+            move |writer| writer.expire(now, limit),
+            done,
+        ))
     }
 
     /// Removes a damaged record, without waiting for the result.
@@ -271,9 +280,12 @@ impl Storage {
     /// Adds an entry to the shared set, and waits until it is durable.
     pub(crate) async fn insert_shared(&self, entry: Record) -> Result<(), NodeError> {
         let kind = |change, done| Write::Change(change, done, Prefetch::default());
-        let put = |writer: &mut Writer| Ok(writer.put(vec![entry.into()], Origin::Peer(Source::UNKNOWN)));
+        let put =
+            |writer: &mut Writer| Ok(writer.put(vec![entry.into()], Origin::Peer(Source::UNKNOWN)));
         match self.submit(kind, Box::new(put)).await.await? {
-            StoreReply::Put(verdicts) if verdicts.iter().all(|verdict| verdict.is_acknowledgement()) => {
+            StoreReply::Put(verdicts)
+                if verdicts.iter().all(|verdict| verdict.is_acknowledgement()) =>
+            {
                 Ok(())
             }
             _ => Err(self
@@ -331,7 +343,9 @@ impl Storage {
     pub(crate) fn close(&self) {
         drop(self.writes.lock().ok().and_then(|mut writes| writes.take()));
         let thread = self.thread.lock().ok().and_then(|mut thread| thread.take());
-        if thread.is_some_and(|thread| thread.recv_timeout(CLOSE_TIMEOUT) == Err(RecvTimeoutError::Timeout)) {
+        if thread.is_some_and(|thread| {
+            thread.recv_timeout(CLOSE_TIMEOUT) == Err(RecvTimeoutError::Timeout)
+        }) {
             tracing::warn!("the store does not answer, so the node stops without waiting for it");
         }
     }
@@ -365,7 +379,11 @@ pub(crate) async fn blocking<T: Send + 'static>(
 /// The slot of an immutable or a mutable record.
 pub(crate) fn slot(key: Key, kind: Kind) -> Slot {
     let provider = NodeId::default();
-    Slot { key, kind, provider }
+    Slot {
+        key,
+        kind,
+        provider,
+    }
 }
 
 #[cfg(test)]

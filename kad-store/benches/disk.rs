@@ -9,7 +9,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use kad_core::raw::{FindValue, MAX_RECORDS, MAX_VALUE, Slot, Source, StoreOp, StoreReply, Want};
-use kad_core::{Duration, Key, Kind, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict};
+use kad_core::{
+    Duration, Key, Kind, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict,
+};
 use kad_store::{Limits, Put, RedbBackend, RedbConfig, Store, answer};
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
@@ -38,7 +40,8 @@ fn phase(name: &str, bytes: f64, store: &mut Store, work: impl FnOnce(&mut Store
     let (started, before) = (Instant::now(), counters());
     work(store);
     let (seconds, after) = (started.elapsed().as_secs_f64(), counters());
-    let [written, read, nanoseconds] = [0, 1, 2].map(|index| (after[index] - before[index]) / bytes);
+    let [written, read, nanoseconds] =
+        [0, 1, 2].map(|index| (after[index] - before[index]) / bytes);
     let on_disk = store.disk_bytes() as f64 / bytes;
     println!("{name:<14}{seconds:>9.1}{nanoseconds:>14.2}{written:>9.3}{read:>9.3}{on_disk:>9.3}");
 }
@@ -47,7 +50,9 @@ fn main() {
     let mut numbers = std::env::args().filter_map(|argument| argument.parse::<usize>().ok());
     let megabytes = numbers.next().unwrap_or(1000);
     let chunk = numbers.next().unwrap_or(MAX_VALUE);
-    let per_flush = numbers.next().unwrap_or_else(|| (1_usize << 20).div_ceil(chunk));
+    let per_flush = numbers
+        .next()
+        .unwrap_or_else(|| (1_usize << 20).div_ceil(chunk));
     let count = megabytes * 1_000_000 / chunk;
     let bytes = (count * chunk) as f64;
 
@@ -116,13 +121,22 @@ fn main() {
             assert!(matches!(reply, Ok(StoreReply::Found { found, .. }) if found.len() == 1));
         }
     });
-    let (few, most): (Vec<Key>, Vec<Key>) = keys.iter().partition(|key| key.to_limbs()[3] % 20 == 0);
+    let (few, most): (Vec<Key>, Vec<Key>) =
+        keys.iter().partition(|key| key.to_limbs()[3] % 20 == 0);
     for (name, keys) in [("remove 95 %", most), ("remove all", few)] {
         phase(name, bytes, &mut store, |store| {
             for batch in in_order(&keys).chunks(1024) {
                 for &key in batch {
                     let (kind, provider) = (Kind::Immutable, NodeId::default());
-                    assert!(store.remove(&Slot { key, kind, provider }).unwrap());
+                    assert!(
+                        store
+                            .remove(&Slot {
+                                key,
+                                kind,
+                                provider
+                            })
+                            .unwrap()
+                    );
                 }
                 store.flush().unwrap();
             }
@@ -134,5 +148,8 @@ fn main() {
             }
         });
     }
-    println!("peak memory: {:.0} MiB", counter("status", "VmHWM:") / 1024.0);
+    println!(
+        "peak memory: {:.0} MiB",
+        counter("status", "VmHWM:") / 1024.0
+    );
 }

@@ -35,7 +35,9 @@ fn filled(mut store: Store) -> Store {
 
 fn measure(criterion: &mut Criterion, name: &str, mut store: Store) {
     let mut group = criterion.benchmark_group(name);
-    group.sample_size(20).measurement_time(Duration::from_secs(3));
+    group
+        .sample_size(20)
+        .measurement_time(Duration::from_secs(3));
     let mut number = HELD;
     for batch in [1u64, 100, 1000] {
         group.throughput(Throughput::Elements(batch));

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use kad_core::raw::{
-    Difference, Due, DueRecord, FindValue, Fingerprint, Found, MAX_RECORD, MAX_RECORD_BYTES, MAX_RECORDS,
-    Pinned, Prefix, Segment, Slot, StoreEntry, StoreOp, StoreReply, UnreadValue, Want,
+    Difference, Due, DueRecord, FindValue, Fingerprint, Found, MAX_RECORD, MAX_RECORD_BYTES,
+    MAX_RECORDS, Pinned, Prefix, Segment, Slot, StoreEntry, StoreOp, StoreReply, UnreadValue, Want,
 };
 use kad_core::record::renew;
 use kad_core::summary::{
@@ -16,7 +16,9 @@ use kad_core::summary::{
 };
 use kad_core::{Keypair, Kind, NodeId, Record, RecordError, RecordStore, Rules, UnixTime, Verdict};
 
-use crate::{Entry, MAX_PAGE_BYTES, Page, Prefetch, Put, Reader, Scan, Store, StoreError, StoredRecord};
+use crate::{
+    Entry, MAX_PAGE_BYTES, Page, Prefetch, Put, Reader, Scan, Store, StoreError, StoredRecord,
+};
 
 /// The most pages that are read for one answer with due records, in case that most records of the store are damaged.
 const MAX_DUE_PAGES: usize = 1024;
@@ -40,7 +42,13 @@ pub fn execute(
 ///
 /// Set [`Limits::has_shares`](crate::Limits::has_shares) if strangers can reach the node.
 impl RecordStore for Store {
-    fn execute(&mut self, op: StoreOp, owner: &Keypair, rules: &Rules, now: UnixTime) -> StoreReply {
+    fn execute(
+        &mut self,
+        op: StoreOp,
+        owner: &Keypair,
+        rules: &Rules,
+        now: UnixTime,
+    ) -> StoreReply {
         let is_expiry = matches!(op, StoreOp::Expire { .. });
         match execute_as(self, op, Some(owner), rules, now) {
             Ok(reply) if !is_expiry || self.maintain().is_ok() => reply,
@@ -58,7 +66,9 @@ fn execute_as(
 ) -> Result<StoreReply, StoreError> {
     store.set_time(now);
     match &op {
-        StoreOp::Put { entries, origin } => store.prefetch(&Prefetch::for_puts(entries, *origin))?,
+        StoreOp::Put { entries, origin } => {
+            store.prefetch(&Prefetch::for_puts(entries, *origin))?
+        }
         StoreOp::Renew { values, .. } | StoreOp::Reschedule { values, .. } => {
             store.prefetch(&Prefetch::for_values(values.iter().map(|(key, _)| *key)))?;
         }
@@ -83,7 +93,11 @@ fn execute_as(
             StoreReply::Put(values.into_iter().map(renew).collect())
         }
         StoreOp::Reschedule { values, due } => {
-            let reschedule = |(key, expiry)| store.reschedule(key, expiry, due).unwrap_or(Verdict::Failed);
+            let reschedule = |(key, expiry)| {
+                store
+                    .reschedule(key, expiry, due)
+                    .unwrap_or(Verdict::Failed)
+            };
             StoreReply::Put(values.into_iter().map(reschedule).collect())
         }
         StoreOp::Space { source } => return Ok(StoreReply::Space(store.space(source))),
@@ -92,8 +106,9 @@ fn execute_as(
         },
         op => {
             let mut unreadable = Vec::new();
-            let damaged =
-                |slot: &Slot, damage| unreadable.extend((damage == Damage::Unreadable).then_some(*slot));
+            let damaged = |slot: &Slot, damage| {
+                unreadable.extend((damage == Damage::Unreadable).then_some(*slot))
+            };
             let reply = read(&store.reader(), &op, owner, rules, now, damaged)?;
             if unreadable.is_empty() {
                 return Ok(reply);
@@ -138,12 +153,19 @@ pub fn read(
         StoreOp::Fetch { segment, marks } => verifier.fetch(*segment, marks),
         StoreOp::Summarize { segments } => {
             let segments = segments.iter().take(MAX_COMPARED);
-            let summaries: Result<_, _> = segments.map(|&segment| reader.fingerprint(segment)).collect();
+            let summaries: Result<_, _> = segments
+                .map(|&segment| reader.fingerprint(segment))
+                .collect();
             summaries.map(StoreReply::Summaries)
         }
         StoreOp::Compare { parts } => compare(reader, parts),
-        StoreOp::Missing { segment, marks } => reader.missing(*segment, marks).map(StoreReply::Missing),
-        StoreOp::List { segment, pinned_only } => reader
+        StoreOp::Missing { segment, marks } => {
+            reader.missing(*segment, marks).map(StoreReply::Missing)
+        }
+        StoreOp::List {
+            segment,
+            pinned_only,
+        } => reader
             .list(*segment, *pinned_only, MAX_LISTED)
             .map(StoreReply::Listed),
         StoreOp::Put { .. }
@@ -182,7 +204,11 @@ impl Verifier<'_> {
 
     fn record(&mut self, query: &FindValue) -> Result<Option<Record>, StoreError> {
         let (key, kind, provider) = (query.key, query.kind, NodeId::default());
-        let slot = Slot { key, kind, provider };
+        let slot = Slot {
+            key,
+            kind,
+            provider,
+        };
         let record = match self.reader.entry(&slot)? {
             Some(entry) => self.load(slot, entry)?,
             None => None,
@@ -215,7 +241,10 @@ impl Verifier<'_> {
     }
 
     /// A page of providers within [`MAX_RECORD_BYTES`], and the one after which the next page starts.
-    fn providers(&mut self, query: &FindValue) -> Result<(Vec<Record>, Option<NodeId>), StoreError> {
+    fn providers(
+        &mut self,
+        query: &FindValue,
+    ) -> Result<(Vec<Record>, Option<NodeId>), StoreError> {
         let (page, more) = provider_page(self.reader, query, self.now)?;
         self.report(&page.damaged);
         let (mut records, mut bytes, mut read) = (Vec::new(), 0, Vec::new());
@@ -287,7 +316,8 @@ impl Verifier<'_> {
             },
             length: entry.length as usize,
         };
-        if slot.kind == Kind::Immutable && value.length <= MAX_RECORD && value.is_allowed(self.now) {
+        if slot.kind == Kind::Immutable && value.length <= MAX_RECORD && value.is_allowed(self.now)
+        {
             return Ok(Some(Pinned::Unread(value)));
         }
         Ok(self.load(slot, entry)?.map(|record| {
@@ -307,9 +337,14 @@ impl Verifier<'_> {
             .collect();
         let is_wanted = |mark: u128| wanted_marks.contains(&listed_mark(mark, false));
         let (mut records, mut bytes) = (Vec::new(), 0);
-        for key in wanted.iter().map(|held| held.key()).collect::<BTreeSet<u64>>() {
+        for key in wanted
+            .iter()
+            .map(|held| held.key())
+            .collect::<BTreeSet<u64>>()
+        {
             let keys = Prefix::new(key, MAX_PREFIX_BITS);
-            let mut scan = Scan::keys(keys.first(), keys.last(), MAX_RECORDS).unexpired_at(self.now);
+            let mut scan =
+                Scan::keys(keys.first(), keys.last(), MAX_RECORDS).unexpired_at(self.now);
             // An attacker can create any number of keys with the same first 64 bits.
             for _ in 0..MAX_LISTED / MAX_RECORDS {
                 let (entries, next) = self.reader.entries(&scan)?;
@@ -319,11 +354,15 @@ impl Verifier<'_> {
                     }
                     let length = (entry.length as usize).min(MAX_RECORD);
                     if records.len() == MAX_RECORDS || bytes + length > MAX_RECORD_BYTES {
-                        return Ok(StoreReply::Fetched { records, more: true });
+                        return Ok(StoreReply::Fetched {
+                            records,
+                            more: true,
+                        });
                     }
                     // A signed record may have been replaced since its entry was read.
-                    let is_listed =
-                        |record: &Record| slot.kind == Kind::Immutable || record.mark() == entry.mark;
+                    let is_listed = |record: &Record| {
+                        slot.kind == Kind::Immutable || record.mark() == entry.mark
+                    };
                     let record = self.load(slot, entry)?.filter(is_listed);
                     if let Some(record) = record.and_then(|record| self.renew_if_expired(record)) {
                         bytes += length;
@@ -334,7 +373,10 @@ impl Verifier<'_> {
                 scan = scan.after(next);
             }
         }
-        Ok(StoreReply::Fetched { records, more: false })
+        Ok(StoreReply::Fetched {
+            records,
+            more: false,
+        })
     }
 
     fn verify(&mut self, stored: StoredRecord) -> Option<Record> {
@@ -378,7 +420,11 @@ impl Verifier<'_> {
 }
 
 /// At most [`MAX_RECORDS`] providers after `query.after`, continued from the smallest id, and whether there are more.
-fn provider_page(reader: &Reader, query: &FindValue, now: UnixTime) -> Result<(Page, bool), StoreError> {
+fn provider_page(
+    reader: &Reader,
+    query: &FindValue,
+    now: UnixTime,
+) -> Result<(Page, bool), StoreError> {
     let scan = |after, limit| Scan::slots_of(query.key, query.kind, after, limit).unexpired_at(now);
     let mut page = reader.scan(&scan(query.after, MAX_RECORDS))?;
     let read = page.records.len() + page.damaged.len();

@@ -47,7 +47,12 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// # Errors
     /// As for [`get`](Self::get).
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError>;
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError>;
 
     /// Returns [`Commit::next`] of the latest commit; 0 for a new database.
     ///
@@ -174,7 +179,12 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
         (**self).get(table, keys)
     }
 
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         (**self).range(table, range, limit)
     }
 
@@ -280,7 +290,9 @@ impl<B: AsyncBackend> Blocking<B> {
         call: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let limited = async { tokio::time::timeout(limit, call).await };
-        self.runtime.block_on(limited).unwrap_or(Err(StoreError::Timeout))
+        self.runtime
+            .block_on(limited)
+            .unwrap_or(Err(StoreError::Timeout))
     }
 }
 
@@ -295,7 +307,12 @@ impl<B: AsyncBackend> Backend for Blocking<B> {
         )
     }
 
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         self.run(
             time_limit::of_read(table, limit),
             self.backend.range(table, range, limit),

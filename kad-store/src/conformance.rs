@@ -46,7 +46,10 @@ pub enum Durability {
 ///
 /// # Panics
 /// If the backend breaks a rule or returns an error. The message has the rule.
-pub fn run<B: Backend>(durability: Durability, mut open: impl FnMut(&str) -> B) -> Vec<&'static str> {
+pub fn run<B: Backend>(
+    durability: Durability,
+    mut open: impl FnMut(&str) -> B,
+) -> Vec<&'static str> {
     let mut open = |name| Tested(Box::new(open(name)));
     let mut tested = Vec::new();
     let mut test = |rule, test: &mut dyn FnMut()| {
@@ -62,7 +65,9 @@ pub fn run<B: Backend>(durability: Durability, mut open: impl FnMut(&str) -> B) 
         test(rule, &mut || body(&open(name)));
     }
     if durability == Durability::Persistent {
-        test("commits survive reopening", &mut || reopened(|| open("reopened")));
+        test("commits survive reopening", &mut || {
+            reopened(|| open("reopened"))
+        });
         test("all tables survive reopening", &mut || {
             reopened_often(|| open("reopened_often"));
         });
@@ -80,8 +85,16 @@ const RULES: [Rule; 14] = [
     ("bounds", bounds, "a range includes its start, not its end"),
     ("limits", limits, "a range is no longer than its limit"),
     ("sizes", sizes, "values of all sizes stay unchanged"),
-    ("replaced", replaced, "small and large bodies replace each other"),
-    ("versions", versions, "a commit compares and sets the version"),
+    (
+        "replaced",
+        replaced,
+        "small and large bodies replace each other",
+    ),
+    (
+        "versions",
+        versions,
+        "a commit compares and sets the version",
+    ),
     (
         "threads",
         concurrency::whole_values,
@@ -93,7 +106,11 @@ const RULES: [Rule; 14] = [
         concurrency::racing,
         "one of concurrent commits succeeds",
     ),
-    ("long_ranges", volume::long_ranges, "ranges of 1,025 pairs work"),
+    (
+        "long_ranges",
+        volume::long_ranges,
+        "ranges of 1,025 pairs work",
+    ),
     (
         "many_bytes",
         volume::many_bytes,
@@ -154,15 +171,19 @@ impl Tested {
         let version = (self.version() + 1).to_be_bytes();
         // The first value is large enough for a backend to keep it apart.
         let value = |row| version.repeat(if row == 0 { 1000 } else { 1 });
-        let rows =
-            (0..STAMPED_ROWS).flat_map(|row| Table::ALL.map(|table| set(table, &key(row), &value(row))));
+        let rows = (0..STAMPED_ROWS)
+            .flat_map(|row| Table::ALL.map(|table| set(table, &key(row), &value(row))));
         self.commit(&Vec::from_iter(rows));
     }
 
     /// Reads the version, and then the first and the last stamped row of each table, one after the other.
     fn stamps(&self) -> Vec<u64> {
         let read = |table, row| {
-            let value = self.get(table, &[&key(row)]).pop().flatten().unwrap_or_default();
+            let value = self
+                .get(table, &[&key(row)])
+                .pop()
+                .flatten()
+                .unwrap_or_default();
             value.first_chunk().copied().map_or(0, u64::from_be_bytes)
         };
         let rows = Table::ALL
@@ -220,7 +241,11 @@ fn values(backend: &Tested) {
     let rule = "get returns values in the order of the keys, and None for a missing key";
     check(found, [some(b""), None, some(b"1"), some(b"")], rule);
 
-    backend.commit(&[set(table, b"a", b"3"), remove(table, b"b"), remove(table, b"x")]);
+    backend.commit(&[
+        set(table, b"a", b"3"),
+        remove(table, b"b"),
+        remove(table, b"x"),
+    ]);
     let found = backend.get(table, &[b"a", b"b", b"c"]);
     let rule = "a commit replaces and removes only the values that it names";
     check(found, [some(b"3"), None, some(b"")], rule);
@@ -242,7 +267,11 @@ fn order(backend: &Tested) {
         b"\0", b"\0\0", b"\0\xff", b"A", b"B", b"a", b"a\0", b"\x7f", b"\x80\0",
     ];
     backend.insert(&[5, 2, 7, 0, 8, 3, 6, 1, 4].map(|index| keys[index]));
-    check(backend.range(b"", b"\xff", 100), keys, "keys ascend byte by byte");
+    check(
+        backend.range(b"", b"\xff", 100),
+        keys,
+        "keys ascend byte by byte",
+    );
 }
 
 fn bounds(backend: &Tested) {
@@ -256,7 +285,11 @@ fn bounds(backend: &Tested) {
         ("", "b", &[]),
     ] {
         let found = backend.range(start.as_bytes(), end.as_bytes(), 100);
-        check(found, expected, "a range includes its start and excludes its end");
+        check(
+            found,
+            expected,
+            "a range includes its start and excludes its end",
+        );
     }
 }
 
@@ -267,7 +300,11 @@ fn limits(backend: &Tested) {
         found.iter().map(|key| key[7]).collect()
     };
     check(numbers(3), [10, 11, 12], "a range returns the first keys");
-    check(numbers(1000).len(), 10, "a range within its limit is complete");
+    check(
+        numbers(1000).len(),
+        10,
+        "a range within its limit is complete",
+    );
 }
 
 fn sizes(backend: &Tested) {
@@ -300,7 +337,10 @@ fn replaced(backend: &Tested) {
         Some(&large),
         None,
     ] {
-        backend.commit(&[value.map_or_else(|| remove(table, &key(1)), |value| set(table, &key(1), value))]);
+        backend.commit(&[value.map_or_else(
+            || remove(table, &key(1)),
+            |value| set(table, &key(1), value),
+        )]);
         backend.0.maintain().expect("maintain returned an error");
         let expected = [Some(&other), value, Some(&small)].map(|value| some(value?));
         let found = backend.get(table, &[&key(0), &key(1), &key(2)]);
@@ -317,7 +357,11 @@ fn replaced(backend: &Tested) {
             .into_iter()
             .map(|(_, body)| body)
             .eq(expected.into_iter().flatten().take(2));
-        check(is_listed, true, "a range has small and large bodies in order");
+        check(
+            is_listed,
+            true,
+            "a range has small and large bodies in order",
+        );
     }
 }
 
@@ -339,7 +383,11 @@ fn versions(backend: &Tested) {
     );
     let changes = Table::ALL.map(|table| set(table, &key(0), &[7; 5000]));
     let is_refused = matches!(commit(0, 1, &changes), Err(StoreError::Conflict));
-    check(is_refused, true, "a commit for another version is a conflict");
+    check(
+        is_refused,
+        true,
+        "a commit for another version is a conflict",
+    );
     check(
         backend.version(),
         largest,
@@ -354,7 +402,11 @@ fn versions(backend: &Tested) {
     }
     for (expected, next) in [(largest, 5), (5, 5)] {
         commit(expected, next, &changes).expect("commit returned an error");
-        check(backend.version(), next, "a version may fall, or stay the same");
+        check(
+            backend.version(),
+            next,
+            "a version may fall, or stay the same",
+        );
     }
     for (expected, next) in [(6, 7), (4, 4)] {
         let is_refused = matches!(commit(expected, next, &[]), Err(StoreError::Conflict));
@@ -373,7 +425,11 @@ fn reopened(mut open: impl FnMut() -> Tested) {
     drop(backend);
     let backend = open();
     let found = backend.get(table, &[b"kept", b"removed"]);
-    check(found, [some(b"2"), None], "the last commit survives reopening");
+    check(
+        found,
+        [some(b"2"), None],
+        "the last commit survives reopening",
+    );
     check(backend.version(), 2, "the version survives reopening");
 }
 
@@ -391,7 +447,11 @@ fn reopened_often(mut open: impl FnMut() -> Tested) {
         for (key, round) in &rounds {
             for table in Table::ALL {
                 let rule = "after reopening, a commit is complete in all tables";
-                check(backend.get(table, &[key]), [some(&round.to_be_bytes())], rule);
+                check(
+                    backend.get(table, &[key]),
+                    [some(&round.to_be_bytes())],
+                    rule,
+                );
             }
         }
     }

@@ -78,7 +78,10 @@ pub fn copy(
             source.ownership.heartbeat()
         })?;
         if found != written {
-            let what = format!("the copy of the table {} differs from its source", table.name());
+            let what = format!(
+                "the copy of the table {} differs from its source",
+                table.name()
+            );
             return Err(StoreError::Corrupt { what });
         }
     }

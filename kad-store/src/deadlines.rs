@@ -120,12 +120,14 @@ impl Deadlines {
         }
         let _running = self.monitor.watch(overdue_after);
         let (backend, (sender, result)) = (self.backend.clone(), sync_channel(1));
-        let thread = thread::Builder::new().name("kad-backend".into()).spawn(move || {
-            let result = call(&*backend);
-            // The caller may close the database as soon as it has the result.
-            drop(backend);
-            drop(sender.send(result));
-        })?;
+        let thread = thread::Builder::new()
+            .name("kad-backend".into())
+            .spawn(move || {
+                let result = call(&*backend);
+                // The caller may close the database as soon as it has the result.
+                drop(backend);
+                drop(sender.send(result));
+            })?;
         match result.recv_timeout(limit) {
             Ok(result) => result,
             Err(RecvTimeoutError::Timeout) => {
@@ -149,7 +151,12 @@ impl Backend for Deadlines {
         )
     }
 
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         let (start, end) = (range.start.to_vec(), range.end.to_vec());
         self.call(
             &self.abandoned_reads,
@@ -159,7 +166,11 @@ impl Backend for Deadlines {
     }
 
     fn version(&self) -> Result<u64, StoreError> {
-        self.call(&self.abandoned_writes, time_limit::VERSION, Backend::version)
+        self.call(
+            &self.abandoned_writes,
+            time_limit::VERSION,
+            Backend::version,
+        )
     }
 
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {

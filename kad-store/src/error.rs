@@ -59,7 +59,9 @@ pub enum StoreError {
     #[error("the database does not answer in time")]
     Timeout,
     /// The store belongs to another node. It was not changed.
-    #[error("the store belongs to another node, {recorded}; use the key of that node, or another store")]
+    #[error(
+        "the store belongs to another node, {recorded}; use the key of that node, or another store"
+    )]
     OtherNode {
         /// The id of that node.
         recorded: String,

@@ -33,7 +33,9 @@ type Migration = fn(&dyn Backend, &[u8]) -> Result<(Vec<Change>, Option<Bytes>),
 
 /// Parses the row with the format. Fails unless it is `newest`, or an older format that can be migrated.
 pub(crate) fn parse(row: Option<&[u8]>, newest: u64) -> Result<u64, StoreError> {
-    let number = row.map_or(Ok(OLDEST_FORMAT), |row| String::from_utf8_lossy(row).parse());
+    let number = row.map_or(Ok(OLDEST_FORMAT), |row| {
+        String::from_utf8_lossy(row).parse()
+    });
     match number {
         Ok(found) if found < OLDEST_FORMAT => Err(StoreError::ObsoleteFormat),
         Ok(found) if found > newest => Err(StoreError::NewerFormat {
@@ -108,7 +110,9 @@ mod tests {
                 .checked_sub(1)
                 .ok_or(StoreError::Timeout)?,
         );
-        let mut rows = backend.range(Table::Meta, position..&b"d"[..], 2)?.into_iter();
+        let mut rows = backend
+            .range(Table::Meta, position..&b"d"[..], 2)?
+            .into_iter();
         let change = rows
             .next()
             .map(|(key, value)| row(key, Some([&value[..], &[BYTE]].concat().into())));

@@ -65,10 +65,14 @@ impl Identity {
         let rows = [
             Some((FORMAT_KEY, FORMAT.to_string())),
             self.node.map(|node| (NODE_KEY, node.to_string())),
-            self.network.map(|network| (NETWORK_KEY, network.to_string())),
+            self.network
+                .map(|network| (NETWORK_KEY, network.to_string())),
         ];
         for (key, value) in rows.into_iter().flatten() {
-            if meta.get(key.as_bytes())?.is_none_or(|recorded| recorded != value) {
+            if meta
+                .get(key.as_bytes())?
+                .is_none_or(|recorded| recorded != value)
+            {
                 meta.insert(key, value);
             }
         }
@@ -78,7 +82,10 @@ impl Identity {
 
 /// Fails if a database has a format that cannot be migrated, lacks its bucket, or is an incomplete copy.
 pub(crate) fn check_format(backend: &dyn Backend) -> Result<(), StoreError> {
-    format::parse(read(backend, FORMAT_KEY)?.as_deref().map(str::as_bytes), FORMAT)?;
+    format::parse(
+        read(backend, FORMAT_KEY)?.as_deref().map(str::as_bytes),
+        FORMAT,
+    )?;
     if read(backend, OBJECT_STORE_KEY)?.is_some() {
         return Err(StoreError::NeedsBucket);
     }

@@ -128,7 +128,8 @@ impl Trees {
 impl Index {
     /// Replaces the record of a slot.
     pub(crate) fn replace(&mut self, slot: &Slot, before: Option<Entry>, after: Option<Entry>) {
-        let [before, after] = [before, after].map(|entry| entry.map(|entry| Indexed::new(slot, &entry)));
+        let [before, after] =
+            [before, after].map(|entry| entry.map(|entry| Indexed::new(slot, &entry)));
         if before == after {
             return;
         }
@@ -158,7 +159,8 @@ impl Index {
                 .range(first..)
                 .take_while(|record| record.expiry <= old.max(new));
             // A record that passes several boundaries moves once: the later moves change nothing.
-            for record in passed.filter(|record| previous.listing(record) != clock.listing(record)) {
+            for record in passed.filter(|record| previous.listing(record) != clock.listing(record))
+            {
                 self.trees.apply(record, previous, Node::remove);
                 self.trees.apply(record, clock, Node::insert);
             }
@@ -184,7 +186,11 @@ impl Index {
     }
 
     /// The marks that no record of a segment covers. The memory needed is that of `marks`, however large the segment is.
-    pub(crate) fn missing(&self, Segment { replicas, prefix }: Segment, marks: &[u128]) -> Vec<u128> {
+    pub(crate) fn missing(
+        &self,
+        Segment { replicas, prefix }: Segment,
+        marks: &[u128],
+    ) -> Vec<u128> {
         let mut missing: BTreeSet<u128> = marks.iter().copied().collect();
         self.trees.listed[replicas as usize].visit(prefix, |held| {
             for wanted in [false, true].map(|is_expiring| listed_mark(held.mark(), is_expiring)) {

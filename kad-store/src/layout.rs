@@ -47,7 +47,11 @@ pub(crate) fn slot_from_bytes(mut bytes: &[u8]) -> Result<Slot, StoreError> {
         what: format!("a slot has kind {kind}"),
     })?;
     let provider = NodeId::from_bytes(take(&mut bytes)?);
-    Ok(Slot { key, kind, provider })
+    Ok(Slot {
+        key,
+        kind,
+        provider,
+    })
 }
 
 pub(crate) fn timed_to_bytes(time: UnixTime, slot: &[u8; SLOT_BYTES]) -> [u8; TIMED_KEY_BYTES] {
@@ -111,9 +115,11 @@ fn take_time(bytes: &mut &[u8]) -> Result<UnixTime, StoreError> {
 
 /// The next `N` bytes.
 fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], StoreError> {
-    let (taken, rest) = bytes.split_first_chunk().ok_or_else(|| StoreError::Corrupt {
-        what: "a key or an entry is too short".to_owned(),
-    })?;
+    let (taken, rest) = bytes
+        .split_first_chunk()
+        .ok_or_else(|| StoreError::Corrupt {
+            what: "a key or an entry is too short".to_owned(),
+        })?;
     *bytes = rest;
     Ok(*taken)
 }
@@ -163,6 +169,9 @@ mod tests {
             Err(StoreError::Corrupt { .. })
         ));
         bytes[32] = 3;
-        assert!(matches!(slot_from_bytes(&bytes), Err(StoreError::Corrupt { .. })));
+        assert!(matches!(
+            slot_from_bytes(&bytes),
+            Err(StoreError::Corrupt { .. })
+        ));
     }
 }

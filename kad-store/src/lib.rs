@@ -101,7 +101,8 @@ pub use self::meta::Meta;
 pub use self::ownership::TAKEOVER_DELAY;
 pub use self::reader::{EntryPage, Reader};
 pub use self::record::{
-    DiskBudget, Entry, Limits, MIN_COUNTED_BYTES, Put, RETAINED_LIFETIME, Refusals, StoredRecord, Usage,
+    DiskBudget, Entry, Limits, MIN_COUNTED_BYTES, Put, RETAINED_LIFETIME, Refusals, StoredRecord,
+    Usage,
 };
 #[cfg(feature = "redb")]
 pub use self::redb::{RedbBackend, RedbConfig};

@@ -50,7 +50,12 @@ impl Backend for MemoryBackend {
             .collect())
     }
 
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         let tables = &self.0.read().unwrap_or_else(PoisonError::into_inner).tables;
         let pairs = tables[table as usize].range(Key::new(range.start)..Key::new(range.end));
         let pairs = pairs.map(|(key, value)| (key.to_bytes(), value.clone()));
@@ -58,7 +63,11 @@ impl Backend for MemoryBackend {
     }
 
     fn version(&self) -> Result<u64, StoreError> {
-        Ok(self.0.read().unwrap_or_else(PoisonError::into_inner).version)
+        Ok(self
+            .0
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .version)
     }
 
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {

@@ -39,7 +39,11 @@ impl Meta<'_> {
     /// # Errors
     /// Errors of the backend.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let changed = self.changes.get(key).or_else(|| self.unflushed.get(key)).cloned();
+        let changed = self
+            .changes
+            .get(key)
+            .or_else(|| self.unflushed.get(key))
+            .cloned();
         if let Some(known) = changed.or_else(|| self.cache?.rows().get(key).cloned()) {
             return Ok(known);
         }
@@ -56,8 +60,9 @@ impl Meta<'_> {
     /// # Errors
     /// Errors of the backend.
     pub fn has_prefix(&self, prefix: &[u8]) -> Result<bool, StoreError> {
-        let is_known =
-            |cache: &RowCache| cache::has_prefix([&self.changes, self.unflushed, &cache.rows()], prefix);
+        let is_known = |cache: &RowCache| {
+            cache::has_prefix([&self.changes, self.unflushed, &cache.rows()], prefix)
+        };
         if self.cache.is_some_and(is_known) {
             return Ok(true);
         }
@@ -81,7 +86,8 @@ impl Meta<'_> {
         limit: usize,
     ) -> Result<Vec<Pair>, StoreError> {
         let end = [prefix, &[u8::MAX; MAX_KEY_BYTES + 1]].concat();
-        let start = start_after.map_or_else(|| prefix.to_vec(), |rest| after(&[prefix, rest].concat()));
+        let start =
+            start_after.map_or_else(|| prefix.to_vec(), |rest| after(&[prefix, rest].concat()));
         let start = start.min(end.clone());
         let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
 

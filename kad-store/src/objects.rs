@@ -119,7 +119,9 @@ impl<B: AsyncBackend> ObjectBackend<B> {
 
     /// The rows of the deletion queue for the objects that these changes replace or remove.
     async fn queue_replaced(&self, changes: &[Change]) -> Result<Vec<Change>, StoreError> {
-        let bodies = changes.iter().filter(|change| change.table == Table::Bodies);
+        let bodies = changes
+            .iter()
+            .filter(|change| change.table == Table::Bodies);
         let keys: Vec<&[u8]> = bodies.map(|change| &change.key[..]).collect();
         let (now, mut queued) = (SystemTime::now(), Vec::new());
         for keys in keys.chunks(rows::PAGE_ROWS) {
@@ -137,7 +139,11 @@ impl<B: AsyncBackend> ObjectBackend<B> {
     }
 
     /// A range of [`Table::Meta`] without the reserved keys.
-    async fn visible_meta(&self, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    async fn visible_meta(
+        &self,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         let mut pairs = Vec::new();
         for part in [
             range.start..range.end.min(RESERVED.start),
@@ -177,7 +183,12 @@ impl<B: AsyncBackend> AsyncBackend for ObjectBackend<B> {
         }
     }
 
-    async fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    async fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         match table {
             Table::Bodies => {
                 let rows = self.database.range(table, range, limit).await?;
@@ -211,7 +222,8 @@ impl<B: AsyncBackend> AsyncBackend for ObjectBackend<B> {
         // The database is read first, so that no orphans are written while it is down.
         changes.extend(self.queue_replaced(commit.changes).await?);
         try_join_all(uploads).await?;
-        let [expected, next] = [commit.expected, commit.next].map(|version| (version + 1) & VERSION_MASK);
+        let [expected, next] =
+            [commit.expected, commit.next].map(|version| (version + 1) & VERSION_MASK);
         self.database
             .commit(Commit {
                 expected,

@@ -53,7 +53,10 @@ impl Ownership {
     }
 
     /// Claims a database that is released, or has had no commit for `takeover_delay`.
-    pub(crate) fn claim(backend: Arc<dyn Backend>, takeover_delay: Duration) -> Result<Self, StoreError> {
+    pub(crate) fn claim(
+        backend: Arc<dyn Backend>,
+        takeover_delay: Duration,
+    ) -> Result<Self, StoreError> {
         if backend.is_exclusive() {
             return Self::unclaimed(backend);
         }

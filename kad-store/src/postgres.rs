@@ -105,7 +105,10 @@ impl PostgresBackend {
 
 impl AsyncBackend for PostgresBackend {
     async fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        let statement = format!("SELECT key, value FROM {} WHERE key = ANY($1)", self.name(table));
+        let statement = format!(
+            "SELECT key, value FROM {} WHERE key = ANY($1)",
+            self.name(table)
+        );
         let rows = self
             .readers
             .query(&statement, &[(&keys, Type::BYTEA_ARRAY)])
@@ -114,10 +117,16 @@ impl AsyncBackend for PostgresBackend {
         Ok(keys.iter().map(|key| found.get(*key).cloned()).collect())
     }
 
-    async fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    async fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         let (table, limit) = (self.name(table), i64::try_from(limit).unwrap_or(i64::MAX));
-        let statement =
-            format!("SELECT key, value FROM {table} WHERE key >= $1 AND key < $2 ORDER BY key LIMIT {limit}");
+        let statement = format!(
+            "SELECT key, value FROM {table} WHERE key >= $1 AND key < $2 ORDER BY key LIMIT {limit}"
+        );
         let bounds: [Parameter<'_>; 2] = [(&range.start, Type::BYTEA), (&range.end, Type::BYTEA)];
         self.readers
             .query(&statement, &bounds)
@@ -151,10 +160,11 @@ impl AsyncBackend for PostgresBackend {
         let mut parameters: Vec<Parameter<'_>> = vec![(&expected, Type::INT8), (&next, Type::INT8)];
         for (table, columns) in tables.iter().filter(|(_, columns)| !columns.is_empty()) {
             let table = self.name(*table);
-            let [keys, values, removed] = [&columns.keys, &columns.values, &columns.removed].map(|array| {
-                parameters.push((array, Type::BYTEA_ARRAY));
-                parameters.len()
-            });
+            let [keys, values, removed] =
+                [&columns.keys, &columns.values, &columns.removed].map(|array| {
+                    parameters.push((array, Type::BYTEA_ARRAY));
+                    parameters.len()
+                });
             let _ = write!(
                 statement,
                 ", write_{keys} AS (

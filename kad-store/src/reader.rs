@@ -59,7 +59,11 @@ impl Reader {
     }
 
     /// Reads the record of an entry without comparing it with its mark; `None` if it is absent or cannot be parsed.
-    pub(crate) fn get_unchecked(&self, slot: Slot, entry: Entry) -> Result<Option<StoredRecord>, StoreError> {
+    pub(crate) fn get_unchecked(
+        &self,
+        slot: Slot,
+        entry: Entry,
+    ) -> Result<Option<StoredRecord>, StoreError> {
         let body = self.0.tables()?.body(&slot)?;
         let raw = body.and_then(|body| RawRecord::parse(body, entry.expiry).ok());
         Ok(SlotContent { raw, entry }.into_stored(slot))
@@ -127,7 +131,8 @@ impl Reader {
         let all = tables.entries_in(scan, page_size + 1);
         let is_wanted = |entry: &Entry| scan.matches(entry);
         let Some(until) = scan.due_by else {
-            let wanted = all.filter(|item| item.as_ref().map_or(true, |(_, entry)| is_wanted(entry)));
+            let wanted =
+                all.filter(|item| item.as_ref().map_or(true, |(_, entry)| is_wanted(entry)));
             let mut entries: Vec<_> = wanted.take(page_size + 1).collect::<Result<_, _>>()?;
             let next = (entries.len() > page_size).then(|| entries[page_size - 1].0);
             entries.truncate(page_size);
@@ -227,7 +232,8 @@ impl Shared {
     }
 
     pub(crate) fn may_hold(&self, key: Key) -> bool {
-        self.index().has(Prefix::new(key.to_limbs()[0], MAX_PREFIX_BITS))
+        self.index()
+            .has(Prefix::new(key.to_limbs()[0], MAX_PREFIX_BITS))
     }
 }
 

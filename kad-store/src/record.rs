@@ -80,7 +80,11 @@ impl StoredRecord {
     pub fn with_valid_expiry(self, max_lifetime: Duration, now: UnixTime) -> RawRecord {
         let Self { slot, raw, own, .. } = self;
         if self.is_retained {
-            return raw.with_expiry(raw.expiry().max(now + RETAINED_LIFETIME).min(now + max_lifetime));
+            return raw.with_expiry(
+                raw.expiry()
+                    .max(now + RETAINED_LIFETIME)
+                    .min(now + max_lifetime),
+            );
         }
         let has_ended = own.is_some() && raw.expiry() <= now;
         let is_ahead = slot.kind == Kind::Immutable && raw.expiry() > now + max_lifetime;

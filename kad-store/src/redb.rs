@@ -26,9 +26,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use ::redb::{
-    AccessGuard, Builder, Database, DatabaseError, Error as RedbError, ReadOnlyTable, ReadableDatabase,
-    ReadableTable as _, ReadableTableMetadata as _, StorageError, TableDefinition, TableError,
-    WriteTransaction,
+    AccessGuard, Builder, Database, DatabaseError, Error as RedbError, ReadOnlyTable,
+    ReadableDatabase, ReadableTable as _, ReadableTableMetadata as _, StorageError,
+    TableDefinition, TableError, WriteTransaction,
 };
 use bytes::Bytes;
 
@@ -153,7 +153,9 @@ impl RedbBackend {
         Self::with_opener(
             path.clone(),
             Box::new(move || {
-                let database = builder().open(&path).map_err(|error| open_error(&path, error))?;
+                let database = builder()
+                    .open(&path)
+                    .map_err(|error| open_error(&path, error))?;
                 check_format(&database, &path)?;
                 Ok(database)
             }),
@@ -215,7 +217,10 @@ impl RedbBackend {
     /// Opens the file again after an I/O error, while readers wait. Takes milliseconds for a file of any size.
     fn reopen(&self) -> Result<(), StoreError> {
         let mut database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut committed = self.committed.write().unwrap_or_else(PoisonError::into_inner);
+        let mut committed = self
+            .committed
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
         if self.has_failed.load(Ordering::Relaxed) {
             // Close it first, as it is locked while it is open.
             (*committed, *database) = (None, None);
@@ -282,9 +287,11 @@ impl RedbBackend {
         changes: impl Iterator<Item = &'a Change> + Clone,
     ) -> Result<Vec<(Bytes, Extent)>, StoreError> {
         self.read(|tables| {
-            let bodies = changes.clone().filter(|change| change.table == Table::Bodies);
-            let extents =
-                bodies.map(|Change { key, .. }| Ok(tables.extent(key)?.map(|old| (key.clone(), old))));
+            let bodies = changes
+                .clone()
+                .filter(|change| change.table == Table::Bodies);
+            let extents = bodies
+                .map(|Change { key, .. }| Ok(tables.extent(key)?.map(|old| (key.clone(), old))));
             extents.filter_map(Result::transpose).collect()
         })
     }
@@ -310,7 +317,10 @@ impl RedbBackend {
             let database = database.as_ref().ok_or(StoreError::Closed)?;
             write(database, commit, &extents).map_err(store_error)?;
             let committed = Some(tables_of(database)?);
-            *self.committed.write().unwrap_or_else(PoisonError::into_inner) = committed;
+            *self
+                .committed
+                .write()
+                .unwrap_or_else(PoisonError::into_inner) = committed;
             Ok(())
         });
         // After an error, the tables of the readers may be older than the file.
@@ -395,14 +405,20 @@ impl RedbBackend {
     fn shrink_database(&self, writer: &mut Writer) -> Result<(), StoreError> {
         let records = self.read(|tables| Ok(tables.rows(Table::Entries).len()?))?;
         let limit = MIN_SHRUNK_BYTES + records.min(MAX_SHRUNK_RECORDS) * MAX_BYTES_PER_RECORD;
-        if records > MAX_SHRUNK_RECORDS || allocated_bytes(&self.path) <= limit.max(writer.shrink_above) {
+        if records > MAX_SHRUNK_RECORDS
+            || allocated_bytes(&self.path) <= limit.max(writer.shrink_above)
+        {
             return Ok(());
         }
         let mut database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut committed = self.committed.write().unwrap_or_else(PoisonError::into_inner);
+        let mut committed = self
+            .committed
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
         let is_unused = |tables: &mut Arc<Tables>| Arc::strong_count(tables) == 1;
         // Pages cannot move while a read is in progress. The next call tries again.
-        let (Some(database), true) = (database.as_mut(), committed.take_if(is_unused).is_some()) else {
+        let (Some(database), true) = (database.as_mut(), committed.take_if(is_unused).is_some())
+        else {
             return Ok(());
         };
         let shrunk = catch_panic(|| {
@@ -435,7 +451,12 @@ impl Backend for RedbBackend {
         })
     }
 
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         let pairs_of = |rows: &Rows| -> Result<Vec<Pair>, RedbError> {
             let pairs = rows.range::<&[u8]>(range.clone())?.take(limit);
             let pairs = pairs.map(|pair| pair.map(|(key, value)| (to_bytes(key), to_bytes(value))));
@@ -444,8 +465,9 @@ impl Backend for RedbBackend {
         if table != Table::Bodies {
             return self.read(|tables| pairs_of(tables.rows(table)));
         }
-        let mut pairs =
-            self.read(|tables| Ok([pairs_of(tables.rows(table))?, pairs_of(&tables.extents)?].concat()))?;
+        let mut pairs = self.read(|tables| {
+            Ok([pairs_of(tables.rows(table))?, pairs_of(&tables.extents)?].concat())
+        })?;
         pairs.sort_unstable();
         let bodies = pairs
             .into_iter()
@@ -464,11 +486,18 @@ impl Backend for RedbBackend {
             committed => return committed,
         };
         // After a crash at this point, the removed records are damaged, and are removed when they are read.
-        let removed = self.replaced(commit.changes.iter().filter(|change| change.value.is_none()))?;
+        let removed = self.replaced(
+            commit
+                .changes
+                .iter()
+                .filter(|change| change.value.is_none()),
+        )?;
         if removed.is_empty() || self.version()? != commit.expected {
             return Err(error.into());
         }
-        writer.packs.erase(removed.into_iter().map(|(_, extent)| extent));
+        writer
+            .packs
+            .erase(removed.into_iter().map(|(_, extent)| extent));
         self.apply(writer, commit)
     }
 
@@ -507,8 +536,11 @@ impl Tables {
     }
 
     /// The keys and locations of all bodies in packs.
-    fn all_extents(&self) -> Result<impl Iterator<Item = Result<(Guard<'_>, Extent), RedbError>>, RedbError> {
-        let parse = |(key, extent): (_, Guard<'_>)| Some((key, Extent::from_bytes(extent.value())?));
+    fn all_extents(
+        &self,
+    ) -> Result<impl Iterator<Item = Result<(Guard<'_>, Extent), RedbError>>, RedbError> {
+        let parse =
+            |(key, extent): (_, Guard<'_>)| Some((key, Extent::from_bytes(extent.value())?));
         let pairs = self.extents.iter()?;
         Ok(pairs.filter_map(move |pair| pair.map(parse).map_err(RedbError::from).transpose()))
     }
@@ -553,12 +585,17 @@ fn large_body(change: &Change) -> Option<&Bytes> {
 /// Writes the transaction of a commit. `extents` are the locations of its large bodies, in order.
 fn write(database: &Database, commit: Commit<'_>, extents: &[Extent]) -> Result<(), RedbError> {
     let transaction = begin(database)?;
-    transaction.open_table(METADATA)?.insert("version", commit.next)?;
+    transaction
+        .open_table(METADATA)?
+        .insert("version", commit.next)?;
     let (mut extents, mut located) = (extents.iter(), transaction.open_table(EXTENTS)?);
     for table in Table::ALL {
         let mut rows = transaction.open_table(definition(table))?;
         for change in commit.changes.iter().filter(|change| change.table == table) {
-            let (key, extent) = (&change.key[..], large_body(change).and_then(|_| extents.next()));
+            let (key, extent) = (
+                &change.key[..],
+                large_body(change).and_then(|_| extents.next()),
+            );
             match change.value.as_ref().filter(|_| extent.is_none()) {
                 Some(value) => rows.insert(key, &value[..])?,
                 None => rows.remove(key)?,
@@ -691,7 +728,9 @@ fn open_error(path: &Path, error: DatabaseError) -> StoreError {
     let path = path.to_owned();
     match error {
         DatabaseError::DatabaseAlreadyOpen => StoreError::Locked { path },
-        DatabaseError::Storage(StorageError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
+        DatabaseError::Storage(StorageError::Io(error))
+            if error.kind() == io::ErrorKind::InvalidData =>
+        {
             StoreError::Foreign { path }
         }
         other => store_error(other),

@@ -62,7 +62,11 @@ impl Scan {
     /// All records.
     #[must_use]
     pub const fn all(limit: usize) -> Self {
-        Self::keys(Key::from_limbs([0; 4]), Key::from_limbs([u64::MAX; 4]), limit)
+        Self::keys(
+            Key::from_limbs([0; 4]),
+            Key::from_limbs([u64::MAX; 4]),
+            limit,
+        )
     }
 
     /// All records of the keys from `first` to `last`, both included.
@@ -128,7 +132,8 @@ impl Scan {
     }
 
     fn is_due(&self, due: UnixTime) -> bool {
-        self.due_by.is_some_and(|until| due <= until) || self.or_due_from.is_some_and(|from| due >= from)
+        self.due_by.is_some_and(|until| due <= until)
+            || self.or_due_from.is_some_and(|from| due >= from)
     }
 
     /// Sets [`after`](Self::after).
@@ -141,7 +146,9 @@ impl Scan {
     /// The first slot of the page; `None` if nothing can match.
     pub(crate) fn start(&self) -> Option<Bound<&Slot>> {
         match &self.after {
-            Some(after) if *after >= self.first => (*after < self.last).then_some(Bound::Excluded(after)),
+            Some(after) if *after >= self.first => {
+                (*after < self.last).then_some(Bound::Excluded(after))
+            }
             _ => (self.first <= self.last).then_some(Bound::Included(&self.first)),
         }
     }
@@ -162,7 +169,9 @@ impl Scan {
     ) -> Result<Vec<Slot>, StoreError> {
         let enough = self.page_size() + 1;
         let is_within = |slot: &Slot| {
-            self.first <= *slot && *slot <= self.last && self.after.is_none_or(|after| *slot > after)
+            self.first <= *slot
+                && *slot <= self.last
+                && self.after.is_none_or(|after| *slot > after)
         };
         let mut found_by_slot = Vec::new();
         let mut found_by_due = BTreeSet::new();
@@ -190,7 +199,11 @@ impl Scan {
 }
 
 const fn slot(key: Key, kind: Kind, provider: NodeId) -> Slot {
-    Slot { key, kind, provider }
+    Slot {
+        key,
+        kind,
+        provider,
+    }
 }
 
 #[cfg(test)]
@@ -253,7 +266,10 @@ mod tests {
             }
             assert_eq!(
                 seen,
-                (0..100).filter(|&i| due(i)).map(numbered).collect::<Vec<_>>()
+                (0..100)
+                    .filter(|&i| due(i))
+                    .map(numbered)
+                    .collect::<Vec<_>>()
             );
         }
     }

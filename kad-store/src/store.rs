@@ -36,8 +36,8 @@ use crate::reader::Shared;
 use crate::scan::LAST_SLOT;
 use crate::tables::{SlotContent, Tables};
 use crate::{
-    Backend, Change, DiskBudget, Entry, Limits, MemoryBackend, Put, Reader, Refusals, Scan, StoreError,
-    Table, Usage,
+    Backend, Change, DiskBudget, Entry, Limits, MemoryBackend, Put, Reader, Refusals, Scan,
+    StoreError, Table, Usage,
 };
 
 /// The most slots that may change between two flushes: four times the 256 STOREs of 64 records that a node flushes
@@ -240,14 +240,22 @@ impl Store {
         // The stored bytes are read and checked, so that a put replaces a damaged record.
         let stored = self.content_of(&slot)?;
         let old = stored.as_ref().filter(|old| !old.entry.has_expired(now));
-        if matches!(put.origin, Origin::Republished { .. }) && old.is_none_or(|old| old.entry.own.is_none()) {
+        if matches!(put.origin, Origin::Republished { .. })
+            && old.is_none_or(|old| old.entry.own.is_none())
+        {
             return Ok(Verdict::Unchanged);
         }
         // A pinned version stops older versions of peers even after its expiry. The application cannot read it any more,
         // so it must not stop the application.
-        let is_local = matches!(put.origin, Origin::Pin { .. } | Origin::Peer(Source::UNKNOWN));
-        let is_hidden = |raw: &&RawRecord| is_local && slot.kind != Kind::Immutable && raw.expiry() <= now;
-        let old_raw = old.and_then(|old| old.raw.as_ref()).filter(|raw| !is_hidden(raw));
+        let is_local = matches!(
+            put.origin,
+            Origin::Pin { .. } | Origin::Peer(Source::UNKNOWN)
+        );
+        let is_hidden =
+            |raw: &&RawRecord| is_local && slot.kind != Kind::Immutable && raw.expiry() <= now;
+        let old_raw = old
+            .and_then(|old| old.raw.as_ref())
+            .filter(|raw| !is_hidden(raw));
         let verdict = (self.put_rule)(old_raw, put.record, put.expected);
         let is_same = |stored: &&SlotContent| {
             let bytes = stored.raw.as_ref().map(RawRecord::as_bytes);
@@ -261,7 +269,9 @@ impl Store {
             (Verdict::Unchanged, Some(old), Origin::Pin { .. } | Origin::Republished { .. }) => {
                 Version::Stored(old.entry, old.entry.expiry)
             }
-            (Verdict::Unchanged, Some(_), Origin::Peer(_)) => return self.hold(slot).map(|()| verdict),
+            (Verdict::Unchanged, Some(_), Origin::Peer(_)) => {
+                return self.hold(slot).map(|()| verdict);
+            }
             _ => return Ok(verdict),
         };
         let before = stored.map(|stored| stored.entry);
@@ -274,18 +284,32 @@ impl Store {
     ///
     /// # Errors
     /// As for [`put`](Self::put).
-    pub fn reschedule(&mut self, key: Key, expiry: UnixTime, due: UnixTime) -> Result<Verdict, StoreError> {
+    pub fn reschedule(
+        &mut self,
+        key: Key,
+        expiry: UnixTime,
+        due: UnixTime,
+    ) -> Result<Verdict, StoreError> {
         let (kind, provider) = (Kind::Immutable, NodeId::default());
-        let (slot, origin) = (Slot { key, kind, provider }, Origin::Republished { due });
+        let (slot, origin) = (
+            Slot {
+                key,
+                kind,
+                provider,
+            },
+            Origin::Republished { due },
+        );
         let Some(old) = self.entry_of(&slot)?.filter(|old| old.own.is_some()) else {
             return Ok(Verdict::Unchanged);
         };
         let version = Version::Stored(old, old.expiry.max(expiry));
-        Ok(match self.write(slot, Some(old), version, origin, expiry)? {
-            true if expiry > old.expiry => Verdict::Stored,
-            true => Verdict::Unchanged,
-            false => Verdict::Full,
-        })
+        Ok(
+            match self.write(slot, Some(old), version, origin, expiry)? {
+                true if expiry > old.expiry => Verdict::Stored,
+                true => Verdict::Unchanged,
+                false => Verdict::Full,
+            },
+        )
     }
 
     /// Extends the lifetime of an immutable value, like a [`put`](Self::put) of the value with this expiry. The verdict is
@@ -294,9 +318,18 @@ impl Store {
     ///
     /// # Errors
     /// As for [`put`](Self::put).
-    pub fn renew(&mut self, key: Key, expiry: UnixTime, source: Source) -> Result<Verdict, StoreError> {
+    pub fn renew(
+        &mut self,
+        key: Key,
+        expiry: UnixTime,
+        source: Source,
+    ) -> Result<Verdict, StoreError> {
         let (kind, provider) = (Kind::Immutable, NodeId::default());
-        let slot = Slot { key, kind, provider };
+        let slot = Slot {
+            key,
+            kind,
+            provider,
+        };
         let now = self.totals.now();
         let Some(old) = self.entry_of(&slot)?.filter(|old| !old.has_expired(now)) else {
             let admitted = self
@@ -342,9 +375,11 @@ impl Store {
                 (Some(longest), due, Source::UNKNOWN)
             }
             // A peer never delays the republishing of a pin, and a version that expires sooner advances it.
-            (Origin::Peer(_), Some((pinned, old))) if requested < old.expiry => {
-                (Some(pinned), old.due.min(now + lifetime / 2), Source::UNKNOWN)
-            }
+            (Origin::Peer(_), Some((pinned, old))) if requested < old.expiry => (
+                Some(pinned),
+                old.due.min(now + lifetime / 2),
+                Source::UNKNOWN,
+            ),
             (Origin::Peer(_), Some((pinned, old))) => (Some(pinned), old.due, Source::UNKNOWN),
             (Origin::Peer(source), None) => (None, UnixTime::default(), source),
         };
@@ -356,7 +391,8 @@ impl Store {
                     due,
                     own,
                     is_held,
-                    is_retained: raw.content() == Content::SHARED || old.is_some_and(|old| old.is_retained),
+                    is_retained: raw.content() == Content::SHARED
+                        || old.is_some_and(|old| old.is_retained),
                     is_tombstone: raw.is_tombstone(),
                     is_file_index: raw.content() == Content::FileIndex,
                     replicas: raw.replicas(),
@@ -470,7 +506,9 @@ impl Store {
         let mut orphans = Vec::new();
         for ((time, slot), entry) in committed.into_iter().zip(self.tables.entries(&slots)?) {
             match entry {
-                Some(entry) if entry.expiry == time && !entry.is_permanent() => expired.push((slot, entry)),
+                Some(entry) if entry.expiry == time && !entry.is_permanent() => {
+                    expired.push((slot, entry))
+                }
                 // The entry was damaged.
                 _ => orphans.push(unindex(Table::ByExpiry, time, &slot)),
             }
@@ -580,17 +618,25 @@ impl Store {
             let key = slot_to_bytes(slot);
             let (before, after) = (changed.before, changed.after);
             let expiry = |entry: Entry| (!entry.is_permanent()).then_some(entry.expiry);
-            let due =
-                |entry: Entry| (entry.own.is_some() || entry.due != UnixTime::default()).then_some(entry.due);
+            let due = |entry: Entry| {
+                (entry.own.is_some() || entry.due != UnixTime::default()).then_some(entry.due)
+            };
             let times = [
-                (Table::ByExpiry, before.and_then(expiry), after.and_then(expiry)),
+                (
+                    Table::ByExpiry,
+                    before.and_then(expiry),
+                    after.and_then(expiry),
+                ),
                 (Table::ByDue, before.and_then(due), after.and_then(due)),
             ];
             let mut push = |table, key: &[u8], value| {
                 let key = Bytes::copy_from_slice(key);
                 all.push(Change { table, key, value });
             };
-            for (table, before, after) in times.into_iter().filter(|(_, before, after)| before != after) {
+            for (table, before, after) in times
+                .into_iter()
+                .filter(|(_, before, after)| before != after)
+            {
                 if let Some(time) = before {
                     push(table, &timed_to_bytes(time, &key), None);
                 }
@@ -644,7 +690,11 @@ impl Store {
         let Some(entry) = self.entry_of(slot)? else {
             return Ok(None);
         };
-        let raw = match self.changes.get(slot).and_then(|changed| changed.body.clone()) {
+        let raw = match self
+            .changes
+            .get(slot)
+            .and_then(|changed| changed.body.clone())
+        {
             Some(body) => RawRecord::parse(body, entry.expiry).ok(),
             // A renewal may have changed the expiry since the prefetch.
             None if let Some(raw) = self.prefetched.records.get(slot) => raw
@@ -657,7 +707,10 @@ impl Store {
 
     /// The slots in the range of a scan, with the changes since the last flush; `None` for removed records. The limit
     /// of the scan is the number of slots that the caller is likely to need.
-    fn entries(&self, scan: Scan) -> impl Iterator<Item = Result<(Slot, Option<Entry>), StoreError>> {
+    fn entries(
+        &self,
+        scan: Scan,
+    ) -> impl Iterator<Item = Result<(Slot, Option<Entry>), StoreError>> {
         let mut committed = self.tables.entries_in(&scan, scan.limit).peekable();
         let mut changes = self.changes.range(scan.first..=scan.last).peekable();
         std::iter::from_fn(move || {
@@ -679,8 +732,12 @@ impl Store {
         slots: impl IntoIterator<Item = &'a Slot>,
         bytes: usize,
     ) -> Result<(), StoreError> {
-        let new = slots.into_iter().filter(|slot| !self.changes.contains_key(slot));
-        match self.changes.len() + new.count() > MAX_BATCH_SLOTS || self.bytes + bytes > MAX_BATCH_BYTES {
+        let new = slots
+            .into_iter()
+            .filter(|slot| !self.changes.contains_key(slot));
+        match self.changes.len() + new.count() > MAX_BATCH_SLOTS
+            || self.bytes + bytes > MAX_BATCH_BYTES
+        {
             true => Err(StoreError::BatchFull),
             false => Ok(()),
         }
@@ -716,7 +773,11 @@ impl Store {
 impl Drop for Store {
     fn drop(&mut self) {
         // Remaining readers must not keep the database open.
-        *self.shared.tables.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self
+            .shared
+            .tables
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = None;
     }
 }
 

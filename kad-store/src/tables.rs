@@ -28,7 +28,9 @@ impl Tables {
     /// The metadata of the records in these slots. A damaged entry counts as absent, so that repair replaces it.
     pub(crate) fn entries(&self, slots: &[Slot]) -> Result<Vec<Option<Entry>>, StoreError> {
         let entries = self.get(Table::Entries, slots)?.into_iter();
-        Ok(entries.map(|entry| Entry::from_bytes(&entry?).ok()).collect())
+        Ok(entries
+            .map(|entry| Entry::from_bytes(&entry?).ok())
+            .collect())
     }
 
     /// The metadata of the record in a slot.
@@ -37,12 +39,19 @@ impl Tables {
     }
 
     /// The record in a slot, with the expiry of `entry`; `None` if its bytes do not match `entry`.
-    pub(crate) fn record(&self, slot: &Slot, entry: &Entry) -> Result<Option<RawRecord>, StoreError> {
+    pub(crate) fn record(
+        &self,
+        slot: &Slot,
+        entry: &Entry,
+    ) -> Result<Option<RawRecord>, StoreError> {
         Ok(self.body(slot)?.and_then(|body| entry.parse(body)))
     }
 
     /// The records for these entries, in the same order; `None` for a record that was removed after its entry was read.
-    pub(crate) fn bodies(&self, entries: &[(Slot, Entry)]) -> Result<Vec<Option<SlotContent>>, StoreError> {
+    pub(crate) fn bodies(
+        &self,
+        entries: &[(Slot, Entry)],
+    ) -> Result<Vec<Option<SlotContent>>, StoreError> {
         let slots: Vec<Slot> = entries.iter().map(|(slot, _)| *slot).collect();
         let bodies = match self.get(Table::Bodies, &slots) {
             // Read them one by one, so that a damaged record does not hide the others.
@@ -61,7 +70,11 @@ impl Tables {
 
     /// Reads a record again whose body does not match its entry. If the entry has changed meanwhile, the two were from
     /// different commits; otherwise the record is damaged.
-    fn read_again(&self, slot: &Slot, mut before: Entry) -> Result<Option<SlotContent>, StoreError> {
+    fn read_again(
+        &self,
+        slot: &Slot,
+        mut before: Entry,
+    ) -> Result<Option<SlotContent>, StoreError> {
         loop {
             let Some(entry) = self.entry(slot)? else {
                 return Ok(None);
@@ -109,7 +122,11 @@ impl Tables {
             _ => end.clone(),
         };
         let pairs = self.pairs(Table::Entries, start..end, expected);
-        let parse = |(slot, entry): Pair| slot_from_bytes(&slot).ok().zip(Entry::from_bytes(&entry).ok());
+        let parse = |(slot, entry): Pair| {
+            slot_from_bytes(&slot)
+                .ok()
+                .zip(Entry::from_bytes(&entry).ok())
+        };
         pairs.filter_map(move |pair| pair.map(parse).transpose())
     }
 

@@ -57,7 +57,11 @@ mod remote {
     }
 
     impl AsyncBackend for Remote {
-        async fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
+        async fn get(
+            &self,
+            table: Table,
+            keys: &[&[u8]],
+        ) -> Result<Vec<Option<Bytes>>, StoreError> {
             self.round_trip().await?;
             self.backend.get(table, keys)
         }
@@ -198,7 +202,12 @@ impl Backend for Faulty {
         Ok(values)
     }
 
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         let next = |key: &[u8]| [key, &[0]].concat();
         let (start, end) = (next(range.start), next(range.end));
         let mut found = match self.bug {
@@ -229,7 +238,9 @@ impl Backend for Faulty {
                 .iter_mut()
                 .for_each(|change| change.table = Table::Entries),
             Some(Bug::CutsLargeValues) => {
-                let values = changes.iter_mut().filter_map(|change| change.value.as_mut());
+                let values = changes
+                    .iter_mut()
+                    .filter_map(|change| change.value.as_mut());
                 values.for_each(|value| value.truncate(65_535));
             }
             Some(Bug::TakesFewChanges) => changes.truncate(10_000),
@@ -324,9 +335,14 @@ fn panic_message(bug: Option<Bug>) -> Option<String> {
 
 #[test]
 fn the_suite_notices_each_planted_bug() {
-    assert_eq!(panic_message(None), None, "the wrapper itself breaks nothing");
+    assert_eq!(
+        panic_message(None),
+        None,
+        "the wrapper itself breaks nothing"
+    );
     for (bug, rule) in BUGS {
-        let panic_message = panic_message(Some(bug)).unwrap_or_else(|| panic!("{bug:?} was not noticed"));
+        let panic_message =
+            panic_message(Some(bug)).unwrap_or_else(|| panic!("{bug:?} was not noticed"));
         assert!(
             panic_message.contains(rule),
             "{bug:?} was noticed, but by another rule: {panic_message}"

@@ -9,7 +9,9 @@ use std::thread;
 
 use kad_core::raw::{Prefix, Source, StoreOp, StoreReply};
 use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime, Verdict};
-use kad_store::{Backend, Change, Commit, Deadlines, Limits, Put, Store, StoreError, Table, answer};
+use kad_store::{
+    Backend, Change, Commit, Deadlines, Limits, Put, Store, StoreError, Table, answer,
+};
 
 use self::remote::{Fault, Remote, rows};
 
@@ -117,7 +119,10 @@ fn a_claim_is_refused_while_it_is_renewed_and_needs_no_wait_after_its_release() 
     let database = Remote::default();
     let claim = || Store::claim(database.connect(), Limits::default(), HOUR);
     let mut owner = claim().unwrap();
-    assert!(matches!(while_in_use(&mut owner, claim), Err(StoreError::InUse)));
+    assert!(matches!(
+        while_in_use(&mut owner, claim),
+        Err(StoreError::InUse)
+    ));
     owner.release().unwrap();
     claim().unwrap();
 }
@@ -146,7 +151,10 @@ fn a_commit_that_takes_effect_after_it_was_given_up_rebuilds_the_index() {
     database.set_fault(None);
     store.flush().unwrap();
     assert_eq!(database.deliver(), 1);
-    assert!(matches!(write(&mut store, 5..15), Err(StoreError::Conflict)));
+    assert!(matches!(
+        write(&mut store, 5..15),
+        Err(StoreError::Conflict)
+    ));
     write(&mut store, 5..15).unwrap();
     assert_eq!(store.rebuilds(), 1);
     assert_consistent(&store, &database, 15);
@@ -215,7 +223,10 @@ fn renewing_500_values_takes_two_calls_for_each_request_and_no_body() {
             matches!(reply, StoreReply::Put(verdicts) if verdicts == vec![Verdict::Stored; request.len()])
         );
     }
-    assert_eq!(database.take_calls(), [Some(Table::Entries), None].repeat(8));
+    assert_eq!(
+        database.take_calls(),
+        [Some(Table::Entries), None].repeat(8)
+    );
 }
 
 #[test]
@@ -230,7 +241,10 @@ fn a_store_of_another_format_is_refused_and_not_claimed() {
         }],
     );
     let refused = Store::claim(database.clone(), Limits::default(), HOUR);
-    assert!(matches!(refused, Err(StoreError::NewerFormat { found: 99, .. })));
+    assert!(matches!(
+        refused,
+        Err(StoreError::NewerFormat { found: 99, .. })
+    ));
     assert_eq!(database.version().unwrap(), 0);
 }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use kad_core::raw::{Slot, Source};
 use kad_core::{
-    Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, UnixTime, Verdict,
+    Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, UnixTime,
+    Verdict,
 };
 use kad_store::{Limits, MIN_COUNTED_BYTES, Put, Scan, Store};
 
@@ -112,7 +113,9 @@ impl Open {
 
 #[test]
 fn sixty_address_groups_displace_nothing_and_leave_space_for_renewals_and_new_senders() {
-    for (is_interleaved, renews_others) in [(false, false), (true, false), (false, true), (true, true)] {
+    for (is_interleaved, renews_others) in
+        [(false, false), (true, false), (false, true), (true, true)]
+    {
         let mut open = Open::new();
         let honest: Vec<_> = (0..20).map(|_| open.put_new(HONEST).unwrap()).collect();
         let mut junk = Vec::new();
@@ -129,7 +132,13 @@ fn sixty_address_groups_displace_nothing_and_leave_space_for_renewals_and_new_se
             open.wait(DAY);
             junk.retain(|value| open.acknowledged.contains_key(&value.slot()));
             for (turn, value) in junk.iter().enumerate() {
-                let holder = open.store.reader().get(&value.slot()).unwrap().unwrap().source;
+                let holder = open
+                    .store
+                    .reader()
+                    .get(&value.slot())
+                    .unwrap()
+                    .unwrap()
+                    .source;
                 let other = Source::new(100 + (turn as u64 + day) % 60);
                 open.renew(value, if renews_others { other } else { holder });
             }
@@ -156,7 +165,9 @@ fn two_groups_that_take_over_each_others_records_cannot_fill_the_store() {
 #[test]
 fn a_group_that_sends_the_values_of_a_publisher_first_gains_nothing() {
     let mut open = Open::new();
-    let values: Vec<_> = (0..20).map(|_| open.put_new(Source::new(100)).unwrap()).collect();
+    let values: Vec<_> = (0..20)
+        .map(|_| open.put_new(Source::new(100)).unwrap())
+        .collect();
     assert!(values.iter().all(|value| open.put(value, HONEST)));
     open.flood(false);
     open.wait(DAY);
@@ -183,12 +194,18 @@ fn a_flood_of_providers_displaces_none_and_leaves_space_for_other_groups() {
             expiry: issued + DAY,
             payload: Some(b"here"),
         };
-        Record::provider(&Keypair::from_secret(&secret), &announcement, &rules(), issued).unwrap()
+        Record::provider(
+            &Keypair::from_secret(&secret),
+            &announcement,
+            &rules(),
+            issued,
+        )
+        .unwrap()
     };
     let mut open = Open::new();
     assert!((0..20).all(|number| open.put(&announcement(number, START), Source::new(1 + number))));
-    let flood =
-        (100..400).filter(|number| open.put(&announcement(*number, START), Source::new(100 + number % 5)));
+    let flood = (100..400)
+        .filter(|number| open.put(&announcement(*number, START), Source::new(100 + number % 5)));
     assert!((100..200).contains(&flood.count()));
     open.wait(DAY / 2);
     let now = open.now;

@@ -91,9 +91,13 @@ fn assert_no_garbage(folder: &Path, batches: &[u64]) {
         .into_iter()
         .flatten();
     // A file may need a block for the list of its holes.
-    let blocks = packs.map(|pack| (pack.unwrap().metadata().unwrap().blocks() / 8).saturating_sub(1));
+    let blocks =
+        packs.map(|pack| (pack.unwrap().metadata().unwrap().blocks() / 8).saturating_sub(1));
     let blocks: u64 = blocks.sum();
-    assert!(blocks <= live, "{blocks} blocks for {live} blocks of bodies");
+    assert!(
+        blocks <= live,
+        "{blocks} blocks for {live} blocks of bodies"
+    );
 }
 
 fn write_until_killed(folder: &Path) {

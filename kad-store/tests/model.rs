@@ -7,8 +7,8 @@ use kad_core::raw::{Origin, Prefix, Slot, Source};
 use kad_core::record::put_status;
 use kad_core::summary::{EXPIRING_LIFETIME, Position, listed_mark};
 use kad_core::{
-    Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record, Rules,
-    UnixTime, Verdict,
+    Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record,
+    Rules, UnixTime, Verdict,
 };
 use kad_store::{Limits, MemoryBackend, Put, Reader, Scan, Store, StoredRecord, Usage};
 use proptest::prelude::*;
@@ -35,7 +35,9 @@ static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
     for number in 0..8u64 {
         for end in [100, 200, 4400] {
             let value = vec![number as u8; 500 * number as usize];
-            records.push(Record::immutable(&value, NOW + Duration::from_secs(end), &rules, NOW).unwrap());
+            records.push(
+                Record::immutable(&value, NOW + Duration::from_secs(end), &rules, NOW).unwrap(),
+            );
         }
         for seq in 0..4u64 {
             let value = vec![0; 1500 * (seq as usize ^ number as usize) % 3500];
@@ -134,7 +136,9 @@ fn has_expired(record: &StoredRecord, time: UnixTime) -> bool {
 
 impl Model {
     fn unexpired(&self) -> impl Iterator<Item = &StoredRecord> {
-        self.now.values().filter(|record| !has_expired(record, self.time))
+        self.now
+            .values()
+            .filter(|record| !has_expired(record, self.time))
     }
 
     fn usage(&self) -> Usage {
@@ -160,9 +164,13 @@ impl Model {
         let slot = put.record.slot();
         let held = self.unexpired().find(|held| held.slot == slot).cloned();
         let pin = held.as_ref().filter(|held| held.own.is_some());
-        let is_local = matches!(put.origin, Origin::Pin { .. } | Origin::Peer(Source::UNKNOWN));
-        let is_visible =
-            |held: &&StoredRecord| !is_local || slot.kind == Kind::Immutable || held.raw.expiry() > self.time;
+        let is_local = matches!(
+            put.origin,
+            Origin::Pin { .. } | Origin::Peer(Source::UNKNOWN)
+        );
+        let is_visible = |held: &&StoredRecord| {
+            !is_local || slot.kind == Kind::Immutable || held.raw.expiry() > self.time
+        };
         let verdict = put_status(
             held.as_ref().filter(is_visible).map(|held| &held.raw),
             put.record,
@@ -173,9 +181,11 @@ impl Model {
             (Origin::Republished { .. }, None) => return Verdict::Unchanged,
             (Origin::Peer(_), _) if verdict == Verdict::Unchanged => return verdict,
             (Origin::Peer(source), None) => (None, UnixTime::default(), source),
-            (Origin::Peer(_), Some(pin)) if put.record.expiry() < pin.raw.expiry() => {
-                (pin.own, pin.due.min(self.time + lifetime / 2), Source::UNKNOWN)
-            }
+            (Origin::Peer(_), Some(pin)) if put.record.expiry() < pin.raw.expiry() => (
+                pin.own,
+                pin.due.min(self.time + lifetime / 2),
+                Source::UNKNOWN,
+            ),
             (Origin::Peer(_), Some(pin)) => (pin.own, pin.due, Source::UNKNOWN),
             (Origin::Pin { due } | Origin::Republished { due }, _) => (
                 pin.and_then(|pin| pin.own).max(Some(lifetime)),
@@ -196,7 +206,8 @@ impl Model {
             own,
             source,
         };
-        let is_removal = new.raw.is_tombstone() && held.as_ref().is_some_and(|held| !held.raw.is_tombstone());
+        let is_removal =
+            new.raw.is_tombstone() && held.as_ref().is_some_and(|held| !held.raw.is_tombstone());
         let is_admitted = self.now.get(&slot) == Some(&new)
             || is_removal
             || self.has_space(&new, held.as_ref()) && self.admit_provider(&new, held.as_ref());
@@ -228,11 +239,12 @@ impl Model {
             .filter(|of| !of.is_unknown());
         let groups = groups.collect::<BTreeSet<_>>().len() as u64;
         let has_no_share = source.is_unknown() || !self.limits.has_shares;
-        let is_admitted = capacity
-            .checked_sub(used + amount)
-            .is_some_and(|free| has_no_share || held == 0 || (held + amount) * capacity <= free * free);
-        let is_within_equal_share =
-            |old: &StoredRecord| held + amount <= capacity / (groups + u64::from(old.source != source));
+        let is_admitted = capacity.checked_sub(used + amount).is_some_and(|free| {
+            has_no_share || held == 0 || (held + amount) * capacity <= free * free
+        });
+        let is_within_equal_share = |old: &StoredRecord| {
+            held + amount <= capacity / (groups + u64::from(old.source != source))
+        };
         is_admitted || renewed.is_some_and(|old| has_no_share || is_within_equal_share(old))
     }
 
@@ -240,7 +252,8 @@ impl Model {
         let others = self.unexpired().filter(|other| other.slot != new.slot);
         let others: Vec<_> = others.map(|other| (other.source, counted(other))).collect();
         let is_renewal = held.is_some_and(|held| counted(new) <= counted(held));
-        let capacity = match is_renewal || new.slot.kind != Kind::Immutable && counted(new) == 2048 {
+        let capacity = match is_renewal || new.slot.kind != Kind::Immutable && counted(new) == 2048
+        {
             true => self.limits.max_bytes,
             false => self.limits.max_bytes - self.limits.max_bytes / 100,
         };
@@ -263,7 +276,8 @@ impl Model {
             other.slot.key == new.slot.key && other.slot != new.slot && other.own.is_none()
         };
         let siblings = self.now.values().filter(is_sibling).cloned();
-        let (expired, others): (Vec<_>, Vec<_>) = siblings.partition(|other| has_expired(other, self.time));
+        let (expired, others): (Vec<_>, Vec<_>) =
+            siblings.partition(|other| has_expired(other, self.time));
         let rivals = others
             .iter()
             .filter(|other| new.raw.is_tombstone() || !other.raw.is_tombstone());
@@ -275,26 +289,37 @@ impl Model {
             .iter()
             .filter(|other| other.raw.is_tombstone() && held.is_none() && others.len() >= 3);
         let withdrawal = withdrawals.min_by_key(|other| (other.raw.expiry(), other.slot));
-        for obsolete in expired.iter().filter(|_| expired.len() > 3).chain(withdrawal) {
+        for obsolete in expired
+            .iter()
+            .filter(|_| expired.len() > 3)
+            .chain(withdrawal)
+        {
             self.now.remove(&obsolete.slot);
         }
         true
     }
 
     fn expire(&mut self, limit: usize) -> usize {
-        let ended = self.now.values().filter(|record| has_expired(record, self.time));
-        let mut ended: Vec<_> = ended.map(|record| (record.raw.expiry(), record.slot)).collect();
+        let ended = self
+            .now
+            .values()
+            .filter(|record| has_expired(record, self.time));
+        let mut ended: Vec<_> = ended
+            .map(|record| (record.raw.expiry(), record.slot))
+            .collect();
         ended.sort_unstable();
         ended.truncate(limit);
-        ended.iter().for_each(|(_, slot)| drop(self.now.remove(slot)));
+        ended
+            .iter()
+            .for_each(|(_, slot)| drop(self.now.remove(slot)));
         ended.len()
     }
 
     fn list(&self, pinned_only: bool) -> Vec<Position> {
         let position = |record: &StoredRecord| {
             let served = record.clone().with_valid_expiry(LONGEST, self.time);
-            let is_expiring =
-                record.slot.kind == Kind::Immutable && served.expiry() <= self.time + EXPIRING_LIFETIME;
+            let is_expiring = record.slot.kind == Kind::Immutable
+                && served.expiry() <= self.time + EXPIRING_LIFETIME;
             let is_listed = served.expiry() > self.time && (record.own.is_some() || !pinned_only);
             is_listed.then(|| {
                 Position::new(
@@ -338,7 +363,12 @@ fn scan_all(reader: &Reader, mut scan: Scan) -> Vec<StoredRecord> {
 }
 
 /// `reopen` stops the store uncleanly and gives what the last flush left.
-fn compare(operations: &[Operation], limits: Limits, mut store: Store, reopen: impl Fn(Store) -> Store) {
+fn compare(
+    operations: &[Operation],
+    limits: Limits,
+    mut store: Store,
+    reopen: impl Fn(Store) -> Store,
+) {
     let mut model = Model {
         limits,
         time: NOW,
@@ -364,10 +394,16 @@ fn compare(operations: &[Operation], limits: Limits, mut store: Store, reopen: i
             }
             Operation::Remove(index) => {
                 let slot = record(index).slot();
-                assert_eq!(store.remove(&slot).unwrap(), model.now.remove(&slot).is_some());
+                assert_eq!(
+                    store.remove(&slot).unwrap(),
+                    model.now.remove(&slot).is_some()
+                );
             }
             Operation::Expire { limit } => {
-                assert_eq!(store.expire(model.time, *limit).unwrap(), model.expire(*limit));
+                assert_eq!(
+                    store.expire(model.time, *limit).unwrap(),
+                    model.expire(*limit)
+                );
             }
             Operation::Flush => {
                 store.flush().unwrap();
@@ -377,7 +413,11 @@ fn compare(operations: &[Operation], limits: Limits, mut store: Store, reopen: i
                 store = reopen(store);
                 model.now = model.flushed.clone();
             }
-            Operation::Scan { range, due_by, limit } => {
+            Operation::Scan {
+                range,
+                due_by,
+                limit,
+            } => {
                 let mut scan = Scan::all(*limit);
                 if let Some((first, last)) = range {
                     scan = Scan::keys(record(first).key(), record(last).key(), *limit);
@@ -397,8 +437,14 @@ fn compare(operations: &[Operation], limits: Limits, mut store: Store, reopen: i
         store.reader().set_time(model.time, LONGEST);
         if !matches!(operation, Operation::Put { .. }) {
             for pinned_only in [false, true] {
-                let listed = store.reader().list(Prefix::ALL.into(), pinned_only, usize::MAX);
-                assert_eq!(listed.unwrap(), model.list(pinned_only), "after {operation:?}");
+                let listed = store
+                    .reader()
+                    .list(Prefix::ALL.into(), pinned_only, usize::MAX);
+                assert_eq!(
+                    listed.unwrap(),
+                    model.list(pinned_only),
+                    "after {operation:?}"
+                );
             }
         }
     }

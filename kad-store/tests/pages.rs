@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kad_core::raw::{FindValue, Found, StoreOp, StoreReply, Want};
-use kad_core::{Announcement, Key, Keypair, Kind, NetworkId, NodeId, Parameters, Record, Rules, UnixTime};
+use kad_core::{
+    Announcement, Key, Keypair, Kind, NetworkId, NodeId, Parameters, Record, Rules, UnixTime,
+};
 use kad_store::answer::{self, Damage};
 use kad_store::{Backend as _, Change, Limits, MemoryBackend, Put, Reader, Scan, Store, Table};
 
@@ -37,7 +39,8 @@ fn filled_in(backend: &Arc<MemoryBackend>, count: u64, payload: usize) -> Store 
             expiry: NOW + rules().max_lifetime,
             payload: Some(&vec![0; payload]),
         };
-        let record = Record::provider(&Keypair::from_secret(&secret), &announcement, &rules(), NOW).unwrap();
+        let record =
+            Record::provider(&Keypair::from_secret(&secret), &announcement, &rules(), NOW).unwrap();
         let put = Put::new(&record);
         store.put(put).unwrap();
     }
@@ -125,7 +128,11 @@ fn a_page_wraps_around_wherever_it_begins_and_reports_whether_there_are_more() {
             let (ids, next) = page(&store, Some(start));
             assert_eq!(ids, round[..ids.len()]);
             let whole = ids.len() == count as usize;
-            assert_eq!(next, ids.last().copied().filter(|_| !whole), "{count} providers");
+            assert_eq!(
+                next,
+                ids.last().copied().filter(|_| !whole),
+                "{count} providers"
+            );
         }
     }
 }

@@ -81,7 +81,10 @@ fn a_database_of_others_is_left_as_it_is() {
     let before = std::fs::read(&path).unwrap();
     let error = open(&path).unwrap_err();
     assert!(matches!(error, StoreError::Foreign { .. }), "{error:?}");
-    assert!(std::fs::read(&path).unwrap() == before, "not one byte changed");
+    assert!(
+        std::fs::read(&path).unwrap() == before,
+        "not one byte changed"
+    );
 }
 
 #[test]
@@ -112,7 +115,10 @@ fn the_formats_of_version_0_3_and_of_later_releases_are_refused_also_after_a_cra
             let error = refused.unwrap_err();
             assert!(error.to_string().contains(message), "{error}");
         }
-        assert!(std::fs::read(&path).unwrap() == before, "not one byte changed");
+        assert!(
+            std::fs::read(&path).unwrap() == before,
+            "not one byte changed"
+        );
     }
 }
 
@@ -137,7 +143,10 @@ fn many_openers_at_once_make_one_store() {
     let path = folder.path().join("records.redb");
     let stores: Vec<_> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..8).map(|_| scope.spawn(|| open(&path))).collect();
-        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        threads
+            .into_iter()
+            .map(|thread| thread.join().unwrap())
+            .collect()
     });
     let opened = stores.iter().filter(|store| store.is_ok()).count();
     assert_eq!(opened, 1, "{stores:?}");
@@ -188,7 +197,10 @@ fn a_cut_or_damaged_file_is_an_error_and_no_panic() {
                     store.remove_damaged(&record(number, 1000).slot()),
                 );
             }
-            let _ = (store.expire(NOW + Duration::from_secs(7200), 50), store.flush());
+            let _ = (
+                store.expire(NOW + Duration::from_secs(7200), 50),
+                store.flush(),
+            );
         }
         std::fs::write(&path, &damaged).unwrap();
         // Damage in a page that is not in use goes unnoticed, rightly.
@@ -238,7 +250,12 @@ fn a_damaged_record_is_reported_skipped_and_healed() {
     );
     store.flush().unwrap();
     assert_eq!(
-        store.reader().get(&damaged_record.slot()).unwrap().unwrap().raw,
+        store
+            .reader()
+            .get(&damaged_record.slot())
+            .unwrap()
+            .unwrap()
+            .raw,
         *damaged_record.as_raw()
     );
     assert_eq!(store.usage(), usage, "healing counts nothing twice");
@@ -333,7 +350,10 @@ fn a_record_that_was_stored_again_meanwhile_is_not_discarded() {
     let mut store = open(&path).unwrap();
     assert!(store.reader().get(&record.slot()).is_err());
     store.put(put(&record)).unwrap();
-    assert!(!store.remove_damaged(&record.slot()).unwrap(), "not flushed yet");
+    assert!(
+        !store.remove_damaged(&record.slot()).unwrap(),
+        "not flushed yet"
+    );
     store.flush().unwrap();
     assert!(!store.remove_damaged(&record.slot()).unwrap());
     assert!(store.reader().get(&record.slot()).unwrap().is_some());
@@ -352,7 +372,10 @@ fn a_reader_that_outlives_its_store_gets_an_error() {
         reader.get(&record(1, 50).slot()),
         Err(StoreError::Closed)
     ));
-    assert!(matches!(reader.scan(&Scan::all(1)), Err(StoreError::Closed)));
+    assert!(matches!(
+        reader.scan(&Scan::all(1)),
+        Err(StoreError::Closed)
+    ));
     let again = open(&path).unwrap();
     assert!(
         again.reader().get(&record(1, 50).slot()).unwrap().is_some(),
@@ -373,7 +396,9 @@ fn a_new_due_time_does_not_write_the_value_again() {
     let size = || {
         let packs = std::fs::read_dir(folder.path().join("records.redb.bodies")).unwrap();
         let files = packs.map(|file| file.unwrap().path()).chain([path.clone()]);
-        files.map(|file| file.metadata().unwrap().len()).sum::<u64>()
+        files
+            .map(|file| file.metadata().unwrap().len())
+            .sum::<u64>()
     };
     let before = size();
     for turn in 1..20 {

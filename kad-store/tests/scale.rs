@@ -61,15 +61,22 @@ fn print_peak_memory(moment: &str) {
 #[test]
 #[ignore = "slow: .ci/long slow"]
 fn a_large_store_opens_and_is_compared_with_an_empty_peer() {
-    let entries = std::env::var("KAD_STORE_ENTRIES").map_or(1_000_000, |text| text.parse().unwrap());
+    let entries =
+        std::env::var("KAD_STORE_ENTRIES").map_or(1_000_000, |text| text.parse().unwrap());
     print_peak_memory("before");
     let began = Instant::now();
     let mut store = Store::open(Computed(entries), Limits::default()).unwrap();
-    print_peak_memory(&format!("{entries} entries opened in {:?}", began.elapsed()));
+    print_peak_memory(&format!(
+        "{entries} entries opened in {:?}",
+        began.elapsed()
+    ));
     let (parameters, segment) = (Parameters::default(), Prefix::ALL.into());
     let rules = Rules::new(NetworkId::new("scale", &parameters), &parameters);
     let (parts, marks) = (vec![(segment, Fingerprint::default())], Vec::new());
-    for op in [StoreOp::Compare { parts }, StoreOp::Missing { segment, marks }] {
+    for op in [
+        StoreOp::Compare { parts },
+        StoreOp::Missing { segment, marks },
+    ] {
         answer::execute(&mut store, op, &rules, NOW).unwrap();
     }
     print_peak_memory("compared");

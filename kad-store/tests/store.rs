@@ -104,7 +104,8 @@ fn run_in_memory(test: fn(&Samples, Open<'_>)) {
 fn run_in_redb(test: fn(&Samples, Open<'_>)) {
     let folder = tempfile::tempdir().expect("a folder can be made");
     let mut open = |limits| {
-        let backend = kad_store::RedbBackend::open(folder.path().join("records"), &Default::default());
+        let backend =
+            kad_store::RedbBackend::open(folder.path().join("records"), &Default::default());
         Store::open(backend.expect("the file can be opened"), limits).expect("the file can be read")
     };
     test(&Samples::new(), &mut open);
@@ -198,7 +199,11 @@ impl Tested {
 
 /// All records of a scan, calling `between` after each page.
 #[track_caller]
-fn scan_pages(reader: &Reader, mut scan: Scan, mut between: impl FnMut(&Page)) -> Vec<StoredRecord> {
+fn scan_pages(
+    reader: &Reader,
+    mut scan: Scan,
+    mut between: impl FnMut(&Page),
+) -> Vec<StoredRecord> {
     const MAX_PAGES: usize = 5000;
     let mut records = Vec::new();
     for _ in 0..MAX_PAGES {

@@ -53,7 +53,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
         Transfer::Get { key } => {
             let options = GetFileOptions::default();
-            node.files().get(key, tokio::io::sink(), options, |_| ()).await?;
+            node.files()
+                .get(key, tokio::io::sink(), options, |_| ())
+                .await?;
         }
     }
     println!("{}", began.elapsed().as_secs_f64());

@@ -21,7 +21,10 @@ pub(crate) fn join_file(name: &str, stores: bool) -> JoinFile {
 pub(crate) fn builder(file: JoinFile, through: &[Node]) -> Builder {
     let builder = Node::builder().listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
     let addresses = through.iter().map(|node| node.local().address.sockets()[0]);
-    addresses.fold(builder.port_mapping(false).membership(file), Builder::bootstrap)
+    addresses.fold(
+        builder.port_mapping(false).membership(file),
+        Builder::bootstrap,
+    )
 }
 
 /// Storing members that have joined.

@@ -134,7 +134,14 @@ impl Samples {
 
     /// A lookup of a random key has found `found` of `k` nodes, the last one at this distance. If the table has more
     /// contacts than were found, the lookup has failed and is no sample.
-    pub(crate) fn take(&mut self, now: Instant, found: usize, k: usize, distance: Distance, contacts: usize) {
+    pub(crate) fn take(
+        &mut self,
+        now: Instant,
+        found: usize,
+        k: usize,
+        distance: Distance,
+        contacts: usize,
+    ) {
         let nodes = match found {
             0 => return,
             _ if found >= k => from_density(found, distance),
@@ -169,7 +176,8 @@ impl Samples {
         let rank = trimmed(sorted.len());
         let (&first, &last) = (sorted.get(rank)?, sorted.iter().rev().nth(rank)?);
         let margin = u128::from(margin(sorted.len(), k, nodes));
-        let scaled = |by: u128, of: u128| u64::try_from(u128::from(nodes) * by / of).unwrap_or(u64::MAX);
+        let scaled =
+            |by: u128, of: u128| u64::try_from(u128::from(nodes) * by / of).unwrap_or(u64::MAX);
         Some(NetworkSize {
             nodes,
             low: first.min(scaled(1 << 16, (1 << 16) + margin)),

@@ -69,7 +69,10 @@ impl SybilDefence {
         if self.k <= CLUSTER_THRESHOLD {
             return self.has_clustered_candidates(lookup);
         }
-        let farthest = lookup.results().map(|result| result.id.distance(self.key)).max();
+        let farthest = lookup
+            .results()
+            .map(|result| result.id.distance(self.key))
+            .max();
         farthest.is_some_and(|farthest| self.is_cluster(lookup.results().count() as u64, farthest))
     }
 
@@ -145,8 +148,9 @@ impl SybilDefence {
     }
 
     fn radius(&self) -> Distance {
-        self.network_size
-            .map_or(Distance::ZERO, |network_size| network_size.radius(self.k as u64))
+        self.network_size.map_or(Distance::ZERO, |network_size| {
+            network_size.radius(self.k as u64)
+        })
     }
 }
 

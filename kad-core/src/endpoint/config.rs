@@ -34,7 +34,9 @@ pub struct Config {
 impl Config {
     /// The default settings for the network with this name. The name is not a secret: any node can join.
     pub fn builder(network: &str) -> ConfigBuilder {
-        let Parameters { k, max_lifetime, .. } = Parameters::default();
+        let Parameters {
+            k, max_lifetime, ..
+        } = Parameters::default();
         ConfigBuilder {
             network: network.into(),
             k,
@@ -110,7 +112,10 @@ impl ConfigBuilder {
 
     /// The longest lifetime of a record: 10 s to 365 days. Default 7 days.
     pub fn max_lifetime(self, max_lifetime: Duration) -> Self {
-        Self { max_lifetime, ..self }
+        Self {
+            max_lifetime,
+            ..self
+        }
     }
 
     /// The IP addresses that this node accepts from peers. Default [`Scope::Global`]; loopback and private networks need
@@ -122,7 +127,10 @@ impl ConfigBuilder {
     /// Whether this node stays out of routing tables and stores nothing for peers. Default false. Set it for a node that
     /// runs briefly or cannot be reached.
     pub fn client_mode(self, client_mode: bool) -> Self {
-        Self { client_mode, ..self }
+        Self {
+            client_mode,
+            ..self
+        }
     }
 
     /// The interval at which this node fetches missing replicas from its neighbours: 1 min to 365 days. Default 1 h. A

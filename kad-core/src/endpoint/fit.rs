@@ -47,17 +47,21 @@ pub(super) fn shorten<A: EncodeAddress>(
 /// Removes at least one element from a response that is `excess` bytes too long; `None` if all elements are needed.
 fn remove_some<A>(response: &mut Response<A>, target: Option<Key>, excess: usize) -> Option<()> {
     match response {
-        Response::Values { found, closer, .. } if !found.is_empty() && !closer.is_empty() => closer.clear(),
+        Response::Values { found, closer, .. } if !found.is_empty() && !closer.is_empty() => {
+            closer.clear()
+        }
         Response::Values { found, next, .. } if found.len() > 1 => {
             found.pop();
             *next = Some(provider_of(found.last()?)?);
         }
         Response::Fetched { records } if records.len() > 1 => drop(records.pop()),
         Response::Compared { differences } => {
-            let lists = differences.iter_mut().filter_map(|difference| match difference {
-                Difference::Listed(marks) => Some(marks),
-                Difference::Same | Difference::Parts(_) => None,
-            });
+            let lists = differences
+                .iter_mut()
+                .filter_map(|difference| match difference {
+                    Difference::Listed(marks) => Some(marks),
+                    Difference::Same | Difference::Parts(_) => None,
+                });
             let longest = lists
                 .max_by_key(|marks| marks.len())
                 .filter(|marks| marks.len() > LISTED)?;

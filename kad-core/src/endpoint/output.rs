@@ -72,7 +72,8 @@ impl<A> Outputs<A> {
 
     pub(super) fn emit(&mut self, event: Event<A>) {
         if matches!(event, Event::Isolated) {
-            self.events.retain(|queued| !matches!(queued, Event::Isolated));
+            self.events
+                .retain(|queued| !matches!(queued, Event::Isolated));
         }
         self.events.push_back(event);
     }

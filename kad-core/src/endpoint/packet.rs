@@ -34,9 +34,19 @@ const RESPONSE: u8 = 2;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Packet<'a> {
-    Request { id: u64, token: u64, message: &'a [u8] },
-    Retry { id: u64, token: u64 },
-    Response { id: u64, message: &'a [u8] },
+    Request {
+        id: u64,
+        token: u64,
+        message: &'a [u8],
+    },
+    Retry {
+        id: u64,
+        token: u64,
+    },
+    Response {
+        id: u64,
+        message: &'a [u8],
+    },
 }
 
 impl<'a> Packet<'a> {
@@ -56,11 +66,19 @@ impl<'a> Packet<'a> {
 
     pub(super) fn encode(self) -> Bytes {
         Bytes::from(match self {
-            Self::Request { id, token, message } => {
-                [&[REQUEST][..], &id.to_be_bytes(), &token.to_be_bytes(), message].concat()
+            Self::Request { id, token, message } => [
+                &[REQUEST][..],
+                &id.to_be_bytes(),
+                &token.to_be_bytes(),
+                message,
+            ]
+            .concat(),
+            Self::Retry { id, token } => {
+                [&[RETRY][..], &id.to_be_bytes(), &token.to_be_bytes()].concat()
             }
-            Self::Retry { id, token } => [&[RETRY][..], &id.to_be_bytes(), &token.to_be_bytes()].concat(),
-            Self::Response { id, message } => [&[RESPONSE][..], &id.to_be_bytes(), message].concat(),
+            Self::Response { id, message } => {
+                [&[RESPONSE][..], &id.to_be_bytes(), message].concat()
+            }
         })
     }
 }

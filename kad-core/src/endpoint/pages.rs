@@ -46,8 +46,12 @@ impl<A> Pages<A> {
             _ => (None, WINDOW),
         };
         let unsent = match request {
-            Request::Store { entries } => split(&entries, |entries| Request::Store { entries }, config, now),
-            Request::Offer { entries } => split(&entries, |entries| Request::Offer { entries }, config, now),
+            Request::Store { entries } => {
+                split(&entries, |entries| Request::Store { entries }, config, now)
+            }
+            Request::Offer { entries } => {
+                split(&entries, |entries| Request::Offer { entries }, config, now)
+            }
             Request::Compare { parts } => parts
                 .chunks((config.capacity() - LIST_FRAMING) / DIFFERENCE_BYTES)
                 .map(|parts| Request::Compare {
@@ -78,7 +82,11 @@ impl<A> Pages<A> {
     }
 
     /// Takes the response to a page. Returns the response to the whole request once it is complete or rejected.
-    pub(super) fn on_response(&mut self, page: usize, response: Response<A>) -> Option<Response<A>> {
+    pub(super) fn on_response(
+        &mut self,
+        page: usize,
+        response: Response<A>,
+    ) -> Option<Response<A>> {
         if matches!(response, Response::Rejected(_)) {
             return Some(response);
         }
@@ -101,10 +109,18 @@ impl<A> Pages<A> {
             (Some(Response::Stored { verdicts, .. }), Response::Stored { verdicts: more, .. }) => {
                 verdicts.extend(more);
             }
-            (Some(Response::Compared { differences }), Response::Compared { differences: more }) => {
+            (
+                Some(Response::Compared { differences }),
+                Response::Compared { differences: more },
+            ) => {
                 differences.extend(more);
             }
-            (Some(Response::Values { closer, .. }), Response::Nodes { closer: contacts, .. }) => {
+            (
+                Some(Response::Values { closer, .. }),
+                Response::Nodes {
+                    closer: contacts, ..
+                },
+            ) => {
                 *closer = contacts;
             }
             (
@@ -126,11 +142,23 @@ impl<A> Pages<A> {
 
     /// Asks for the contacts and the providers that the holder had to leave out.
     fn continue_read(&mut self) {
-        let (Some(read), Some(Response::Values { found, next, closer })) = (self.read, &self.response) else {
+        let (
+            Some(read),
+            Some(Response::Values {
+                found,
+                next,
+                closer,
+            }),
+        ) = (self.read, &self.response)
+        else {
             return;
         };
         // An immutable value ends the lookup.
-        if self.joined == 1 && read.kind != Kind::Immutable && !found.is_empty() && closer.is_empty() {
+        if self.joined == 1
+            && read.kind != Kind::Immutable
+            && !found.is_empty()
+            && closer.is_empty()
+        {
             self.unsent.push_back(Request::FindNode {
                 target: read.key,
                 peer_record: false,
@@ -141,8 +169,10 @@ impl<A> Pages<A> {
             && found.len() < MAX_RECORDS
             && self.sent <= MAX_RECORDS
         {
-            self.unsent
-                .push_back(Request::FindValue(FindValue { after: *next, ..read }));
+            self.unsent.push_back(Request::FindValue(FindValue {
+                after: *next,
+                ..read
+            }));
         }
     }
 }
@@ -205,13 +235,20 @@ mod tests {
     #[test]
     fn verdicts_keep_the_order_of_their_records_when_pages_overtake_each_other() {
         let config = Config::builder("test").build().unwrap();
-        let record =
-            Record::immutable(&[0; 800], NOW + Duration::from_secs(60), config.rules(), NOW).unwrap();
+        let record = Record::immutable(
+            &[0; 800],
+            NOW + Duration::from_secs(60),
+            config.rules(),
+            NOW,
+        )
+        .unwrap();
         let entries = vec![record.into(); 20];
         let mut pages = Pages::<u32>::new(Request::Store { entries }, &config, NOW);
         let stored = |pages: core::ops::Range<usize>| Response::Stored {
             verdicts: pages
-                .map(|page| Verdict::Stale { current: page as u64 })
+                .map(|page| Verdict::Stale {
+                    current: page as u64,
+                })
                 .collect(),
             closer: Vec::new(),
         };
@@ -231,8 +268,10 @@ mod tests {
     fn contacts_that_do_not_fit_beside_a_record_come_with_a_second_page() {
         let config = Config::builder("test").build().unwrap();
         let (rules, lifetime) = (config.rules(), Duration::from_secs(60));
-        let version = crate::record::next_version(None, b"salt", Some(&[0; 800]), lifetime, rules, NOW);
-        let record = Record::mutable(&Keypair::from_secret(&[1; 32]), &version, rules, NOW).unwrap();
+        let version =
+            crate::record::next_version(None, b"salt", Some(&[0; 800]), lifetime, rules, NOW);
+        let record =
+            Record::mutable(&Keypair::from_secret(&[1; 32]), &version, rules, NOW).unwrap();
         let read = crate::task::record_query(record.key(), Kind::Mutable);
         let closer = vec![Contact::new(NodeId::default(), 1_u32); 20];
         let whole = Response::Values {
@@ -268,9 +307,20 @@ mod tests {
         let mut pages = Pages::<u32>::new(Request::FindValue(read), &config, NOW);
         let last = (1..=u8::MAX).find(|&number| {
             let (page, _) = pages.next_page().unwrap();
-            let (found, next, closer) = (Vec::new(), Some(NodeId::from_bytes([number; 32])), Vec::new());
+            let (found, next, closer) = (
+                Vec::new(),
+                Some(NodeId::from_bytes([number; 32])),
+                Vec::new(),
+            );
             pages
-                .on_response(page, Response::Values { found, next, closer })
+                .on_response(
+                    page,
+                    Response::Values {
+                        found,
+                        next,
+                        closer,
+                    },
+                )
                 .is_some()
         });
         assert_eq!(last, Some(65));

@@ -69,7 +69,9 @@ pub enum PutError {
     #[error("a pinned record must live for at least {} s", MIN_PINNED_LIFETIME.as_secs())]
     LifetimeTooShort,
     /// The record of a compare-and-swap cannot follow the expected version.
-    #[error("compare-and-swap needs a mutable record with a later version than the expected version")]
+    #[error(
+        "compare-and-swap needs a mutable record with a later version than the expected version"
+    )]
     NotASuccessor,
     /// A lookup failed.
     #[error(transparent)]
@@ -175,7 +177,9 @@ impl<A> Put<A> {
             Some(Verdict::Stale { current } | Verdict::Conflict { current }) => {
                 return Err(PutError::Conflict { current });
             }
-            Some(verdict) if !verdict.is_acknowledgement() => return Err(PutError::NotPinned(verdict)),
+            Some(verdict) if !verdict.is_acknowledgement() => {
+                return Err(PutError::NotPinned(verdict));
+            }
             _ => {}
         }
         let too_few = |copies, needed| match votes.reported_version {

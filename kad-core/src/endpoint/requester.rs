@@ -109,7 +109,12 @@ impl<A: EncodeAddress> Requester<A> {
     }
 
     /// Sends the pages that the window allows. Returns the failure for the core if a page cannot be sent.
-    fn send_pages(&mut self, now: Now, request: RequestId, out: &mut Outputs<A>) -> Option<Input<A>> {
+    fn send_pages(
+        &mut self,
+        now: Now,
+        request: RequestId,
+        out: &mut Outputs<A>,
+    ) -> Option<Input<A>> {
         let exchange = self.exchanges.get_mut(&request)?;
         let token = address_bytes(&exchange.to.address)
             .and_then(|address| self.tokens.get_mut(&address).copied())
@@ -157,7 +162,8 @@ impl<A: EncodeAddress> Requester<A> {
             return;
         };
         if let Some(address) = address_bytes(&flight.to) {
-            self.tokens.insert(address, (token, now.monotonic + TOKEN_PERIOD));
+            self.tokens
+                .insert(address, (token, now.monotonic + TOKEN_PERIOD));
         }
         (flight.token, flight.started) = (Some(token), now.monotonic);
         flight.transmit(id, now.monotonic, out);
@@ -177,7 +183,9 @@ impl<A: EncodeAddress> Requester<A> {
         }
         // From here on the signed id counts, not the id in the header.
         let (flight, response, has_rtt) = match self.datagrams.decode(now, message, from).ok()? {
-            Input::Response { id, response, rtt } => (self.flights.remove(&id.0)?, response, rtt.is_some()),
+            Input::Response { id, response, rtt } => {
+                (self.flights.remove(&id.0)?, response, rtt.is_some())
+            }
             Input::Failure { id, failure } => {
                 return Some(self.fail(now, self.flights.get(&id.0)?.request, failure));
             }
@@ -206,8 +214,12 @@ impl<A: EncodeAddress> Requester<A> {
     /// Drops all state of a request.
     pub(super) fn end(&mut self, now: Now, request: RequestId) {
         self.exchanges.remove(&request);
-        for (id, _) in self.flights.extract_if(.., |_, flight| flight.request == request) {
-            self.datagrams.encode(now, Output::Cancel { id: RequestId(id) });
+        for (id, _) in self
+            .flights
+            .extract_if(.., |_, flight| flight.request == request)
+        {
+            self.datagrams
+                .encode(now, Output::Cancel { id: RequestId(id) });
         }
     }
 

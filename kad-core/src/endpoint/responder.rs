@@ -94,7 +94,8 @@ impl<A: EncodeAddress> Responder<A> {
                 } = &input
                 {
                     let target = fit::target_of(request);
-                    self.pending.insert(*reply_to, Pending { id, digest, target });
+                    self.pending
+                        .insert(*reply_to, Pending { id, digest, target });
                     self.answers.insert(digest, None);
                 }
                 Some(input)

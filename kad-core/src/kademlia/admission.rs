@@ -27,8 +27,9 @@ use super::Kademlia;
 use super::store::{Deferred, PendingStore, Purpose};
 use crate::query::Task;
 use crate::raw::{
-    Fingerprint, MAX_OFFER_HOLDERS, MAX_RECORDS, NetworkKind, NetworkSize, Offered, Rejection, ReplicaClass,
-    ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreOp, StoreReply, is_within_share,
+    Fingerprint, MAX_OFFER_HOLDERS, MAX_RECORDS, NetworkKind, NetworkSize, Offered, Rejection,
+    ReplicaClass, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreOp,
+    StoreReply, is_within_share,
 };
 use crate::replication::{IncomingOffer, OfferedValue};
 use crate::summary::{MAX_COMPARED, is_shared_set};
@@ -60,8 +61,12 @@ impl<A: Address> Kademlia<A> {
             Request::Ping | Request::FindNode { .. } => None,
             _ if self.is_store_busy() => Some(Rejection::Busy),
             Request::FindValue(_) => None,
-            Request::Store { entries } => malformed_unless((1..=MAX_RECORDS).contains(&entries.len())),
-            Request::Offer { entries } => malformed_unless((1..=MAX_RECORDS).contains(&entries.len())),
+            Request::Store { entries } => {
+                malformed_unless((1..=MAX_RECORDS).contains(&entries.len()))
+            }
+            Request::Offer { entries } => {
+                malformed_unless((1..=MAX_RECORDS).contains(&entries.len()))
+            }
             Request::Forget { .. } if self.config.network_kind == NetworkKind::Open => {
                 Some(Rejection::Unsupported)
             }
@@ -75,12 +80,16 @@ impl<A: Address> Kademlia<A> {
             {
                 Some(Rejection::StoresNothing)
             }
-            Request::Compare { .. } | Request::Space | Request::Forget { .. } if !self.takes_records() => {
+            Request::Compare { .. } | Request::Space | Request::Forget { .. }
+                if !self.takes_records() =>
+            {
                 Some(Rejection::StoresNothing)
             }
             Request::Space | Request::Forget { .. } => None,
             Request::Compare { parts } => malformed_unless(is_valid_comparison(parts)),
-            Request::Fetch { marks, .. } => malformed_unless((1..=MAX_RECORDS).contains(&marks.len())),
+            Request::Fetch { marks, .. } => {
+                malformed_unless((1..=MAX_RECORDS).contains(&marks.len()))
+            }
         }
     }
 
@@ -127,7 +136,10 @@ impl<A: Address> Kademlia<A> {
         admitted: &[(usize, Slot)],
         size: Option<NetworkSize>,
     ) -> Result<Slot, Verdict> {
-        let record = entry.record.as_ref().map_err(|&error| Verdict::Refused(error))?;
+        let record = entry
+            .record
+            .as_ref()
+            .map_err(|&error| Verdict::Refused(error))?;
         self.admit_key(record.key(), size)?;
         let slot = record.slot();
         if slot.kind == Kind::Immutable {
@@ -165,10 +177,16 @@ impl<A: Address> Kademlia<A> {
     ///   shrunk keeps its holders.
     fn is_far_from(&mut self, key: Key, size: NetworkSize) -> bool {
         let (own, k) = (self.local_id().distance(key), self.config.k);
-        if size.rank(own) <= NOT_NEAR_FACTOR.saturating_mul(k as u64).max(NOT_NEAR_MIN_RANK) {
+        if size.rank(own)
+            <= NOT_NEAR_FACTOR
+                .saturating_mul(k as u64)
+                .max(NOT_NEAR_MIN_RANK)
+        {
             return false;
         }
-        let closest = self.table.closest(key, k.saturating_mul(2), &mut self.scratch);
+        let closest = self
+            .table
+            .closest(key, k.saturating_mul(2), &mut self.scratch);
         let closer = closest.take_while(|entry| entry.contact.id.distance(key) < own);
         let closer = closer
             .filter(|entry| entry.failures == 0)
@@ -200,10 +218,16 @@ impl<A: Address> Kademlia<A> {
         }
         let size = self.density().lower_bound();
         let mut values = Vec::with_capacity(entries.len());
-        for Offered { key, expiry, holders } in entries {
+        for Offered {
+            key,
+            expiry,
+            holders,
+        } in entries
+        {
             let refusal = self.admit_key(key, size).err();
             let holders = holders.into_iter().take(MAX_OFFER_HOLDERS);
-            let holders = holders.filter_map(|id| self.table.get(id).filter(|entry| entry.failures == 0));
+            let holders =
+                holders.filter_map(|id| self.table.get(id).filter(|entry| entry.failures == 0));
             let holders = holders.map(|entry| entry.contact.clone()).collect();
             values.push(OfferedValue::new(key, expiry, holders, refusal));
         }
@@ -229,7 +253,14 @@ impl<A: Address> Kademlia<A> {
             match self.admit_key(key, size) {
                 Ok(()) => {
                     let (kind, provider) = (Kind::Immutable, NodeId::default());
-                    pending.admitted.push((index, Slot { key, kind, provider }));
+                    pending.admitted.push((
+                        index,
+                        Slot {
+                            key,
+                            kind,
+                            provider,
+                        },
+                    ));
                     values.push((key, expiry));
                 }
                 Err(verdict) => pending.verdicts[index] = verdict,
@@ -277,5 +308,7 @@ impl<A: Address> Kademlia<A> {
 /// Whether the parts of a COMPARE are few enough, in ascending order, and disjoint.
 fn is_valid_comparison(parts: &[(Segment, Fingerprint)]) -> bool {
     (1..=MAX_COMPARED).contains(&parts.len())
-        && parts.is_sorted_by(|(a, _), (b, _)| (a.replicas, a.prefix.last()) < (b.replicas, b.prefix.first()))
+        && parts.is_sorted_by(|(a, _), (b, _)| {
+            (a.replicas, a.prefix.last()) < (b.replicas, b.prefix.first())
+        })
 }

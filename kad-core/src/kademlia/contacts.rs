@@ -79,13 +79,15 @@ impl<A: Address> Kademlia<A> {
             }
             InsertResult::Waiting { probe: Some(old) } => {
                 let last_seen = self.table.get(old.id).map(|entry| entry.last_seen);
-                if last_seen
-                    .is_some_and(|last_seen| is_questionable(&self.config, last_seen, self.now.monotonic))
-                {
+                if last_seen.is_some_and(|last_seen| {
+                    is_questionable(&self.config, last_seen, self.now.monotonic)
+                }) {
                     self.probe(old);
                 }
             }
-            InsertResult::Updated | InsertResult::Waiting { probe: None } | InsertResult::Refused(_) => {}
+            InsertResult::Updated
+            | InsertResult::Waiting { probe: None }
+            | InsertResult::Refused(_) => {}
         }
     }
 
@@ -93,7 +95,8 @@ impl<A: Address> Kademlia<A> {
     /// lookup that passes.
     pub(super) fn peer_failed(&mut self, contact: &Contact<A>, referrers: Referrers) {
         let until = self.now.monotonic + self.config.tuning.failed_peer_timeout;
-        self.liveness.insert(contact, Liveness::Down { referrers }, until);
+        self.liveness
+            .insert(contact, Liveness::Down { referrers }, until);
         self.consecutive_failures += u32::from(self.is_in_table(contact));
         match self.table.on_failure(self.stale_before(), contact) {
             RemoveResult::Kept => self.probe(contact.clone()),

@@ -51,7 +51,9 @@ impl<A: Address> Kademlia<A> {
         let hosts = contact.address.all_groups();
         let for_referrer = |referrer| {
             let hosts = hosts.iter().flatten();
-            hosts.map(|groups| self.may_dial_host(groups, referrer)).max()
+            hosts
+                .map(|groups| self.may_dial_host(groups, referrer))
+                .max()
         };
         referrers
             .each()
@@ -68,7 +70,9 @@ impl<A: Address> Kademlia<A> {
             others.any(|other| group(&other) == group(groups))
         };
         let is_referred = |referrers: Referrers| {
-            referrer.map_or(referrers.is_empty(), |referrer| referrers.includes(referrer))
+            referrer.map_or(referrers.is_empty(), |referrer| {
+                referrers.includes(referrer)
+            })
         };
         let failures = |group| {
             let down = self.liveness.down(self.now.monotonic);
@@ -87,7 +91,9 @@ impl<A: Address> Kademlia<A> {
         };
         if failures(HOST) >= MAX_FAILURES_PER_HOST || failures(SUBNET) >= MAX_FAILURES_PER_SUBNET {
             Dial::Never
-        } else if dials(HOST, false) >= MAX_DIALS_PER_HOST || dials(SUBNET, true) >= MAX_DIALS_PER_SUBNET {
+        } else if dials(HOST, false) >= MAX_DIALS_PER_HOST
+            || dials(SUBNET, true) >= MAX_DIALS_PER_SUBNET
+        {
             Dial::Later
         } else {
             Dial::Now
@@ -104,7 +110,9 @@ mod tests {
     use core::net::SocketAddr;
 
     use super::*;
-    use crate::raw::{Command, Config, Event, Finished, Input, Outbox, Output, Request, RequestId, Response};
+    use crate::raw::{
+        Command, Config, Event, Finished, Input, Outbox, Output, Request, RequestId, Response,
+    };
     use crate::{Duration, Instant, Key, NodeId, Now, QueryId};
 
     const VICTIM: [u8; 4] = [198, 18, 0, 1];
@@ -125,7 +133,10 @@ mod tests {
         answered_by(contact(1 << 20, ([203, 0, 113, 1], 4000)), liars)
     }
 
-    fn answered_by<A: Address>(referrer: Contact<A>, liars: Vec<Contact<A>>) -> (Kademlia<A>, Outbox<A>) {
+    fn answered_by<A: Address>(
+        referrer: Contact<A>,
+        liars: Vec<Contact<A>>,
+    ) -> (Kademlia<A>, Outbox<A>) {
         let mut machine = Kademlia::new(NodeId::default(), Arc::new(Config::default()), 1, now(0));
         let mut out = Outbox::new();
         let contacts = vec![referrer];
@@ -153,7 +164,9 @@ mod tests {
         let mut dialled = Vec::new();
         while let Some(output) = out.pop() {
             match output {
-                Output::Request { id, to, .. } if to.address.ip() == SocketAddr::from((VICTIM, 0)).ip() => {
+                Output::Request { id, to, .. }
+                    if to.address.ip() == SocketAddr::from((VICTIM, 0)).ip() =>
+                {
                     dialled.push(id);
                 }
                 _ => {}
@@ -164,7 +177,9 @@ mod tests {
 
     #[test]
     fn an_answer_cannot_aim_a_node_at_a_host() {
-        let liars = (1..=30).map(|n| contact(n, (VICTIM, 2000 + n as u16))).collect();
+        let liars = (1..=30)
+            .map(|n| contact(n, (VICTIM, 2000 + n as u16)))
+            .collect();
         let (mut machine, mut out) = answered(liars);
         let mut all = 0;
         for round in 1..50 {
@@ -200,7 +215,9 @@ mod tests {
             } => Some(*id),
             _ => None,
         });
-        let closer = (31..=60).map(|n| contact(n, (VICTIM, 2000 + n as u16))).collect();
+        let closer = (31..=60)
+            .map(|n| contact(n, (VICTIM, 2000 + n as u16)))
+            .collect();
         let answer = Input::Response {
             id: asked.expect("the table is not empty"),
             response: Response::Nodes {
@@ -241,13 +258,17 @@ mod tests {
     fn a_victim_that_is_named_second_is_dialled_as_rarely_as_one_that_is_named_first() {
         let id = |n: u64| NodeId::from_limbs([n << 32, 0, 0, 0]);
         let liars = (1..=30).map(|n| Contact::new(id(n), both(n, n as u8, 2000 + n as u16)));
-        let (mut machine, mut out) =
-            answered_by(Contact::new(id(1 << 20), both(200, 200, 1)), liars.collect());
+        let (mut machine, mut out) = answered_by(
+            Contact::new(id(1 << 20), both(200, 200, 1)),
+            liars.collect(),
+        );
         let mut all = 0;
         for round in 1..50 {
             let mut dials = Vec::new();
             while let Some(output) = out.pop() {
-                if let Output::Request { id: request, to, .. } = output
+                if let Output::Request {
+                    id: request, to, ..
+                } = output
                     && to.id != id(1 << 20)
                 {
                     dials.push(request);
@@ -269,8 +290,10 @@ mod tests {
     fn an_unverified_peer_address_is_neither_stored_nor_passed_on() {
         let id = |n: u64| NodeId::from_limbs([n << 32, 0, 0, 0]);
         let liar = Contact::new(id(1), both(1, 1, 2001));
-        let (mut machine, mut out) =
-            answered_by(Contact::new(id(1 << 20), both(200, 200, 1)), vec![liar.clone()]);
+        let (mut machine, mut out) = answered_by(
+            Contact::new(id(1 << 20), both(200, 200, 1)),
+            vec![liar.clone()],
+        );
         let asked = out.iter().find_map(|output| match output {
             Output::Request { id, to, .. } if to.id == liar.id => Some(*id),
             _ => None,
@@ -291,20 +314,27 @@ mod tests {
             rtt: None,
         };
         machine.handle(now(3), answer, &mut out);
-        assert_eq!(machine.table().get(liar.id).unwrap().contact.address, proven);
+        assert_eq!(
+            machine.table().get(liar.id).unwrap().contact.address,
+            proven
+        );
         // Of a request that is over nothing is proven.
         let late = Input::AddressVerified {
             id: asked,
             address: liar.address,
         };
         machine.handle(now(4), late, &mut out);
-        assert_eq!(machine.table().get(liar.id).unwrap().contact.address, proven);
+        assert_eq!(
+            machine.table().get(liar.id).unwrap().contact.address,
+            proven
+        );
     }
 
     #[test]
     fn of_many_nodes_on_one_public_host_all_are_asked_a_few_at_a_time() {
         let id = |n: u64| NodeId::from_limbs([n << 32, 0, 0, 0]);
-        let there = (1..=20).map(|n| Contact::new(id(n), SocketAddr::from((VICTIM, 2000 + n as u16))));
+        let there =
+            (1..=20).map(|n| Contact::new(id(n), SocketAddr::from((VICTIM, 2000 + n as u16))));
         let referrer = Contact::new(id(1 << 20), SocketAddr::from(([203, 0, 113, 1], 4000)));
         let (mut machine, mut out) = answered_by(referrer, there.collect());
         let mut asked = alloc::collections::BTreeSet::new();
@@ -367,9 +397,14 @@ mod tests {
                             },
                         };
                         let rtt = None;
-                        coming.insert((at.monotonic + takes, id), Input::Response { id, response, rtt });
+                        coming.insert(
+                            (at.monotonic + takes, id),
+                            Input::Response { id, response, rtt },
+                        );
                     }
-                    Output::Event(Event::Closest(Finished { query, result, .. })) if query != QueryId(0) => {
+                    Output::Event(Event::Closest(Finished { query, result, .. }))
+                        if query != QueryId(0) =>
+                    {
                         let closest = result.expect("some node has answered").0;
                         assert!(closest.len() >= 20, "{} nodes, {query:?}", closest.len());
                         ended += 1;
@@ -378,7 +413,10 @@ mod tests {
                 }
             }
             let timer = machine.next_deadline();
-            let input = match coming.first_entry().filter(|answer| answer.key().0 <= timer) {
+            let input = match coming
+                .first_entry()
+                .filter(|answer| answer.key().0 <= timer)
+            {
                 Some(answer) => {
                     at.monotonic = answer.key().0;
                     answer.remove()

@@ -72,7 +72,10 @@ impl<A: Address> Kademlia<A> {
 
     /// A lookup of a random key of a bucket.
     pub(super) fn bucket_lookup(&mut self, bucket: u32) -> Lookup<A> {
-        let target = self.local_id().to_key().at(self.rng.distance_in_bucket(bucket));
+        let target = self
+            .local_id()
+            .to_key()
+            .at(self.rng.distance_in_bucket(bucket));
         self.node_lookup(target, MAINTENANCE_PARALLELISM)
             .without_path_check()
     }
@@ -111,7 +114,10 @@ impl<A: Address> Kademlia<A> {
         }
         // Contacts that failed once are being pinged. If all have failed, this node was offline, and they may be alive.
         let all_failed = self.table.contacts().all(|entry| entry.failures > 0);
-        let count = config.results.max(self.config.k).saturating_mul(SEEDS_PER_RESULT);
+        let count = config
+            .results
+            .max(self.config.k)
+            .saturating_mul(SEEDS_PER_RESULT);
         let known = self
             .table
             .closest(target, count, &mut self.scratch)

@@ -24,7 +24,10 @@ impl<A: Address> Kademlia<A> {
 
     pub(super) fn on_maintenance_timer(&mut self) {
         let now = self.now.monotonic;
-        if self.replication.poll_expiry(&self.config, &mut self.rng, now) {
+        if self
+            .replication
+            .poll_expiry(&self.config, &mut self.rng, now)
+        {
             self.fail_lost_operations();
             self.expire();
             // Checked periodically instead of at every PONG, because the first few readings may come from wrong clocks.
@@ -36,7 +39,10 @@ impl<A: Address> Kademlia<A> {
         if self.replication.poll_scan(&self.config, &mut self.rng, now) {
             self.continue_scan(true);
         }
-        if self.replication.poll_repair(&self.config, &mut self.rng, now) {
+        if self
+            .replication
+            .poll_repair(&self.config, &mut self.rng, now)
+        {
             self.repair();
         }
         if self
@@ -89,9 +95,13 @@ impl<A: Address> Kademlia<A> {
         if self.maintenance.poll_filled(&self.table, k) {
             self.repair_after_filling();
         }
-        if let Some(bucket) = self.maintenance.poll_lookup(self.now.monotonic, &self.table, k) {
+        if let Some(bucket) = self
+            .maintenance
+            .poll_lookup(self.now.monotonic, &self.table, k)
+        {
             self.stats.refreshes += 1;
-            let mut lookup = match bucket > 0 && first_sparse_bucket(&self.table, k) == Some(bucket) {
+            let mut lookup = match bucket > 0 && first_sparse_bucket(&self.table, k) == Some(bucket)
+            {
                 true => self.own_lookup(MAINTENANCE_PARALLELISM, Vec::new()),
                 false => self.bucket_lookup(bucket),
             };
@@ -115,8 +125,12 @@ impl<A: Address> Kademlia<A> {
 
     /// Only the next lookup waits: a repair follows at once if no bucket is left to fill.
     fn pause_after(&mut self, query: &Query<A>) {
-        self.maintenance
-            .pause(&self.config, &mut self.rng, self.now.monotonic, query.started);
+        self.maintenance.pause(
+            &self.config,
+            &mut self.rng,
+            self.now.monotonic,
+            query.started,
+        );
         if self.maintenance.poll_filled(&self.table, self.config.k) {
             self.repair_after_filling();
         }
@@ -127,8 +141,9 @@ impl<A: Address> Kademlia<A> {
     /// not send it, or they refused it.
     pub(super) fn retry_pings(&mut self, count: usize) {
         let stale_before = self.stale_before();
-        let is_stale =
-            |entry: &Entry<'_, A>| entry.last_seen < stale_before && !self.requests.is_probed(entry.contact);
+        let is_stale = |entry: &Entry<'_, A>| {
+            entry.last_seen < stale_before && !self.requests.is_probed(entry.contact)
+        };
         let mut stale: Vec<_> = self.table.contacts().filter(is_stale).collect();
         stale.sort_unstable_by_key(|entry| entry.last_seen);
         self.probe_all(contacts_of(stale.into_iter().take(count)));
@@ -139,7 +154,8 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn verify_small_table(&mut self) {
         if self.table.len() <= self.config.k && !self.client_mode {
             let is_idle = |entry: &Entry<'_, A>| {
-                entry.failures == 0 && self.now.monotonic.since(entry.last_seen) >= SMALL_NETWORK_IDLE_TIME
+                entry.failures == 0
+                    && self.now.monotonic.since(entry.last_seen) >= SMALL_NETWORK_IDLE_TIME
             };
             self.probe_all(contacts_of(self.table.contacts().filter(is_idle)));
         }
@@ -149,9 +165,12 @@ impl<A: Address> Kademlia<A> {
     /// few are known.
     fn check_clock(&mut self) {
         let count = self.clocks.take_pings();
-        let is_unread =
-            |entry: &Entry<'_, A>| entry.failures == 0 && !self.clocks.has_reading(entry.contact.id);
-        self.probe_all(contacts_of(self.table.contacts().filter(is_unread).take(count)));
+        let is_unread = |entry: &Entry<'_, A>| {
+            entry.failures == 0 && !self.clocks.has_reading(entry.contact.id)
+        };
+        self.probe_all(contacts_of(
+            self.table.contacts().filter(is_unread).take(count),
+        ));
         let offset = self.clocks.offset(self.now, self.table.len());
         if let Some(event) = self.clocks.check(offset) {
             self.emit(event);
@@ -165,6 +184,8 @@ impl<A: Address> Kademlia<A> {
     }
 }
 
-fn contacts_of<'a, A: Address + 'a>(entries: impl Iterator<Item = Entry<'a, A>>) -> Vec<Contact<A>> {
+fn contacts_of<'a, A: Address + 'a>(
+    entries: impl Iterator<Item = Entry<'a, A>>,
+) -> Vec<Contact<A>> {
     entries.map(|entry| entry.contact.clone()).collect()
 }

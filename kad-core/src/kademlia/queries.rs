@@ -13,10 +13,12 @@ use super::store::Purpose;
 use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::maintenance::first_sparse_bucket;
-use crate::query::{Bootstrap, FindNode, FindValueTask, Query, SingleRequest, StoreReason, StoreTask, Task};
+use crate::query::{
+    Bootstrap, FindNode, FindValueTask, Query, SingleRequest, StoreReason, StoreTask, Task,
+};
 use crate::raw::{
-    Command, Event, Finished, MAX_BULK, MAX_SEEDS, NetworkKind, Origin, QUERY_TIMEOUT, QueryStats, Read,
-    Request, StoreOp, Want,
+    Command, Event, Finished, MAX_BULK, MAX_SEEDS, NetworkKind, Origin, QUERY_TIMEOUT, QueryStats,
+    Read, Request, StoreOp, Want,
 };
 use crate::replication::replicas::Payload;
 use crate::replication::{AntiEntropy, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish};
@@ -52,7 +54,10 @@ impl<A: Address> Kademlia<A> {
             }
             Command::Locate { id } => {
                 let task = FindNode::with_peer_record(id.to_key());
-                (Task::FindNode(task), Some(self.lookup(id.to_key(), k, alpha)))
+                (
+                    Task::FindNode(task),
+                    Some(self.lookup(id.to_key(), k, alpha)),
+                )
             }
             Command::FindValue { key, kind, read } => {
                 let (task, lookup) = self.read(key, kind, read);
@@ -64,9 +69,16 @@ impl<A: Address> Kademlia<A> {
                 pin,
                 quorum,
             } => {
-                let lookup = self.write_lookup(record.key(), self.config.replicas(record.replicas()));
+                let lookup =
+                    self.write_lookup(record.key(), self.config.replicas(record.replicas()));
                 let policy = self.policy(usize::MAX, OFFER_THRESHOLD);
-                let task = StoreTask::new(record, expected, StoreReason::Publish { pin }, &policy, quorum);
+                let task = StoreTask::new(
+                    record,
+                    expected,
+                    StoreReason::Publish { pin },
+                    &policy,
+                    quorum,
+                );
                 (Task::Store(task), Some(lookup))
             }
             Command::StoreMany { records, pin } => {
@@ -93,7 +105,13 @@ impl<A: Address> Kademlia<A> {
             Command::QueryPeer { contact, target } => {
                 let peer_record = false;
                 (
-                    self.single(contact, Request::FindNode { target, peer_record }),
+                    self.single(
+                        contact,
+                        Request::FindNode {
+                            target,
+                            peer_record,
+                        },
+                    ),
                     None,
                 )
             }
@@ -120,7 +138,8 @@ impl<A: Address> Kademlia<A> {
     ) -> (Task<A>, Option<Lookup<A>>) {
         let mut payloads = payloads.take(MAX_BULK).peekable();
         let policy = self.policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
-        let (region, lookup) = self.bulk_lookup(payloads.peek().map_or_else(Key::default, Payload::key));
+        let (region, lookup) =
+            self.bulk_lookup(payloads.peek().map_or_else(Key::default, Payload::key));
         let task = Publish::for_application(region, payloads, pin, policy);
         (Task::Publish(task), Some(lookup))
     }
@@ -170,7 +189,9 @@ impl<A: Address> Kademlia<A> {
                     when,
                     is_first,
                 } => {
-                    let records = entries.iter().filter_map(|entry| entry.record.as_ref().ok());
+                    let records = entries
+                        .iter()
+                        .filter_map(|entry| entry.record.as_ref().ok());
                     let due = self.schedule_republish(when, records.map(|record| record.expiry()));
                     let origin = match is_first {
                         true => Origin::Pin { due },
@@ -179,7 +200,8 @@ impl<A: Address> Kademlia<A> {
                     self.ask_store(Purpose::Query(handle), StoreOp::Put { entries, origin });
                 }
                 QueryAction::Reschedule { values, when } => {
-                    let due = self.schedule_republish(when, values.iter().map(|(_, expiry)| *expiry));
+                    let due =
+                        self.schedule_republish(when, values.iter().map(|(_, expiry)| *expiry));
                     self.ask_store(Purpose::Query(handle), StoreOp::Reschedule { values, due });
                 }
                 QueryAction::PutOthers { entries, from } => {
@@ -280,7 +302,8 @@ impl<A: Address> Kademlia<A> {
             // Requests that are queued for the uplink have their own deadline.
             query.timeout_from = now;
         }
-        self.timers.set(Timer::Query(handle), query.next_deadline(now));
+        self.timers
+            .set(Timer::Query(handle), query.next_deadline(now));
         if let Some(lookup) = &mut query.lookup {
             lookup.resume();
         }
@@ -342,7 +365,11 @@ impl<A: Address> Kademlia<A> {
         };
         match (
             query.is_reported,
-            query.event(self.table.len(), self.count_storing_nodes(), self.now.monotonic),
+            query.event(
+                self.table.len(),
+                self.count_storing_nodes(),
+                self.now.monotonic,
+            ),
         ) {
             (false, Some(event)) => self.emit(event),
             (true, Some(Event::Stored(finished))) if finished.result.is_ok() => {
@@ -390,7 +417,11 @@ impl<A: Address> Kademlia<A> {
 fn too_many<A>(query: QueryId, command: &Command<A>) -> Event<A> {
     fn refused<T>(query: QueryId) -> Finished<T> {
         let (result, stats) = (Err(QueryError::TooMany), QueryStats::default());
-        Finished { query, result, stats }
+        Finished {
+            query,
+            result,
+            stats,
+        }
     }
     match command {
         Command::FindNode { .. } => Event::Closest(refused(query)),

@@ -81,7 +81,9 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn repair_after_filling(&mut self) {
-        if self.replication.is_repair_requested || self.holder_id().is_some() && !self.table.is_empty() {
+        if self.replication.is_repair_requested
+            || self.holder_id().is_some() && !self.table.is_empty()
+        {
             self.repair_after(Duration::ZERO);
         }
     }
@@ -100,7 +102,8 @@ impl<A: Address> Kademlia<A> {
 
     /// Whether any contact may hold records of this node. In a larger network, contacts change all the time.
     fn is_small_own_network(&self) -> bool {
-        self.config.network_kind == NetworkKind::Own && self.table.len() < holders::reach(self.config.k)
+        self.config.network_kind == NetworkKind::Own
+            && self.table.len() < holders::reach(self.config.k)
     }
 
     /// The first half of a repair has ended.

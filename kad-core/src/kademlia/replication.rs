@@ -9,11 +9,12 @@ use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::query::{FindValueTask, StoreReason, StoreTask, Task};
 use crate::raw::{
-    Due, DueRecord, Event, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Pinned, Prefix, Read, StoreEntry, StoreOp,
+    Due, DueRecord, Event, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Pinned, Prefix, Read, StoreEntry,
+    StoreOp,
 };
 use crate::replication::{
-    MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish, URGENT_LIFETIME,
-    max_due_time,
+    MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish,
+    URGENT_LIFETIME, max_due_time,
 };
 use crate::task::{NextRepublish, record_query};
 use crate::{Address, Duration, Key, Kind, Record, UnixTime, holders};
@@ -73,7 +74,10 @@ impl<A: Address> Kademlia<A> {
 
     /// How many more queries may republish records of this node at the same time.
     fn republish_capacity(&self) -> usize {
-        let running = self.queries.values().filter(|query| query.is_republishing());
+        let running = self
+            .queries
+            .values()
+            .filter(|query| query.is_republishing());
         MAX_REPUBLISHED_REGIONS.saturating_sub(running.count())
     }
 
@@ -82,10 +86,14 @@ impl<A: Address> Kademlia<A> {
     fn republish(&mut self, record: Pinned) {
         let (key, now, capacity) = (record.key(), self.now.unix, self.republish_capacity());
         let tasks = || self.queries.values().map(|query| &query.task);
-        if capacity == 0 || tasks().any(|task| matches!(task, Task::Store(task) if task.republishes(key))) {
+        if capacity == 0
+            || tasks().any(|task| matches!(task, Task::Store(task) if task.republishes(key)))
+        {
             return;
         }
-        if capacity == 1 || tasks().any(|task| matches!(task, Task::Publish(task) if task.republishes(key))) {
+        if capacity == 1
+            || tasks().any(|task| matches!(task, Task::Publish(task) if task.republishes(key)))
+        {
             if let Pinned::Record(record) = record
                 && record.expiry() <= now + URGENT_LIFETIME
             {
@@ -175,14 +183,20 @@ impl<A: Address> Kademlia<A> {
     /// The region of a key, and a lookup of its nodes for a write of the application.
     pub(super) fn bulk_lookup(&mut self, key: Key) -> (Prefix, Lookup<A>) {
         let (region, target) = self.region_and_target(key);
-        (region, self.write_lookup(target, holders::reach(self.config.k)))
+        (
+            region,
+            self.write_lookup(target, holders::reach(self.config.k)),
+        )
     }
 
     /// The region of a key, and a random target in it that an attacker cannot predict. The target is near the key: if
     /// the region has more nodes than expected, its lookup finds those around the key.
     fn region_and_target(&mut self, key: Key) -> (Prefix, Key) {
         let region = self.region_of(key);
-        let near = Prefix::new(key.to_limbs()[0], region.len().saturating_add(EXTRA_PREFIX_BITS));
+        let near = Prefix::new(
+            key.to_limbs()[0],
+            region.len().saturating_add(EXTRA_PREFIX_BITS),
+        );
         (region, self.rng.key_in(near))
     }
 

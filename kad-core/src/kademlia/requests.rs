@@ -6,8 +6,12 @@ use super::Kademlia;
 use crate::lookup::Referrers;
 use crate::outcome::RequestOutcome;
 use crate::query::Query;
-use crate::raw::{Difference, Event, Failure, Found, Output, Rejection, Request, RequestId, Response};
-use crate::requests::{Direction, PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator};
+use crate::raw::{
+    Difference, Event, Failure, Found, Output, Rejection, Request, RequestId, Response,
+};
+use crate::requests::{
+    Direction, PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator,
+};
 use crate::slab::Handle;
 use crate::task::InvalidResponse;
 use crate::timers::Timer;
@@ -32,7 +36,10 @@ impl<A: Address> Kademlia<A> {
         // A short timeout saves time only if lookups use the contact or wait for it, and costs a busy peer its entry.
         let is_in_use = || match known.as_ref().filter(|entry| *entry.contact == contact) {
             Some(entry) => entry.failures == 0,
-            None => self.requests.values().any(|request| request.contact == contact),
+            None => self
+                .requests
+                .values()
+                .any(|request| request.contact == contact),
         };
         if query.is_none() && !is_in_use() {
             deadlines = deadlines.failing_after(config.initial);
@@ -87,7 +94,12 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    pub(super) fn on_response(&mut self, handle: Handle, response: Response<A>, rtt: Option<Duration>) {
+    pub(super) fn on_response(
+        &mut self,
+        handle: Handle,
+        response: Response<A>,
+        rtt: Option<Duration>,
+    ) {
         let Some(request) = self.take_request(handle) else {
             self.stats.unexpected_responses += 1;
             return;
@@ -124,14 +136,24 @@ impl<A: Address> Kademlia<A> {
             self.timeouts
                 .sample_large_read(now.since(request.sent), value_bytes(&response));
         } else if !request.kind.waits_for_disk() {
-            let expected = TimeoutEstimator::expected(self.table.get(from.id).as_ref(), request.sent);
+            let expected =
+                TimeoutEstimator::expected(self.table.get(from.id).as_ref(), request.sent);
             let elapsed = now.since(request.sent);
             self.timeouts.sample(elapsed, expected);
             if let Some(expected) = expected {
-                self.timeouts.sample_peak(elapsed.saturating_sub(expected), now);
+                self.timeouts
+                    .sample_peak(elapsed.saturating_sub(expected), now);
             }
         }
-        if !request.is_to_client && !matches!(request.kind, RequestKind::Compare { is_shared: true, .. }) {
+        if !request.is_to_client
+            && !matches!(
+                request.kind,
+                RequestKind::Compare {
+                    is_shared: true,
+                    ..
+                }
+            )
+        {
             self.track_storing_node(from, &response);
         }
         if let Response::Rejected(reason) = response {
@@ -174,8 +196,12 @@ impl<A: Address> Kademlia<A> {
             && let Some(query) = self.queries.get_mut(handle)
         {
             let is_alive = |contact: &Contact<A>| {
-                let failed = self.table.get(contact.id).filter(|entry| entry.failures > 0);
-                failed.is_none_or(|entry| entry.contact != contact) && !self.liveness.is_down(contact, now)
+                let failed = self
+                    .table
+                    .get(contact.id)
+                    .filter(|entry| entry.failures > 0);
+                failed.is_none_or(|entry| entry.contact != contact)
+                    && !self.liveness.is_down(contact, now)
             };
             let contacts = match &response {
                 Response::Nodes { closer, .. } => closer.len(),
@@ -252,7 +278,11 @@ impl<A: Address> Kademlia<A> {
         {
             query.last_error = end.error();
             if let Some(trace) = query.trace() {
-                trace.on_ended(request, RequestOutcome::Failed(end.failure()), self.now.monotonic);
+                trace.on_ended(
+                    request,
+                    RequestOutcome::Failed(end.failure()),
+                    self.now.monotonic,
+                );
             }
             query.stats.failures += u32::from(is_first);
             if matches!(
@@ -268,7 +298,10 @@ impl<A: Address> Kademlia<A> {
         if end == RequestEnd::TimedOut && request.is_probe() {
             // The peer will hardly answer the requests of queries either. The second PING, which decides whether it stays
             // in the table, continues.
-            for handle in self.requests.to(&request.contact, |other| !other.is_probe()) {
+            for handle in self
+                .requests
+                .to(&request.contact, |other| !other.is_probe())
+            {
                 if self.is_replaceable(handle) {
                     self.end_request(handle, RequestEnd::Late);
                 }

@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use super::store::{Deferred, Purpose};
 use crate::raw::{
-    Event, Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output, Rejection, ReplyId, Request,
-    Response, Segment, Source, Space, StoreOp, StoreReply, Want,
+    Event, Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output, Rejection, ReplyId,
+    Request, Response, Segment, Source, Space, StoreOp, StoreReply, Want,
 };
 use crate::table::Entry;
 use crate::task::record_query;
@@ -47,17 +47,35 @@ impl<A: Address> Kademlia<A> {
                 );
             }
             // If the store is busy, contacts alone are better than nothing.
-            Request::FindNode { target, peer_record } if !peer_record || self.is_store_busy() => {
+            Request::FindNode {
+                target,
+                peer_record,
+            } if !peer_record || self.is_store_busy() => {
                 let (closer, peer_record) = (self.closer(target, &from), None);
-                return self.respond(reply_to, Response::Nodes { closer, peer_record });
+                return self.respond(
+                    reply_to,
+                    Response::Nodes {
+                        closer,
+                        peer_record,
+                    },
+                );
             }
             Request::FindNode { target, .. } => {
                 let query = record_query(target, Kind::Mutable);
                 (Deferred::FindNode(target), StoreOp::Get { query })
             }
-            Request::FindValue(query) if query.want == Want::Replica && !self.may_forward(query.key) => {
+            Request::FindValue(query)
+                if query.want == Want::Replica && !self.may_forward(query.key) =>
+            {
                 let (found, next, closer) = (Vec::new(), None, Vec::new());
-                return self.respond(reply_to, Response::Values { found, next, closer });
+                return self.respond(
+                    reply_to,
+                    Response::Values {
+                        found,
+                        next,
+                        closer,
+                    },
+                );
             }
             Request::FindValue(query) => (Deferred::FindValue(query), StoreOp::Get { query }),
             Request::Space | Request::Forget { .. } => {
@@ -82,7 +100,9 @@ impl<A: Address> Kademlia<A> {
 
     /// Whether a value may be sent to a node that was offered it, which uses up credit.
     fn may_forward(&mut self, key: Key) -> bool {
-        self.forwarding.as_mut().is_some_and(|credit| credit.take(key))
+        self.forwarding
+            .as_mut()
+            .is_some_and(|credit| credit.take(key))
     }
 
     /// The response to a request for which the store has replied.
@@ -110,14 +130,23 @@ impl<A: Address> Kademlia<A> {
                     (Kind::Immutable, Some(Found::Record(_))) => Vec::new(),
                     _ => self.closer(query.key, from),
                 };
-                Response::Values { found, next, closer }
+                Response::Values {
+                    found,
+                    next,
+                    closer,
+                }
             }
             (Deferred::Store(pending), reply) => self.on_stored(from, pending, &reply),
-            (Deferred::Compare, StoreReply::Compared(differences)) => Response::Compared { differences },
+            (Deferred::Compare, StoreReply::Compared(differences)) => {
+                Response::Compared { differences }
+            }
             (Deferred::Fetch, StoreReply::Fetched { records, .. }) => Response::Fetched { records },
             (Deferred::Space, StoreReply::Space(free)) => {
                 let storing_nodes = u8::try_from(self.count_storing_nodes()).unwrap_or(u8::MAX);
-                Response::Space(Space { free, storing_nodes })
+                Response::Space(Space {
+                    free,
+                    storing_nodes,
+                })
             }
             (Deferred::FindValue(_) | Deferred::Compare | Deferred::Fetch | Deferred::Space, _) => {
                 self.reject(Rejection::Busy)
@@ -143,7 +172,8 @@ impl<A: Address> Kademlia<A> {
         let mut closest = closest.filter(is_useful).take(count);
         // Sorted on the stack, so that a response takes one allocation. The sort is stable: contacts without a
         // round-trip time stay in the order of distance.
-        let mut closest: [Option<Entry<'_, A>>; MAX_CLOSER] = core::array::from_fn(|_| closest.next());
+        let mut closest: [Option<Entry<'_, A>>; MAX_CLOSER] =
+            core::array::from_fn(|_| closest.next());
         let rtt = |entry: &Option<Entry<'_, A>>| entry.as_ref()?.rtt;
         closest.sort_by_key(|entry| rtt(entry).unwrap_or(Duration::MAX));
         let mut closer = Vec::with_capacity(count);

@@ -4,7 +4,8 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::raw::{
-    FindValue, Origin, Output, QUERY_TIMEOUT, ReplyId, Slot, Source, StoreEntry, StoreId, StoreOp, StoreReply,
+    FindValue, Origin, Output, QUERY_TIMEOUT, ReplyId, Slot, Source, StoreEntry, StoreId, StoreOp,
+    StoreReply,
 };
 use crate::slab::Handle;
 use crate::{Address, Contact, Instant, Key, Verdict};

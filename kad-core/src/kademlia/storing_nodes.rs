@@ -54,7 +54,8 @@ impl<A: Address> Kademlia<A> {
 
     fn count_answering(&self) -> usize {
         let all = self.storing_nodes().iter();
-        all.filter(|node| self.is_answering(node.contact.id)).count()
+        all.filter(|node| self.is_answering(node.contact.id))
+            .count()
     }
 
     /// The number of storing nodes, this one included. A node that stores nothing is not notified when a machine
@@ -85,14 +86,18 @@ impl<A: Address> Kademlia<A> {
             Response::Space(_) | Response::Compared { .. } => true,
             _ => false,
         };
-        if self.storing_nodes.on_response(from, is_storing, self.now.unix) {
+        if self
+            .storing_nodes
+            .on_response(from, is_storing, self.now.unix)
+        {
             self.emit(Event::StoringNodesChanged);
         }
         if let Response::Space(space) = response {
             // The greatest number holds until its peer fails or reports another one.
             let count = usize::from(space.storing_nodes);
-            let holds =
-                |(most, peer): (usize, NodeId)| most >= count && peer != from.id && self.is_answering(peer);
+            let holds = |(most, peer): (usize, NodeId)| {
+                most >= count && peer != from.id && self.is_answering(peer)
+            };
             if !self.storing_nodes.reported().is_some_and(holds) {
                 self.storing_nodes.set_reported(count, from.id);
             }

@@ -53,11 +53,13 @@ impl<A: Address> Kademlia<A> {
         }
         request.last_progress = now;
         self.uplink_busy_until = now + UPLINK_BUSY_TIME;
-        self.timers.set(Timer::Request(handle), request.next_deadline());
+        self.timers
+            .set(Timer::Request(handle), request.next_deadline());
         if let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) {
             query.timeout_from = now;
             if query.is_large_read() {
-                self.timeouts.on_large_read_progress(now.since(request.sent));
+                self.timeouts
+                    .on_large_read_progress(now.since(request.sent));
             }
             if !sent && before == RequestState::Abandoned {
                 // The uplink was slow and not the peer, so the query waits for the response again.
@@ -65,8 +67,12 @@ impl<A: Address> Kademlia<A> {
             }
         }
         let (peer, was_unresponsive) = (request.contact.id, request.was_unresponsive);
-        if sent && before != RequestState::Sending && request.kind.transfer() == Some(Direction::FromPeer) {
-            self.requests.on_transfer_progress(peer, Direction::FromPeer, now);
+        if sent
+            && before != RequestState::Sending
+            && request.kind.transfer() == Some(Direction::FromPeer)
+        {
+            self.requests
+                .on_transfer_progress(peer, Direction::FromPeer, now);
         }
         if was_unresponsive && !sent && before != RequestState::Sending {
             // Another peer is asked at once, as if the request had not been queued.
@@ -123,9 +129,13 @@ impl<A: Address> Kademlia<A> {
     fn on_late(&mut self, handle: Handle) {
         let now = self.now.monotonic;
         let request = &self.requests[handle];
-        let (contact, kind, was_unresponsive) =
-            (request.contact.clone(), request.kind, request.was_unresponsive);
-        let is_excused = kind.waits_for_disk() && self.is_delay_local(request) || self.is_arriving(request);
+        let (contact, kind, was_unresponsive) = (
+            request.contact.clone(),
+            request.kind,
+            request.was_unresponsive,
+        );
+        let is_excused =
+            kind.waits_for_disk() && self.is_delay_local(request) || self.is_arriving(request);
         if is_excused && !was_unresponsive {
             self.requests[handle].deadlines.hedge = extended(now.since(request.sent));
             return self.set_request_timer(handle);
@@ -134,7 +144,11 @@ impl<A: Address> Kademlia<A> {
         self.set_request_timer(handle);
         if kind == RequestKind::Ping {
             // A late PING alone says little, but it is the second late response.
-            if !self.requests.to(&contact, PendingRequest::is_hedged).is_empty() {
+            if !self
+                .requests
+                .to(&contact, PendingRequest::is_hedged)
+                .is_empty()
+            {
                 self.mark_unresponsive(&contact);
             }
         } else if !was_unresponsive
@@ -212,8 +226,9 @@ impl<A: Address> Kademlia<A> {
     fn may_abandon(&self, handle: Handle) -> bool {
         self.requests.get(handle).is_some_and(|request| {
             let query = request.query.and_then(|query| self.queries.get(query));
-            query.is_some_and(|query| query.lookup.is_some() && query.can_replace_peer(request.contact.id))
-                && !self.is_delay_local(request)
+            query.is_some_and(|query| {
+                query.lookup.is_some() && query.can_replace_peer(request.contact.id)
+            }) && !self.is_delay_local(request)
         })
     }
 
@@ -263,8 +278,10 @@ impl<A: Address> Kademlia<A> {
             let request = &mut self.requests[handle];
             request.state = RequestState::Abandoned;
             let earliest = self.now.monotonic.after(Duration::ZERO);
-            self.timers
-                .set(Timer::Request(handle), request.next_deadline().max(earliest));
+            self.timers.set(
+                Timer::Request(handle),
+                request.next_deadline().max(earliest),
+            );
         } else {
             self.end_request(handle, RequestEnd::Cancelled);
         }

@@ -12,7 +12,9 @@ pub(crate) struct Referrers([Option<NonZeroU64>; 3]);
 impl Referrers {
     /// A peer at this address, which the transport has proven.
     pub(super) fn peer<A: Address>(at: &A) -> Self {
-        let group = at.groups().and_then(|groups| NonZeroU64::new(groups.narrow));
+        let group = at
+            .groups()
+            .and_then(|groups| NonZeroU64::new(groups.narrow));
         Self([group, None, None])
     }
 
@@ -42,6 +44,7 @@ impl Referrers {
     /// The groups; a single `None` if there are none.
     pub(crate) fn each(self) -> impl Iterator<Item = Option<NonZeroU64>> {
         let own = self.is_empty().then_some(None);
-        own.into_iter().chain(self.0.into_iter().flatten().map(Some))
+        own.into_iter()
+            .chain(self.0.into_iter().flatten().map(Some))
     }
 }

@@ -84,7 +84,9 @@ impl<A: PartialEq> Candidate<A> {
         let mut known = self.addresses.iter_mut().flatten();
         if let Some((_, others)) = known.find(|(known, _)| *known == address) {
             others.add(referrers);
-        } else if !has_added && let Some(free) = self.addresses.iter_mut().find(|entry| entry.is_none()) {
+        } else if !has_added
+            && let Some(free) = self.addresses.iter_mut().find(|entry| entry.is_none())
+        {
             *free = Some((address, referrers));
         }
     }
@@ -102,7 +104,10 @@ impl<A: PartialEq> Candidate<A> {
     /// Neither does a candidate with a further address to try, or a peer could hide an honest node among its own ids.
     fn ranked_address(&self) -> Option<&A> {
         let is_proven = matches!(self.state, State::Answered | State::Refused);
-        let has_other = matches!(self.addresses.get(usize::from(self.in_use) + 1), Some(Some(_)));
+        let has_other = matches!(
+            self.addresses.get(usize::from(self.in_use) + 1),
+            Some(Some(_))
+        );
         let (address, _) = self.address()?;
         (is_proven || !self.state.is_out() && !has_other).then_some(address)
     }
@@ -164,7 +169,9 @@ impl<A: Address> Shortlist<A> {
     fn search(&self, id: NodeId) -> Result<usize, usize> {
         let distance = id.distance(self.target);
         if self.is_reordered {
-            let index = self.iter().position(|candidate| candidate.distance == distance);
+            let index = self
+                .iter()
+                .position(|candidate| candidate.distance == distance);
             return index.ok_or(self.candidates.len());
         }
         self.candidates
@@ -218,7 +225,11 @@ impl<A: Address> Shortlist<A> {
 
     /// The distance of the closest candidate of a path that has not failed.
     pub(super) fn closest_on(&self, path: u8) -> Option<Distance> {
-        Some(self.live().find(|candidate| candidate.path == path)?.distance)
+        Some(
+            self.live()
+                .find(|candidate| candidate.path == path)?
+                .distance,
+        )
     }
 
     /// Drops the untried candidates, except among the closest `keep`.
@@ -245,7 +256,13 @@ impl<A: Address> Shortlist<A> {
     }
 
     /// Adds a contact, or an address of a known one.
-    pub(super) fn insert(&mut self, contact: Contact<A>, referrers: Referrers, path: u8, hint: Hint) {
+    pub(super) fn insert(
+        &mut self,
+        contact: Contact<A>,
+        referrers: Referrers,
+        path: u8,
+        hint: Hint,
+    ) {
         if contact.id == self.local {
             return;
         }
@@ -258,7 +275,10 @@ impl<A: Address> Shortlist<A> {
                     if candidate.address().is_some() {
                         candidate.state = State::New;
                     }
-                } else if !matches!(candidate.state, State::Answered | State::Refused | State::Failed) {
+                } else if !matches!(
+                    candidate.state,
+                    State::Answered | State::Refused | State::Failed
+                ) {
                     candidate.add_address(contact.address, referrers);
                     candidate.hint.rtt = candidate.hint.rtt.min(hint.rtt);
                 }

@@ -84,7 +84,11 @@ fn wrong_addresses_from_one_host_do_not_displace_the_right_one() {
             SocketAddr::from(([66, host, 0, 1], 2000 + id)),
         )
     };
-    let (liars, honest, target) = ([peer(11, 1), peer(12, 1), peer(13, 1)], peer(14, 2), peer(1, 3));
+    let (liars, honest, target) = (
+        [peer(11, 1), peer(12, 1), peer(13, 1)],
+        peer(14, 2),
+        peer(1, 3),
+    );
     let seeds = liars.into_iter().chain([honest]).map(Seed::from);
     let mut lookup = Lookup::new(LOCAL, TARGET, LookupConfig::new(20, 4), seeds);
     while let Step::Ask(_) = lookup.next() {}
@@ -161,7 +165,10 @@ fn a_slow_request_is_hedged_and_its_response_still_counts() {
         answer(&mut lookup, id, 0..0);
     }
     assert_eq!(lookup.next(), Step::Done);
-    assert_eq!(lookup.results().collect::<Vec<_>>(), [node(2), node(3), node(4)]);
+    assert_eq!(
+        lookup.results().collect::<Vec<_>>(),
+        [node(2), node(3), node(4)]
+    );
 }
 
 #[test]
@@ -171,7 +178,10 @@ fn a_slow_peer_counts_among_the_closest_but_not_among_those_in_time() {
     lookup.on_late(node(2).id);
     let closest = |lookup: &Lookup<u32>, n| {
         let id = node(n).id;
-        (lookup.is_among_closest(id), lookup.is_among_closest_in_time(id))
+        (
+            lookup.is_among_closest(id),
+            lookup.is_among_closest_in_time(id),
+        )
     };
     assert_eq!(closest(&lookup, 3), (true, true));
     assert_eq!(closest(&lookup, 4), (false, true));
@@ -304,7 +314,10 @@ fn a_lookup_with_sparse_results_opens_paths_until_one_finds_closer_nodes() {
     );
     let mut lookup = with_path_check(MAX_PATHS);
     let all = run_among_liars(&mut lookup, honest);
-    assert_eq!(lookup.results().collect::<Vec<_>>(), [10, 20, 30, 40].map(far));
+    assert_eq!(
+        lookup.results().collect::<Vec<_>>(),
+        [10, 20, 30, 40].map(far)
+    );
     assert!(all.contains(&1005));
     let once: BTreeSet<u64> = all.iter().copied().collect();
     assert_eq!(once.len(), all.len(), "no peer is asked twice");
@@ -479,7 +492,9 @@ impl World {
                     in_flight.push(contact.id);
                     continue;
                 }
-                Step::Wait => prop_assert!(!in_flight.is_empty(), "waits without a request in flight"),
+                Step::Wait => {
+                    prop_assert!(!in_flight.is_empty(), "waits without a request in flight")
+                }
                 Step::Done => break,
             }
             let roll = usize::from(self.rolls[step % self.rolls.len()]);
@@ -493,8 +508,12 @@ impl World {
                 .position(|known| *known == id)
                 .map(|place| self.fates[place])
             {
-                Some(0) => lookup.on_response(&contact(&id), alive.iter().take(self.k).map(contact)),
-                Some(2) => lookup.on_response(&contact(&id), self.liars_answer(roll, id).into_iter()),
+                Some(0) => {
+                    lookup.on_response(&contact(&id), alive.iter().take(self.k).map(contact))
+                }
+                Some(2) => {
+                    lookup.on_response(&contact(&id), self.liars_answer(roll, id).into_iter())
+                }
                 _ => lookup.on_failure(id),
             }
         }

@@ -143,7 +143,8 @@ impl Client {
             k: LOOKUP_RESULTS,
             ..Parameters::default()
         });
-        (config.client_mode, config.stores, config.refresh_interval) = (true, false, REFRESH_INTERVAL);
+        (config.client_mode, config.stores, config.refresh_interval) =
+            (true, false, REFRESH_INTERVAL);
         let random = Key::from_bytes(*blake3::keyed_hash(&secret, b"id").as_bytes());
         let (id, seed) = (Id::of_key(random), random.to_limbs()[3]);
         Self {
@@ -162,7 +163,11 @@ impl Client {
 
     /// The addresses of the contacts, for [`bootstrap`](Self::bootstrap) after a restart.
     pub fn contacts(&self) -> impl Iterator<Item = SocketAddr> {
-        let alive = self.core.table().contacts().filter(|entry| entry.failures == 0);
+        let alive = self
+            .core
+            .table()
+            .contacts()
+            .filter(|entry| entry.failures == 0);
         alive.map(|entry| entry.contact.address)
     }
 
@@ -240,8 +245,9 @@ impl Client {
 
     /// Handles the time of [`poll_timeout`](Self::poll_timeout).
     pub fn handle_timeout(&mut self, now: Now) {
-        let is_due =
-            |_: &_, transaction: &mut Transaction| transaction.due().is_some_and(|due| due <= now.monotonic);
+        let is_due = |_: &_, transaction: &mut Transaction| {
+            transaction.due().is_some_and(|due| due <= now.monotonic)
+        };
         for (id, mut transaction) in self.transactions.extract_if(.., is_due).collect::<Vec<_>>() {
             if let Timer::Retransmit(_) = transaction.timer {
                 transaction.timer = Timer::Expire(now.monotonic + RETRANSMIT_DELAY);
@@ -306,9 +312,12 @@ impl Client {
     fn advance(&mut self, now: Now) {
         while let Some(output) = self.outbox.pop() {
             match output {
-                crate::raw::Output::Request { id, to, request } => self.on_request(now, id, to, &request),
+                crate::raw::Output::Request { id, to, request } => {
+                    self.on_request(now, id, to, &request)
+                }
                 crate::raw::Output::Cancel { id } => {
-                    let is_cancelled = |timer| matches!(timer, Timer::Core(request, _) if request == id);
+                    let is_cancelled =
+                        |timer| matches!(timer, Timer::Core(request, _) if request == id);
                     self.transactions
                         .retain(|_, transaction| !is_cancelled(transaction.timer));
                 }
@@ -327,11 +336,15 @@ impl Client {
         }
         let has_contacts = self.contacts().nth(BOOTSTRAP_CONTACTS - 1).is_some();
         let is_complete = |id: &OperationId, operation: &mut Operation| {
-            let is_awaited = |sent: &Transaction| sent.operation == Some(*id) && sent.due().is_some();
+            let is_awaited =
+                |sent: &Transaction| sent.operation == Some(*id) && sent.due().is_some();
             operation.queries.is_empty() && !self.transactions.values().any(is_awaited)
                 || operation.is_bootstrap && has_contacts && !operation.answers.is_empty()
         };
-        for (id, Operation { answers, .. }) in self.operations.extract_if(.., is_complete).collect::<Vec<_>>()
+        for (id, Operation { answers, .. }) in self
+            .operations
+            .extract_if(.., is_complete)
+            .collect::<Vec<_>>()
         {
             // Some nodes refuse ids that do not belong to the external address (BEP 42).
             if let Some(address) = Answer::observed_by_most(&answers) {
@@ -353,7 +366,10 @@ impl Client {
                     Some((id, operation)) => {
                         operation.sent += 1;
                         let query = operation.lookup.clone();
-                        (query.filter(|_| operation.sent <= MAX_LOOKUP_QUERIES), Some(*id))
+                        (
+                            query.filter(|_| operation.sent <= MAX_LOOKUP_QUERIES),
+                            Some(*id),
+                        )
                     }
                     // Bucket refreshes would ask a thousand nodes after each start.
                     None => (None, None),
@@ -415,16 +431,23 @@ impl Client {
         } else {
             self.scope
         };
-        let is_usable = |address: &SocketAddr| scope.admits(*address) && address.is_ipv4() == from.is_ipv4();
+        let is_usable =
+            |address: &SocketAddr| scope.admits(*address) && address.is_ipv4() == from.is_ipv4();
         response.peers.retain(is_usable);
         response.peers.sort_unstable();
         response.peers.dedup();
         // Otherwise a host could return itself under ever closer ids, with made-up nodes each time.
-        let operation = transaction.operation.and_then(|id| self.operations.get(&id));
+        let operation = transaction
+            .operation
+            .and_then(|id| self.operations.get(&id));
         let has_answered = operation.is_some_and(|operation| operation.answer_of(from).is_some());
         let mut closer: Vec<Contact<SocketAddr>> = Vec::new();
         for &(id, address) in response.nodes.iter().filter(|_| !has_answered) {
-            if is_usable(&address) && !closer.iter().any(|other| is_same_host(other.address, address)) {
+            if is_usable(&address)
+                && !closer
+                    .iter()
+                    .any(|other| is_same_host(other.address, address))
+            {
                 closer.push(Contact::new(id.to_node_id(), address));
             }
         }
@@ -440,7 +463,10 @@ impl Client {
             // Only the state machine adds contacts, once they have answered it.
             closer.truncate(CONTACTS_PER_RESPONDER);
             closer.push(Contact::new(id.to_node_id(), from));
-            let ping = |contact| self.core.query(now, Command::Ping { contact }, &mut self.outbox);
+            let ping = |contact| {
+                self.core
+                    .query(now, Command::Ping { contact }, &mut self.outbox)
+            };
             pings.extend(closer.into_iter().map(ping));
         }
         let Some(id) = response.id else { return };
@@ -454,7 +480,9 @@ impl Client {
         };
         for (id, operation) in &mut self.operations {
             // Concurrent lookups of one target share their answers.
-            if transaction.operation == Some(*id) || operation.lookup.as_ref() == Some(&transaction.query) {
+            if transaction.operation == Some(*id)
+                || operation.lookup.as_ref() == Some(&transaction.query)
+            {
                 operation.add(answer.clone(), transaction.query.target());
                 operation.queries.append(&mut pings);
             }
@@ -489,7 +517,8 @@ impl Operation {
 
     /// Adds an answer. A host has one answer, however many ids it uses.
     fn add(&mut self, answer: Answer, target: Option<Id>) {
-        let distance = |answer: &Answer| target.map(|target| target.to_key().distance(answer.id.to_key()));
+        let distance =
+            |answer: &Answer| target.map(|target| target.to_key().distance(answer.id.to_key()));
         match self.answer_of(answer.address) {
             Some(same) if distance(&self.answers[same]) <= distance(&answer) => return,
             Some(same) => self.answers[same] = answer,

@@ -46,7 +46,8 @@ impl Id {
                 CRC32C.checksum(&masked.to_be_bytes())
             }
             IpAddr::V6(v6) => {
-                let masked = (v6.to_bits() >> 64) as u64 & 0x0103_070f_1f3f_7fff | u64::from(random) << 61;
+                let masked =
+                    (v6.to_bits() >> 64) as u64 & 0x0103_070f_1f3f_7fff | u64::from(random) << 61;
                 CRC32C.checksum(&masked.to_be_bytes())
             }
         };
@@ -93,7 +94,11 @@ mod tests {
             let (ip, mut random) = (ip.parse().unwrap(), Id([0; 20]));
             random.0[19] = last;
             let id = random.for_address(ip);
-            assert_eq!((&id.0[..3], &id.0[3..]), (&prefix[..], &random.0[3..]), "{ip}");
+            assert_eq!(
+                (&id.0[..3], &id.0[3..]),
+                (&prefix[..], &random.0[3..]),
+                "{ip}"
+            );
             assert!(id.is_valid_at(ip) && !random.is_valid_at(ip));
             assert!(random.is_valid_at("192.168.1.7".parse().unwrap()));
         }

@@ -186,8 +186,9 @@ mod tests {
             };
             let expected = Item::target_of(&key, salt);
             assert_eq!(expected.to_string(), target);
-            let verify =
-                |target, value, seq| Item::verify(target, string(value), Some(signed(seq))).is_some();
+            let verify = |target, value, seq| {
+                Item::verify(target, string(value), Some(signed(seq))).is_some()
+            };
             assert!(verify(expected, b"Hello World!", 1));
             assert!(!verify(expected, b"Hello World!", 2));
             assert!(!verify(expected, b"Hello World?", 1));

@@ -57,7 +57,9 @@ impl Query {
     pub(super) fn target(&self) -> Option<Id> {
         match self {
             Self::Ping => None,
-            Self::FindNode(target) | Self::GetPeers(target) | Self::Get { target, .. } => Some(*target),
+            Self::FindNode(target) | Self::GetPeers(target) | Self::Get { target, .. } => {
+                Some(*target)
+            }
             Self::Announce { info_hash, .. } => Some(*info_hash),
             Self::Put { item, .. } => Some(item.target()),
         }
@@ -107,7 +109,8 @@ impl Query {
                         ("seq", integer(signed.seq)),
                         ("sig", string(&signed.signature)),
                     ]);
-                    arguments.extend((!signed.salt.is_empty()).then(|| ("salt", string(&signed.salt))));
+                    arguments
+                        .extend((!signed.salt.is_empty()).then(|| ("salt", string(&signed.salt))));
                 }
                 "put"
             }
@@ -183,7 +186,9 @@ impl Response {
         while let Some((key, value)) = results.next_pair().ok()? {
             match (key, value) {
                 (b"id", Object::Bytes(bytes)) => self.id = bytes.try_into().ok().map(Id),
-                (b"k", Object::Bytes(bytes)) => self.key = bytes.try_into().ok().map(PublicKey::from_bytes),
+                (b"k", Object::Bytes(bytes)) => {
+                    self.key = bytes.try_into().ok().map(PublicKey::from_bytes)
+                }
                 (key, Object::Bytes(bytes)) if key == nodes_key => {
                     let nodes = bytes.chunks_exact(node_bytes).take(MAX_NODES);
                     self.nodes = nodes.filter_map(node).collect();
@@ -196,7 +201,8 @@ impl Response {
                 (b"v", value) => self.value = Some(encoded(value)?),
                 (b"values", Object::List(mut values)) => {
                     while let Some(value) = values.next_object().ok()? {
-                        self.peers.extend(value.try_into_bytes().ok().and_then(socket));
+                        self.peers
+                            .extend(value.try_into_bytes().ok().and_then(socket));
                     }
                     self.peers.truncate(MAX_PEERS);
                 }
@@ -244,6 +250,11 @@ fn node(bytes: &[u8]) -> Option<(Id, SocketAddr)> {
 fn socket(bytes: &[u8]) -> Option<SocketAddr> {
     let (ip, port) = bytes.split_last_chunk()?;
     let v4 = <[u8; 4]>::try_from(ip).map(IpAddr::from);
-    let ip = v4.or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from)).ok()?;
-    Some(SocketAddr::new(ip.to_canonical(), u16::from_be_bytes(*port)))
+    let ip = v4
+        .or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from))
+        .ok()?;
+    Some(SocketAddr::new(
+        ip.to_canonical(),
+        u16::from_be_bytes(*port),
+    ))
 }

@@ -57,7 +57,12 @@ fn fields(object: Object<'_, '_>, all: &mut Fields) {
     let known = "id implied_port info_hash k port q ro salt seq sig t target token v y";
     let mut pairs = object.try_into_dictionary().unwrap();
     while let Some((key, value)) = pairs.next_pair().unwrap() {
-        let name = || known.split(' ').find(|name| name.as_bytes() == key).unwrap();
+        let name = || {
+            known
+                .split(' ')
+                .find(|name| name.as_bytes() == key)
+                .unwrap()
+        };
         match value {
             Object::Bytes(bytes) => drop(all.insert(name(), bytes.to_vec())),
             Object::Integer(digits) => drop(all.insert(name(), digits.into())),
@@ -89,7 +94,11 @@ impl Dht {
                 false => IpAddr::from([11, number, number, 1]),
             };
             let id = Id::sha1(&[&[number]]);
-            let Id(id) = if is_valid(number) { id.for_address(ip) } else { id };
+            let Id(id) = if is_valid(number) {
+                id.for_address(ip)
+            } else {
+                id
+            };
             (
                 SocketAddr::new(ip, 6881),
                 Node {
@@ -108,13 +117,17 @@ impl Dht {
             arriving: VecDeque::new(),
         };
         let entry = *dht.nodes.keys().next().unwrap();
-        assert_eq!(dht.run(|client, now| client.bootstrap(now, &[entry])).len(), 1);
+        assert_eq!(
+            dht.run(|client, now| client.bootstrap(now, &[entry])).len(),
+            1
+        );
         dht
     }
 
     /// All nodes, dead ones too, closest first.
     fn closest(&self, target: &[u8]) -> Vec<SocketAddr> {
-        let distance = |id: [u8; 20]| -> Vec<u8> { id.iter().zip(target).map(|(a, b)| a ^ b).collect() };
+        let distance =
+            |id: [u8; 20]| -> Vec<u8> { id.iter().zip(target).map(|(a, b)| a ^ b).collect() };
         let mut addresses: Vec<_> = self.nodes.keys().copied().collect();
         addresses.sort_by_cached_key(|address| distance(self.nodes[address].id));
         addresses
@@ -129,10 +142,15 @@ impl Dht {
             .collect();
         let node = self.nodes.get_mut(&to).filter(|node| !node.is_dead)?;
         let nodes_key = if to.is_ipv4() { "nodes" } else { "nodes6" };
-        let mut results = vec![("id", string(&node.id)), (nodes_key, string(&named.concat()))];
+        let mut results = vec![
+            ("id", string(&node.id)),
+            (nodes_key, string(&named.concat())),
+        ];
         results.extend((!node.is_full).then(|| ("token", string(&compact(to)))));
         match &query["q"][..] {
-            b"get_peers" => results.push(("values", [&b"l"[..], &node.peers.concat(), b"e"].concat())),
+            b"get_peers" => {
+                results.push(("values", [&b"l"[..], &node.peers.concat(), b"e"].concat()))
+            }
             b"get" => results.extend(node.item.clone()),
             b"announce_peer" => {
                 assert_eq!(
@@ -143,8 +161,11 @@ impl Dht {
             }
             b"put" => {
                 assert_eq!(query["token"], compact(to));
-                node.item = ["k", "sig", "v"].map(|key| (key, string(&query[key]))).into();
-                node.item.push(("seq", [b"i", &query["seq"][..], b"e"].concat()));
+                node.item = ["k", "sig", "v"]
+                    .map(|key| (key, string(&query[key])))
+                    .into();
+                node.item
+                    .push(("seq", [b"i", &query["seq"][..], b"e"].concat()));
             }
             _ => {}
         }
@@ -154,9 +175,19 @@ impl Dht {
             .filter(|(at, _)| *at == to && query["q"] == b"get_peers")
         {
             *answers += 1;
-            let id = |number: u8| [&HASH.0[..18], &[HASH.0[18] ^ !*answers, HASH.0[19] ^ number]].concat();
-            let made_up =
-                (1..16).flat_map(|number| [id(number), compact(([13, *answers, number, 1], 6881).into())]);
+            let id = |number: u8| {
+                [
+                    &HASH.0[..18],
+                    &[HASH.0[18] ^ !*answers, HASH.0[19] ^ number],
+                ]
+                .concat()
+            };
+            let made_up = (1..16).flat_map(|number| {
+                [
+                    id(number),
+                    compact(([13, *answers, number, 1], 6881).into()),
+                ]
+            });
             let named: Vec<_> = [id(0), compact(to)].into_iter().chain(made_up).collect();
             replace(&mut results, "nodes", string(&named.concat()));
             node.id.copy_from_slice(&id(0));
@@ -178,7 +209,8 @@ impl Dht {
                         );
                         let at = self.now.monotonic + ROUND_TRIP;
                         let response = self.serve(to, &query);
-                        self.arriving.extend(response.map(|response| (at, to, response)));
+                        self.arriving
+                            .extend(response.map(|response| (at, to, response)));
                         self.sent.push((to, query));
                     }
                     Output::Finished { id, answers } if Some(id) == operation => return answers,
@@ -200,7 +232,10 @@ impl Dht {
 
     fn run(&mut self, start: impl FnOnce(&mut Client, Now) -> OperationId) -> Vec<Answer> {
         let operation = start(&mut self.client, self.now);
-        self.run_until(Some(operation), self.now.monotonic + Duration::from_secs(61))
+        self.run_until(
+            Some(operation),
+            self.now.monotonic + Duration::from_secs(61),
+        )
     }
 
     /// Announces the client; returns the nodes that took it.
@@ -259,7 +294,8 @@ fn the_id_of_the_client_follows_its_external_address() {
     let answers = dht.run(|client, now| client.get_peers(now, HASH));
     let own: SocketAddr = CLIENT.parse().unwrap();
     assert_eq!(Answer::observed_by_most(&answers), Some(own));
-    let is_valid = |(_, query): &(_, Fields)| Id(query["id"][..].try_into().unwrap()).is_valid_at(own.ip());
+    let is_valid =
+        |(_, query): &(_, Fields)| Id(query["id"][..].try_into().unwrap()).is_valid_at(own.ip());
     assert!(!is_valid(&dht.sent[0]) && is_valid(dht.sent.last().unwrap()));
 }
 
@@ -268,26 +304,43 @@ fn a_signed_item_is_read_back_and_a_forged_one_is_not() {
     let mut dht = Dht::new(50, false, |_| true);
     let item = Item::signed(&Keypair::from_secret(&[1; 32]), b"salt", 7, b"value").unwrap();
     let closest = dht.run(|client, now| client.get(now, item.target(), b"salt"));
-    assert_eq!(dht.run(|client, now| client.put(now, &item, &closest)).len(), 8);
+    assert_eq!(
+        dht.run(|client, now| client.put(now, &item, &closest))
+            .len(),
+        8
+    );
     let mut read = |lie| -> Vec<Item> {
         dht.lie = lie;
         let answers = dht.run(|client, now| client.get(now, item.target(), b"salt"));
-        answers.into_iter().filter_map(|answer| answer.item).collect()
+        answers
+            .into_iter()
+            .filter_map(|answer| answer.item)
+            .collect()
     };
     assert_eq!(read(|_, _| {}), vec![item.clone(); 8]);
     assert_eq!(read(|_, results| replace(results, "seq", integer(8))), []);
-    assert_eq!(read(|_, results| replace(results, "v", string(b"other"))), []);
-    assert_eq!(read(|_, results| results.retain(|(key, _)| *key != "k")), []);
+    assert_eq!(
+        read(|_, results| replace(results, "v", string(b"other"))),
+        []
+    );
+    assert_eq!(
+        read(|_, results| results.retain(|(key, _)| *key != "k")),
+        []
+    );
 }
 
 #[test]
 fn items_of_any_type_keep_their_bytes() {
     for value in [&b"i-3e"[..], b"l1:ai2ee", b"d2:ih3:abce", b"0:"] {
         let results = vec![("id", string(&[1; 20])), ("v", value.to_vec())];
-        let decoded = Response::decode(&response(b"abcd", results), CLIENT.parse().unwrap()).unwrap();
+        let decoded =
+            Response::decode(&response(b"abcd", results), CLIENT.parse().unwrap()).unwrap();
         let (target, salt) = (Id::sha1(&[value]), Vec::new());
         assert_eq!(
-            decoded.item(&Query::Get { target, salt }).unwrap().encoded(),
+            decoded
+                .item(&Query::Get { target, salt })
+                .unwrap()
+                .encoded(),
             value
         );
     }
@@ -296,7 +349,10 @@ fn items_of_any_type_keep_their_bytes() {
 #[test]
 fn a_response_counts_only_with_the_address_and_the_transaction_of_its_query() {
     let mut dht = Dht::new(10, false, |_| true);
-    let (asked, other) = ("12.0.0.1:6881".parse().unwrap(), "12.0.0.1:6882".parse().unwrap());
+    let (asked, other) = (
+        "12.0.0.1:6881".parse().unwrap(),
+        "12.0.0.1:6882".parse().unwrap(),
+    );
     let operation = dht.client.get_peers_from(dht.now, asked, HASH);
     dht.run_until(None, dht.now.monotonic + Duration::from_micros(1));
     let transaction = dht.sent.iter().find(|(to, _)| *to == asked).unwrap().1["t"].clone();
@@ -361,7 +417,10 @@ fn a_host_that_names_itself_under_ever_closer_ids_hides_no_node() {
     let answers = dht.run(|client, now| client.get_peers(now, HASH));
     let answered = |node| answers.iter().any(|answer| answer.address == node);
     assert!(closest[..8].iter().copied().all(answered), "{answers:?}");
-    let misled = dht.sent.iter().filter(|(to, _)| !dht.nodes.contains_key(to));
+    let misled = dht
+        .sent
+        .iter()
+        .filter(|(to, _)| !dht.nodes.contains_key(to));
     assert!((1..=2 * 15).contains(&misled.count()));
 }
 
@@ -383,7 +442,11 @@ fn the_rate_limit_holds_and_is_no_reason_to_drop_contacts() {
     for number in 0..200 {
         dht.run(|client, now| client.get_peers(now, Id::sha1(&[&[number]])));
         let allowed = 500 + dht.now.monotonic.as_micros() / 20_000;
-        assert!(dht.sent.len() as u64 <= allowed, "{} datagrams", dht.sent.len());
+        assert!(
+            dht.sent.len() as u64 <= allowed,
+            "{} datagrams",
+            dht.sent.len()
+        );
     }
     assert!(dht.client.contacts().count() >= contacts.len());
     dht.run_until(None, dht.now.monotonic + Duration::from_secs(10));

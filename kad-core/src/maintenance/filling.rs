@@ -21,11 +21,25 @@ pub(super) struct Filling {
 impl Filling {
     /// The progress once the next lookup has begun; `None` if no bucket is left. That lookup is for a bucket that is not
     /// full, before the `sparse` ones, which the lookup of this node's id has filled.
-    pub(super) fn next<A: Address>(mut self, table: &RoutingTable<A>, sparse: u32, k: usize) -> Option<Self> {
+    pub(super) fn next<A: Address>(
+        mut self,
+        table: &RoutingTable<A>,
+        sparse: u32,
+        k: usize,
+    ) -> Option<Self> {
         let first = self.bucket.map_or(0, |bucket| {
-            let added = table.bucket_len(bucket).saturating_sub(self.contacts_before);
-            self.unproductive = if added > k / 4 { 0 } else { self.unproductive + 1 };
-            bucket + u32::from(table.bucket_capacity() <= k || self.unproductive >= UNPRODUCTIVE_LOOKUPS)
+            let added = table
+                .bucket_len(bucket)
+                .saturating_sub(self.contacts_before);
+            self.unproductive = if added > k / 4 {
+                0
+            } else {
+                self.unproductive + 1
+            };
+            bucket
+                + u32::from(
+                    table.bucket_capacity() <= k || self.unproductive >= UNPRODUCTIVE_LOOKUPS,
+                )
         });
         let bucket = (first..sparse).find(|&bucket| table.has_capacity(bucket))?;
         if self.bucket.replace(bucket) != Some(bucket) {

@@ -44,7 +44,8 @@ impl Votes {
     /// must not fail a write.
     #[must_use]
     pub fn outvoted_by(&self) -> Option<u64> {
-        self.reported_version.filter(|_| self.reports > self.acknowledged)
+        self.reported_version
+            .filter(|_| self.reports > self.acknowledged)
     }
 
     /// Whether rate limits leave an older version on at least as many holders as have the new version.

@@ -19,7 +19,11 @@ pub(crate) struct Bootstrap {
 
 impl Bootstrap {
     /// The next empty bucket before the `sparse` ones, which the lookup of this node's id has filled.
-    pub(crate) fn next_bucket<A: Address>(&mut self, table: &RoutingTable<A>, sparse: u32) -> Option<u32> {
+    pub(crate) fn next_bucket<A: Address>(
+        &mut self,
+        table: &RoutingTable<A>,
+        sparse: u32,
+    ) -> Option<u32> {
         let first = self.bucket.map_or(0, |bucket| bucket + 1);
         self.bucket = (first..sparse).find(|&bucket| table.bucket_len(bucket) == 0);
         self.bucket
@@ -28,7 +32,9 @@ impl Bootstrap {
     /// Whether a node of the empty bucket has answered.
     fn has_found_contact<A: Address>(&self, lookup: &Lookup<A>) -> bool {
         self.bucket.is_some_and(|bucket| {
-            let mut distances = lookup.results().map(|result| result.id.distance(lookup.target()));
+            let mut distances = lookup
+                .results()
+                .map(|result| result.id.distance(lookup.target()));
             distances.any(|distance| distance.leading_zeros() > bucket)
         })
     }

@@ -6,7 +6,9 @@ use super::trace::Trace;
 use crate::lookup::{Lookup, Step};
 use crate::raw::{Event, Request, Response, StoreOp, StoreReply};
 use crate::record::{Record, precedence};
-use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask, record_query};
+use crate::task::{
+    InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask, record_query,
+};
 use crate::{Address, Contact, Instant, Key, Kind, outcome};
 
 /// A lookup of contacts. The default is that of a bucket refresh.
@@ -108,11 +110,21 @@ impl<A: Address> QueryTask<A> for FindNode<A> {
         match lookup.next() {
             Step::Ask(contact) => {
                 let (target, peer_record) = (lookup.target(), search.is_some());
-                QueryAction::Ask(contact, Request::FindNode { target, peer_record })
+                QueryAction::Ask(
+                    contact,
+                    Request::FindNode {
+                        target,
+                        peer_record,
+                    },
+                )
             }
-            Step::Wait => QueryAction::finish_if(search.is_some_and(|search| search.is_done(lookup))),
+            Step::Wait => {
+                QueryAction::finish_if(search.is_some_and(|search| search.is_done(lookup)))
+            }
             Step::Done if self.is_exact && lookup.is_response_overdue() => QueryAction::Wait,
-            Step::Done => QueryAction::finish_if(search.is_none_or(|search| search.local == LocalOp::Done)),
+            Step::Done => {
+                QueryAction::finish_if(search.is_none_or(|search| search.local == LocalOp::Done))
+            }
         }
     }
 
@@ -121,7 +133,11 @@ impl<A: Address> QueryTask<A> for FindNode<A> {
         from: &Contact<A>,
         response: Response<A>,
     ) -> Result<LookupUpdate<A>, InvalidResponse> {
-        let Response::Nodes { closer, peer_record } = response else {
+        let Response::Nodes {
+            closer,
+            peer_record,
+        } = response
+        else {
             return Err(InvalidResponse);
         };
         if let Some(record) = peer_record {
@@ -156,7 +172,10 @@ impl<A: Address> QueryTask<A> for FindNode<A> {
             Some(search) => {
                 let peer_record = search.newest.clone();
                 let has_result = has_result || peer_record.is_some();
-                Event::Located(end.with(has_result.then_some(outcome::Located { closest, peer_record })))
+                Event::Located(end.with(has_result.then_some(outcome::Located {
+                    closest,
+                    peer_record,
+                })))
             }
         })
     }
@@ -166,7 +185,8 @@ impl<A: Address> QueryTask<A> for FindNode<A> {
 mod tests {
     use super::*;
     use crate::{
-        Announcement, Duration, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Rules, UnixTime,
+        Announcement, Duration, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Rules,
+        UnixTime,
     };
 
     const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
@@ -189,7 +209,10 @@ mod tests {
 
     #[test]
     fn a_peer_record_of_another_node_is_an_invalid_response() {
-        let (owner, other) = (Keypair::from_secret(&[1; 32]), Keypair::from_secret(&[2; 32]));
+        let (owner, other) = (
+            Keypair::from_secret(&[1; 32]),
+            Keypair::from_secret(&[2; 32]),
+        );
         let target = owner.node_id().to_key();
         let announcement = Announcement {
             key: target,
@@ -215,7 +238,11 @@ mod tests {
         ] {
             assert_eq!(answer(&mut task, wrong), Err(InvalidResponse));
         }
-        let found = |task: &FindNode<u32>| task.search.as_ref().and_then(|search| search.newest.clone());
+        let found = |task: &FindNode<u32>| {
+            task.search
+                .as_ref()
+                .and_then(|search| search.newest.clone())
+        };
         assert_eq!(found(&task), None);
         let right = peer_record(&owner, b"", 1);
         assert_eq!(answer(&mut task, right.clone()), Ok(()));

@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use crate::density::SybilDefence;
 use crate::lookup::{Lookup, Step};
 use crate::raw::{
-    Event, FindValue, Found, Holder, MAX_RECORDS, Read, Request, Response, Source, StoreOp, StoreReply, Want,
+    Event, FindValue, Found, Holder, MAX_RECORDS, Read, Request, Response, Source, StoreOp,
+    StoreReply, Want,
 };
 use crate::record::{Record, precedence};
 use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask};
@@ -140,7 +141,13 @@ impl<A: Address> FindValueTask<A> {
             Read::Providers(_) => {
                 let source = |holder: &Holder<A>| holder.contact.as_ref().map(Source::of);
                 self.has_enough_providers()
-                    && self.holders.iter().map(source).collect::<BTreeSet<_>>().len() >= PROVIDER_SOURCES
+                    && self
+                        .holders
+                        .iter()
+                        .map(source)
+                        .collect::<BTreeSet<_>>()
+                        .len()
+                        >= PROVIDER_SOURCES
             }
             Read::CountReplicas => false,
         }
@@ -153,12 +160,20 @@ impl<A: Address> FindValueTask<A> {
         found: Vec<Found>,
         next: Option<NodeId>,
     ) -> Result<(), InvalidResponse> {
-        let FindValue { key, kind, want, .. } = self.request;
+        let FindValue {
+            key, kind, want, ..
+        } = self.request;
         let matches = |found: &Found| match found {
-            Found::Record(record) => want == Want::Record && record.key() == key && record.kind() == kind,
+            Found::Record(record) => {
+                want == Want::Record && record.key() == key && record.kind() == kind
+            }
             Found::Digest { .. } => want == Want::Digest,
         };
-        let limit = if kind == Kind::Provider { MAX_RECORDS } else { 1 };
+        let limit = if kind == Kind::Provider {
+            MAX_RECORDS
+        } else {
+            1
+        };
         if found.len() > limit || !found.iter().all(matches) {
             return Err(InvalidResponse);
         }
@@ -182,7 +197,10 @@ impl<A: Address> FindValueTask<A> {
             }
         }
         let Some(from) = from else { return Ok(()) };
-        let index = self.reading.iter().position(|(holder, _)| *holder == from.id);
+        let index = self
+            .reading
+            .iter()
+            .position(|(holder, _)| *holder == from.id);
         let page = index.map(|index| self.reading.swap_remove(index).1);
         let number = page.map_or(0, |page| page.number) + 1;
         // A page may be empty because all of its records have expired.
@@ -192,7 +210,13 @@ impl<A: Address> FindValueTask<A> {
             && kind == Kind::Provider
             && number <= MAX_PAGES
         {
-            self.pages.push((from.clone(), Page { after: next, number }));
+            self.pages.push((
+                from.clone(),
+                Page {
+                    after: next,
+                    number,
+                },
+            ));
         }
         Ok(())
     }
@@ -205,7 +229,8 @@ impl<A: Address> FindValueTask<A> {
             after: after.or(self.request.after),
             ..self.request
         };
-        let is_behind_last = last.is_none_or(|last| asked.page_position(next) >= asked.page_position(last));
+        let is_behind_last =
+            last.is_none_or(|last| asked.page_position(next) >= asked.page_position(last));
         let position = |provider| self.request.page_position(provider);
         let is_further = after.is_none_or(|after| position(next) > position(after));
         is_behind_last && is_further && self.request.after != Some(next)
@@ -268,7 +293,9 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         match self.local {
             LocalOp::NotStarted => {
                 self.local = LocalOp::Pending;
-                return QueryAction::Store(StoreOp::Get { query: self.request });
+                return QueryAction::Store(StoreOp::Get {
+                    query: self.request,
+                });
             }
             LocalOp::Pending => return QueryAction::Wait,
             LocalOp::Done => {}
@@ -285,10 +312,14 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             return QueryAction::Ask(holder, Request::FindValue(request));
         }
         match lookup.next() {
-            Step::Ask(contact) if self.defence.is_probing() => QueryAction::find_node(contact, lookup),
+            Step::Ask(contact) if self.defence.is_probing() => {
+                QueryAction::find_node(contact, lookup)
+            }
             Step::Ask(contact) => QueryAction::Ask(contact, Request::FindValue(self.request)),
             // No other peer is left to ask, so that late answers are worth waiting for.
-            Step::Done if self.wants_late_answers() && self.is_response_overdue(lookup) => QueryAction::Wait,
+            Step::Done if self.wants_late_answers() && self.is_response_overdue(lookup) => {
+                QueryAction::Wait
+            }
             Step::Done if self.defence.is_probing() => self.ask_part(lookup, idle),
             Step::Done
                 if idle
@@ -296,7 +327,8 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
                     && self.read != Read::CountReplicas
                     && self.defence.has_clustered_results(lookup) =>
             {
-                self.asked.extend(lookup.results().map(|contact| contact.id));
+                self.asked
+                    .extend(lookup.results().map(|contact| contact.id));
                 QueryAction::probe_next_part(&mut self.defence)
             }
             // If the first k nodes have refused a record, later ones hold it.
@@ -315,7 +347,11 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         response: Response<A>,
     ) -> Result<LookupUpdate<A>, InvalidResponse> {
         match response {
-            Response::Values { found, next, closer } => {
+            Response::Values {
+                found,
+                next,
+                closer,
+            } => {
                 self.on_values(Some(from), found, next)?;
                 Ok(closer.into())
             }
@@ -344,9 +380,10 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
     }
 
     fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let is_withdrawn = |record: &Record| self.request.kind == Kind::Provider && record.is_tombstone();
-        let has_answer =
-            !self.holders.is_empty() || lookup.is_some_and(|lookup| lookup.results().next().is_some());
+        let is_withdrawn =
+            |record: &Record| self.request.kind == Kind::Provider && record.is_tombstone();
+        let has_answer = !self.holders.is_empty()
+            || lookup.is_some_and(|lookup| lookup.results().next().is_some());
         let (withdrawals, records) = self.records.iter().cloned().partition(is_withdrawn);
         let outcome = has_answer.then(|| outcome::Found {
             records,

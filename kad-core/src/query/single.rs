@@ -70,7 +70,10 @@ impl<A: Address> QueryTask<A> for SingleRequest<A> {
             }
             Some(Response::Nodes { mut closer, .. }) => {
                 closer.truncate(MAX_CLOSER);
-                Event::Contacts(end.with(Some(outcome::Contacts { closer, rtt: end.rtt })))
+                Event::Contacts(end.with(Some(outcome::Contacts {
+                    closer,
+                    rtt: end.rtt,
+                })))
             }
             Some(Response::Space(space)) => Event::Space(end.with(Some(space))),
             _ => match self.request {

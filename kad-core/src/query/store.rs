@@ -16,7 +16,9 @@ use crate::raw::{Event, Request, Response, StoreEntry, StoreReply};
 use crate::record::{Kind, Record};
 use crate::replication::PlacementPolicy;
 use crate::replication::replicas::{Next, Payload, Replicas};
-use crate::task::{InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask};
+use crate::task::{
+    InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask,
+};
 use crate::{Address, Contact, Key, NodeId, outcome};
 
 #[derive(Debug)]
@@ -78,7 +80,11 @@ impl<A: Address> StoreTask<A> {
     }
 
     /// A read repair: stores a record at these contacts, without a lookup.
-    pub(crate) fn at(record: Record, recipients: Vec<Contact<A>>, policy: &PlacementPolicy) -> Self {
+    pub(crate) fn at(
+        record: Record,
+        recipients: Vec<Contact<A>>,
+        policy: &PlacementPolicy,
+    ) -> Self {
         let task = Self::new(record, None, StoreReason::Repair, policy, usize::MAX);
         Self { recipients, ..task }
     }
@@ -108,10 +114,13 @@ impl<A: Address> StoreTask<A> {
         }
         // A peer that is late was sent the record and is likely dead. It counts as one of the k closest only for
         // mutable records, of which a reader must find the newest version.
-        let holders = self.replicas.holders().filter(|holder| match self.record.kind() {
-            Kind::Mutable => lookup.is_among_closest(holder.id),
-            _ => lookup.is_among_closest_in_time(holder.id),
-        });
+        let holders = self
+            .replicas
+            .holders()
+            .filter(|holder| match self.record.kind() {
+                Kind::Mutable => lookup.is_among_closest(holder.id),
+                _ => lookup.is_among_closest_in_time(holder.id),
+            });
         let (counted, wanted) = self.count(storing_nodes);
         (!self.pins() || self.is_stored_locally())
             && holders.count() >= self.quorum
@@ -129,7 +138,8 @@ impl<A: Address> StoreTask<A> {
     /// Whether a contact that has not answered yet gets the record at once. Near a Sybil cluster it gets a FIND_NODE
     /// first, because most contacts that the cluster names do not exist or belong to it.
     fn may_store(&self, lookup: &Lookup<A>, id: NodeId) -> bool {
-        (lookup.has_converged() || lookup.is_within_result_radius(id)) && !self.suspects_cluster(lookup)
+        (lookup.has_converged() || lookup.is_within_result_radius(id))
+            && !self.suspects_cluster(lookup)
     }
 
     /// The k closest are known: those that do not have the record get it, the local store included.
@@ -140,7 +150,10 @@ impl<A: Address> StoreTask<A> {
         {
             return self.add_replica(contact);
         }
-        if let Some(action) = lookup.results().find_map(|contact| self.follow_up_offer(contact)) {
+        if let Some(action) = lookup
+            .results()
+            .find_map(|contact| self.follow_up_offer(contact))
+        {
             return action;
         }
         self.replicas.is_local_holder = self.policy.holder_id.is_some_and(|holder_id| {
@@ -160,7 +173,8 @@ impl<A: Address> StoreTask<A> {
         if !idle || needs_late_peer || [self.local, self.schedule].contains(&LocalOp::Pending) {
             return QueryAction::Wait;
         }
-        let is_pinned = self.reason == StoreReason::Republish || self.pins() && self.is_stored_locally();
+        let is_pinned =
+            self.reason == StoreReason::Republish || self.pins() && self.is_stored_locally();
         if is_pinned && self.schedule == LocalOp::NotStarted {
             self.schedule = LocalOp::Pending;
             return QueryAction::PutOwn {
@@ -181,7 +195,9 @@ impl<A: Address> StoreTask<A> {
             self.defence.is_extra_holder(contact.id) && !self.replicas.contains(contact.id)
         };
         match lookup.results().find(is_missing) {
-            Some(contact) if self.replicas.len() < self.defence.max_holders() => self.add_replica(contact),
+            Some(contact) if self.replicas.len() < self.defence.max_holders() => {
+                self.add_replica(contact)
+            }
             None if idle => QueryAction::probe_next_part(&mut self.defence),
             _ => QueryAction::finish_if(idle),
         }
@@ -207,7 +223,10 @@ impl<A: Address> StoreTask<A> {
                 when,
                 is_first: true,
             },
-            false => QueryAction::PutOthers { entries, from: None },
+            false => QueryAction::PutOthers {
+                entries,
+                from: None,
+            },
         }
     }
 
@@ -279,7 +298,10 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
                 self.replicas.set_verified(from);
                 let is_final = self.replicas.on_verdict(from.id, verdict);
                 let is_excluded = is_final && verdict.needs_other_holder();
-                Ok(LookupUpdate { closer, is_excluded })
+                Ok(LookupUpdate {
+                    closer,
+                    is_excluded,
+                })
             }
             other => LookupUpdate::from_nodes(other),
         }
@@ -316,10 +338,10 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
     }
 
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let outcome = self
-            .replicas
-            .has_outcome()
-            .then(|| self.replicas.outcome(self.pins(), self.count(end.storing_nodes)));
+        let outcome = self.replicas.has_outcome().then(|| {
+            self.replicas
+                .outcome(self.pins(), self.count(end.storing_nodes))
+        });
         Some(Event::Stored(end.with(outcome)))
     }
 }

@@ -43,7 +43,8 @@ impl World {
         let parameters = Parameters::default();
         let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
         let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
-        let record = Record::immutable(&seed.to_be_bytes(), end, &rules, now).expect("a small value");
+        let record =
+            Record::immutable(&seed.to_be_bytes(), end, &rules, now).expect("a small value");
         let key = record.key();
         let honest: Vec<_> = (1..NODES)
             .map(|_| NodeId::from_limbs([(); 4].map(|()| rng.next_u64())))
@@ -78,7 +79,8 @@ impl World {
 
     fn network_size() -> NetworkSize {
         let mut network_size = NetworkSize::from_neighbours(1, Distance::from_limbs([u64::MAX; 4]));
-        (network_size.nodes, network_size.low, network_size.high) = (NODES, NODES * 9 / 10, NODES * 11 / 10);
+        (network_size.nodes, network_size.low, network_size.high) =
+            (NODES, NODES * 9 / 10, NODES * 11 / 10);
         network_size
     }
 
@@ -119,23 +121,28 @@ impl World {
                     query.requests.push(handle);
                     in_flight.push_back((handle, contact, request));
                 }
-                QueryAction::Store(StoreOp::Get { .. }) => query.on_store_reply(StoreReply::Found {
-                    found: Vec::new(),
-                    next: None,
-                }),
+                QueryAction::Store(StoreOp::Get { .. }) => {
+                    query.on_store_reply(StoreReply::Found {
+                        found: Vec::new(),
+                        next: None,
+                    })
+                }
                 QueryAction::ProbePart(defence) => {
                     activity.parts += 1;
                     let target = defence.random_target(&mut self.rng);
                     query.lookup = Some(self.lookup(target));
                 }
                 QueryAction::Wait => {
-                    let (handle, contact, request) = in_flight.pop_front().expect("something to wait for");
+                    let (handle, contact, request) =
+                        in_flight.pop_front().expect("something to wait for");
                     query.requests.retain(|&other| other != handle);
                     if let Request::Store { .. } = request {
                         activity.stores.push(contact.id);
                     }
                     match self.answer(contact.id, request) {
-                        Some(response) => query.on_response(&contact, response, |_| true).expect("it fits"),
+                        Some(response) => query
+                            .on_response(&contact, response, |_| true)
+                            .expect("it fits"),
                         None => query.on_failure(contact.id),
                     }
                 }

@@ -20,7 +20,9 @@ pub(crate) struct Trace<A> {
 impl<A: Address> Trace<A> {
     /// `lookup` must contain only its seeds.
     pub(super) fn new(lookup: &Lookup<A>, started: Instant) -> Self {
-        let seeds = lookup.closest().map(|distance| lookup.target().at(distance));
+        let seeds = lookup
+            .closest()
+            .map(|distance| lookup.target().at(distance));
         Self {
             started,
             requests: Vec::new(),
@@ -49,10 +51,19 @@ impl<A: Address> Trace<A> {
     }
 
     /// Only the first outcome of a request counts.
-    pub(crate) fn on_ended(&mut self, request: &PendingRequest<A>, outcome: RequestOutcome, now: Instant) {
+    pub(crate) fn on_ended(
+        &mut self,
+        request: &PendingRequest<A>,
+        outcome: RequestOutcome,
+        now: Instant,
+    ) {
         let sent = request.created.since(self.started);
-        let mut open = self.requests.iter_mut().filter(|traced| traced.ended.is_none());
-        if let Some(traced) = open.find(|traced| traced.peer.id == request.contact.id && traced.sent == sent)
+        let mut open = self
+            .requests
+            .iter_mut()
+            .filter(|traced| traced.ended.is_none());
+        if let Some(traced) =
+            open.find(|traced| traced.peer.id == request.contact.id && traced.sent == sent)
         {
             (traced.ended, traced.outcome) = (Some(now.since(self.started)), outcome);
         }

@@ -37,6 +37,8 @@ impl TransferTimes {
             (count + 1, sum + elapsed)
         });
         let age = now.since(sent);
-        count >= MIN_RESPONSES && age >= STRAGGLER_MIN_DELAY && age >= STRAGGLER_FACTOR * sum / count as u32
+        count >= MIN_RESPONSES
+            && age >= STRAGGLER_MIN_DELAY
+            && age >= STRAGGLER_FACTOR * sum / count as u32
     }
 }

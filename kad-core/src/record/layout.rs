@@ -13,8 +13,8 @@ use core::ops::Range;
 use bytes::Bytes;
 
 use super::{
-    Announcement, Content, Kind, MAX_MUTABLE_VALUE, MAX_PROVIDER_PAYLOAD, MAX_VALUE, MutableVersion,
-    RecordError, ReplicaClass,
+    Announcement, Content, Kind, MAX_MUTABLE_VALUE, MAX_PROVIDER_PAYLOAD, MAX_VALUE,
+    MutableVersion, RecordError, ReplicaClass,
 };
 use crate::crypto::{self, Domain, Keypair, PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES};
 use crate::{Key, UnixTime};
@@ -63,7 +63,10 @@ impl RawRecord {
         if bytes.len() > MAX_RECORD {
             return Err(RecordError::TooLarge);
         }
-        let (&version, &kind) = bytes.first().zip(bytes.get(1)).ok_or(RecordError::Malformed)?;
+        let (&version, &kind) = bytes
+            .first()
+            .zip(bytes.get(1))
+            .ok_or(RecordError::Malformed)?;
         if version != VERSION {
             return Err(RecordError::UnknownVersion);
         }
@@ -108,7 +111,11 @@ impl RawRecord {
         Ok(())
     }
 
-    pub(super) fn immutable(content: Content, value: &[u8], expiry: UnixTime) -> Result<Self, RecordError> {
+    pub(super) fn immutable(
+        content: Content,
+        value: &[u8],
+        expiry: UnixTime,
+    ) -> Result<Self, RecordError> {
         let header = [VERSION, Kind::Immutable as u8, content.to_u8()];
         Self::parse([&header, value].concat().into(), expiry)
     }
@@ -121,8 +128,17 @@ impl RawRecord {
         if version.salt.len() > MAX_SALT {
             return Err(RecordError::TooLarge);
         }
-        let numbers = [version.seq, version.issued.as_secs(), version.expiry.as_secs()].map(u64::to_be_bytes);
-        let fields = [numbers.as_flattened(), &[version.salt.len() as u8], version.salt];
+        let numbers = [
+            version.seq,
+            version.issued.as_secs(),
+            version.expiry.as_secs(),
+        ]
+        .map(u64::to_be_bytes);
+        let fields = [
+            numbers.as_flattened(),
+            &[version.salt.len() as u8],
+            version.salt,
+        ];
         Self::sign(Kind::Mutable, owner, &fields, version.value, digest)
     }
 
@@ -131,9 +147,16 @@ impl RawRecord {
         announcement: &Announcement<'_>,
         digest: impl FnOnce(&[u8]) -> [u8; 32],
     ) -> Result<Self, RecordError> {
-        let times = [announcement.issued, announcement.expiry].map(|time| time.as_secs().to_be_bytes());
+        let times =
+            [announcement.issued, announcement.expiry].map(|time| time.as_secs().to_be_bytes());
         let fields = [times.as_flattened(), &announcement.key.to_bytes()];
-        Self::sign(Kind::Provider, provider, &fields, announcement.payload, digest)
+        Self::sign(
+            Kind::Provider,
+            provider,
+            &fields,
+            announcement.payload,
+            digest,
+        )
     }
 
     /// A signed record with these fields between its author and its value; a tombstone if there is no value. `digest`

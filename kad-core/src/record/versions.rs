@@ -26,7 +26,9 @@ pub fn next_version<'a>(
             .map_or(now, |previous| previous.expiry())
             .max(now + lifetime),
     };
-    let seq = previous.map_or(0, |previous| previous.seq()).saturating_add(1);
+    let seq = previous
+        .map_or(0, |previous| previous.seq())
+        .saturating_add(1);
     MutableVersion {
         salt,
         seq,
@@ -102,7 +104,10 @@ mod tests {
     fn renewed(lifetime: u64, age: u64, secret: u8) -> u64 {
         let parameters = Parameters::default();
         let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-        let (keypair, made) = (Keypair::from_secret(&[1; 32]), UnixTime::from_secs(1_000_000));
+        let (keypair, made) = (
+            Keypair::from_secret(&[1; 32]),
+            UnixTime::from_secs(1_000_000),
+        );
         let announcement = Announcement {
             key: Key::default(),
             issued: made,
@@ -126,8 +131,12 @@ mod tests {
 
     #[test]
     fn an_announcement_follows_the_reported_version_whatever_the_clock() {
-        let next = |reported| next_issued(reported, UnixTime::from_secs(1000)).map(UnixTime::as_secs);
-        assert_eq!([0, 999, 1000, 1599].map(next), [1000, 1000, 1001, 1600].map(Some));
+        let next =
+            |reported| next_issued(reported, UnixTime::from_secs(1000)).map(UnixTime::as_secs);
+        assert_eq!(
+            [0, 999, 1000, 1599].map(next),
+            [1000, 1000, 1001, 1600].map(Some)
+        );
         assert_eq!([1600, u64::MAX].map(next), [None; 2]);
     }
 

@@ -22,8 +22,8 @@ use crate::lookup::Lookup;
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::outcome::Synchronized;
 use crate::raw::{
-    Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Request, Response, Segment, StoreEntry, StoreOp,
-    StoreReply,
+    Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Request, Response, Segment,
+    StoreEntry, StoreOp, StoreReply,
 };
 use crate::summary::{MAX_COMPARED, PARTS, find_record};
 use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
@@ -187,7 +187,10 @@ impl<A: Clone> AntiEntropy<A> {
             return 0;
         }
         let surplus: u64 = self.surplus.values().copied().map(u64::from).sum();
-        let is_fetching = self.sessions.iter().any(|session| session.incoming().is_some());
+        let is_fetching = self
+            .sessions
+            .iter()
+            .any(|session| session.incoming().is_some());
         surplus
             .saturating_sub(self.transferred)
             .max((is_fetching || self.is_full).into())
@@ -195,7 +198,8 @@ impl<A: Clone> AntiEntropy<A> {
 
     /// Whether it has ended, and has fetched all that it could. In an open network other peers replace those that fail.
     pub(crate) fn is_complete(&self) -> bool {
-        let is_covered = self.kind == NetworkKind::Open && self.has_completed && !self.was_interrupted;
+        let is_covered =
+            self.kind == NetworkKind::Open && self.has_completed && !self.was_interrupted;
         self.sessions.is_empty() && (!self.has_failed || is_covered)
     }
 
@@ -234,7 +238,8 @@ impl<A: Clone> AntiEntropy<A> {
             let session = &mut self.sessions[index];
             match mem::replace(&mut session.state, State::Idle) {
                 State::Idle
-                    if session.is_idle || is_stranger && session.idle_requests >= MAX_IDLE_REQUESTS =>
+                    if session.is_idle
+                        || is_stranger && session.idle_requests >= MAX_IDLE_REQUESTS =>
                 {
                     session.state = State::Failed;
                 }
@@ -247,15 +252,23 @@ impl<A: Clone> AntiEntropy<A> {
                     None => session.state = State::Done,
                 },
                 State::Summarized(parts) => {
-                    return Some(session.ask(State::Comparing(parts.clone()), Request::Compare { parts }));
+                    return Some(
+                        session.ask(State::Comparing(parts.clone()), Request::Compare { parts }),
+                    );
                 }
                 State::ReadyToFetch(segment, marks) => {
                     let (asked, rest) = self.choose(index, marks);
                     // Other peers may be sending all of them.
                     if !asked.is_empty() {
                         let marks = asked.clone();
-                        let state = State::Fetching(Fetching { segment, asked, rest });
-                        return Some(self.sessions[index].ask(state, Request::Fetch { segment, marks }));
+                        let state = State::Fetching(Fetching {
+                            segment,
+                            asked,
+                            rest,
+                        });
+                        return Some(
+                            self.sessions[index].ask(state, Request::Fetch { segment, marks }),
+                        );
                     }
                 }
                 State::Fetched(fetching, records) if is_free => {
@@ -277,7 +290,11 @@ impl<A: Clone> AntiEntropy<A> {
     fn choose(&self, index: usize, marks: Vec<u128>) -> (Vec<u128>, Vec<u128>) {
         // The session itself has no request in flight.
         let incoming: Vec<&[u128]> = self.sessions.iter().filter_map(Session::incoming).collect();
-        let is_incoming = |mark: &u128| incoming.iter().any(|marks| find_record(marks, *mark).is_some());
+        let is_incoming = |mark: &u128| {
+            incoming
+                .iter()
+                .any(|marks| find_record(marks, *mark).is_some())
+        };
         let mut capacity = self.sessions[index].fetch_size;
         marks.into_iter().partition(|mark| {
             let is_asked = capacity > 0 && !is_incoming(mark);
@@ -295,7 +312,8 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                     return action;
                 }
             }
-            let has_ended = |session: &mut Session<A>| matches!(session.state, State::Done | State::Failed);
+            let has_ended =
+                |session: &mut Session<A>| matches!(session.state, State::Done | State::Failed);
             for session in self.sessions.extract_if(.., has_ended) {
                 let has_failed = matches!(session.state, State::Failed);
                 self.has_completed |= !has_failed;
@@ -320,7 +338,8 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                 (State::Comparing(parts), Response::Compared { differences }) => {
                     for ((segment, own), difference) in parts.iter().zip(&differences) {
                         if let Some(surplus) = self.surplus.get_mut(segment) {
-                            *surplus = (*surplus).max(count_of(difference).saturating_sub(own.count));
+                            *surplus =
+                                (*surplus).max(count_of(difference).saturating_sub(own.count));
                         }
                     }
                     self.confirmed |= differences.contains(&Difference::Same);
@@ -351,9 +370,9 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
 
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let was_same = self.confirmed && end.stats.requests == 1;
-        Some(Event::Synchronized(
-            end.with(self.has_completed.then_some(Synchronized { was_same })),
-        ))
+        Some(Event::Synchronized(end.with(
+            self.has_completed.then_some(Synchronized { was_same }),
+        )))
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {
@@ -369,7 +388,9 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                     theirs.is_none_or(|theirs| theirs != own && theirs.count > 0)
                 };
                 let mut parts: Vec<_> = (parts.into_iter().zip(own))
-                    .filter_map(|((segment, theirs), own)| differs(theirs, own).then_some((segment, own)))
+                    .filter_map(|((segment, theirs), own)| {
+                        differs(theirs, own).then_some((segment, own))
+                    })
                     .collect();
                 parts.sort_unstable_by_key(|&(segment, _)| segment);
                 match parts.is_empty() {
@@ -408,7 +429,10 @@ impl<A: Clone> Session<A> {
             peer,
             idle_requests: 0,
             has_transferred: false,
-            uncompared: segments.into_iter().map(|segment| (segment, None)).collect(),
+            uncompared: segments
+                .into_iter()
+                .map(|segment| (segment, None))
+                .collect(),
             listed: Vec::new(),
             fetch_size: MAX_RECORDS,
             idle_since: None,
@@ -442,13 +466,15 @@ impl<A: Clone> Session<A> {
     /// Only records that the peer was asked for count. Missing ones are requested again, unless all are missing.
     fn on_fetched(&mut self, mut fetching: Fetching, mut records: Vec<Record>) {
         let mut missing = fetching.asked.clone();
-        records.retain(|record| match find_record(&missing, record.as_raw().mark()) {
-            Some(index) if fetching.segment.contains(record) => {
-                missing.remove(index);
-                true
-            }
-            _ => false,
-        });
+        records.retain(
+            |record| match find_record(&missing, record.as_raw().mark()) {
+                Some(index) if fetching.segment.contains(record) => {
+                    missing.remove(index);
+                    true
+                }
+                _ => false,
+            },
+        );
         if records.is_empty() {
             return;
         }
@@ -458,7 +484,9 @@ impl<A: Clone> Session<A> {
             records.len()
         };
         self.fetch_size = (2 * fitted).min(MAX_RECORDS);
-        fetching.asked.retain(|mark| missing.binary_search(mark).is_err());
+        fetching
+            .asked
+            .retain(|mark| missing.binary_search(mark).is_err());
         fetching.rest.extend(missing);
         fetching.rest.sort_unstable();
         self.state = State::Fetched(fetching, records);
@@ -510,15 +538,23 @@ fn count_of(difference: &Difference) -> u32 {
     match difference {
         Difference::Same => 0,
         Difference::Listed(marks) => marks.len() as u32,
-        Difference::Parts(parts) => parts.iter().fold(0, |sum, part| sum.saturating_add(part.count)),
+        Difference::Parts(parts) => parts
+            .iter()
+            .fold(0, |sum, part| sum.saturating_add(part.count)),
     }
 }
 
 fn count(verdicts: &[Verdict], wanted: Verdict) -> usize {
-    verdicts.iter().filter(|&&verdict| verdict == wanted).count()
+    verdicts
+        .iter()
+        .filter(|&&verdict| verdict == wanted)
+        .count()
 }
 
-const _: () = assert!(MAX_RECORD_BYTES >= MAX_RECORD, "a FETCH brings at least one");
+const _: () = assert!(
+    MAX_RECORD_BYTES >= MAX_RECORD,
+    "a FETCH brings at least one"
+);
 
 #[cfg(test)]
 mod tests;

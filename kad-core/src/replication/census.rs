@@ -23,8 +23,8 @@ use self::part::{Listing, Peer, Tally};
 use crate::lookup::{Lookup, Step};
 use crate::outcome::Copies;
 use crate::raw::{
-    Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Prefix, ReplicaClass, Request, Response,
-    Segment, StoreOp, StoreReply,
+    Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Prefix, ReplicaClass, Request,
+    Response, Segment, StoreOp, StoreReply,
 };
 use crate::rng::Rng;
 use crate::summary::LISTED;
@@ -147,7 +147,13 @@ impl<A: Address> Census<A> {
         let pinned_only = self.policy.goal == CensusGoal::CountPins;
         let (state, op) = if let Some(listing) = self.listings.pop() {
             let segment = listing.segment;
-            (State::Reading(listing), StoreOp::List { segment, pinned_only })
+            (
+                State::Reading(listing),
+                StoreOp::List {
+                    segment,
+                    pinned_only,
+                },
+            )
         } else if !self.segments.is_empty() {
             let rest = self.segments.len().saturating_sub(self.batch);
             let mut segments = self.segments.split_off(rest);
@@ -183,7 +189,12 @@ impl<A: Address> Census<A> {
     /// The lookup of a region is done.
     fn on_region(&mut self, region: Prefix, lookup: &Lookup<A>) -> State {
         let is_too_large = lookup.known_part(region, holders::reach(self.policy.k)) != region;
-        if is_too_large && self.halve(region, self.policy.region_bits.saturating_add(MAX_EXTRA_BITS)) {
+        if is_too_large
+            && self.halve(
+                region,
+                self.policy.region_bits.saturating_add(MAX_EXTRA_BITS),
+            )
+        {
             return State::Idle;
         }
         self.regions += 1;
@@ -193,8 +204,14 @@ impl<A: Address> Census<A> {
     }
 
     /// Sends a request to each peer. `None` once all have answered or failed.
-    fn ask_all(peers: &mut Vec<Peer<A>>, request: impl FnOnce() -> Request) -> Option<QueryAction<A>> {
-        if let Some(peer) = peers.iter_mut().find(|peer| !peer.was_asked && !peer.has_failed) {
+    fn ask_all(
+        peers: &mut Vec<Peer<A>>,
+        request: impl FnOnce() -> Request,
+    ) -> Option<QueryAction<A>> {
+        if let Some(peer) = peers
+            .iter_mut()
+            .find(|peer| !peer.was_asked && !peer.has_failed)
+        {
             (peer.was_asked, peer.is_awaited) = (true, true);
             return Some(QueryAction::Ask(peer.contact.clone(), request()));
         }
@@ -306,7 +323,9 @@ impl<A: Address> QueryTask<A> for Census<A> {
                     None => self.state = State::Idle,
                 },
                 State::Comparing(parts) => {
-                    let request = || Request::Compare { parts: parts.clone() };
+                    let request = || Request::Compare {
+                        parts: parts.clone(),
+                    };
                     if let Some(action) = Self::ask_all(&mut self.peers, request) {
                         return action;
                     }
@@ -322,7 +341,9 @@ impl<A: Address> QueryTask<A> for Census<A> {
                         self.on_restored(&listing);
                     }
                 }
-                State::Checking(_) | State::Summarizing(_) | State::Reading(_) => return QueryAction::Wait,
+                State::Checking(_) | State::Summarizing(_) | State::Reading(_) => {
+                    return QueryAction::Wait;
+                }
                 State::Done | State::Failed => return QueryAction::Finish,
             }
         }
@@ -337,11 +358,14 @@ impl<A: Address> QueryTask<A> for Census<A> {
             return LookupUpdate::from_nodes(response);
         }
         match (self.take_awaited(from.id), response) {
-            (Some((_, peer)), Response::Space(space)) => peer.has_space = space.free >= MAX_RECORD as u64,
+            (Some((_, peer)), Response::Space(space)) => {
+                peer.has_space = space.free >= MAX_RECORD as u64
+            }
             (Some((_, peer)), Response::Compared { differences }) => peer.differences = differences,
             (Some((index, _)), Response::Stored { verdicts, .. }) => {
                 if let State::Restoring(listing) = &mut self.state {
-                    self.copies.sent += listing.on_verdicts(index, &mut self.peers[index], &verdicts);
+                    self.copies.sent +=
+                        listing.on_verdicts(index, &mut self.peers[index], &verdicts);
                 }
             }
             _ => {}
@@ -366,13 +390,18 @@ impl<A: Address> QueryTask<A> for Census<A> {
     fn on_store_reply(&mut self, reply: StoreReply) {
         self.state = match (mem::replace(&mut self.state, State::Failed), reply) {
             (State::Checking(prefix), StoreReply::Summaries(own)) => {
-                match own.iter().all(|own| own.count == 0) || self.halve(prefix, self.policy.region_bits) {
+                match own.iter().all(|own| own.count == 0)
+                    || self.halve(prefix, self.policy.region_bits)
+                {
                     true => State::Idle,
                     false => State::Checked(prefix),
                 }
             }
             (State::Summarizing(segments), StoreReply::Summaries(own)) => {
-                let parts = segments.into_iter().zip(own).filter(|(_, own)| own.count > 0);
+                let parts = segments
+                    .into_iter()
+                    .zip(own)
+                    .filter(|(_, own)| own.count > 0);
                 match Vec::from_iter(parts) {
                     parts if parts.is_empty() => State::Idle,
                     parts => State::Comparing(parts),

@@ -35,7 +35,10 @@ impl ForwardingCredit {
 
     /// Whether the value may be passed on once more, which uses up that credit.
     pub(crate) fn take(&mut self, key: Key) -> bool {
-        let remaining = self.remaining.get_mut(&key).filter(|remaining| **remaining > 0);
+        let remaining = self
+            .remaining
+            .get_mut(&key)
+            .filter(|remaining| **remaining > 0);
         remaining.map(|remaining| *remaining -= 1).is_some()
     }
 }

@@ -10,7 +10,9 @@ use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
 use crate::message::MAX_RECORD_BYTES;
-use crate::raw::{Found, ReplyId, Request, Response, Source, StoreEntry, StoreOp, StoreReply, Want};
+use crate::raw::{
+    Found, ReplyId, Request, Response, Source, StoreEntry, StoreOp, StoreReply, Want,
+};
 use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryTask, record_query};
 use crate::{Address, Contact, Key, Kind, NodeId, Record, UnixTime, Verdict};
 
@@ -66,7 +68,9 @@ impl<A: Address> IncomingOffer<A> {
     }
 
     fn in_state(&mut self, state: State) -> impl Iterator<Item = &mut OfferedValue<A>> {
-        self.values.iter_mut().filter(move |value| value.state == state)
+        self.values
+            .iter_mut()
+            .filter(move |value| value.state == state)
     }
 
     fn store_found(&mut self) -> QueryAction<A> {
@@ -86,7 +90,8 @@ impl<A: Address> IncomingOffer<A> {
 
 impl<A: Address> QueryTask<A> for IncomingOffer<A> {
     fn next(&mut self, _: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
-        let is_at_store = |value: &OfferedValue<A>| matches!(value.state, State::Renewing | State::Storing);
+        let is_at_store =
+            |value: &OfferedValue<A>| matches!(value.state, State::Renewing | State::Storing);
         if self.values.iter().any(is_at_store) {
             return QueryAction::Wait;
         }
@@ -153,7 +158,8 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
         let value = self.in_state(State::Fetching(from.id)).next();
         let value = value.ok_or(InvalidResponse)?;
         // Only the offered key has passed admission.
-        let is_other = |record: &Record| record.key() != value.key || record.kind() != Kind::Immutable;
+        let is_other =
+            |record: &Record| record.key() != value.key || record.kind() != Kind::Immutable;
         if record.as_ref().is_some_and(is_other) {
             return Err(InvalidResponse);
         }
@@ -223,7 +229,12 @@ mod tests {
         let mut task = IncomingOffer {
             from: holder,
             reply_to: ReplyId(0),
-            values: vec![OfferedValue::new(Key::default(), expiry, vec![holder], None)],
+            values: vec![OfferedValue::new(
+                Key::default(),
+                expiry,
+                vec![holder],
+                None,
+            )],
         };
         assert!(matches!(task.next(None, true), QueryAction::Store(_)));
         task.on_store_reply(StoreReply::Put(vec![Verdict::Wanted]));

@@ -265,8 +265,13 @@ impl<A: Address> RegionPlacement<A> {
 
     /// The order of holders for a key: indexes of the nodes that have not failed, and `None` for this node.
     fn order(&self, key: Key) -> Vec<Option<usize>> {
-        let peers = self.nodes.iter().enumerate().filter(|(_, node)| !node.has_failed);
-        let peers = peers.map(|(index, node)| (Some(index), node.contact.id, Some(&node.contact.address)));
+        let peers = self
+            .nodes
+            .iter()
+            .enumerate()
+            .filter(|(_, node)| !node.has_failed);
+        let peers =
+            peers.map(|(index, node)| (Some(index), node.contact.id, Some(&node.contact.address)));
         let mut nodes: Vec<_> = peers
             .chain(self.policy.holder_id.map(|id| (None, id, None)))
             .collect();
@@ -282,7 +287,9 @@ impl<A: Address> RegionPlacement<A> {
             return;
         };
         self.nodes[node].waiting.push(index);
-        self.records[index].replicas.add(self.nodes[node].contact.clone());
+        self.records[index]
+            .replicas
+            .add(self.nodes[node].contact.clone());
     }
 
     /// The next OFFER or STORE, with as many records of one node as fit. No node gets two at a time, and all STOREs in
@@ -310,7 +317,8 @@ impl<A: Address> RegionPlacement<A> {
                 let id = node.contact.id;
                 placed.replicas.is_waiting(id) && placed.replicas.next_for(id) == Next::Store
             };
-            (placed.progress == Progress::NeedsLookup || self.nodes.iter().any(needs_bytes)).then_some(value)
+            (placed.progress == Progress::NeedsLookup || self.nodes.iter().any(needs_bytes))
+                .then_some(value)
         })
     }
 
@@ -343,7 +351,8 @@ impl<A: Address> RegionPlacement<A> {
 
     /// Bytes of the records in STOREs in flight.
     fn bytes_in_flight(&self) -> usize {
-        let bytes = |placed: &PlacedRecord<A>| placed.replicas.stores_in_flight() * placed.payload.bytes();
+        let bytes =
+            |placed: &PlacedRecord<A>| placed.replicas.stores_in_flight() * placed.payload.bytes();
         self.records.iter().map(bytes).sum()
     }
 
@@ -357,7 +366,9 @@ impl<A: Address> RegionPlacement<A> {
 
     /// A node has answered a STORE or OFFER, maybe after it was abandoned.
     pub(super) fn on_verdicts(&mut self, id: NodeId, verdicts: &[Verdict]) {
-        let Some(node) = self.position(id) else { return };
+        let Some(node) = self.position(id) else {
+            return;
+        };
         let sent = self.nodes[node].sent.take();
         self.nodes[node].has_answered = true;
         for (index, verdict) in sent.into_iter().flatten().zip(verdicts) {
@@ -375,7 +386,10 @@ impl<A: Address> RegionPlacement<A> {
 
     /// A node has failed: the next nodes get the records that it did not store.
     pub(super) fn on_failure(&mut self, id: NodeId) {
-        let Some(node) = self.position(id).filter(|&node| !self.nodes[node].has_failed) else {
+        let Some(node) = self
+            .position(id)
+            .filter(|&node| !self.nodes[node].has_failed)
+        else {
             return;
         };
         self.nodes[node].has_failed = true;

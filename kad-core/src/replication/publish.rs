@@ -24,7 +24,8 @@ use super::replicas::Payload;
 use crate::lookup::{Lookup, Step};
 use crate::message::MAX_RECORDS;
 use crate::raw::{
-    Due, DueRecord, Event, Pinned, Placement, Prefix, Response, Source, StoreOp, StoreReply, UnreadValue,
+    Due, DueRecord, Event, Pinned, Placement, Prefix, Response, Source, StoreOp, StoreReply,
+    UnreadValue,
 };
 use crate::task::{
     InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
@@ -130,14 +131,23 @@ impl<A: Address> Publish<A> {
         pin: bool,
         policy: PlacementPolicy,
     ) -> Self {
-        let state = if pin { State::Pinning } else { State::LookingUp };
+        let state = if pin {
+            State::Pinning
+        } else {
+            State::LookingUp
+        };
         let mut task = Self::new(Origin::Application { pin }, region, state, policy);
         records.for_each(|payload| task.placement.add(payload));
         task
     }
 
     /// Republishes the records of a region that `due` selects.
-    pub(crate) fn for_due_records(due: Due, first: Pinned, now: UnixTime, policy: PlacementPolicy) -> Self {
+    pub(crate) fn for_due_records(
+        due: Due,
+        first: Pinned,
+        now: UnixTime,
+        policy: PlacementPolicy,
+    ) -> Self {
         let republish = Republish {
             next_page: due,
             started: now,
@@ -207,7 +217,10 @@ impl<A: Address> Publish<A> {
                 values,
                 source: Source::UNKNOWN,
             }),
-            Origin::Application { pin: false } => QueryAction::PutOthers { entries, from: None },
+            Origin::Application { pin: false } => QueryAction::PutOthers {
+                entries,
+                from: None,
+            },
             Origin::Application { pin: true } | Origin::Due(_) => QueryAction::PutOwn {
                 entries,
                 when,
@@ -234,13 +247,19 @@ impl<A: Address> Publish<A> {
         }
         let records = self.placement.records.iter().enumerate();
         let settled = records.filter(|(_, placed)| placed.is_settled() && self.must_write(placed));
-        let batch_of =
-            |placed: &PlacedRecord<A>| (self.next_republish(placed), placed.payload.record().is_some());
+        let batch_of = |placed: &PlacedRecord<A>| {
+            (
+                self.next_republish(placed),
+                placed.payload.record().is_some(),
+            )
+        };
         let mut settled = settled
             .map(|(index, placed)| (index, batch_of(placed)))
             .peekable();
         let batch @ (when, _) = settled.peek()?.1;
-        let same = settled.filter(|(_, other)| *other == batch).take(MAX_RECORDS);
+        let same = settled
+            .filter(|(_, other)| *other == batch)
+            .take(MAX_RECORDS);
         let indexes = same.map(|(index, _)| index).collect();
         Some(self.store(indexes, when))
     }
@@ -282,8 +301,11 @@ impl<A: Address> Publish<A> {
                 next.map(|placed| QueryAction::FindRegion(placed.payload.key()))
             }
             Origin::Due(due) => {
-                let outdated = records.iter().filter(|placed| placed.replicas.is_outdated());
-                due.outdated.extend(outdated.map(|placed| placed.payload.key()));
+                let outdated = records
+                    .iter()
+                    .filter(|placed| placed.replicas.is_outdated());
+                due.outdated
+                    .extend(outdated.map(|placed| placed.payload.key()));
                 due.outdated.truncate(MAX_OUTDATED);
                 self.placement.clear();
                 self.state = match due.pages < MAX_PAGES {
@@ -348,7 +370,8 @@ impl<A: Address> Publish<A> {
             expiry,
             ..
         } = value;
-        let record = record.filter(|record| record.key() == key && record.kind() == Kind::Immutable);
+        let record =
+            record.filter(|record| record.key() == key && record.kind() == Kind::Immutable);
         let record = record.map(|record| record.with_expiry(expiry));
         let mut needs_lookup = true;
         let is_read = |placed: &&mut PlacedRecord<A>| matches!(placed.payload, Payload::Unread(unread) if unread == value);
@@ -375,8 +398,10 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 State::Pinning if !self.storing.is_empty() => return QueryAction::Wait,
                 State::Pinning => {
                     let records = self.placement.records.iter().enumerate();
-                    let unasked = records.filter(|(_, placed)| placed.replicas.local_verdict.is_none());
-                    let indexes: Vec<usize> = unasked.map(|(index, _)| index).take(MAX_RECORDS).collect();
+                    let unasked =
+                        records.filter(|(_, placed)| placed.replicas.local_verdict.is_none());
+                    let indexes: Vec<usize> =
+                        unasked.map(|(index, _)| index).take(MAX_RECORDS).collect();
                     if !indexes.is_empty() {
                         return self.store(indexes, NextRepublish::Retry);
                     }
@@ -400,7 +425,11 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                     // A Sybil cluster at a key leaves only other parts of the region known, where no page has the key.
                     if let Origin::Due(due) = &mut self.origin {
                         let known = self.placement.known;
-                        match due.first.take().filter(|first| !known.contains(first.key())) {
+                        match due
+                            .first
+                            .take()
+                            .filter(|first| !known.contains(first.key()))
+                        {
                             Some(Pinned::Record(record)) => due.unplaced.push(record),
                             Some(Pinned::Unread(value)) => return self.read(value),
                             None => {}
@@ -484,7 +513,9 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 continue;
             };
             placed.replicas.on_local_verdict(Some(verdict));
-            if matches!(self.origin, Origin::Application { pin: false }) && verdict.needs_other_holder() {
+            if matches!(self.origin, Origin::Application { pin: false })
+                && verdict.needs_other_holder()
+            {
                 self.placement.assign_to_next(index);
             } else if placed.progress == Progress::Assigned {
                 placed.progress = Progress::Written;
@@ -516,7 +547,10 @@ impl<A: Address> QueryTask<A> for Publish<A> {
             stored: placed
                 .replicas
                 .outcome(pin, placed.replicas.count(kind, end.storing_nodes)),
-            needs_lookup: matches!(placed.progress, Progress::Unassigned | Progress::NeedsLookup),
+            needs_lookup: matches!(
+                placed.progress,
+                Progress::Unassigned | Progress::NeedsLookup
+            ),
         };
         let placements = records.iter().map(placement).collect();
         let has_outcome = |placed: &PlacedRecord<A>| {

@@ -41,7 +41,10 @@ impl<A: Address> Planner<'_, A> {
                 .into_iter();
             prefixes.map(move |prefix| Segment { replicas, prefix })
         };
-        ReplicaClass::PLACED.into_iter().flat_map(of_class).collect()
+        ReplicaClass::PLACED
+            .into_iter()
+            .flat_map(of_class)
+            .collect()
     }
 
     /// Fetches missing records from other holders. A `thorough` repair tries up to k of them, because the first peers
@@ -78,7 +81,14 @@ impl<A: Address> Planner<'_, A> {
             let key = self.rng.key_in(segment.prefix);
             // A holder of this key may not be one of the other keys of the segment; the closer half likely is.
             let replicas = segment.replicas.count(self.k, self.chunk_replicas);
-            let mut holders = self.holders(key, if is_wide { replicas } else { replicas.div_ceil(2) });
+            let mut holders = self.holders(
+                key,
+                if is_wide {
+                    replicas
+                } else {
+                    replicas.div_ceil(2)
+                },
+            );
             holders.retain(|holder| !chosen.contains(&holder.id));
             uncovered.push((segment, holders));
         }
@@ -101,7 +111,9 @@ impl<A: Address> Planner<'_, A> {
                 covered.clear();
             }
             covered.extend(uncovered.extract_if(.., |(_, holders)| holders.contains(&peer)));
-            let held = covered.iter().filter(|(_, holders)| holders.contains(&peer));
+            let held = covered
+                .iter()
+                .filter(|(_, holders)| holders.contains(&peer));
             let mut held: Vec<Segment> = held.map(|&(segment, _)| segment).collect();
             held.sort_unstable();
             assignments.push((peer, held));
@@ -110,7 +122,9 @@ impl<A: Address> Planner<'_, A> {
 
     /// The first contacts in the order of holders whose last request did not fail.
     fn holders(&mut self, key: Key, count: usize) -> Vec<Contact<A>> {
-        let closest = self.table.closest(key, holders::reach(self.k), self.scratch);
+        let closest = self
+            .table
+            .closest(key, holders::reach(self.k), self.scratch);
         let alive = closest.filter(|entry| entry.failures == 0);
         let mut nodes = alive.map(|entry| entry.contact.clone()).collect();
         sort_holders(&mut nodes, key, self.kind);

@@ -17,7 +17,9 @@ use super::PlacementPolicy;
 use crate::message::{MAX_OFFER_HOLDERS, Offered};
 use crate::raw::{MAX_RECORD, NetworkKind, Pinned, ReplicaClass, Slot, UnreadValue};
 use crate::task::NextRepublish;
-use crate::{Address, Contact, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict, holders, outcome};
+use crate::{
+    Address, Contact, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict, holders, outcome,
+};
 
 /// Nodes that fetch a value from one source at a time: the other holders of a chunk, by default.
 const FETCHES_PER_SOURCE: usize = 4;
@@ -53,7 +55,14 @@ impl Payload {
 
     pub(crate) fn slot(&self) -> Slot {
         let (key, kind, provider) = (self.key(), Kind::Immutable, NodeId::default());
-        self.record().map_or(Slot { key, kind, provider }, Record::slot)
+        self.record().map_or(
+            Slot {
+                key,
+                kind,
+                provider,
+            },
+            Record::slot,
+        )
     }
 
     pub(crate) const fn record(&self) -> Option<&Record> {
@@ -73,7 +82,9 @@ impl Payload {
     pub(crate) fn replicas(&self) -> ReplicaClass {
         match self {
             Self::Record(record) => record.replicas(),
-            Self::Unread(UnreadValue { replicas, .. }) | Self::Renewal { replicas, .. } => *replicas,
+            Self::Unread(UnreadValue { replicas, .. }) | Self::Renewal { replicas, .. } => {
+                *replicas
+            }
         }
     }
 
@@ -96,7 +107,11 @@ impl Payload {
     /// Its entry in an OFFER that names these holders.
     pub(crate) fn offer(&self, holders: Vec<NodeId>) -> Offered {
         let (key, expiry) = (self.key(), self.expiry());
-        Offered { key, expiry, holders }
+        Offered {
+            key,
+            expiry,
+            holders,
+        }
     }
 }
 
@@ -139,7 +154,8 @@ struct Replica<A> {
 
 impl<A> Replica<A> {
     fn is_stored(&self) -> bool {
-        self.verdict.is_some_and(|verdict| verdict.is_acknowledgement())
+        self.verdict
+            .is_some_and(|verdict| verdict.is_acknowledgement())
     }
 }
 
@@ -169,7 +185,9 @@ pub(crate) enum Next {
 impl<A: Address> Replicas<A> {
     /// No replicas yet. Immutable records of at least `offer_threshold` bytes are offered before they are sent.
     pub(crate) fn new(payload: &Payload, policy: &PlacementPolicy, offer_threshold: usize) -> Self {
-        let kind = payload.record().map_or(Kind::Immutable, |record| record.kind());
+        let kind = payload
+            .record()
+            .map_or(Kind::Immutable, |record| record.kind());
         let has_bytes = payload.has_bytes();
         Self {
             is_offered: !has_bytes || kind == Kind::Immutable && payload.bytes() >= offer_threshold,
@@ -214,7 +232,9 @@ impl<A: Address> Replicas<A> {
     }
 
     fn get_mut(&mut self, node: NodeId) -> Option<&mut Replica<A>> {
-        self.replicas.iter_mut().find(|replica| replica.node.id == node)
+        self.replicas
+            .iter_mut()
+            .find(|replica| replica.node.id == node)
     }
 
     /// Each node and its final answer.
@@ -276,7 +296,9 @@ impl<A: Address> Replicas<A> {
             .count();
         let quorum = (policy.quorum * self.target).div_ceil(policy.k.max(1));
         let needed = quorum.min(self.replicas.len() - declined);
-        let lasting = self.verdicts().filter(|(_, verdict)| !is_temporary(*verdict));
+        let lasting = self
+            .verdicts()
+            .filter(|(_, verdict)| !is_temporary(*verdict));
         if self.replicas.is_empty() || self.is_outdated() || lasting.count() - declined < needed {
             NextRepublish::Retry
         } else if self.holders().next().is_none() {
@@ -295,7 +317,11 @@ impl<A: Address> Replicas<A> {
     }
 
     /// The result for the application, which may have asked to `pin` the record, with that of [`count`](Self::count).
-    pub(crate) fn outcome(&self, pin: bool, (counted, wanted): (usize, usize)) -> outcome::Stored<A> {
+    pub(crate) fn outcome(
+        &self,
+        pin: bool,
+        (counted, wanted): (usize, usize),
+    ) -> outcome::Stored<A> {
         let refused = self
             .verdicts()
             .filter(|(_, verdict)| !verdict.is_acknowledgement());
@@ -303,7 +329,9 @@ impl<A: Address> Replicas<A> {
             holders: self.holders().cloned().collect(),
             local: self.has_local_replica(),
             pinned: self.local_verdict.filter(|_| pin),
-            refused: refused.map(|(node, verdict)| (node.clone(), verdict)).collect(),
+            refused: refused
+                .map(|(node, verdict)| (node.clone(), verdict))
+                .collect(),
             counted,
             wanted,
         }
@@ -342,8 +370,9 @@ impl<A: Address> Replicas<A> {
 
     /// Whether a node wants the record that it was offered.
     pub(crate) fn is_waiting(&self, node: NodeId) -> bool {
-        self.get(node)
-            .is_some_and(|replica| !replica.is_in_flight && !replica.has_failed && replica.verdict.is_none())
+        self.get(node).is_some_and(|replica| {
+            !replica.is_in_flight && !replica.has_failed && replica.verdict.is_none()
+        })
     }
 
     /// STOREs of the record that were not answered yet.
@@ -352,8 +381,9 @@ impl<A: Address> Replicas<A> {
     }
 
     fn in_flight(&self, sent: Sent) -> impl Iterator<Item = &Replica<A>> {
-        let is_counted =
-            move |replica: &&Replica<A>| replica.is_in_flight && !replica.has_failed && replica.sent == sent;
+        let is_counted = move |replica: &&Replica<A>| {
+            replica.is_in_flight && !replica.has_failed && replica.sent == sent
+        };
         self.replicas.iter().filter(is_counted)
     }
 
@@ -365,7 +395,9 @@ impl<A: Address> Replicas<A> {
         }
         // A renewal names any holders, as one of them may have been sent the value a moment ago.
         let is_source = |replica: &&Replica<A>| {
-            !replica.has_failed && replica.is_stored() && (replica.sent == Sent::Record || !self.has_bytes)
+            !replica.has_failed
+                && replica.is_stored()
+                && (replica.sent == Sent::Record || !self.has_bytes)
         };
         let sources = self.replicas.iter().filter(is_source);
         let mut sources: Vec<NodeId> = sources.map(|replica| replica.node.id).collect();
@@ -373,7 +405,9 @@ impl<A: Address> Replicas<A> {
             let fetching = self.in_flight(Sent::Holders).count();
             if fetching >= FETCHES_PER_SOURCE * sources.len() {
                 // A source with a slow uplink gets help from another one.
-                let late = self.in_flight(Sent::Holders).filter(|replica| replica.is_late);
+                let late = self
+                    .in_flight(Sent::Holders)
+                    .filter(|replica| replica.is_late);
                 let are_slow = late.count() >= FETCHES_PER_SOURCE * sources.len();
                 let adds_source = self.has_bytes && are_slow && self.stores_in_flight() == 0;
                 return if adds_source { Next::Store } else { Next::Wait };
@@ -392,7 +426,11 @@ impl<A: Address> Replicas<A> {
             true => self.stores_in_flight() > 0,
             false => self.in_flight(Sent::Key).next().is_some(),
         };
-        if awaits_source { Next::Wait } else { Next::Store }
+        if awaits_source {
+            Next::Wait
+        } else {
+            Next::Store
+        }
     }
 
     /// The message of [`next_for`](Self::next_for) was sent.
@@ -415,7 +453,11 @@ impl<A: Address> Replicas<A> {
         let Some(replica) = self.get_mut(node) else {
             return true;
         };
-        (replica.is_in_flight, replica.is_overdue, replica.has_answered) = (false, false, true);
+        (
+            replica.is_in_flight,
+            replica.is_overdue,
+            replica.has_answered,
+        ) = (false, false, true);
         if verdict == Verdict::Wanted && replica.sent != Sent::Record {
             return false;
         }

@@ -40,7 +40,8 @@ impl<const PERCENT: u32> Percentile<PERCENT> {
         // One run in twelve is longer than this by chance.
         let long = 250 / others;
         let factor = (1 + self.run.saturating_sub(long) / (long / 6).max(1)).min(STEP_FACTOR_LIMIT);
-        let step = u64::from((self.estimate / 16).max(20)) * u64::from(others) * u64::from(factor) / 100;
+        let step =
+            u64::from((self.estimate / 16).max(20)) * u64::from(others) * u64::from(factor) / 100;
         let step = u32::try_from(step).unwrap_or(u32::MAX);
         self.estimate = match above {
             true => self.estimate.saturating_add(step).min(sample),

@@ -110,7 +110,8 @@ impl TimeoutEstimator {
         match expected {
             Some(expected) => {
                 // Falls slowly, to remember how busy the network can get.
-                self.excess.sample_steadily(elapsed.saturating_sub(expected));
+                self.excess
+                    .sample_steadily(elapsed.saturating_sub(expected));
                 self.known.sample(elapsed);
             }
             None => {
@@ -170,7 +171,10 @@ impl TimeoutEstimator {
     }
 
     /// The round trip of a contact, if it was measured lately.
-    pub(crate) fn expected<A: Address>(known: Option<&Entry<'_, A>>, now: Instant) -> Option<Duration> {
+    pub(crate) fn expected<A: Address>(
+        known: Option<&Entry<'_, A>>,
+        now: Instant,
+    ) -> Option<Duration> {
         let entry = known.filter(|entry| now.since(entry.last_seen) < RTT_LIFETIME)?;
         entry.rtt
     }
@@ -258,12 +262,20 @@ impl TimeoutEstimator {
                     fail,
                 }
             }
-            RequestKind::FindNode => Deadlines { hedge, abandon, fail },
+            RequestKind::FindNode => Deadlines {
+                hedge,
+                abandon,
+                fail,
+            },
         }
     }
 
     /// When a request to a peer without a known round trip is hedged, and when it is abandoned.
-    fn deadlines_of_unknown(&self, config: &RequestTimeouts, slack: Duration) -> (Duration, Duration) {
+    fn deadlines_of_unknown(
+        &self,
+        config: &RequestTimeouts,
+        slack: Duration,
+    ) -> (Duration, Duration) {
         if self.is_warming_up() {
             // A hedge costs one request, so a few responses are enough to choose when; to continue without the response
             // takes more evidence.
@@ -292,7 +304,11 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    fn deadlines(timeouts: &TimeoutEstimator, kind: RequestKind, known: Option<(u64, u64)>) -> Deadlines {
+    fn deadlines(
+        timeouts: &TimeoutEstimator,
+        kind: RequestKind,
+        known: Option<(u64, u64)>,
+    ) -> Deadlines {
         let contact = Contact::new(NodeId::default(), 1u32);
         let known = known.map(|(rtt, deviation)| Entry {
             contact: &contact,
@@ -301,7 +317,12 @@ mod tests {
             deviation: ms(deviation),
             failures: 0,
         });
-        timeouts.deadlines(&RequestTimeouts::default(), kind, known.as_ref(), Instant::ZERO)
+        timeouts.deadlines(
+            &RequestTimeouts::default(),
+            kind,
+            known.as_ref(),
+            Instant::ZERO,
+        )
     }
 
     #[test]

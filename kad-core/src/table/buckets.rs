@@ -98,7 +98,9 @@ impl<A> Buckets<A> {
 
     /// The position of a contact in its bucket.
     pub(super) fn position(&self, index: u32, id: NodeId) -> Option<usize> {
-        self.bucket(index).iter().position(|item| item.contact.id == id)
+        self.bucket(index)
+            .iter()
+            .position(|item| item.contact.id == id)
     }
 
     pub(super) fn get(&self, index: u32, id: NodeId) -> Option<&TableEntry<A>> {
@@ -137,7 +139,10 @@ impl<A> Buckets<A> {
     /// How many buckets exist before this one.
     fn rank(&self, index: u32) -> usize {
         let (word, below) = ((index / 64) as usize, (1u64 << (index % 64)) - 1);
-        let before: u32 = self.exists[..word].iter().map(|bits| bits.count_ones()).sum();
+        let before: u32 = self.exists[..word]
+            .iter()
+            .map(|bits| bits.count_ones())
+            .sum();
         (before + (self.exists[word] & below).count_ones()) as usize
     }
 }

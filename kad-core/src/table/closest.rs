@@ -29,7 +29,11 @@ impl<A: Address> RoutingTable<A> {
         let found = &mut scratch.found;
         found.clear();
         // A limb of a distance counts its bits from the top, the bitmap from the bottom.
-        let apart = self.local.distance(target).to_limbs().map(u64::reverse_bits);
+        let apart = self
+            .local
+            .distance(target)
+            .to_limbs()
+            .map(u64::reverse_bits);
         let exists = self.live.bitmap();
         for word in 0..4 {
             let mut closer = exists[word] & apart[word];
@@ -53,11 +57,20 @@ impl<A: Address> RoutingTable<A> {
     /// Appends the contacts of one bucket, closest first, up to a total of `n`.
     fn append_sorted(&self, found: &mut Vec<(u32, u16)>, index: u32, target: Key, n: usize) {
         let sorted = found.len();
-        let distance = |position: u16| self.live.all()[usize::from(position)].contact.id.distance(target);
+        let distance = |position: u16| {
+            self.live.all()[usize::from(position)]
+                .contact
+                .id
+                .distance(target)
+        };
         let positions = self.live.range(index).map(|position| position as u16);
-        found.extend(positions.map(|position| ((distance(position).to_limbs()[0] >> 32) as u32, position)));
-        let closer =
-            |a: &(u32, u16), b: &(u32, u16)| a.0.cmp(&b.0).then_with(|| distance(a.1).cmp(&distance(b.1)));
+        found.extend(
+            positions.map(|position| ((distance(position).to_limbs()[0] >> 32) as u32, position)),
+        );
+        let closer = |a: &(u32, u16), b: &(u32, u16)| {
+            a.0.cmp(&b.0)
+                .then_with(|| distance(a.1).cmp(&distance(b.1)))
+        };
         if found.len() > n {
             found[sorted..].select_nth_unstable_by(n - sorted, closer);
             found.truncate(n);

@@ -66,7 +66,12 @@ impl<A: Address> TableEntry<A> {
         entry
     }
 
-    pub(super) fn on_response(&mut self, now: Instant, contact: &Contact<A>, rtt: Option<Duration>) {
+    pub(super) fn on_response(
+        &mut self,
+        now: Instant,
+        contact: &Contact<A>,
+        rtt: Option<Duration>,
+    ) {
         if self.contact.address != contact.address {
             self.contact.address = contact.address.clone();
             (self.rtt, self.deviation) = (0, Micros24::default());
@@ -120,7 +125,9 @@ impl<A: Address> TableEntry<A> {
         Entry {
             contact: &self.contact,
             last_seen: self.last_seen,
-            rtt: self.rtt().map(|micros| Duration::from_micros(micros.into())),
+            rtt: self
+                .rtt()
+                .map(|micros| Duration::from_micros(micros.into())),
             deviation: Duration::from_micros(self.deviation.get().into()),
             failures: self.failures(),
         }

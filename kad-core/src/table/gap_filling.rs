@@ -41,7 +41,12 @@ impl<A: Address> RoutingTable<A> {
         let subrange_size = |entry: &TableEntry<A>| counts[self.subrange(index, entry.contact.id)];
         open.filter(|(_, entry)| is_replaceable(entry) && subrange_size(entry) > 1)
             .max_by_key(|&(position, entry)| {
-                (entry.failures() > 0, entry.rtt(), subrange_size(entry), position)
+                (
+                    entry.failures() > 0,
+                    entry.rtt(),
+                    subrange_size(entry),
+                    position,
+                )
             })
             .map(|(position, _)| position)
     }

@@ -25,7 +25,8 @@ impl<A: Address> RoutingTable<A> {
     /// Whether a contact of this bucket is a neighbour, or would be one if it were in the table.
     pub(super) fn is_neighbour(&self, index: u32, id: NodeId) -> bool {
         let neighbourhood = self.config.neighbourhood;
-        self.in_closer_buckets(index) < neighbourhood && self.closer(index, self.distance(id)) < neighbourhood
+        self.in_closer_buckets(index) < neighbourhood
+            && self.closer(index, self.distance(id)) < neighbourhood
     }
 
     /// The position in its bucket of the contact that a new neighbour replaces; `None` if all contacts there remain

@@ -48,7 +48,8 @@ impl<A: Address> RoutingTable<A> {
         let slower = bucket.filter_map(|(position, entry)| {
             let other = entry.rtt().filter(|_| is_replaceable(entry))?;
             let slower = u64::from(rtt) * denominator <= u64::from(other) * numerator;
-            (slower && !self.leaves_a_gap(index, entry, newcomer.contact.id)).then_some((other, position))
+            (slower && !self.leaves_a_gap(index, entry, newcomer.contact.id))
+                .then_some((other, position))
         });
         slower.max().map(|(_, position)| position)
     }
@@ -58,7 +59,11 @@ impl<A: Address> RoutingTable<A> {
         let protected = self.protected(index);
         // A bucket has no protected contacts until its first replacement, which marks all of its contacts as protected.
         let begun = protected > 0;
-        let would_have = if begun { protected } else { self.bucket_len(index) };
+        let would_have = if begun {
+            protected
+        } else {
+            self.bucket_len(index)
+        };
         let spare = would_have > self.config.min_protected();
         move |entry| spare || begun && !entry.is_protected()
     }
@@ -68,7 +73,9 @@ impl<A: Address> RoutingTable<A> {
     pub(super) fn begin_protection(&mut self, index: u32) {
         if self.protected(index) == 0 {
             let bucket = self.live.bucket_mut(index);
-            bucket.iter_mut().for_each(|entry| entry.set_protected(true));
+            bucket
+                .iter_mut()
+                .for_each(|entry| entry.set_protected(true));
         }
     }
 

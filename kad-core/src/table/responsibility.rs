@@ -52,7 +52,11 @@ impl<A: Address> RoutingTable<A> {
                 None => found.push(prefix),
                 Some([zero, one]) => {
                     let own_bit = own >> (MAX_PREFIX_BITS - 1 - bit) & 1;
-                    let (ours, theirs) = if own_bit == 0 { (zero, one) } else { (one, zero) };
+                    let (ours, theirs) = if own_bit == 0 {
+                        (zero, one)
+                    } else {
+                        (one, zero)
+                    };
                     let halves = [
                         (ours, closer),
                         (theirs, closer + self.live.bucket(bit.into()).len()),
@@ -84,8 +88,13 @@ impl<A: Address> RoutingTable<A> {
                 None => ungrouped += 1,
             }
         }
-        let placed =
-            |turns: usize| ungrouped + groups.values().map(|group| group.len().min(turns)).sum::<usize>();
+        let placed = |turns: usize| {
+            ungrouped
+                + groups
+                    .values()
+                    .map(|group| group.len().min(turns))
+                    .sum::<usize>()
+        };
         let turns = (1..k).find(|&turns| placed(turns) >= k).unwrap_or(k);
         let large = groups.into_values().filter(|group| group.len() > turns);
         (large.collect(), turns)

@@ -28,7 +28,10 @@ const LOCAL: NodeId = NodeId::from_limbs([0; 4]);
 
 /// The nth contact of bucket 0, at a private address.
 fn far(n: u64) -> Contact<TestAddress> {
-    Contact::new(NodeId::from_limbs([1 << 63, 0, 0, n]), TestAddress(n as u32))
+    Contact::new(
+        NodeId::from_limbs([1 << 63, 0, 0, n]),
+        TestAddress(n as u32),
+    )
 }
 
 fn at(micros: u64) -> Instant {
@@ -60,7 +63,9 @@ fn a_failure_at_an_unverified_address_counts_against_no_contact() {
     let mut table = full(2);
     assert_eq!(
         table.on_response(at(9), &far(2), None),
-        InsertResult::Waiting { probe: Some(far(0)) }
+        InsertResult::Waiting {
+            probe: Some(far(0))
+        }
     );
     for n in [0, 2] {
         let lie = Contact::new(far(n).id, TestAddress(99));
@@ -100,7 +105,11 @@ fn a_bucket_takes_two_of_a_narrow_group_and_five_of_a_wide_one() {
         } else {
             refused.clone()
         };
-        assert_eq!(table.on_response(at(n), &contact, None), expected, "contact {n}");
+        assert_eq!(
+            table.on_response(at(n), &contact, None),
+            expected,
+            "contact {n}"
+        );
     }
 }
 
@@ -177,7 +186,10 @@ fn an_answer_clears_the_failures() {
     let mut table = full(2);
     for _ in 0..5 {
         assert_eq!(table.on_failure(Instant::ZERO, &far(0)), RemoveResult::Kept);
-        assert_eq!(table.on_response(at(9), &far(0), None), InsertResult::Updated);
+        assert_eq!(
+            table.on_response(at(9), &far(0), None),
+            InsertResult::Updated
+        );
     }
     assert_eq!(table.len(), 2);
 }
@@ -238,7 +250,10 @@ fn a_table_takes_65535_contacts_and_no_more_whatever_its_buckets_would() {
         InsertResult::Waiting { .. }
     ));
     let _ = table.remove(Instant::ZERO, far(0).id);
-    assert_eq!(table.on_response(at(1 << 20), &near, None), InsertResult::Added);
+    assert_eq!(
+        table.on_response(at(1 << 20), &near, None),
+        InsertResult::Added
+    );
 }
 
 #[test]
@@ -266,7 +281,10 @@ fn a_stale_replacement_must_answer_before_it_is_promoted() {
     }
     // The freshest replacement was seen at 5.
     let promoted = None;
-    assert_eq!(table.remove(at(6), far(0).id), RemoveResult::Removed { promoted });
+    assert_eq!(
+        table.remove(at(6), far(0).id),
+        RemoveResult::Removed { promoted }
+    );
     assert_eq!(ids(&table), [1, 2]);
     assert_eq!(table.next_replacement(far(0).id), Some(&far(5)));
     // It does not answer, so the next one is asked, and does.
@@ -276,5 +294,8 @@ fn a_stale_replacement_must_answer_before_it_is_promoted() {
     assert_eq!(table.next_replacement(far(0).id), None);
     // A recently seen replacement needs no check.
     let promoted = Some(far(3));
-    assert_eq!(table.remove(at(3), far(1).id), RemoveResult::Removed { promoted });
+    assert_eq!(
+        table.remove(at(3), far(1).id),
+        RemoveResult::Removed { promoted }
+    );
 }

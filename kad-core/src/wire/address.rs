@@ -155,7 +155,10 @@ pub fn write_sockets(body: &mut BodyWriter, sockets: &[SocketAddr]) -> Result<()
 ///
 /// # Errors
 /// If the bytes are not a list of at most [`MAX_SOCKETS`] sockets.
-pub fn read_sockets(body: &mut BodyReader<'_>, scope: Scope) -> Result<Vec<SocketAddr>, DecodeError> {
+pub fn read_sockets(
+    body: &mut BodyReader<'_>,
+    scope: Scope,
+) -> Result<Vec<SocketAddr>, DecodeError> {
     let count = body.count("sockets", MAX_SOCKETS, MIN_SOCKET_BYTES)?;
     let mut sockets = Vec::with_capacity(count);
     for _ in 0..count {
@@ -166,7 +169,10 @@ pub fn read_sockets(body: &mut BodyReader<'_>, scope: Scope) -> Result<Vec<Socke
 }
 
 /// Writes an address within [`MAX_ADDRESS_BYTES`].
-pub(super) fn write<A: EncodeAddress>(body: &mut BodyWriter, address: &A) -> Result<(), EncodeError> {
+pub(super) fn write<A: EncodeAddress>(
+    body: &mut BodyWriter,
+    address: &A,
+) -> Result<(), EncodeError> {
     let start = body.written();
     address.encode(body)?;
     match body.written() - start {
@@ -199,11 +205,18 @@ fn is_global(socket: SocketAddr) -> bool {
             let carrier_shared = first == 100 && second & 0xc0 == 64;
             // 0/8 is "this network"; 224/4 and above are multicast, reserved and broadcast addresses.
             let out_of_range = first == 0 || first >= 224;
-            !(out_of_range || carrier_shared || ip.is_loopback() || ip.is_private() || ip.is_link_local())
+            !(out_of_range
+                || carrier_shared
+                || ip.is_loopback()
+                || ip.is_private()
+                || ip.is_link_local())
         }
         IpAddr::V6(ip) => {
             let v4_compatible = ip.to_bits() >> 32 == 0;
-            !(v4_compatible || ip.is_multicast() || ip.is_unique_local() || ip.is_unicast_link_local())
+            !(v4_compatible
+                || ip.is_multicast()
+                || ip.is_unique_local()
+                || ip.is_unicast_link_local())
         }
     }
 }

@@ -15,8 +15,8 @@ use bincode::enc::{Encode, Encoder as _, EncoderImpl};
 use bytes::Bytes;
 
 use super::{
-    DecodeError, EncodeError, FLAGS_MUST_UNDERSTAND, HEADER_BYTES, MAX_EXTENSION_BYTES, MAX_EXTENSIONS,
-    MAX_FRAME, VERSION,
+    DecodeError, EncodeError, FLAGS_MUST_UNDERSTAND, HEADER_BYTES, MAX_EXTENSION_BYTES,
+    MAX_EXTENSIONS, MAX_FRAME, VERSION,
 };
 
 /// The limit counts the width of integers, not their encoded size. Valid messages stay below it.
@@ -82,7 +82,12 @@ impl<'a> BodyReader<'a> {
     ///
     /// # Errors
     /// If there are more than `max` elements, or more than fit into the body. `name` appears in the error.
-    pub fn count(&mut self, name: &'static str, max: usize, min_size: usize) -> Result<usize, DecodeError> {
+    pub fn count(
+        &mut self,
+        name: &'static str,
+        max: usize,
+        min_size: usize,
+    ) -> Result<usize, DecodeError> {
         let count = self.value::<u64>()?;
         let count = usize::try_from(count).ok().filter(|&count| count <= max);
         let count = count.ok_or(DecodeError::TooManyElements(name))?;
@@ -235,7 +240,10 @@ impl BodyWriter {
     ///
     /// # Errors
     /// If the frame is full.
-    pub fn finish_with(mut self, extensions: &[Option<(u16, &[u8])>]) -> Result<Bytes, EncodeError> {
+    pub fn finish_with(
+        mut self,
+        extensions: &[Option<(u16, &[u8])>],
+    ) -> Result<Bytes, EncodeError> {
         self.count(extensions.iter().flatten().count())?;
         for (number, payload) in extensions.iter().flatten() {
             self.value(number)?;
@@ -339,7 +347,10 @@ mod tests {
         assert_eq!(finish(&[1, 7]), Err(DecodeError::Truncated));
         assert_eq!(finish(&[1, 7, 2, 0]), Err(DecodeError::Truncated));
         assert_eq!(finish(&[0, 0]), Err(DecodeError::TrailingBytes));
-        assert_eq!(finish(&[17; 64]), Err(DecodeError::TooManyElements("extensions")));
+        assert_eq!(
+            finish(&[17; 64]),
+            Err(DecodeError::TooManyElements("extensions"))
+        );
         let largest = |size: u16| {
             let [low, high] = size.to_le_bytes();
             let mut body = vec![1, 7, 251, low, high];

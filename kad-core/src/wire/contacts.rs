@@ -58,7 +58,9 @@ pub(super) fn read<A: EncodeAddress>(
         contacts.extend(read_contact(body, codec.scope)?);
     }
     if contacts.len() < count {
-        codec.dropped.fetch_add(count - contacts.len(), Ordering::Relaxed);
+        codec
+            .dropped
+            .fetch_add(count - contacts.len(), Ordering::Relaxed);
     }
     Ok(contacts)
 }
@@ -101,9 +103,15 @@ mod tests {
         );
         let mut body = BodyWriter::part();
         let longer = onion(MAX_ADDRESS_BYTES);
-        assert_eq!(write_contact(&mut body, &longer), Err(EncodeError::LongAddress));
+        assert_eq!(
+            write_contact(&mut body, &longer),
+            Err(EncodeError::LongAddress)
+        );
         let bytes = body.into_part();
         let read = read_contact::<Onion>(&mut BodyReader::new(&bytes), Scope::Global);
-        assert_eq!(read, Err(DecodeError::TooManyElements("bytes of an address")));
+        assert_eq!(
+            read,
+            Err(DecodeError::TooManyElements("bytes of an address"))
+        );
     }
 }

@@ -59,7 +59,9 @@ impl<A: EncodeAddress> Datagrams<A> {
     pub fn encode(&mut self, now: Now, output: Output<A>) -> Option<(A, Vec<u8>)> {
         let (to, nonce, frame) = match output {
             Output::Request { id, to, request } => {
-                let frame = self.codec.encode_request(now.unix, self.client_mode, &request);
+                let frame = self
+                    .codec
+                    .encode_request(now.unix, self.client_mode, &request);
                 self.requests.insert(id, (to.id, request, now.monotonic));
                 (to, self.nonce(id), frame)
             }
@@ -82,7 +84,12 @@ impl<A: EncodeAddress> Datagrams<A> {
     ///
     /// # Errors
     /// If the datagram is invalid or unexpected. The error may hold a refusal to send to the same address.
-    pub fn decode(&mut self, now: Now, datagram: &[u8], from: A) -> Result<Input<A>, Option<Vec<u8>>> {
+    pub fn decode(
+        &mut self,
+        now: Now,
+        datagram: &[u8],
+        from: A,
+    ) -> Result<Input<A>, Option<Vec<u8>>> {
         let (sender, nonce, frame) = self.verify(datagram).ok_or(None)?;
         if Codec::is_response(&frame) {
             let id = RequestId(nonce as u64);
@@ -211,7 +218,10 @@ mod tests {
         let frame = &answered[DATAGRAM_OVERHEAD..];
         let forged = c.sign(a.keypair.node_id(), a.nonce(RequestId(3)), frame);
         assert!(a.decode(NOW, &forged, 2).is_err());
-        assert!(matches!(a.decode(NOW, &answered, 2), Ok(Input::Response { .. })));
+        assert!(matches!(
+            a.decode(NOW, &answered, 2),
+            Ok(Input::Response { .. })
+        ));
         assert!(a.decode(NOW, &answered, 2).is_err(), "a repetition");
     }
 

@@ -25,7 +25,11 @@ impl RecordWriter {
         Self { now, total: 0 }
     }
 
-    pub(super) fn write(&mut self, body: &mut BodyWriter, record: &Record) -> Result<(), EncodeError> {
+    pub(super) fn write(
+        &mut self,
+        body: &mut BodyWriter,
+        record: &Record,
+    ) -> Result<(), EncodeError> {
         let bytes = record.as_bytes();
         self.total += bytes.len();
         if self.total > MAX_RECORD_BYTES {

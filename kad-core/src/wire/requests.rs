@@ -3,7 +3,9 @@
 use super::body::{BodyReader, BodyWriter};
 use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
 use super::{DecodeError, EncodeError, kind, summaries};
-use crate::raw::{FindValue, ID_BYTES, MAX_OFFER_HOLDERS, MAX_RECORDS, Offered, Request, StoreEntry, Want};
+use crate::raw::{
+    FindValue, ID_BYTES, MAX_OFFER_HOLDERS, MAX_RECORDS, Offered, Request, StoreEntry, Want,
+};
 use crate::summary::MAX_COMPARED;
 use crate::{Duration, Key, Kind, NodeId, UnixTime};
 
@@ -25,7 +27,11 @@ pub(super) const fn kind(request: &Request) -> u8 {
     }
 }
 
-pub(super) fn write(body: &mut BodyWriter, now: UnixTime, request: &Request) -> Result<(), EncodeError> {
+pub(super) fn write(
+    body: &mut BodyWriter,
+    now: UnixTime,
+    request: &Request,
+) -> Result<(), EncodeError> {
     match request {
         Request::Ping | Request::Space => Ok(()),
         Request::Forget { id } => body.value(&id.to_bytes()),
@@ -42,7 +48,9 @@ pub(super) fn write(body: &mut BodyWriter, now: UnixTime, request: &Request) -> 
         Request::Offer { entries } => body.list("values", MAX_RECORDS, entries, |body, offered| {
             write_offered(body, now, offered)
         }),
-        Request::Compare { parts } => body.list("parts", MAX_COMPARED, parts, summaries::write_part),
+        Request::Compare { parts } => {
+            body.list("parts", MAX_COMPARED, parts, summaries::write_part)
+        }
         Request::Fetch { segment, marks } => {
             summaries::write_segment(body, *segment)?;
             summaries::write_marks(body, MAX_RECORDS, marks)
@@ -99,7 +107,13 @@ fn write_find_value(body: &mut BodyWriter, find: &FindValue) -> Result<(), Encod
         Want::Replica => WANT_REPLICA,
     };
     let after = find.after.map(NodeId::to_bytes);
-    body.value(&(find.key.to_bytes(), find.kind as u8, want, find.min_seq, after))
+    body.value(&(
+        find.key.to_bytes(),
+        find.kind as u8,
+        want,
+        find.min_seq,
+        after,
+    ))
 }
 
 fn read_find_value(body: &mut BodyReader<'_>) -> Result<FindValue, DecodeError> {
@@ -119,7 +133,11 @@ fn read_find_value(body: &mut BodyReader<'_>) -> Result<FindValue, DecodeError> 
 }
 
 /// Writes the key of a value, the requested lifetime of its replica in seconds, and its holders.
-fn write_offered(body: &mut BodyWriter, now: UnixTime, offered: &Offered) -> Result<(), EncodeError> {
+fn write_offered(
+    body: &mut BodyWriter,
+    now: UnixTime,
+    offered: &Offered,
+) -> Result<(), EncodeError> {
     body.value(&(offered.key.to_bytes(), offered.expiry.secs_since(now)))?;
     let holders = &offered.holders[..offered.holders.len().min(MAX_OFFER_HOLDERS)];
     body.list("holders", MAX_OFFER_HOLDERS, holders, |body, holder| {
@@ -133,5 +151,9 @@ fn read_offered(cx: &Context<'_>, body: &mut BodyReader<'_>) -> Result<Offered, 
     let expiry = cx.now + Duration::from_secs(body.value()?).min(cx.codec.rules.max_lifetime);
     let count = body.count("holders", MAX_OFFER_HOLDERS, ID_BYTES)?;
     let holders = body.elements(count, |body| body.value().map(NodeId::from_bytes))?;
-    Ok(Offered { key, expiry, holders })
+    Ok(Offered {
+        key,
+        expiry,
+        holders,
+    })
 }

@@ -4,8 +4,8 @@ use super::body::{BodyReader, BodyWriter};
 use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
 use super::{DecodeError, EncodeAddress, EncodeError, Scope, address, contacts, kind, summaries};
 use crate::raw::{
-    FindValue, Found, ID_BYTES, MAX_PEER_RECORD_BYTES, MAX_RECORDS, RawRecord, Rejection, Request, Response,
-    Space, Want,
+    FindValue, Found, ID_BYTES, MAX_PEER_RECORD_BYTES, MAX_RECORDS, RawRecord, Rejection, Request,
+    Response, Space, Want,
 };
 use crate::summary::is_same_record;
 use crate::{Kind, NodeId, Record, RecordError, UnixTime, Verdict};
@@ -110,8 +110,13 @@ pub(super) fn write<A: EncodeAddress>(
             address::write(body, observed)
         }
         Response::Nodes { closer, .. } => contacts::write(body, closer),
-        Response::Values { found, next, closer } => {
-            let is_expired = |found: &Found| matches!(found, Found::Record(record) if !is_live(record));
+        Response::Values {
+            found,
+            next,
+            closer,
+        } => {
+            let is_expired =
+                |found: &Found| matches!(found, Found::Record(record) if !is_live(record));
             let found = found.iter().filter(|found| !is_expired(found));
             body.list("records", MAX_RECORDS, found, |body, found| match found {
                 Found::Record(record) => {
@@ -140,7 +145,10 @@ pub(super) fn write<A: EncodeAddress>(
 }
 
 /// The peer record in a response, unless it has expired.
-pub(super) fn peer_record<A>(now: UnixTime, response: &Response<A>) -> Result<Option<&[u8]>, EncodeError> {
+pub(super) fn peer_record<A>(
+    now: UnixTime,
+    response: &Response<A>,
+) -> Result<Option<&[u8]>, EncodeError> {
     let Response::Nodes {
         peer_record: Some(peer_record),
         ..
@@ -149,7 +157,9 @@ pub(super) fn peer_record<A>(now: UnixTime, response: &Response<A>) -> Result<Op
         return Ok(None);
     };
     match peer_record.as_bytes().len() {
-        ..=MAX_PEER_RECORD_BYTES => Ok((peer_record.expiry() > now).then_some(peer_record.as_bytes())),
+        ..=MAX_PEER_RECORD_BYTES => {
+            Ok((peer_record.expiry() > now).then_some(peer_record.as_bytes()))
+        }
         _ => Err(EncodeError::TooManyRecordBytes),
     }
 }
@@ -206,7 +216,10 @@ pub(super) fn read<A: EncodeAddress>(
         (kind::NODES, Request::FindNode { .. }) => {
             let closer = contacts::read(cx.codec, body)?;
             let peer_record = None; // An extension, read when the body ends.
-            Ok(Response::Nodes { closer, peer_record })
+            Ok(Response::Nodes {
+                closer,
+                peer_record,
+            })
         }
         (kind::VALUES, Request::FindValue(request)) => read_values(cx, body, request),
         (kind::STORED, Request::Store { entries }) => read_stored(cx, body, entries.len()),
@@ -231,7 +244,10 @@ pub(super) fn read<A: EncodeAddress>(
         }
         (kind::FREE_SPACE, Request::Space | Request::Forget { .. }) => {
             let (free, storing_nodes) = body.value()?;
-            Ok(Response::Space(Space { free, storing_nodes }))
+            Ok(Response::Space(Space {
+                free,
+                storing_nodes,
+            }))
         }
         (kind::REJECTED, _) => {
             let number = body.value::<u8>()?;
@@ -272,7 +288,9 @@ fn read_values<A: EncodeAddress>(
         (FOUND_RECORD, Want::Record | Want::Replica) => {
             let record = match cx.read_record(body)? {
                 // All holders may have the same bad provider, which must not hide the other providers.
-                Err(error) if counts_as_absent(error) || request.kind == Kind::Provider => return Ok(None),
+                Err(error) if counts_as_absent(error) || request.kind == Kind::Provider => {
+                    return Ok(None);
+                }
                 verified => verified.map_err(DecodeError::Record)?,
             };
             check_requested(&record, request)?;
@@ -295,15 +313,22 @@ fn read_values<A: EncodeAddress>(
         _ => Err(DecodeError::UnknownValue("form of record")),
     })?;
     let found = found.into_iter().flatten().collect();
-    let next = body.value::<Option<[u8; ID_BYTES]>>()?.map(NodeId::from_bytes);
+    let next = body
+        .value::<Option<[u8; ID_BYTES]>>()?
+        .map(NodeId::from_bytes);
     // The next page must not pass the point at which paging began.
     if let Some(next) = next
-        && (request.after == Some(next) || last.is_some_and(|last| request.page_position(next) < last))
+        && (request.after == Some(next)
+            || last.is_some_and(|last| request.page_position(next) < last))
     {
         return Err(DecodeError::WrongPage);
     }
     let closer = contacts::read(cx.codec, body)?;
-    Ok(Response::Values { found, next, closer })
+    Ok(Response::Values {
+        found,
+        next,
+        closer,
+    })
 }
 
 /// Whether an honest peer with another clock, or of a later release, may send a record with this error.

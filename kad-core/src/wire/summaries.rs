@@ -38,7 +38,11 @@ const fn unused_bits(length: u8) -> u32 {
 /// Each prefix has one valid encoding: no bits are set beyond its length.
 pub(super) fn read_segment(body: &mut BodyReader<'_>) -> Result<Segment, DecodeError> {
     let (bits, length, replicas): (u64, u8, u8) = body.value()?;
-    if length > MAX_PREFIX_BITS || bits.checked_shr(length.into()).is_some_and(|beyond| beyond > 0) {
+    if length > MAX_PREFIX_BITS
+        || bits
+            .checked_shr(length.into())
+            .is_some_and(|beyond| beyond > 0)
+    {
         return Err(DecodeError::BadPrefix);
     }
     let bits = bits.checked_shl(unused_bits(length)).unwrap_or_default();
@@ -68,7 +72,10 @@ fn read_fingerprint(body: &mut BodyReader<'_>) -> Result<Fingerprint, DecodeErro
     Ok(Fingerprint { count, hash })
 }
 
-pub(super) fn write_part(body: &mut BodyWriter, part: &(Segment, Fingerprint)) -> Result<(), EncodeError> {
+pub(super) fn write_part(
+    body: &mut BodyWriter,
+    part: &(Segment, Fingerprint),
+) -> Result<(), EncodeError> {
     write_segment(body, part.0)?;
     write_fingerprint(body, part.1)
 }
@@ -79,10 +86,16 @@ pub(super) fn read_part(body: &mut BodyReader<'_>) -> Result<(Segment, Fingerpri
 
 /// Writes the mark at the start of these bytes.
 fn write_mark(body: &mut BodyWriter, bytes: &[u8]) -> Result<(), EncodeError> {
-    bytes[..MARK_BYTES].iter().try_for_each(|byte| body.value(byte))
+    bytes[..MARK_BYTES]
+        .iter()
+        .try_for_each(|byte| body.value(byte))
 }
 
-pub(super) fn write_marks(body: &mut BodyWriter, max: usize, marks: &[u128]) -> Result<(), EncodeError> {
+pub(super) fn write_marks(
+    body: &mut BodyWriter,
+    max: usize,
+    marks: &[u128],
+) -> Result<(), EncodeError> {
     body.list("marks", max, marks, |body, mark| {
         write_mark(body, &mark.to_be_bytes())
     })
@@ -97,13 +110,18 @@ pub(super) fn read_marks(body: &mut BodyReader<'_>, max: usize) -> Result<Vec<u1
     })
 }
 
-pub(super) fn write_differences(body: &mut BodyWriter, list: &[Difference]) -> Result<(), EncodeError> {
+pub(super) fn write_differences(
+    body: &mut BodyWriter,
+    list: &[Difference],
+) -> Result<(), EncodeError> {
     let mut remaining = MAX_MARKS;
     let write = |body: &mut BodyWriter, difference: &Difference| match difference {
         Difference::Same => body.value(&SAME),
         Difference::Parts(parts) => {
             body.value(&IN_PARTS)?;
-            parts.iter().try_for_each(|&part| write_fingerprint(body, part))
+            parts
+                .iter()
+                .try_for_each(|&part| write_fingerprint(body, part))
         }
         Difference::Listed(marks) => {
             body.value(&LISTED)?;

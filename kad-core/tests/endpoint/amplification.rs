@@ -127,6 +127,14 @@ fn a_contact_that_never_answers_gets_no_message() {
     let mut medium = Medium::new(config(), 1).with_nodes(1);
     medium.call(0, |node, now| node.bootstrap(now, &[contact(VICTIM)]));
     medium.run(120 * MINUTE);
-    assert!((1..=16).contains(&medium.sent.len()), "a FIND_NODE and a PING");
-    assert!(medium.sent.iter().all(|datagram| datagram.bytes.len() == 17));
+    assert!(
+        (1..=16).contains(&medium.sent.len()),
+        "a FIND_NODE and a PING"
+    );
+    assert!(
+        medium
+            .sent
+            .iter()
+            .all(|datagram| datagram.bytes.len() == 17)
+    );
 }

@@ -12,7 +12,10 @@ fn settings_out_of_range_are_refused() {
         (config().max_value(830), ConfigError::MaxValue { max: 829 }),
         (config().k(0), ConfigError::K),
         (config().k(33), ConfigError::K),
-        (config().max_lifetime(Duration::MAX), ConfigError::MaxLifetime),
+        (
+            config().max_lifetime(Duration::MAX),
+            ConfigError::MaxLifetime,
+        ),
         (
             config().repair_interval(Duration::ZERO),
             ConfigError::RepairInterval,
@@ -27,8 +30,14 @@ fn the_largest_value_fits_and_a_larger_value_is_refused() {
     for max_frame in [1024, 65_507] {
         let mut medium = Medium::new(config().max_frame(max_frame), 1).with_nodes(3);
         let record = medium.mutable(0, u64::MAX, &vec![1; medium.config.rules().max_value]);
-        medium.put(0, &record, PutOptions::default().expected(0)).unwrap();
-        medium.config = config().max_frame(max_frame).client_mode(true).build().unwrap();
+        medium
+            .put(0, &record, PutOptions::default().expected(0))
+            .unwrap();
+        medium.config = config()
+            .max_frame(max_frame)
+            .client_mode(true)
+            .build()
+            .unwrap();
         medium.start(3);
         assert_eq!(medium.get(3, &record), [record.value()]);
         assert_eq!(medium.copies(&record), 3);
@@ -54,7 +63,9 @@ fn lookups_are_exact_although_lists_of_contacts_are_cut() {
 #[test]
 fn a_read_pages_through_all_providers_and_a_new_node_gets_them() {
     let mut medium = Medium::new(config().max_frame(1024), 1).with_nodes(2);
-    let providers: Vec<_> = (0..150).map(|owner| medium.provider(owner, &[owner])).collect();
+    let providers: Vec<_> = (0..150)
+        .map(|owner| medium.provider(owner, &[owner]))
+        .collect();
     for record in &providers {
         medium.put(0, record, PutOptions::default()).unwrap();
     }

@@ -25,14 +25,21 @@ fn replace_all_nodes(seed: u64, records_per_kind: u8) {
         medium.start(30 + node);
         medium.run(MINUTE);
     }
-    let fewest = records.iter().map(|record| medium.copies(record)).min().unwrap();
+    let fewest = records
+        .iter()
+        .map(|record| medium.copies(record))
+        .min()
+        .unwrap();
     eprintln!(
         "seed {seed}: each of {} records has at least {fewest} copies",
         records.len()
     );
     assert!(fewest > 10, "a majority of 20 replicas is left");
     for (record, node) in records.iter().zip((30..60).cycle()) {
-        assert!(medium.get(node, record).contains(&record.value()), "{record:?}");
+        assert!(
+            medium.get(node, record).contains(&record.value()),
+            "{record:?}"
+        );
     }
 }
 
@@ -55,9 +62,14 @@ fn pinned_records_are_renewed_until_their_publisher_stops() {
     let mut pinned: Vec<_> = (0..60)
         .map(|number| medium.immutable(&vec![number; 120 + usize::from(number) / 2]))
         .collect();
-    pinned.extend([medium.mutable(0, 1, b"mutable"), medium.provider(0, b"provider")]);
+    pinned.extend([
+        medium.mutable(0, 1, b"mutable"),
+        medium.provider(0, b"provider"),
+    ]);
     for record in &pinned {
-        medium.put(0, record, PutOptions::default().pin(true)).unwrap();
+        medium
+            .put(0, record, PutOptions::default().pin(true))
+            .unwrap();
     }
     let unpinned = medium.immutable(b"unpinned");
     medium.put(0, &unpinned, PutOptions::default()).unwrap();

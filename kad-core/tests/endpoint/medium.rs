@@ -96,7 +96,9 @@ impl Medium {
         self.nodes.insert(node, (endpoint, self.time));
         if !peers.is_empty() {
             let query = self.call(node, |node, now| node.bootstrap(now, &peers));
-            assert!(matches!(self.next_event(node), Event::Bootstrapped(id, Ok(1..)) if id == query));
+            assert!(
+                matches!(self.next_event(node), Event::Bootstrapped(id, Ok(1..)) if id == query)
+            );
         }
     }
 
@@ -134,7 +136,10 @@ impl Medium {
     }
 
     fn send(&mut self, datagram: Datagram) {
-        assert!(datagram.bytes.len() <= self.config.max_frame(), "{datagram:?}");
+        assert!(
+            datagram.bytes.len() <= self.config.max_frame(),
+            "{datagram:?}"
+        );
         for probability in [1.0 - self.loss, self.loss] {
             if self.rng.random_bool(probability) {
                 let arrival = self.time + Duration::from_millis(self.rng.random_range(10..30));
@@ -147,7 +152,9 @@ impl Medium {
 
     pub(super) fn deliver(&mut self, Datagram { from, to, bytes }: &Datagram) {
         if self.nodes.contains_key(to) {
-            self.call(*to, |node, now| node.handle_datagram(now, address(*from), bytes));
+            self.call(*to, |node, now| {
+                node.handle_datagram(now, address(*from), bytes)
+            });
         }
     }
 
@@ -159,7 +166,11 @@ impl Medium {
             .map(|(node, (_, at))| (*at, *node))
             .min()
             .unwrap();
-        let arrival = self.in_transit.keys().next().map_or(Instant::MAX, |(at, _)| *at);
+        let arrival = self
+            .in_transit
+            .keys()
+            .next()
+            .map_or(Instant::MAX, |(at, _)| *at);
         self.time = timeout.min(arrival).clamp(self.time, end);
         if arrival <= self.time {
             let (_, datagram) = self.in_transit.pop_first().unwrap();
@@ -207,7 +218,9 @@ impl Medium {
     pub(super) fn get(&mut self, node: u8, record: &Record) -> Vec<Bytes> {
         let query = self.call(node, |node, now| node.get(now, record.key(), record.kind()));
         match self.next_event(node) {
-            Event::Got(id, Ok(records)) if id == query => records.iter().map(Record::value).collect(),
+            Event::Got(id, Ok(records)) if id == query => {
+                records.iter().map(Record::value).collect()
+            }
             event => panic!("{event:?}"),
         }
     }

@@ -4,7 +4,10 @@ use kad_core::{Duration, Event, PutError, PutOptions, Verdict};
 
 use super::medium::{MINUTE, Medium, config};
 
-const NO_COPY: PutError = PutError::TooFewCopies { copies: 0, needed: 1 };
+const NO_COPY: PutError = PutError::TooFewCopies {
+    copies: 0,
+    needed: 1,
+};
 
 fn expecting(seq: u64) -> PutOptions {
     PutOptions::default().expected(seq)
@@ -75,7 +78,9 @@ fn a_concurrent_compare_and_swap_succeeds_only_if_its_value_prevails() {
         let writes = [0, 1].map(|node| {
             let record = medium.mutable(owner, 1, &[node ^ owner]);
             medium
-                .call(node, |node, now| node.put(now, record.clone(), expecting(0)))
+                .call(node, |node, now| {
+                    node.put(now, record.clone(), expecting(0))
+                })
                 .unwrap();
             medium.run(Duration::from_millis(3 * u64::from(owner)));
             (node, record)
@@ -113,7 +118,10 @@ fn options_that_do_not_suit_the_record_are_refused() {
     let mut medium = Medium::new(config(), 1).with_nodes(2);
     medium.lifetime = Duration::from_secs(9);
     let record = medium.mutable(0, 1, b"value");
-    assert_eq!(medium.put(0, &record, expecting(1)), Err(PutError::NotASuccessor));
+    assert_eq!(
+        medium.put(0, &record, expecting(1)),
+        Err(PutError::NotASuccessor)
+    );
     assert_eq!(
         medium.put(0, &record, expecting(0).pin(true)),
         Err(PutError::LifetimeTooShort)

@@ -8,13 +8,13 @@ use std::sync::{Arc, LazyLock};
 
 use kad_core::contract::Checked;
 use kad_core::raw::{
-    Command, Config, Difference, DueRecord, Failure, FindValue, Fingerprint, Found, Input, Offered, Outbox,
-    Output, Prefix, Read, Rejection, ReplicaClass, ReplyId, Request, RequestId, Response, Segment,
-    StoreEntry, StoreId, StoreReply, Want,
+    Command, Config, Difference, DueRecord, Failure, FindValue, Fingerprint, Found, Input, Offered,
+    Outbox, Output, Prefix, Read, Rejection, ReplicaClass, ReplyId, Request, RequestId, Response,
+    Segment, StoreEntry, StoreId, StoreReply, Want,
 };
 use kad_core::{
-    Announcement, Contact, Duration, Instant, Key, Keypair, Kind, MutableVersion, NetworkId, NodeId, Now,
-    Parameters, QueryId, Record, RecordError, Rules, UnixTime, Verdict,
+    Announcement, Contact, Duration, Instant, Key, Keypair, Kind, MutableVersion, NetworkId,
+    NodeId, Now, Parameters, QueryId, Record, RecordError, Rules, UnixTime, Verdict,
 };
 
 const STEPS: usize = 120;
@@ -26,7 +26,10 @@ const MAX_STEPS_TO_REST: usize = 2_000;
 pub(crate) static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("arbitrary", &parameters), &parameters);
-    let (now, owner) = (UnixTime::from_secs(1_000_000), Keypair::from_secret(&[7; 32]));
+    let (now, owner) = (
+        UnixTime::from_secs(1_000_000),
+        Keypair::from_secret(&[7; 32]),
+    );
     let expiry = now + Duration::from_secs(86_400);
     let mut records = vec![Record::immutable(b"value", expiry, &rules, now).unwrap()];
     for seq in 1..3 {
@@ -430,8 +433,10 @@ impl Choices<'_> {
             ..Parameters::default()
         });
         config.tuning.max_paths = 1 + self.below(3);
-        config.network_kind =
-            [kad_core::raw::NetworkKind::Own, kad_core::raw::NetworkKind::Open][self.below(2)];
+        config.network_kind = [
+            kad_core::raw::NetworkKind::Own,
+            kad_core::raw::NetworkKind::Open,
+        ][self.below(2)];
         config.client_mode = self.below(4) == 0;
         config.max_queries = [1, 4, 256][self.below(3)];
         config.tuning.max_pending_requests = [0, 2, 1024][self.below(3)];

@@ -3,11 +3,12 @@
 use std::net::SocketAddr;
 
 use kad_core::raw::{
-    Command, Config, Difference, Failure, Fingerprint, Input, Kademlia, Offered, Outbox, Output, ReplyId,
-    Request, RequestId, Response, StoreOp, StoreReply,
+    Command, Config, Difference, Failure, Fingerprint, Input, Kademlia, Offered, Outbox, Output,
+    ReplyId, Request, RequestId, Response, StoreOp, StoreReply,
 };
 use kad_core::{
-    Contact, Duration, Instant, Key, NetworkId, NodeId, Now, Parameters, Record, Rules, UnixTime, Verdict,
+    Contact, Duration, Instant, Key, NetworkId, NodeId, Now, Parameters, Record, Rules, UnixTime,
+    Verdict,
 };
 
 type Peer = Contact<SocketAddr>;
@@ -104,7 +105,11 @@ fn offers_of_one_host_do_not_block_others_and_the_surplus_is_renewed_or_asked_fo
     let mut node = Node::new();
     let mut offer = |from| {
         let (key, expiry, holders) = (Key::default(), UnixTime::from_secs(60), Vec::new());
-        let entries = vec![Offered { key, expiry, holders }];
+        let entries = vec![Offered {
+            key,
+            expiry,
+            holders,
+        }];
         node.receive(from, true, Request::Offer { entries });
         (node.outputs().remove(0), node.core.stats().queries)
     };
@@ -136,7 +141,9 @@ fn a_liar_cannot_clear_its_record_with_the_ids_that_it_made_up() {
     let (mut node, liar, mut dials) = (Node::new(), peer(999, 1), 0);
     node.core.query(
         node.now,
-        Command::Bootstrap { contacts: vec![liar] },
+        Command::Bootstrap {
+            contacts: vec![liar],
+        },
         &mut node.out,
     );
     while let Some(output) = node.out.pop() {
@@ -153,7 +160,10 @@ fn a_liar_cannot_clear_its_record_with_the_ids_that_it_made_up() {
             _ => {}
         }
     }
-    assert!((1..10).contains(&dials), "the victim was dialled {dials} times");
+    assert!(
+        (1..10).contains(&dials),
+        "the victim was dialled {dials} times"
+    );
 }
 
 #[test]

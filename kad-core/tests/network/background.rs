@@ -1,8 +1,8 @@
 //! Background work ends on slow links and with failing stores, and starts no more queries than needed.
 
 use kad_core::raw::{
-    Command, Config, Event, FindValue, Origin, Rejection, Request, Response, Source, StoreOp, StoreReply,
-    Want,
+    Command, Config, Event, FindValue, Origin, Rejection, Request, Response, Source, StoreOp,
+    StoreReply, Want,
 };
 use kad_core::{Announcement, Duration, Keypair, Kind, Record, outcome};
 
@@ -52,7 +52,9 @@ fn large_records_that_all_holders_lack_are_republished_for_little_more_than_thei
         };
         let copies: usize = records.iter().map(copies).sum();
         let share = sent as f64 / (20 * content) as f64;
-        eprintln!("{megabits} Mbit/s: {copies} of 4000 copies, sent {share:.2} times what these have");
+        eprintln!(
+            "{megabits} Mbit/s: {copies} of 4000 copies, sent {share:.2} times what these have"
+        );
         assert!(copies >= 3980, "{copies} copies");
         assert!(share <= 0.07, "sent {share} times what 20 copies have");
         let stats = world.nodes[7].machine.machine().stats();
@@ -92,7 +94,10 @@ fn a_store_that_lost_replies_is_asked_again_and_keeps_no_peer_waiting() {
     );
     // Others do not renew it.
     world.run_for(2 * DAY);
-    assert!(holds(&world, 20, &pinned) || (0..30).filter(|&node| holds(&world, node, &pinned)).count() > 15);
+    assert!(
+        holds(&world, 20, &pinned)
+            || (0..30).filter(|&node| holds(&world, node, &pinned)).count() > 15
+    );
 }
 
 #[test]
@@ -117,10 +122,16 @@ fn a_store_that_refuses_each_write_is_asked_for_due_records_once_a_minute() {
     let sent = world.nodes[5].uplink.sent;
     world.run_for(HOUR);
     // One to see what is due, and one for each region of own records.
-    let (scans, sent) = (world.nodes[5].store.scans, world.nodes[5].uplink.sent - sent);
+    let (scans, sent) = (
+        world.nodes[5].store.scans,
+        world.nodes[5].uplink.sent - sent,
+    );
     assert!(scans <= 200, "{scans} scans in an hour");
     // What it cannot note it sends again every ten minutes.
-    let content: usize = records[4..].iter().map(|record| record.as_bytes().len()).sum();
+    let content: usize = records[4..]
+        .iter()
+        .map(|record| record.as_bytes().len())
+        .sum();
     assert!(sent <= 8 * 20 * content as u64, "{sent} bytes in an hour");
 }
 
@@ -189,12 +200,18 @@ fn a_node_that_is_slower_than_a_tenth_of_the_others_does_not_hold_up_a_bulk_writ
     let slow = *world.closest(records[0].key()).get(3).expect("sixty nodes");
     // Less than a STORE may take.
     world.nodes[slow as usize].remote = Duration::from_secs(3);
-    let command = Command::StoreMany { records, pin: false };
+    let command = Command::StoreMany {
+        records,
+        pin: false,
+    };
     let writer = (0..60).find(|&node| node != slow).expect("sixty nodes");
     let (Ok(outcome::StoredMany { placements }), stats) = world.ask(writer, command) else {
         panic!("nothing was stored");
     };
-    for placement in placements.iter().filter(|placement| !placement.needs_lookup) {
+    for placement in placements
+        .iter()
+        .filter(|placement| !placement.needs_lookup)
+    {
         let others = placement
             .stored
             .holders
@@ -212,11 +229,20 @@ fn a_bulk_write_over_a_stalled_line_reaches_all_of_the_closest() {
         let mut world = Simulation::stalled(seed, 60, |_| vec![0, 1, 2]);
         let value = |number: u8| immutable(&[number], world.unix(), DAY);
         let records = (0..20).map(value).collect();
-        let (outcome, stats) = world.ask(9, Command::StoreMany { records, pin: false });
+        let (outcome, stats) = world.ask(
+            9,
+            Command::StoreMany {
+                records,
+                pin: false,
+            },
+        );
         let Ok(outcome::StoredMany { placements }) = outcome else {
             panic!("nothing was stored");
         };
-        for placement in placements.iter().filter(|placement| !placement.needs_lookup) {
+        for placement in placements
+            .iter()
+            .filter(|placement| !placement.needs_lookup)
+        {
             let holders = placement.stored.holders.len() + usize::from(placement.stored.local);
             assert!(holders >= 20, "{holders} holders, seed {seed}, {stats:?}");
         }

@@ -68,7 +68,11 @@ fn buckets_larger_than_the_network_cost_a_few_lookups_more() {
     let mut world = Simulation::joined(403, 30, &config());
     let (newcomer, requests) = join_and_fill(&mut world);
     // It stops a little early: four lookups in a row found no more than two new nodes.
-    let known = world.nodes[newcomer as usize].machine.machine().table().len();
+    let known = world.nodes[newcomer as usize]
+        .machine
+        .machine()
+        .table()
+        .len();
     assert!(known >= 20, "{known} of 30");
     assert!(requests < 200, "{requests} requests");
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kad_core::raw::{
-    Command, Config, MAX_BULK, MAX_REPUBLISHED_REGIONS, Origin, Placement, Prefix, QueryStats, Source,
-    StoreOp,
+    Command, Config, MAX_BULK, MAX_REPUBLISHED_REGIONS, Origin, Placement, Prefix, QueryStats,
+    Source, StoreOp,
 };
 use kad_core::{Duration, Key, Record, Verdict, outcome};
 
@@ -91,18 +91,19 @@ fn many_records_take_a_tenth_of_the_requests_and_lie_as_well_as_those_stored_one
         .iter()
         .filter(|placement| placement.needs_lookup)
         .count();
-    assert!(alone * 33 <= records.len(), "{alone} want lookups of their own");
+    assert!(
+        alone * 33 <= records.len(),
+        "{alone} want lookups of their own"
+    );
     let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.needs_lookup;
     for (record, placement) in records.iter().zip(&placements).filter(sent) {
         let reported = placement.stored.holders.len() + usize::from(placement.stored.local);
         assert_eq!((reported, placement.stored.refused.len()), (20, 0));
-        assert!(
-            placement
-                .stored
-                .holders
-                .iter()
-                .all(|holder| holds(&world, holder.address, record))
-        );
+        assert!(placement.stored.holders.iter().all(|holder| holds(
+            &world,
+            holder.address,
+            record
+        )));
         assert_eq!(placement.stored.local, holds(&world, 7, record));
     }
 }
@@ -119,13 +120,11 @@ fn dead_holders_are_replaced_and_live_ones_are_reported_by_id() {
     for (record, placement) in records.iter().zip(&placements) {
         let reported = placement.stored.holders.len() + usize::from(placement.stored.local);
         assert!(reported >= 19, "{reported} copies");
-        assert!(
-            placement
-                .stored
-                .holders
-                .iter()
-                .all(|holder| holds(&world, holder.address, record))
-        );
+        assert!(placement.stored.holders.iter().all(|holder| holds(
+            &world,
+            holder.address,
+            record
+        )));
         assert!(well_placed(&world, record) >= 18);
     }
 }
@@ -140,7 +139,8 @@ fn holders_that_die_while_they_are_sent_records_are_made_up_for_without_waiting_
         pin: false,
     };
     let query = world.command(7, command);
-    let copies = |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.store.len()).sum() };
+    let copies =
+        |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.store.len()).sum() };
     while copies(&world) == 0 {
         world.run_for(Duration::from_millis(1));
     }
@@ -181,7 +181,10 @@ fn a_node_that_cannot_pin_reports_it_for_single_and_bulk_writes() {
             pin,
             quorum: 5,
         };
-        let Ok(outcome::Stored { holders, pinned, .. }) = world.ask(7, command).0 else {
+        let Ok(outcome::Stored {
+            holders, pinned, ..
+        }) = world.ask(7, command).0
+        else {
             panic!("nothing was stored");
         };
         assert!(holders.len() >= 5);
@@ -324,7 +327,10 @@ fn in_a_network_that_has_grown_since_all_holders_are_found_nevertheless() {
     let requests: u32 = efforts.iter().map(|stats| stats.requests).sum();
     let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.needs_lookup;
     let placed: Vec<_> = records.iter().zip(&placements).filter(sent).collect();
-    let copies: usize = placed.iter().map(|(record, _)| well_placed(&world, record)).sum();
+    let copies: usize = placed
+        .iter()
+        .map(|(record, _)| well_placed(&world, record))
+        .sum();
     // To this node, some look like a Sybil cluster.
     assert!(
         placed.len() >= 280 && copies * 100 >= placed.len() * 1950,
@@ -357,7 +363,10 @@ fn republishing_in_a_network_that_has_grown_since_reaches_all_holders() {
     world.nodes[3].store.carry_out(op, now);
     // Due records are checked once a minute, and apparent Sybil clusters need some more lookups after that.
     world.run_for(Duration::from_secs(240));
-    let copies: usize = records.iter().map(|record| well_placed(&world, record)).sum();
+    let copies: usize = records
+        .iter()
+        .map(|record| well_placed(&world, record))
+        .sum();
     let stats = world.nodes[3].machine.machine().stats();
     assert!(copies >= 60 * 19, "{copies} copies, {stats:?}");
     assert!(
@@ -386,9 +395,13 @@ fn a_node_without_contacts_holds_its_records_and_an_empty_bulk_write_ends_at_onc
 fn a_bulk_that_is_cancelled_stores_no_more() {
     let mut world = Simulation::joined(607, 60, &Config::default());
     let records = values(&world, 200);
-    let command = Command::StoreMany { records, pin: false };
+    let command = Command::StoreMany {
+        records,
+        pin: false,
+    };
     let (_, query) = world.command(7, command);
-    let copies = |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.store.len()).sum() };
+    let copies =
+        |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.store.len()).sum() };
     while copies(&world) == 0 {
         world.run_for(Duration::from_millis(1));
     }
@@ -466,7 +479,11 @@ fn pinned_records_that_no_peer_accepted_are_soon_stored_however_the_bulk_ended()
     assert_eq!(soon_due(&world, 7, &records), 200);
     world.run_for(Duration::from_secs(1200));
     assert_eq!(soon_due(&world, 7, &records), 0);
-    assert!(records.iter().all(|record| well_placed(&world, record) >= 19));
+    assert!(
+        records
+            .iter()
+            .all(|record| well_placed(&world, record) >= 19)
+    );
 }
 
 #[test]
@@ -501,12 +518,19 @@ fn a_node_that_pins_many_older_versions_catches_up_with_a_few_at_a_time() {
     for step in 0..12_000 {
         world.run_for(Duration::from_millis(10));
         most = most.max(world.nodes[7].machine.machine().stats().queries);
-        first = if step == 11_999 { newest(&world) } else { first };
+        first = if step == 11_999 {
+            newest(&world)
+        } else {
+            first
+        };
     }
     // Besides, a bucket may be refreshed and what others own compared.
     let limit = MAX_REPUBLISHED_REGIONS;
     assert!(most <= limit + 2, "{most} queries at once");
-    assert!((limit..40).contains(&first), "{first} by the first republishing");
+    assert!(
+        (limit..40).contains(&first),
+        "{first} by the first republishing"
+    );
     world.run_for(Duration::from_secs(3 * 3600));
     assert_eq!(newest(&world), 40);
 }

@@ -68,7 +68,10 @@ fn the_last_survivor_reports_that_it_is_alone() {
     (1..12).for_each(|node| world.kill(node));
     world.run_for(Duration::from_secs(3 * 3600));
     let survivor = &world.nodes[0];
-    let isolated = survivor.events.iter().filter(|event| **event == Event::Isolated);
+    let isolated = survivor
+        .events
+        .iter()
+        .filter(|event| **event == Event::Isolated);
     assert_eq!(isolated.count(), 1);
     assert!(survivor.machine.machine().table().is_empty());
     assert!(survivor.machine.machine().stats().isolated);
@@ -182,8 +185,16 @@ fn a_node_that_has_just_died_delays_neither_joins_nor_lookups_of_other_nodes() {
 
     let other = (1..6).find(|&node| node != dead).unwrap();
     let began = world.monotonic();
-    let (outcome, _) = world.ask(newcomer, Command::Locate { id: world.id(other) });
-    assert!(matches!(outcome, Ok(outcome::Located { .. })), "{outcome:?}");
+    let (outcome, _) = world.ask(
+        newcomer,
+        Command::Locate {
+            id: world.id(other),
+        },
+    );
+    assert!(
+        matches!(outcome, Ok(outcome::Located { .. })),
+        "{outcome:?}"
+    );
     assert!(world.monotonic().since(began) < SOON);
 }
 
@@ -203,7 +214,9 @@ fn in_a_small_network_a_client_that_asks_has_the_dead_found() {
     world.run_for(Duration::from_secs(5));
     for node in (0..6).filter(|&node| node != dead) {
         let table = world.nodes[node as usize].machine.machine().table();
-        let named = table.get(world.id(dead)).is_some_and(|entry| entry.failures == 0);
+        let named = table
+            .get(world.id(dead))
+            .is_some_and(|entry| entry.failures == 0);
         assert!(!named, "{node} names a dead node");
     }
 }

@@ -11,13 +11,18 @@ use crate::network::simulation::Simulation;
 const QUARTER: i64 = 15 * 60;
 
 fn offset(world: &Simulation, node: u32) -> Option<i64> {
-    world.nodes[node as usize].machine.machine().stats().clock_offset
+    world.nodes[node as usize]
+        .machine
+        .machine()
+        .stats()
+        .clock_offset
 }
 
 /// What a node has reported about its clock since the last call.
 fn clock_events(world: &mut Simulation, node: u32) -> Vec<Event<u32>> {
     let events = std::mem::take(&mut world.nodes[node as usize].events);
-    let is_of_clock = |event: &Event<u32>| matches!(event, Event::ClockSkewed { .. } | Event::ClockRecovered);
+    let is_of_clock =
+        |event: &Event<u32>| matches!(event, Event::ClockSkewed { .. } | Event::ClockRecovered);
     events.into_iter().filter(is_of_clock).collect()
 }
 
@@ -126,9 +131,16 @@ fn a_clock_that_is_years_ahead_for_a_minute_removes_nothing() {
     let mut world = Simulation::joined(711, 40, &Config::default());
     let record = immutable(b"of a day", world.unix(), DAY);
     put(&mut world, 7, &record, false);
-    let holders: Vec<u32> = (0..40).filter(|&node| holds(&world, node, &record)).collect();
+    let holders: Vec<u32> = (0..40)
+        .filter(|&node| holds(&world, node, &record))
+        .collect();
     assert!(holders.len() >= 19);
-    for (ahead, secs) in [(11 * 365 * 86_400, 70), (0, 300), (-1_000_000_000, 70), (0, 300)] {
+    for (ahead, secs) in [
+        (11 * 365 * 86_400, 70),
+        (0, 300),
+        (-1_000_000_000, 70),
+        (0, 300),
+    ] {
         // A quarter of the network, as one wrong time source may serve a site.
         for &node in &holders[..10] {
             world.nodes[node as usize].clock_offset = ahead;
@@ -160,7 +172,7 @@ fn a_quarter_of_a_network_that_lies_about_its_clocks_causes_no_report() {
 
 #[test]
 fn a_clock_that_jumps_back_is_noticed_within_a_minute_or_so_and_one_that_jumps_ahead_when_others_were_asked()
-{
+ {
     let mut world = Simulation::joined(709, 30, &Config::default());
     world.run_for(Duration::from_secs(3600));
     clock_events(&mut world, 3);
@@ -208,7 +220,9 @@ fn the_clocks_of_a_whole_network_may_be_years_ahead_for_a_minute_and_no_record_i
     world.run_for(Duration::from_secs(2 * 3600));
     let record = immutable(b"of a day", world.unix(), DAY);
     put(&mut world, 7, &record, false);
-    let holders: Vec<u32> = (0..40).filter(|&node| holds(&world, node, &record)).collect();
+    let holders: Vec<u32> = (0..40)
+        .filter(|&node| holds(&world, node, &record))
+        .collect();
     assert!(holders.len() >= 19);
     let (ahead, duration) = ELEVEN_YEARS;
     world.clock_offset = ahead;

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kad_core::raw::{
-    AddressGroups, Command, Event, Failure, Found, Input, Kademlia, MAX_HOSTS, Outbox, Output, Read, Request,
-    Response, StoreReply,
+    AddressGroups, Command, Event, Failure, Found, Input, Kademlia, MAX_HOSTS, Outbox, Output,
+    Read, Request, Response, StoreReply,
 };
 use kad_core::{Address, Contact, Duration, Instant, Key, Kind, NodeId, Now, Record, UnixTime};
 
@@ -80,7 +80,12 @@ impl World {
         lies
     }
 
-    fn answer(&mut self, to: &Contact<Sockets>, request: Request, record: &Record) -> Input<Sockets> {
+    fn answer(
+        &mut self,
+        to: &Contact<Sockets>,
+        request: Request,
+        record: &Record,
+    ) -> Input<Sockets> {
         let id = kad_core::raw::RequestId(0);
         let is_there =
             |node: &Contact<Sockets>| node.id == to.id && to.address.0.contains(&node.address.0[0]);
@@ -100,7 +105,10 @@ impl World {
                 peer_record: None,
             },
             Request::FindValue(ask) => Response::Values {
-                found: holds.then(|| Found::Record(record.clone())).into_iter().collect(),
+                found: holds
+                    .then(|| Found::Record(record.clone()))
+                    .into_iter()
+                    .collect(),
                 next: None,
                 closer: closer(ask.key),
             },
@@ -135,7 +143,9 @@ impl World {
                 match output {
                     Output::Request { id, to, request } => {
                         let mut answer = self.answer(&to, request, record);
-                        if let Input::Response { id: of, .. } | Input::Failure { id: of, .. } = &mut answer {
+                        if let Input::Response { id: of, .. } | Input::Failure { id: of, .. } =
+                            &mut answer
+                        {
                             *of = id;
                         }
                         coming.insert((now.monotonic + ROUND_TRIP, id), answer);
@@ -161,7 +171,10 @@ impl World {
                     Output::Response { .. } => {}
                 }
             }
-            let input = match coming.first_entry().filter(|answer| answer.key().0 <= timer) {
+            let input = match coming
+                .first_entry()
+                .filter(|answer| answer.key().0 <= timer)
+            {
                 Some(answer) => {
                     now.monotonic = answer.key().0;
                     answer.remove()

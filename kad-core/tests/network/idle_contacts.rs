@@ -16,7 +16,8 @@ fn longest_idle_time(world: &Simulation) -> Duration {
         .living()
         .map(|node| world.nodes[node as usize].machine.machine().table());
     let now = world.monotonic();
-    let silences = tables.flat_map(|table| table.contacts().map(|entry| now.since(entry.last_seen)));
+    let silences =
+        tables.flat_map(|table| table.contacts().map(|entry| now.since(entry.last_seen)));
     silences.max().unwrap_or_default()
 }
 
@@ -24,10 +25,13 @@ fn longest_idle_time(world: &Simulation) -> Duration {
 fn join_one(world: &mut Simulation, config: &Arc<Config>) {
     let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, config);
-    let serving = world
-        .living()
-        .find(|&node| node != newcomer && !world.nodes[node as usize].machine.machine().is_client());
-    let contacts = serving.map(|node| world.contact(node)).into_iter().collect();
+    let serving = world.living().find(|&node| {
+        node != newcomer && !world.nodes[node as usize].machine.machine().is_client()
+    });
+    let contacts = serving
+        .map(|node| world.contact(node))
+        .into_iter()
+        .collect();
     world.command(newcomer, Command::Bootstrap { contacts });
 }
 
@@ -86,7 +90,12 @@ fn no_contact_of_any_table_is_idle_for_a_refresh_in_quiet_networks() {
 #[test]
 #[ignore = "slow: .ci/long slow"]
 fn no_contact_of_any_table_is_idle_for_a_refresh_under_churn() {
-    for (seed, nodes, churn) in [(811, 10, 100), (812, 60, 30), (813, 60, 100), (814, 130, 60)] {
+    for (seed, nodes, churn) in [
+        (811, 10, 100),
+        (812, 60, 30),
+        (813, 60, 100),
+        (814, 130, 60),
+    ] {
         run(seed, nodes, churn);
     }
 }

@@ -72,7 +72,10 @@ fn nodes_join_on_one_processor(seed: u64, nodes: usize, kind: NetworkKind) {
         "{nodes} nodes after {:?}, {most_handshakes} handshakes",
         world.monotonic()
     );
-    assert!(most_handshakes <= 40, "usable after {most_handshakes} handshakes");
+    assert!(
+        most_handshakes <= 40,
+        "usable after {most_handshakes} handshakes"
+    );
     // The refreshes of young nodes fall into this time.
     for _ in 0..120 {
         let (node, target) = (world.rng.below(nodes as u64) as u32, world.rng.key());
@@ -103,7 +106,10 @@ fn a_node_joins_with_one_contact_for_each_bucket_and_fills_them_before_it_repair
     let (_, joined) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
     assert!(joined.requests <= 40, "{joined:?}");
     let buckets = far_buckets(&world, newcomer);
-    assert!(buckets.iter().all(|len| (1..15).contains(len)), "{buckets:?}");
+    assert!(
+        buckets.iter().all(|len| (1..15).contains(len)),
+        "{buckets:?}"
+    );
     let deadline = world.monotonic() + 2 * MINUTE;
     while stats(&world, newcomer).repairs == 0 {
         assert!(world.monotonic() < deadline, "no repair has started");

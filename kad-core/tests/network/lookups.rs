@@ -49,7 +49,13 @@ pub(crate) fn a_lookup_is_exact(world: &mut Simulation, requester: u32, target: 
 
 #[test]
 fn every_lookup_finds_the_true_k_closest() {
-    for (seed, nodes, lookups) in [(1, 2, 5), (2, 10, 30), (3, 40, 60), (4, 120, 100), (5, 300, 200)] {
+    for (seed, nodes, lookups) in [
+        (1, 2, 5),
+        (2, 10, 30),
+        (3, 40, 60),
+        (4, 120, 100),
+        (5, 300, 200),
+    ] {
         let mut world = Simulation::joined(seed, nodes, &Config::default());
         all_lookups_are_exact(&mut world, lookups);
     }
@@ -118,8 +124,12 @@ fn a_node_without_contacts_says_so() {
     assert_eq!((closest, stats.requests), (Err(QueryError::NoContacts), 0));
     let (traced, _) = world.ask::<outcome::Traced<_>>(alone, Command::Trace { target });
     assert_eq!(traced, Err(QueryError::NoContacts));
-    let (joined, stats) =
-        world.ask::<outcome::Bootstrapped>(alone, Command::Bootstrap { contacts: Vec::new() });
+    let (joined, stats) = world.ask::<outcome::Bootstrapped>(
+        alone,
+        Command::Bootstrap {
+            contacts: Vec::new(),
+        },
+    );
     assert_eq!((joined, stats.requests), (Err(QueryError::NoContacts), 0));
 }
 
@@ -138,7 +148,10 @@ fn a_trace_lists_the_requests_of_an_ordinary_lookup_among_dead_nodes() {
     let expected = untraced.ask(requester, Command::FindNode { target });
     assert_eq!((Ok(outcome::Closest(closest)), stats), expected);
     assert_eq!(requests.len(), stats.requests as usize);
-    assert_eq!((requests[0].referrer, requests[0].sent), (None, Duration::ZERO));
+    assert_eq!(
+        (requests[0].referrer, requests[0].sent),
+        (None, Duration::ZERO)
+    );
     assert!(requests.iter().any(|request| request.referrer.is_some()));
     for request in &requests {
         let has_failed = request.outcome == RequestOutcome::Failed(Failure::Unreachable);
@@ -180,7 +193,8 @@ fn bootstrap_from_the_dead_ends_unanswered() {
     world.kill(1);
     world.kill(2);
     let newcomer = world.add(id, &Arc::new(Config::default()));
-    let (outcome, _) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts: dead });
+    let (outcome, _) =
+        world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts: dead });
     assert_eq!(outcome, Err(QueryError::Unanswered));
 }
 
@@ -297,7 +311,10 @@ fn a_lookup_reports_when_the_closest_had_answered() {
             world.nodes[node as usize].remote = Duration::ZERO;
         }
     }
-    assert!(waited >= 10, "the closest was waited for in {waited} rounds");
+    assert!(
+        waited >= 10,
+        "the closest was waited for in {waited} rounds"
+    );
     let contact = world.contact(0);
     let (_, stats) = world.ask::<outcome::Pong<_>>(1, Command::Ping { contact });
     assert!(stats.closest_after.is_zero(), "nothing was looked up");

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use kad_core::raw::{
-    Command, Config, Fingerprint, Input, Kademlia, Outbox, Output, Prefix, Rejection, ReplyId, Request,
-    RequestId, Response,
+    Command, Config, Fingerprint, Input, Kademlia, Outbox, Output, Prefix, Rejection, ReplyId,
+    Request, RequestId, Response,
 };
-use kad_core::{Contact, Duration, Instant, Key, NodeId, Now, QueryError, Record, UnixTime, outcome};
+use kad_core::{
+    Contact, Duration, Instant, Key, NodeId, Now, QueryError, Record, UnixTime, outcome,
+};
 
 use crate::network::records::{DAY, holds, immutable, put};
 use crate::network::repair::insert_directly;
@@ -78,7 +80,14 @@ fn after_ten_mode_changes_its_neighbourhood_knows_a_server() {
             );
         }
         let requester = (node + 1) % 50;
-        let Ok(outcome::Closest(closest)) = world.ask(requester, Command::FindNode { target: id.to_key() }).0
+        let Ok(outcome::Closest(closest)) = world
+            .ask(
+                requester,
+                Command::FindNode {
+                    target: id.to_key(),
+                },
+            )
+            .0
         else {
             panic!("no node was found")
         };
@@ -387,7 +396,12 @@ fn a_client_with_the_key_of_a_server_removes_the_server_from_no_table() {
     assert!(others.clone().all(|other| address(other) == Some(3)));
     // Once the first node also announces client mode, no peer returns it any more.
     set_mode(&mut world, 3, true);
-    let _ = world.ask::<outcome::Closest<_>>(3, Command::FindNode { target: id.to_key() });
+    let _ = world.ask::<outcome::Closest<_>>(
+        3,
+        Command::FindNode {
+            target: id.to_key(),
+        },
+    );
     world.run_for(Duration::from_secs(10));
     assert!(others.clone().all(|other| !knows(&world, other, id)));
 }
@@ -403,7 +417,10 @@ fn a_client_can_list_and_fetch_records_without_knowing_their_keys() {
         panic!("it does not compare")
     };
     let marks = vec![record.as_raw().mark()];
-    assert_eq!(differences, [kad_core::raw::Difference::Listed(marks.clone())]);
+    assert_eq!(
+        differences,
+        [kad_core::raw::Difference::Listed(marks.clone())]
+    );
     let fetch = Request::Fetch {
         segment: Prefix::ALL.into(),
         marks,

@@ -48,7 +48,9 @@ fn every_node_knows_all_of_its_k_closest_soon_after_it_joined() {
         let with = whole(&config);
         config.table.neighbourhood = 0;
         let without = whole(&config);
-        eprintln!("k = {k}: {with} of 250 nodes know all of their closest, {without} without the rule");
+        eprintln!(
+            "k = {k}: {with} of 250 nodes know all of their closest, {without} without the rule"
+        );
         assert_eq!(with, 250);
         assert!(without < 250, "this network is too small to need the rule");
     }

@@ -27,9 +27,12 @@ fn every_node_knows_how_many_there_are_soon_after_it_joined() {
         // While the others were joining there were fewer.
         for (minutes, samples, off) in [(30, 4, nodes / 5), (150, 10, nodes / 12)] {
             world.run_for(Duration::from_secs(60 * minutes));
-            let mut all: Vec<NetworkSize> =
-                (0..nodes as u32).map(|node| network_size(&world, node)).collect();
-            let held = all.iter().filter(|p| (p.low..=p.high).contains(&(nodes as u64)));
+            let mut all: Vec<NetworkSize> = (0..nodes as u32)
+                .map(|node| network_size(&world, node))
+                .collect();
+            let held = all
+                .iter()
+                .filter(|p| (p.low..=p.high).contains(&(nodes as u64)));
             let held = held.count();
             all.sort_by_key(|network_size| network_size.nodes);
             let [least, middle, most] =
@@ -95,7 +98,10 @@ fn a_node_that_looks_up_what_others_want_all_day_goes_on_taking_samples() {
         world.run_for(Duration::from_secs(300));
     }
     let after = network_size(&world, 7).samples;
-    assert!(after >= before + 4, "{before} samples, six hours later {after}");
+    assert!(
+        after >= before + 4,
+        "{before} samples, six hours later {after}"
+    );
 }
 
 #[test]
@@ -107,7 +113,12 @@ fn a_node_with_k_contacts_estimates_the_size_before_any_lookup() {
     let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &config);
     let stats = |world: &Simulation| world.nodes[newcomer as usize].machine.machine().stats();
-    let closest: Vec<u32> = world.closest(id.to_key()).into_iter().skip(1).take(8).collect();
+    let closest: Vec<u32> = world
+        .closest(id.to_key())
+        .into_iter()
+        .skip(1)
+        .take(8)
+        .collect();
     for node in closest {
         assert_eq!(stats(&world).network_size, None);
         let contact = world.contact(node);

@@ -19,7 +19,14 @@ fn with_non_storing(seed: u64, nodes: usize) -> (Simulation, impl Fn(u32) -> boo
     let idle = Arc::new(idle);
     for node in 0..nodes as u32 {
         let id = world.rng.key().to_node_id();
-        world.add(id, if stores_nothing(node) { &idle } else { &storing });
+        world.add(
+            id,
+            if stores_nothing(node) {
+                &idle
+            } else {
+                &storing
+            },
+        );
     }
     world.join_all();
     (world, stores_nothing)
@@ -28,7 +35,10 @@ fn with_non_storing(seed: u64, nodes: usize) -> (Simulation, impl Fn(u32) -> boo
 /// The nodes closest to a key that should hold its records.
 fn holders(world: &Simulation, key: Key, stores_nothing: impl Fn(u32) -> bool) -> Vec<u32> {
     let closest = world.closest(key).into_iter();
-    closest.filter(|&node| !stores_nothing(node)).take(K).collect()
+    closest
+        .filter(|&node| !stores_nothing(node))
+        .take(K)
+        .collect()
 }
 
 #[test]
@@ -65,7 +75,14 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
             .iter()
             .filter(|&&holder| holds(&world, holder, &record))
             .count();
-        let Ok(outcome::Closest(closest)) = world.ask(node, Command::FindNode { target: record.key() }).0
+        let Ok(outcome::Closest(closest)) = world
+            .ask(
+                node,
+                Command::FindNode {
+                    target: record.key(),
+                },
+            )
+            .0
         else {
             panic!("no node was found")
         };

@@ -53,7 +53,10 @@ fn many_large_values_are_sent_about_once_each() {
             panic!("nothing was stored");
         };
         let sent = (world.nodes[7].uplink.sent - before) as f64 / bytes(&records);
-        eprintln!("seed {seed}: {sent:.2} times their size in {:?}", stats.elapsed);
+        eprintln!(
+            "seed {seed}: {sent:.2} times their size in {:?}",
+            stats.elapsed
+        );
         // One holder passes on each value. If its uplink is too slow for that, the publisher sends the value again.
         assert!(sent <= 2.0, "sent {sent} times their size, seed {seed}");
         for (record, placement) in records.iter().zip(placements) {
@@ -123,7 +126,10 @@ fn an_offer_does_not_make_a_node_contact_unknown_peers() {
         Response::Stored { verdicts, .. } => assert_eq!(verdicts, [Verdict::Wanted; 2]),
         other => panic!("{other:?}"),
     }
-    assert_eq!(world.nodes[3].machine.machine().stats().requests_sent, before);
+    assert_eq!(
+        world.nodes[3].machine.machine().stats().requests_sent,
+        before
+    );
     for entries in [Vec::new(), vec![offered(Key::default(), &[]); 65]] {
         let refused = world.serve(3, Request::Offer { entries });
         assert!(
@@ -140,7 +146,12 @@ fn offers_of_a_stranger_make_a_holder_send_no_more_than_the_publisher_has_paid_f
     let (records, holder) = (chunks(&world, 16), world.contact(0).id);
     let entries = records.iter().map(|record| record.clone().into());
     for entry in entries {
-        world.serve(0, Request::Store { entries: vec![entry] });
+        world.serve(
+            0,
+            Request::Store {
+                entries: vec![entry],
+            },
+        );
     }
     // The values expire at once, so that each round would fetch them again.
     let mut offer_all = |rounds| {
@@ -160,7 +171,10 @@ fn offers_of_a_stranger_make_a_holder_send_no_more_than_the_publisher_has_paid_f
         (world.nodes[0].uplink.sent - before) as f64 / bytes(&records)
     };
     let (paid, unpaid) = (offer_all(5), offer_all(5));
-    assert!((19.0..21.0).contains(&paid) && unpaid < 0.2, "{paid} {unpaid}");
+    assert!(
+        (19.0..21.0).contains(&paid) && unpaid < 0.2,
+        "{paid} {unpaid}"
+    );
 }
 
 #[test]
@@ -178,7 +192,11 @@ fn a_first_holder_with_a_slow_uplink_does_not_send_all_replicas() {
     };
     let (_, stats) = world.ask::<outcome::Stored<_>>(order[29], command);
     // All 19 other replicas would take 40 s from that holder.
-    assert!(stats.elapsed < Duration::from_secs(15), "{:?}", stats.elapsed);
+    assert!(
+        stats.elapsed < Duration::from_secs(15),
+        "{:?}",
+        stats.elapsed
+    );
     assert_eq!(replicas(&world, &record), 20);
 }
 

@@ -70,8 +70,12 @@ fn put(world: &mut Simulation, node: u32, record: &Record) -> Stored<u32> {
 }
 
 fn bulk(world: &mut Simulation, node: u32, command: Command<u32>) -> Vec<Stored<u32>> {
-    let outcome::StoredMany { placements } = world.ask(node, command).0.expect("a node has answered");
-    placements.into_iter().map(|placement| placement.stored).collect()
+    let outcome::StoredMany { placements } =
+        world.ask(node, command).0.expect("a node has answered");
+    placements
+        .into_iter()
+        .map(|placement| placement.stored)
+        .collect()
 }
 
 fn put_many(world: &mut Simulation, node: u32, records: &[Record]) -> Vec<Stored<u32>> {
@@ -102,7 +106,10 @@ fn count(world: &mut Simulation, node: u32) -> (u64, u64) {
 }
 
 fn transferred(world: &Simulation) -> u64 {
-    let stats = world.nodes.iter().map(|node| node.machine.machine().stats());
+    let stats = world
+        .nodes
+        .iter()
+        .map(|node| node.machine.machine().stats());
     stats
         .map(|stats| stats.records_pulled + stats.records_pushed)
         .sum()
@@ -197,7 +204,10 @@ fn full_and_unreachable_machines_count_until_they_are_forgotten() {
     }
     world.run_for(2 * SECOND);
     let known = world.nodes[0].machine.machine().storing_nodes();
-    assert_eq!(Vec::from_iter(known.iter().map(|node| node.contact.address)), [1]);
+    assert_eq!(
+        Vec::from_iter(known.iter().map(|node| node.contact.address)),
+        [1]
+    );
     assert_eq!(next_put(&mut world, 0), (1, 2));
 }
 
@@ -206,7 +216,12 @@ fn a_machine_is_forgotten_also_by_nodes_that_have_not_noticed_its_failure() {
     let mut world = machines(712, 3);
     world.kill(2);
     let (contact, id) = (world.contact(1), world.id(2));
-    assert!(world.ask::<Space>(0, Command::Forget { contact, id }).0.is_ok());
+    assert!(
+        world
+            .ask::<Space>(0, Command::Forget { contact, id })
+            .0
+            .is_ok()
+    );
     world.run_for(10 * SECOND);
     assert_eq!(next_put(&mut world, 1), (2, 2));
 }
@@ -230,7 +245,11 @@ fn a_machine_no_longer_counts_once_another_one_answers_at_its_address() {
     world.nodes.swap_remove(2);
     // The new machine has not joined yet.
     world.run_for(11 * SECOND);
-    assert!(world.nodes[0].events.contains(&Event::StoringNodeReplaced(old)));
+    assert!(
+        world.nodes[0]
+            .events
+            .contains(&Event::StoringNodeReplaced(old))
+    );
     assert_eq!(next_put(&mut world, 0), (2, 2));
     let contacts = vec![world.contact(0)];
     assert!(
@@ -287,7 +306,9 @@ fn a_machine_that_returns_gets_the_next_put_whenever_it_was_last_pinged() {
 /// Reads 60 values of 60,000 bytes through a new client, six at a time. Returns the values that each machine has sent.
 fn read_large_values(world: &mut Simulation, prepare: impl Fn(&mut Simulation)) -> Vec<u64> {
     let (content, now) = (Content::CHUNK, world.unix());
-    let value = |number| Record::with_content(content, &[number; 60_000], now + DAY, &rules(), now).unwrap();
+    let value = |number| {
+        Record::with_content(content, &[number; 60_000], now + DAY, &rules(), now).unwrap()
+    };
     let records: Vec<_> = (0..60).map(value).collect();
     let (machines, reader) = (world.nodes.len(), client(world, 0));
     put_many(world, reader, &records);
@@ -298,7 +319,15 @@ fn read_large_values(world: &mut Simulation, prepare: impl Fn(&mut Simulation)) 
         let mut start = |key| world.command(reader, Command::FindValue { key, kind, read });
         let reads: Vec<_> = records.iter().map(|record| start(record.key())).collect();
         for read in reads {
-            assert_eq!(world.wait::<outcome::Found<_>>(read).0.unwrap().records.len(), 1);
+            assert_eq!(
+                world
+                    .wait::<outcome::Found<_>>(read)
+                    .0
+                    .unwrap()
+                    .records
+                    .len(),
+                1
+            );
         }
     }
     world.nodes[..machines]
@@ -312,7 +341,10 @@ fn a_large_value_is_transferred_once_and_its_holders_share_the_work() {
     for nodes in [1, 2, 3, 5, 12, 40] {
         let sent = read_large_values(&mut machines(709, nodes), |_| ());
         assert!(sent.iter().sum::<u64>() <= 66, "{sent:?}");
-        assert!(nodes < 3 || sent.iter().all(|values| *values < 50), "{sent:?}");
+        assert!(
+            nodes < 3 || sent.iter().all(|values| *values < 50),
+            "{sent:?}"
+        );
     }
 }
 
@@ -366,8 +398,14 @@ fn the_count_equals_that_of_an_oracle_whatever_the_nodes_hold() {
         let is_only_here = |record: &&Record| holders(&world, record).len() == 1;
         let lacks_copies = |record: &&Record| {
             let mut willing = world.closest(record.key());
-            willing.retain(|&node| holds(&world, node, record) || !world.nodes[node as usize].store.full);
-            is_only_here(record) || !willing.iter().take(5).all(|&node| holds(&world, node, record))
+            willing.retain(|&node| {
+                holds(&world, node, record) || !world.nodes[node as usize].store.full
+            });
+            is_only_here(record)
+                || !willing
+                    .iter()
+                    .take(5)
+                    .all(|&node| holds(&world, node, record))
         };
         let expected = (
             records.iter().filter(lacks_copies).count() as u64,
@@ -450,7 +488,10 @@ fn a_full_machine_gets_the_renewals_and_versions_that_it_has_missed() {
     insert_directly(&mut world, 2, &chunks[0]);
     insert_directly(&mut world, 2, &version(1, 1, b"old", now));
     world.nodes[2].store.full = true;
-    let mut newest: Vec<_> = chunks.iter().map(|chunk| chunk.with_expiry(now + DAY)).collect();
+    let mut newest: Vec<_> = chunks
+        .iter()
+        .map(|chunk| chunk.with_expiry(now + DAY))
+        .collect();
     newest.push(version(1, 2, b"new", now));
     for node in [0, 1] {
         newest
@@ -508,7 +549,10 @@ fn a_pinned_record_that_no_peer_has_taken_is_republished_within_ten_minutes() {
             .0
             .is_ok_and(|stored| !stored.is_success())
     );
-    let due = world.nodes[0].store.get(&record.slot()).map(|held| held.due);
+    let due = world.nodes[0]
+        .store
+        .get(&record.slot())
+        .map(|held| held.due);
     assert!(
         due.is_some_and(|due| due <= world.unix() + 600 * SECOND),
         "{due:?}"

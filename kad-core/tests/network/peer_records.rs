@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use kad_core::raw::{
-    Command, Config, MAX_PEER_RECORD_BYTES, Origin, Read, Request, Response, Source, StoreEntry, StoreOp,
+    Command, Config, MAX_PEER_RECORD_BYTES, Origin, Read, Request, Response, Source, StoreEntry,
+    StoreOp,
 };
 use kad_core::{Contact, Keypair, Kind, MutableVersion, Record, outcome};
 
@@ -28,15 +29,25 @@ fn with_client(seed: u64, nodes: usize) -> (Simulation, u32, Keypair) {
     let owner = Keypair::from_secret(&[seed as u8; 32]);
     let mut config = Config::default();
     config.client_mode = true;
-    let (node, first) = (world.add(owner.node_id(), &Arc::new(config)), world.contact(0));
+    let (node, first) = (
+        world.add(owner.node_id(), &Arc::new(config)),
+        world.contact(0),
+    );
     let contacts = vec![first];
     let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
     (world, node, owner)
 }
 
-fn located(world: &mut Simulation, requester: u32, of: &Keypair) -> (Vec<Contact<u32>>, Option<Record>) {
+fn located(
+    world: &mut Simulation,
+    requester: u32,
+    of: &Keypair,
+) -> (Vec<Contact<u32>>, Option<Record>) {
     match world.ask(requester, Command::Locate { id: of.node_id() }).0 {
-        Ok(outcome::Located { closest, peer_record }) => (closest, peer_record),
+        Ok(outcome::Located {
+            closest,
+            peer_record,
+        }) => (closest, peer_record),
         other => panic!("{other:?}"),
     }
 }
@@ -84,7 +95,10 @@ fn of_several_versions_of_a_peer_record_the_newest_is_returned() {
     // One of all of them knows better.
     insert_directly(&mut world, closest[11], &new);
     for requester in 0..10 {
-        assert_eq!(located(&mut world, requester, &owner).1.as_ref(), Some(&new));
+        assert_eq!(
+            located(&mut world, requester, &owner).1.as_ref(),
+            Some(&new)
+        );
     }
     let deleted = MutableVersion {
         salt: b"",
@@ -108,8 +122,17 @@ fn a_peer_record_is_returned_only_for_its_exact_id_and_on_request() {
     let peer_record = peer_record(&owner, &world, 5, b"here");
     insert_directly(&mut world, 3, &peer_record);
     let key = owner.node_id().to_key();
-    let mut ask = |target, peer_record| match world.serve(3, Request::FindNode { target, peer_record }) {
-        Response::Nodes { closer, peer_record } => {
+    let mut ask = |target, peer_record| match world.serve(
+        3,
+        Request::FindNode {
+            target,
+            peer_record,
+        },
+    ) {
+        Response::Nodes {
+            closer,
+            peer_record,
+        } => {
             assert!(!closer.is_empty());
             peer_record
         }
@@ -126,12 +149,22 @@ fn a_peer_record_is_returned_only_for_its_exact_id_and_on_request() {
 fn an_oversized_record_is_not_returned_as_a_peer_record() {
     let (mut world, _, owner) = with_client(804, 20);
     let overhead = peer_record(&owner, &world, 5, b"").as_bytes().len();
-    let largest = peer_record(&owner, &world, 5, &vec![1; MAX_PEER_RECORD_BYTES - overhead]);
+    let largest = peer_record(
+        &owner,
+        &world,
+        5,
+        &vec![1; MAX_PEER_RECORD_BYTES - overhead],
+    );
     for &holder in &[2, 3, 4] {
         insert_directly(&mut world, holder, &largest);
     }
     assert_eq!(located(&mut world, 9, &owner).1, Some(largest));
-    let larger = peer_record(&owner, &world, 6, &vec![1; MAX_PEER_RECORD_BYTES - overhead + 1]);
+    let larger = peer_record(
+        &owner,
+        &world,
+        6,
+        &vec![1; MAX_PEER_RECORD_BYTES - overhead + 1],
+    );
     for node in 0..20 {
         insert_directly(&mut world, node, &larger);
         assert!(holds(&world, node, &larger));
@@ -169,11 +202,16 @@ fn a_node_without_contacts_still_checks_its_own_store() {
     let mut world = Simulation::new(806);
     let (owner, id) = (Keypair::from_secret(&[9; 32]), world.rng.key().to_node_id());
     let node = world.add(id, &Arc::new(Config::default()));
-    let command = Command::Locate { id: owner.node_id() };
+    let command = Command::Locate {
+        id: owner.node_id(),
+    };
     assert!(world.ask::<outcome::Located<_>>(node, command).0.is_err());
     let peer_record = peer_record(&owner, &world, 5, b"here");
     insert_directly(&mut world, node, &peer_record);
-    assert_eq!(located(&mut world, node, &owner), (Vec::new(), Some(peer_record)));
+    assert_eq!(
+        located(&mut world, node, &owner),
+        (Vec::new(), Some(peer_record))
+    );
 }
 
 #[test]
@@ -228,6 +266,9 @@ fn a_single_request_is_answered_over_a_stalled_line() {
     for node in 10..30 {
         let (contact, target) = (world.contact(node), world.rng.key());
         let (outcome, _) = world.ask(9, Command::QueryPeer { contact, target });
-        assert!(matches!(outcome, Ok(outcome::Contacts { .. })), "{outcome:?}");
+        assert!(
+            matches!(outcome, Ok(outcome::Contacts { .. })),
+            "{outcome:?}"
+        );
     }
 }

@@ -44,7 +44,9 @@ impl Processor {
     fn touch(&mut self, node: u32, peer: u32) -> bool {
         let pool = self.pools.entry(node).or_default();
         let position = pool.iter().position(|&open| open == peer);
-        let was_open = position.and_then(|position| pool.remove(position)).is_some();
+        let was_open = position
+            .and_then(|position| pool.remove(position))
+            .is_some();
         pool.push_front(peer);
         pool.truncate(POOL);
         was_open

@@ -4,8 +4,8 @@ use std::slice::from_ref;
 
 use kad_core::raw::{Command, Config, Origin, Read, Source, StoreOp};
 use kad_core::{
-    Announcement, Duration, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record, Rules, UnixTime,
-    Verdict, outcome,
+    Announcement, Duration, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record, Rules,
+    UnixTime, Verdict, outcome,
 };
 
 use crate::network::simulation::Simulation;
@@ -46,7 +46,12 @@ fn announcement(number: u8, of: &Record, now: UnixTime) -> Record {
     Record::provider(&owner(number), &announcement, &rules(), now).expect("a fair record")
 }
 
-pub(crate) fn put(world: &mut Simulation, node: u32, record: &Record, pin: bool) -> (Vec<u32>, bool) {
+pub(crate) fn put(
+    world: &mut Simulation,
+    node: u32,
+    record: &Record,
+    pin: bool,
+) -> (Vec<u32>, bool) {
     let command = Command::Store {
         record: record.clone(),
         expected: None,
@@ -62,8 +67,14 @@ pub(crate) fn put(world: &mut Simulation, node: u32, record: &Record, pin: bool)
             ..
         }) => {
             assert_eq!(refused, [], "a node refused {record:?}");
-            assert_eq!(pinned.map(|said| said.is_acknowledgement()), pin.then_some(true));
-            (holders.iter().map(|contact| contact.address).collect(), local)
+            assert_eq!(
+                pinned.map(|said| said.is_acknowledgement()),
+                pin.then_some(true)
+            );
+            (
+                holders.iter().map(|contact| contact.address).collect(),
+                local,
+            )
         }
         other => panic!("{other:?}"),
     }
@@ -118,7 +129,9 @@ fn every_node_can_read_what_was_put() {
     put(&mut world, 5, &file, false);
     put(&mut world, 6, &version(1, 1, b"first", now), false);
     put(&mut world, 7, &second, false);
-    let providers: Vec<Record> = (10..15).map(|number| announcement(number, &file, now)).collect();
+    let providers: Vec<Record> = (10..15)
+        .map(|number| announcement(number, &file, now))
+        .collect();
     for provider in &providers {
         put(&mut world, 8, provider, false);
     }
@@ -226,7 +239,10 @@ fn a_count_of_replicas_transfers_no_records() {
         kind: Kind::Mutable,
         read: Read::CountReplicas,
     };
-    let Ok(outcome::Found { records, holders, .. }) = world.ask(33, command).0 else {
+    let Ok(outcome::Found {
+        records, holders, ..
+    }) = world.ask(33, command).0
+    else {
         panic!("nothing found");
     };
     assert_eq!(records, []);
@@ -263,7 +279,10 @@ fn a_read_repairs_holders_of_an_older_version() {
         from_ref(&second)
     );
     world.run_for(Duration::from_secs(10));
-    let repaired = near.iter().filter(|&&node| holds(&world, node, &second)).count();
+    let repaired = near
+        .iter()
+        .filter(|&&node| holds(&world, node, &second))
+        .count();
     assert_eq!(repaired, 20);
 }
 
@@ -278,11 +297,19 @@ fn a_write_that_expects_an_earlier_version_is_a_conflict() {
         pin: false,
         quorum: usize::MAX,
     };
-    let Ok(outcome::Stored { holders, refused, .. }) = world.ask(9, command).0 else {
+    let Ok(outcome::Stored {
+        holders, refused, ..
+    }) = world.ask(9, command).0
+    else {
         panic!("no node answered");
     };
     let verdicts: Vec<Verdict> = refused.iter().map(|&(_, verdict)| verdict).collect();
-    assert!(verdicts.len() >= 19 && verdicts.iter().all(|v| *v == Verdict::Conflict { current: 1 }));
+    assert!(
+        verdicts.len() >= 19
+            && verdicts
+                .iter()
+                .all(|v| *v == Verdict::Conflict { current: 1 })
+    );
     assert!(holders.len() <= 1, "{holders:?}");
 }
 
@@ -295,7 +322,10 @@ fn reads_survive_the_sudden_death_of_a_quarter_of_the_holders() {
     put(&mut world, 5, &peer_record, false);
     for record in [&file, &peer_record] {
         let near = world.closest(record.key());
-        near.iter().take(20).step_by(4).for_each(|&node| world.kill(node));
+        near.iter()
+            .take(20)
+            .step_by(4)
+            .for_each(|&node| world.kill(node));
     }
     for node in world.living().step_by(10).collect::<Vec<_>>() {
         assert_eq!(find(&mut world, node, &file, Read::First), from_ref(&file));
@@ -355,7 +385,9 @@ fn the_owner_of_a_signed_record_is_notified_before_it_expires() {
     let notifications = |world: &Simulation| {
         let events = world.nodes[5].events.iter();
         events
-            .filter(|event| matches!(event, kad_core::raw::Event::RepublishDue(due) if *due == record))
+            .filter(
+                |event| matches!(event, kad_core::raw::Event::RepublishDue(due) if *due == record),
+            )
             .count()
     };
     // After half of its lifetime, or somewhat sooner.
@@ -366,7 +398,8 @@ fn the_owner_of_a_signed_record_is_notified_before_it_expires() {
 }
 
 #[test]
-fn a_signed_record_that_is_not_renewed_is_not_republished_ever_more_often_and_takes_no_others_with_it() {
+fn a_signed_record_that_is_not_renewed_is_not_republished_ever_more_often_and_takes_no_others_with_it()
+ {
     let mut world = Simulation::joined(222, 30, &Config::default());
     let now = world.unix();
     put(&mut world, 5, &version(1, 1, b"ends in a day", now), true);
@@ -378,11 +411,17 @@ fn a_signed_record_that_is_not_renewed_is_not_republished_ever_more_often_and_ta
     world.run_for(DAY);
     let stats = world.nodes[5].machine.machine().stats();
     // It is stored again after 12, 18, 21 and nearly 24 hours, the others once each at the end of the day.
-    assert!((3..=6 + 20).contains(&stats.records_republished), "{stats:?}");
+    assert!(
+        (3..=6 + 20).contains(&stats.records_republished),
+        "{stats:?}"
+    );
     let republished = stats.records_republished;
     world.run_for(DAY);
     let stats = world.nodes[5].machine.machine().stats();
-    assert!(stats.records_republished - republished <= 2 * 20, "{stats:?}");
+    assert!(
+        stats.records_republished - republished <= 2 * 20,
+        "{stats:?}"
+    );
 }
 
 #[test]
@@ -421,7 +460,10 @@ fn a_node_asks_the_application_before_replacing_a_pinned_version() {
     world.nodes[far as usize].store.settled.insert(old.slot());
     world.run_for(Duration::from_secs(13 * 3600));
     let held = world.nodes[far as usize].store.get(&old.slot());
-    assert_eq!(held.map(|held| (held.record.seq(), held.own)), Some((1, true)));
+    assert_eq!(
+        held.map(|held| (held.record.seq(), held.own)),
+        Some((1, true))
+    );
     let stats = world.nodes[far as usize].machine.machine().stats();
     // Too few take it, so it is tried again every ten minutes or so.
     assert!((1..=16).contains(&stats.regions_republished), "{stats:?}");
@@ -452,11 +494,17 @@ fn a_node_whose_disk_is_broken_does_not_flood_the_regions_of_its_records() {
     (0..20)
         .filter(|&node| node % 2 == 0)
         .for_each(|node| world.kill(node));
-    world.nodes.iter_mut().for_each(|node| node.store.broken = true);
+    world
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.store.broken = true);
     world.run_for(Duration::from_secs(14 * 3600));
     let stats = world.nodes[5].machine.machine().stats();
     // Once due, after half of their lifetime, they are tried again with every scan, once a minute.
-    assert!((1..=4 * 60).contains(&stats.regions_republished), "{stats:?}");
+    assert!(
+        (1..=4 * 60).contains(&stats.regions_republished),
+        "{stats:?}"
+    );
 }
 
 #[test]

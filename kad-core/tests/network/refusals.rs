@@ -36,7 +36,9 @@ pub(crate) fn any_record(world: &mut Simulation) -> Record {
 
 fn not_near(world: &Simulation) -> u64 {
     let machines = world.nodes.iter().map(|node| node.machine.machine());
-    machines.map(|machine| machine.stats().refused.not_near).sum()
+    machines
+        .map(|machine| machine.stats().refused.not_near)
+        .sum()
 }
 
 #[test]
@@ -73,7 +75,9 @@ fn a_node_takes_what_is_near_and_names_closer_nodes_for_what_is_not() {
         let key = record.key();
         for (rank, node) in world.closest(key).into_iter().enumerate() {
             let entries = vec![record.clone().into()];
-            let Response::Stored { verdicts, closer } = world.serve(node, Request::Store { entries }) else {
+            let Response::Stored { verdicts, closer } =
+                world.serve(node, Request::Store { entries })
+            else {
                 panic!("no answer to a STORE")
             };
             match verdicts[..] {
@@ -88,7 +92,10 @@ fn a_node_takes_what_is_near_and_names_closer_nodes_for_what_is_not() {
                         .iter()
                         .filter(|contact| contact.id.distance(key) < own)
                         .count();
-                    assert!(named >= K, "{named} closer nodes named by the one of rank {rank}");
+                    assert!(
+                        named >= K,
+                        "{named} closer nodes named by the one of rank {rank}"
+                    );
                     assert!(rank > 4 * K, "refused by the one of rank {rank}");
                 }
                 ref other => panic!("{other:?}"),
@@ -240,7 +247,15 @@ fn a_record_takes_a_burst_of_versions_and_then_one_a_second() {
         let record = immutable(b"a value", start, DAY + Duration::from_secs(extra));
         assert_eq!(sent(&mut world, 0, &[record]), [Verdict::Stored]);
     }
-    assert_eq!(world.nodes[0].machine.machine().stats().refused.rate_limited, 5);
+    assert_eq!(
+        world.nodes[0]
+            .machine
+            .machine()
+            .stats()
+            .refused
+            .rate_limited,
+        5
+    );
 }
 
 #[test]
@@ -255,7 +270,10 @@ fn records_from_repair_are_not_rate_limited() {
             let old = version(9, seq, b"value", now);
             assert_eq!(sent(&mut world, node, from_ref(&old)), [Verdict::Stored]);
         }
-        assert_eq!(sent(&mut world, node, from_ref(&new)), [Verdict::RateLimited]);
+        assert_eq!(
+            sent(&mut world, node, from_ref(&new)),
+            [Verdict::RateLimited]
+        );
     }
     // The newer one came to one of them in another way.
     let put = StoreOp::Put {

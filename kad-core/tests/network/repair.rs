@@ -116,7 +116,9 @@ fn a_newcomer_has_all_of_1500_large_records_ten_minutes_after_its_start() {
     // A round trip takes 100 ms on average, twice as long as between nodes of one continent.
     world.longest_way = Duration::from_millis(100);
     world.run_for(Duration::from_secs(600));
-    let found = records.iter().filter(|record| holds(&world, newcomer, record));
+    let found = records
+        .iter()
+        .filter(|record| holds(&world, newcomer, record));
     assert_eq!(found.count(), 1500);
     assert_eq!(
         stats(&world, newcomer).records_pulled,
@@ -175,7 +177,10 @@ fn when_most_holders_die_the_replicas_are_restored_and_each_value_moves_once() {
         .iter()
         .map(|&node| world.nodes[node as usize].store.len())
         .sum();
-    assert!(moved <= held as u64, "{moved} were fetched, {held} are held");
+    assert!(
+        moved <= held as u64,
+        "{moved} were fetched, {held} are held"
+    );
 }
 
 #[test]

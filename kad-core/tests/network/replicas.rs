@@ -101,7 +101,10 @@ fn more_replicas_of_chunks_keep_their_keys_and_come_from_repair() {
     }
     world.run_for(2 * HOUR);
     let held: Vec<_> = records.iter().map(|record| ranks(&world, record)).collect();
-    assert!(held.iter().all(|ranks| ranks.starts_with(&[0, 1])), "{held:?}");
+    assert!(
+        held.iter().all(|ranks| ranks.starts_with(&[0, 1])),
+        "{held:?}"
+    );
     assert!(held.concat().len() < 3 * records.len(), "{held:?}");
 
     config.chunk_replicas = 9;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use kad_core::contract::Checked;
 use kad_core::raw::{
-    Command, Config, Event, Failure, Found, Input, Outbox, Outcome, Output, QueryStats, ReplyId, Request,
-    RequestId, Response, StoreId, StoreReply,
+    Command, Config, Event, Failure, Found, Input, Outbox, Outcome, Output, QueryStats, ReplyId,
+    Request, RequestId, Response, StoreId, StoreReply,
 };
 use kad_core::{
     Contact, Duration, Instant, Key, NodeId, Now, QueryError, QueryId, Record, UnixTime, outcome,
@@ -42,7 +42,12 @@ impl Rng {
     }
 
     pub(crate) fn key(&mut self) -> Key {
-        Key::from_limbs([self.next_u64(), self.next_u64(), self.next_u64(), self.next_u64()])
+        Key::from_limbs([
+            self.next_u64(),
+            self.next_u64(),
+            self.next_u64(),
+            self.next_u64(),
+        ])
     }
 }
 
@@ -98,7 +103,9 @@ fn request_bytes(request: &Request) -> usize {
         Request::Store { entries } => entries.as_slice(),
         _ => &[],
     };
-    let records = records.iter().filter_map(|entry| entry.record.as_ref().ok());
+    let records = records
+        .iter()
+        .filter_map(|entry| entry.record.as_ref().ok());
     100 + records.map(|record| record.as_bytes().len()).sum::<usize>()
 }
 
@@ -240,7 +247,10 @@ impl Simulation {
         }
         for join in joins {
             let (outcome, _) = self.wait(join);
-            assert!(matches!(outcome, Ok(outcome::Bootstrapped { .. })), "{outcome:?}");
+            assert!(
+                matches!(outcome, Ok(outcome::Bootstrapped { .. })),
+                "{outcome:?}"
+            );
         }
     }
 
@@ -301,7 +311,9 @@ impl Simulation {
     /// Gives a node a command; returns the node and its query.
     pub(crate) fn command(&mut self, node: u32, command: Command<u32>) -> (u32, QueryId) {
         let (now, mut out) = (self.clocks_of(node), Outbox::new());
-        let query = self.nodes[node as usize].machine.query(now, command, &mut out);
+        let query = self.nodes[node as usize]
+            .machine
+            .query(now, command, &mut out);
         self.carry_out_all(node, out);
         (node, query)
     }
@@ -346,7 +358,9 @@ impl Simulation {
     /// Makes a node leave, and returns the result of its census.
     pub(crate) fn leave(&mut self, node: u32) -> outcome::Copies {
         self.feed(node, Input::SetLeaving { is_leaving: true });
-        self.repair(node).copies.expect("a leaving node takes a census")
+        self.repair(node)
+            .copies
+            .expect("a leaving node takes a census")
     }
 
     /// Runs the world for a while.
@@ -366,7 +380,9 @@ impl Simulation {
     pub(crate) fn clocks_of(&self, index: u32) -> Now {
         let now = self.clocks();
         let secs = now.unix.as_secs();
-        let unix = UnixTime::from_secs(secs.saturating_add_signed(self.nodes[index as usize].clock_offset));
+        let unix = UnixTime::from_secs(
+            secs.saturating_add_signed(self.nodes[index as usize].clock_offset),
+        );
         Now { unix, ..now }
     }
 
@@ -379,7 +395,8 @@ impl Simulation {
     }
 
     fn step(&mut self, until: Instant) -> bool {
-        let Some(&Reverse((at, number))) = self.heap.peek().filter(|Reverse((at, _))| *at <= until) else {
+        let Some(&Reverse((at, number))) = self.heap.peek().filter(|Reverse((at, _))| *at <= until)
+        else {
             return false;
         };
         assert!(number < MAX_EVENTS, "the world does not come to rest");
@@ -412,12 +429,17 @@ impl Simulation {
                 }
                 return;
             }
-            (Arrival::Request { asked, to, .. }, Some(node)) if node.machine.machine().local_id() != to => {
+            (Arrival::Request { asked, to, .. }, Some(node))
+                if node.machine.machine().local_id() != to =>
+            {
                 return self.fail(asked, Failure::WrongIdentity);
             }
             (
                 Arrival::Request {
-                    asked, from, request, ..
+                    asked,
+                    from,
+                    request,
+                    ..
                 },
                 Some(_),
             ) => {
@@ -432,7 +454,9 @@ impl Simulation {
                     request,
                 }
             }
-            (Arrival::Response { id, response, rtt }, Some(_)) => Input::Response { id, response, rtt },
+            (Arrival::Response { id, response, rtt }, Some(_)) => {
+                Input::Response { id, response, rtt }
+            }
             (Arrival::Failure { id, failure }, Some(_)) => Input::Failure { id, failure },
             (Arrival::Progress { id, sent }, Some(_)) => Input::Progress { id, sent },
             (Arrival::Store { id, reply }, Some(_)) => Input::Store { id, reply },
@@ -456,7 +480,9 @@ impl Simulation {
     /// Feeds an input to a node and carries out its outputs.
     pub(crate) fn feed(&mut self, index: u32, input: Input<u32>) {
         let (now, mut out) = (self.clocks_of(index), Outbox::new());
-        self.nodes[index as usize].machine.handle(now, input, &mut out);
+        self.nodes[index as usize]
+            .machine
+            .handle(now, input, &mut out);
         self.carry_out_all(index, out);
     }
 
@@ -510,7 +536,9 @@ impl Simulation {
         let mut answer = None;
         let mut out = Outbox::new();
         while let Some(input) = inputs.pop() {
-            self.nodes[index as usize].machine.handle(now, input, &mut out);
+            self.nodes[index as usize]
+                .machine
+                .handle(now, input, &mut out);
             while let Some(output) = out.pop() {
                 match output {
                     Output::Response { response, .. } => answer = Some(response),
@@ -550,7 +578,8 @@ impl Simulation {
                     self.push(queued, index, Arrival::Progress { id, sent: true });
                 }
                 let processor = self.processor.as_mut();
-                let computed = processor.map(|processor| processor.request(self.now, index, to.address));
+                let computed =
+                    processor.map(|processor| processor.request(self.now, index, to.address));
                 let delay = queued + computed.unwrap_or_default() + self.delay();
                 let from = self.contact(index);
                 let arrival = Arrival::Request {
@@ -581,7 +610,11 @@ impl Simulation {
             Output::Store { id, op } => {
                 let unix = self.clocks_of(index).unix;
                 let reply = self.nodes[index as usize].store.carry_out(op, unix);
-                self.push(Duration::from_micros(200), index, Arrival::Store { id, reply });
+                self.push(
+                    Duration::from_micros(200),
+                    index,
+                    Arrival::Store { id, reply },
+                );
             }
             Output::Event(event) => match event.ended() {
                 Some(ended) => drop(self.outcomes.insert((index, ended.query), event)),

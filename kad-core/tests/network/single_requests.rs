@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kad_core::raw::{
-    Command, Config, Event, Failure, Input, Kademlia, Outbox, Output, Rejection, RequestId, Response,
+    Command, Config, Event, Failure, Input, Kademlia, Outbox, Output, Rejection, RequestId,
+    Response,
 };
 use kad_core::table::ClosestScratch;
 use kad_core::{Contact, Duration, Key, NodeId, Now, QueryError, outcome};
@@ -23,7 +24,10 @@ fn contacts_of(
         panic!("{outcome:?}");
     };
     assert_eq!((stats.requests, stats.failures), (1, 0));
-    assert!(rtt > Duration::ZERO && rtt <= 2 * world.longest_way, "{rtt:?}");
+    assert!(
+        rtt > Duration::ZERO && rtt <= 2 * world.longest_way,
+        "{rtt:?}"
+    );
     closer
 }
 
@@ -48,7 +52,10 @@ fn only_the_given_contact_is_asked_and_it_returns_the_closest_of_its_table() {
         assert_eq!(closest, expected);
         // Like any peer that answers, it is in the table now, with its round trip, unless its bucket was full.
         let table = world.nodes[requester as usize].machine.machine().table();
-        let bucket = contact.id.distance(world.id(requester).to_key()).leading_zeros();
+        let bucket = contact
+            .id
+            .distance(world.id(requester).to_key())
+            .leading_zeros();
         let entry = table.get(contact.id);
         assert!(entry.is_some() || !table.has_capacity(bucket));
         assert!(entry.is_none_or(|entry| entry.rtt.is_some()));
@@ -78,7 +85,8 @@ fn bucket_by_bucket_a_contact_returns_its_whole_table() {
         let mut found = BTreeSet::new();
         for index in 0..256 {
             let closer = contacts_of(&mut world, 0, contact, flipped(contact.id, index));
-            let shares = |known: &Contact<u32>| known.id.distance(contact.id.to_key()).leading_zeros();
+            let shares =
+                |known: &Contact<u32>| known.id.distance(contact.id.to_key()).leading_zeros();
             let beyond = closer.iter().any(|known| shares(known) < index);
             found.extend(closer.iter().map(|known| known.id));
             if beyond {
@@ -88,7 +96,11 @@ fn bucket_by_bucket_a_contact_returns_its_whole_table() {
         // Contacts replace each other meanwhile, and a new one may be in a bucket that was read already.
         let after = known(&world);
         let stayed: BTreeSet<_> = &before & &after;
-        assert!(found.is_superset(&stayed), "{:?} are missing", &stayed - &found);
+        assert!(
+            found.is_superset(&stayed),
+            "{:?} are missing",
+            &stayed - &found
+        );
         assert!(before.len() - stayed.len() <= 5 && found.len() - stayed.len() <= 10);
     }
 }
@@ -101,12 +113,14 @@ fn a_request_to_a_dead_peer_ends_unanswered_and_one_to_the_node_itself_is_not_se
     let unknown = Contact::new(world.rng.key().to_node_id(), 6);
     for contact in [world.contact(4), world.contact(5), unknown] {
         let target = world.rng.key();
-        let (outcome, stats) = world.ask::<outcome::Contacts<_>>(1, Command::QueryPeer { contact, target });
+        let (outcome, stats) =
+            world.ask::<outcome::Contacts<_>>(1, Command::QueryPeer { contact, target });
         assert_eq!(outcome, Err(QueryError::Unanswered));
         assert_eq!((stats.requests, stats.failures), (1, 1));
     }
     let (contact, target) = (world.contact(1), world.rng.key());
-    let (outcome, stats) = world.ask::<outcome::Contacts<_>>(1, Command::QueryPeer { contact, target });
+    let (outcome, stats) =
+        world.ask::<outcome::Contacts<_>>(1, Command::QueryPeer { contact, target });
     assert_eq!(outcome, Err(QueryError::NotAsked));
     assert_eq!(stats.requests, 0);
 }
@@ -120,9 +134,18 @@ struct Requester {
 
 impl Requester {
     fn new() -> Self {
-        let machine = Kademlia::new(NodeId::default(), Arc::new(Config::default()), 1, Now::default());
+        let machine = Kademlia::new(
+            NodeId::default(),
+            Arc::new(Config::default()),
+            1,
+            Now::default(),
+        );
         let (out, asked) = (Outbox::new(), 0);
-        Self { machine, out, asked }
+        Self {
+            machine,
+            out,
+            asked,
+        }
     }
 
     /// Asks the next contact of a host; its request, if one was sent.

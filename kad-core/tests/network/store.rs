@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use kad_core::raw::{
-    Difference, DueRecord, FindValue, Fingerprint, Found, MAX_RECORD_BYTES, MAX_RECORDS, Origin, Pinned,
-    Segment, Slot, Source, StoreOp, StoreReply, UnreadValue, Want,
+    Difference, DueRecord, FindValue, Fingerprint, Found, MAX_RECORD_BYTES, MAX_RECORDS, Origin,
+    Pinned, Segment, Slot, Source, StoreOp, StoreReply, UnreadValue, Want,
 };
 use kad_core::record::{put_status, renew};
-use kad_core::summary::{EXPIRING_LIFETIME, MAX_LISTED, Position, covers, is_same_record, listed_mark};
+use kad_core::summary::{
+    EXPIRING_LIFETIME, MAX_LISTED, Position, covers, is_same_record, listed_mark,
+};
 use kad_core::{Duration, Key, Keypair, Kind, NodeId, Record, UnixTime, Verdict};
 
 use crate::network::records::rules;
@@ -87,7 +89,9 @@ impl TestStore {
                 self.reads += 1;
                 self.find(&query, now)
             }
-            StoreOp::Put { .. } | StoreOp::Renew { .. } | StoreOp::Reschedule { .. } if self.broken => {
+            StoreOp::Put { .. } | StoreOp::Renew { .. } | StoreOp::Reschedule { .. }
+                if self.broken =>
+            {
                 StoreReply::Failed
             }
             StoreOp::Put { entries, .. } if self.refuses => {
@@ -108,13 +112,21 @@ impl TestStore {
                 StoreReply::Put(values.into_iter().map(renew).collect())
             }
             StoreOp::Reschedule { values, due } => {
-                let reschedule = |(key, expiry)| self.extend(key, expiry, Origin::Republished { due });
+                let reschedule =
+                    |(key, expiry)| self.extend(key, expiry, Origin::Republished { due });
                 StoreReply::Put(values.into_iter().map(reschedule).collect())
             }
-            StoreOp::Space { .. } if self.broken || self.refuses || self.full => StoreReply::Space(0),
+            StoreOp::Space { .. } if self.broken || self.refuses || self.full => {
+                StoreReply::Space(0)
+            }
             StoreOp::Space { .. } => StoreReply::Space(1 << 40),
-            StoreOp::List { segment, pinned_only } => {
-                let listed = self.part(segment).filter(|(held, _)| held.own || !pinned_only);
+            StoreOp::List {
+                segment,
+                pinned_only,
+            } => {
+                let listed = self
+                    .part(segment)
+                    .filter(|(held, _)| held.own || !pinned_only);
                 let mut positions: Vec<_> = listed.map(|(_, position)| position).collect();
                 positions.sort_unstable();
                 positions.truncate(MAX_LISTED);
@@ -135,9 +147,12 @@ impl TestStore {
                 });
                 StoreReply::Due(due.collect())
             }
-            StoreOp::Summarize { segments } => {
-                StoreReply::Summaries(segments.into_iter().map(|segment| self.sum(segment)).collect())
-            }
+            StoreOp::Summarize { segments } => StoreReply::Summaries(
+                segments
+                    .into_iter()
+                    .map(|segment| self.sum(segment))
+                    .collect(),
+            ),
             StoreOp::Compare { parts } => StoreReply::Compared(
                 parts
                     .into_iter()
@@ -166,7 +181,10 @@ impl TestStore {
                 StoreReply::Fetched { records, more }
             }
             StoreOp::Expire { now, limit } => {
-                let over = self.records.iter().filter(|(_, held)| held.has_expired(now));
+                let over = self
+                    .records
+                    .iter()
+                    .filter(|(_, held)| held.has_expired(now));
                 let over: Vec<_> = over.map(|(slot, _)| *slot).take(limit).collect();
                 over.iter().for_each(|slot| drop(self.records.remove(slot)));
                 StoreReply::Expired {
@@ -227,14 +245,20 @@ impl TestStore {
         let own = self.sum(segment);
         match segment.parts() {
             _ if own == theirs => Difference::Same,
-            Some(parts) if own.count > 4 => Difference::Parts(Box::new(parts.map(|part| self.sum(part)))),
+            Some(parts) if own.count > 4 => {
+                Difference::Parts(Box::new(parts.map(|part| self.sum(part))))
+            }
             _ => Difference::Listed(self.marks(segment)),
         }
     }
 
     fn extend(&mut self, key: Key, expiry: UnixTime, origin: Origin) -> Verdict {
         let (kind, provider) = (Kind::Immutable, NodeId::default());
-        let held = self.records.get(&Slot { key, kind, provider });
+        let held = self.records.get(&Slot {
+            key,
+            kind,
+            provider,
+        });
         match held.and_then(|held| held.served(self.now)) {
             Some(record) => self.put(record.with_expiry(expiry), None, origin),
             None if matches!(origin, Origin::Republished { .. }) => Verdict::Unchanged,

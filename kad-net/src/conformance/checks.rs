@@ -9,7 +9,9 @@ use kad_core::raw::Failure;
 use tokio::time::{Instant, sleep};
 
 use super::Factory;
-use super::fixture::{Fixture, Outcome, accepted, echoed, echoing, ensure, failed, is_numbered, numbered};
+use super::fixture::{
+    Fixture, Outcome, accepted, echoed, echoing, ensure, failed, is_numbered, numbered,
+};
 use crate::{MAX_FRAME, Reply, Transport};
 
 /// Concurrent requests in each direction.
@@ -30,7 +32,10 @@ impl<F: Factory> Fixture<'_, F> {
         let keypair = self.keys.next();
         let id = keypair.node_id();
         let (client, to) = (self.factory.open(keypair).await, self.b.local());
-        ensure(client.local().id == id, "local() has another id than the keypair")?;
+        ensure(
+            client.local().id == id,
+            "local() has another id than the keypair",
+        )?;
         let from = self.exchange(&client, &self.b, &to).await?;
         ensure(from.id == id, "a request came from another id")?;
         // The sender accepts requests at the reported address.
@@ -45,7 +50,11 @@ impl<F: Factory> Fixture<'_, F> {
         // First without a connection, then with an open one.
         for _ in 0..2 {
             let request = async { Ok(self.a.request(&wrong, numbered(1, 10)).await) };
-            failed(what, self.with_echo(what, request).await?, Failure::WrongIdentity)?;
+            failed(
+                what,
+                self.with_echo(what, request).await?,
+                Failure::WrongIdentity,
+            )?;
             // Fails if the wrong request arrives late.
             self.exchange(&self.a, &self.b, &to).await?;
         }
@@ -76,7 +85,9 @@ impl<F: Factory> Fixture<'_, F> {
         self.with_echo("identify", client).await?;
         let unused = self.factory.unused_address().await;
         let found = self.a.identify(&unused);
-        let found = self.with_timeout("identify at an unused address", found).await?;
+        let found = self
+            .with_timeout("identify at an unused address", found)
+            .await?;
         ensure(found.is_err(), "identify found a node at an unused address")
     }
 
@@ -87,7 +98,10 @@ impl<F: Factory> Fixture<'_, F> {
                 echoed(a, &to, numbered(length, length)).await?;
             }
             let too_large = a.request(&to, numbered(9, MAX_FRAME + 1)).await;
-            ensure(too_large.is_err(), "a request larger than MAX_FRAME was answered")?;
+            ensure(
+                too_large.is_err(),
+                "a request larger than MAX_FRAME was answered",
+            )?;
             echoed(a, &to, numbered(1, 10)).await
         };
         // An echo alone would hide that the oversized request arrived.
@@ -100,7 +114,11 @@ impl<F: Factory> Fixture<'_, F> {
             .await??;
 
         let serve = async {
-            accepted(b).await?.reply.send(numbered(9, MAX_FRAME + 1)).await;
+            accepted(b)
+                .await?
+                .reply
+                .send(numbered(9, MAX_FRAME + 1))
+                .await;
             Outcome::Ok(())
         };
         let both = async { tokio::join!(a.request(&to, Bytes::new()), serve) };
@@ -115,12 +133,18 @@ impl<F: Factory> Fixture<'_, F> {
 
     pub(super) async fn concurrent_requests(&self) -> Outcome {
         let (to_a, to_b) = (self.a.local(), self.b.local());
-        let from_a =
-            try_join_all((0..CONCURRENT_REQUESTS).map(|n| echoed(&self.a, &to_b, numbered(n, 10 + 97 * n))));
-        let from_b =
-            try_join_all((0..CONCURRENT_REQUESTS).map(|n| echoed(&self.b, &to_a, numbered(n, 11 + 89 * n))));
-        let both = echoing(&self.a, |_| Ok(()), async { tokio::try_join!(from_a, from_b) });
-        self.with_echo("many requests at once", both).await.map(drop)
+        let from_a = try_join_all(
+            (0..CONCURRENT_REQUESTS).map(|n| echoed(&self.a, &to_b, numbered(n, 10 + 97 * n))),
+        );
+        let from_b = try_join_all(
+            (0..CONCURRENT_REQUESTS).map(|n| echoed(&self.b, &to_a, numbered(n, 11 + 89 * n))),
+        );
+        let both = echoing(&self.a, |_| Ok(()), async {
+            tokio::try_join!(from_a, from_b)
+        });
+        self.with_echo("many requests at once", both)
+            .await
+            .map(drop)
     }
 
     pub(super) async fn cancelled_request(&self) -> Outcome {
@@ -201,7 +225,10 @@ impl<F: Factory> Fixture<'_, F> {
     }
 
     pub(super) async fn unused_address(&self) -> Outcome {
-        let to = Contact::new(self.keys.next().node_id(), self.factory.unused_address().await);
+        let to = Contact::new(
+            self.keys.next().node_id(),
+            self.factory.unused_address().await,
+        );
         let what = "a request to an unused address";
         let answer = self
             .with_timeout(what, self.a.request(&to, numbered(1, 10)))
@@ -214,7 +241,10 @@ impl<F: Factory> Fixture<'_, F> {
         let client = async {
             let first = echoed(&self.a, &to, numbered(1, 10)).await?;
             let second = echoed(&self.a, &to, numbered(2, 10)).await?;
-            ensure(!first.reused, "the first request reports an open connection")?;
+            ensure(
+                !first.reused,
+                "the first request reports an open connection",
+            )?;
             ensure(second.reused, "the second request reports a new connection")
         };
         self.with_echo("a request", client).await
@@ -225,7 +255,9 @@ impl<F: Factory> Fixture<'_, F> {
         for _ in 0..PAIRS {
             let pair = Self::open(self.factory, self.keys).await;
             let (address, started) = (pair.b.local().address, Instant::now());
-            let found = self.with_timeout("identify", pair.a.identify(&address)).await?;
+            let found = self
+                .with_timeout("identify", pair.a.identify(&address))
+                .await?;
             dial = dial.min(started.elapsed());
             found.map_err(|error| format!("identify failed: {error}"))?;
             pair.close().await;
@@ -238,7 +270,9 @@ impl<F: Factory> Fixture<'_, F> {
         }
         ensure(
             excluded >= dial / 2,
-            format_args!("a dial takes {dial:?}, but the first round trip excludes only {excluded:?}"),
+            format_args!(
+                "a dial takes {dial:?}, but the first round trip excludes only {excluded:?}"
+            ),
         )
     }
 
@@ -262,7 +296,9 @@ impl<F: Factory> Fixture<'_, F> {
         let (rtt, reused) = (answer.rtt, answer.reused);
         ensure(
             (delay..=total).contains(&rtt),
-            format_args!("the round trip is {rtt:?} (reused: {reused}), not between {delay:?} and {total:?}"),
+            format_args!(
+                "the round trip is {rtt:?} (reused: {reused}), not between {delay:?} and {total:?}"
+            ),
         )?;
         Ok(total - rtt)
     }
@@ -274,7 +310,8 @@ impl<F: Factory> Fixture<'_, F> {
         self.exchange(&self.a, &server, &to).await?;
         let server = self.factory.restart(server, keypair).await;
         let request = echoing(&server, |_| Ok(()), echoed(&self.a, &to, numbered(1, 10)));
-        self.with_timeout("a request after a restart", request).await??;
+        self.with_timeout("a request after a restart", request)
+            .await??;
         server.close().await;
         Ok(())
     }
@@ -295,13 +332,16 @@ impl<F: Factory> Fixture<'_, F> {
         let late = held?.reply.send(Bytes::new());
         ensure(answer.is_err(), "a request succeeded on a closed transport")?;
         ensure(inbound.is_none(), "a closed transport accepted a request")?;
-        self.with_timeout("an answer to a closed peer", late).await?;
+        self.with_timeout("an answer to a closed peer", late)
+            .await?;
 
         self.with_timeout("closing twice", a.close()).await?;
         let inbound = self.with_timeout("accept after close", a.accept()).await?;
         ensure(inbound.is_none(), "a closed transport accepted a request")?;
         let what = "a request after close";
-        let answer = self.with_timeout(what, a.request(&to_b, numbered(1, 10))).await?;
+        let answer = self
+            .with_timeout(what, a.request(&to_b, numbered(1, 10)))
+            .await?;
         failed(what, answer, Failure::Local)?;
         let found = a.identify(&to_b.address);
         let found = self.with_timeout("identify after close", found).await?;
@@ -321,7 +361,9 @@ impl<F: Factory> Fixture<'_, F> {
             Outcome::Ok(held)
         };
         let both = async { tokio::join!(self.a.request(&to, numbered(1, 10)), close) };
-        let (answer, held) = self.with_timeout("a request to a peer that closed", both).await?;
+        let (answer, held) = self
+            .with_timeout("a request to a peer that closed", both)
+            .await?;
         held?;
         ensure(answer.is_err(), "a closed peer answered")
     }

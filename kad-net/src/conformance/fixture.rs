@@ -23,8 +23,16 @@ pub(super) struct Fixture<'a, F: Factory> {
 
 impl<'a, F: Factory> Fixture<'a, F> {
     pub(super) async fn open(factory: &'a F, keys: &'a Keys) -> Self {
-        let (a, b) = (factory.open(keys.next()).await, factory.open(keys.next()).await);
-        Self { factory, keys, a, b }
+        let (a, b) = (
+            factory.open(keys.next()).await,
+            factory.open(keys.next()).await,
+        );
+        Self {
+            factory,
+            keys,
+            a,
+            b,
+        }
     }
 
     pub(super) async fn close(self) {
@@ -33,7 +41,11 @@ impl<'a, F: Factory> Fixture<'a, F> {
     }
 
     /// Awaits a future with the timeout of the factory.
-    pub(super) async fn with_timeout<T>(&self, what: &str, future: impl Future<Output = T>) -> Outcome<T> {
+    pub(super) async fn with_timeout<T>(
+        &self,
+        what: &str,
+        future: impl Future<Output = T>,
+    ) -> Outcome<T> {
         let result = tokio::time::timeout(self.factory.timeout(), future).await;
         result.map_err(|_| format!("{what} timed out"))
     }
@@ -88,17 +100,26 @@ pub(super) fn ensure(holds: bool, violation: impl Display) -> Outcome {
 }
 
 /// Checks that the request `what` failed in the expected way.
-pub(super) fn failed(what: &str, result: Result<Answer, impl TransportError>, expected: Failure) -> Outcome {
+pub(super) fn failed(
+    what: &str,
+    result: Result<Answer, impl TransportError>,
+    expected: Failure,
+) -> Outcome {
     match result.map_err(|error| error.failure()) {
         Ok(_) => Err(format!("{what} was answered")),
-        Err(failure) => ensure(failure == expected, format_args!("{what} failed as {failure:?}")),
+        Err(failure) => ensure(
+            failure == expected,
+            format_args!("{what} failed as {failure:?}"),
+        ),
     }
 }
 
 /// A frame that reveals truncation, extension and mixing with others: each byte depends on number and length.
 pub(super) fn numbered(number: usize, length: usize) -> Bytes {
     let seed = number.wrapping_mul(31) ^ length.wrapping_mul(7) ^ (length >> 8);
-    (0..length).map(|at| (seed ^ at ^ (at >> 8)) as u8).collect()
+    (0..length)
+        .map(|at| (seed ^ at ^ (at >> 8)) as u8)
+        .collect()
 }
 
 /// Whether this is the complete frame with that number.
@@ -140,5 +161,8 @@ pub(super) async fn echoed<T: Transport>(
 
 /// The next request, or an error if the transport reports that it is closed.
 pub(super) async fn accepted<T: Transport>(server: &T) -> Outcome<Inbound<T::Address, T::Reply>> {
-    Ok(server.accept().await.ok_or("accept ended on an open transport")?)
+    Ok(server
+        .accept()
+        .await
+        .ok_or("accept ended on an open transport")?)
 }

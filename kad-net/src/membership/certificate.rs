@@ -33,7 +33,10 @@ impl Certificate {
     /// Certifies a key. `stores` says whether the member holds copies for others.
     #[must_use]
     pub fn new(authority: &Keypair, name: MemberName, key: PublicKey, stores: bool) -> Self {
-        let salt = derive_key(SALT_CONTEXT, [authority.secret(), *key.as_bytes()].as_flattened());
+        let salt = derive_key(
+            SALT_CONTEXT,
+            [authority.secret(), *key.as_bytes()].as_flattened(),
+        );
         let mut certificate = Self {
             key,
             signature: [0; SIGNATURE_BYTES],
@@ -42,7 +45,8 @@ impl Certificate {
             name,
             extension: Vec::new(),
         };
-        certificate.signature = authority.sign(&signed_message(&key, &certificate.attributes_hash()));
+        certificate.signature =
+            authority.sign(&signed_message(&key, &certificate.attributes_hash()));
         certificate
     }
 
@@ -86,13 +90,20 @@ impl Certificate {
     #[must_use]
     pub fn verify_concealed(bytes: &[u8], key: &PublicKey, authority: &PublicKey) -> bool {
         let parts = bytes.split_first_chunk();
-        parts.is_some_and(|(signature, hash)| authority.verifies(&signed_message(key, hash), signature))
+        parts.is_some_and(|(signature, hash)| {
+            authority.verifies(&signed_message(key, hash), signature)
+        })
     }
 
     /// The encoding of `docs/protocol.md`: at most 449 bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        [&self.key.as_bytes()[..], &self.signature, &self.attributes()].concat()
+        [
+            &self.key.as_bytes()[..],
+            &self.signature,
+            &self.attributes(),
+        ]
+        .concat()
     }
 
     /// Parses a certificate, and returns it with the bytes that follow it. It does not check the signature.
@@ -140,7 +151,10 @@ impl Certificate {
 }
 
 fn signed_message(key: &PublicKey, attributes_hash: &[u8]) -> [u8; 32] {
-    derive_key(CERTIFICATE_CONTEXT, &[key.as_bytes(), attributes_hash].concat())
+    derive_key(
+        CERTIFICATE_CONTEXT,
+        &[key.as_bytes(), attributes_hash].concat(),
+    )
 }
 
 /// The authority's statement that a node is no longer a member. It is final for the key; the name can be given again.
@@ -203,16 +217,24 @@ mod tests {
             for index in 0..bytes.len() {
                 let mut changed = bytes.clone();
                 changed[index] ^= 1;
-                assert!(!is_valid(&changed) && !is_valid(&bytes[..index]), "byte {index}");
+                assert!(
+                    !is_valid(&changed) && !is_valid(&bytes[..index]),
+                    "byte {index}"
+                );
             }
         };
-        let certificate = Certificate::new(&authority, "home".parse().unwrap(), member.public(), true);
+        let certificate =
+            Certificate::new(&authority, "home".parse().unwrap(), member.public(), true);
         check(certificate.to_bytes(), &|bytes| {
-            Certificate::parse(bytes).is_some_and(|(parsed, _)| parsed.is_signed_by(&authority.public()))
+            Certificate::parse(bytes)
+                .is_some_and(|(parsed, _)| parsed.is_signed_by(&authority.public()))
         });
         check(
             Revocation::new(&authority, member.node_id()).to_bytes(),
-            &|bytes| Revocation::parse(bytes).is_some_and(|parsed| parsed.is_signed_by(&authority.public())),
+            &|bytes| {
+                Revocation::parse(bytes)
+                    .is_some_and(|parsed| parsed.is_signed_by(&authority.public()))
+            },
         );
     }
 }

@@ -84,7 +84,11 @@ impl Member {
     /// Waits for a state; returns at once if it is already reached.
     pub(super) async fn wait_for(&self, wanted: State) {
         // The sender is a field of `self`, so waiting cannot fail.
-        let _ = self.state.subscribe().wait_for(|&state| state == wanted).await;
+        let _ = self
+            .state
+            .subscribe()
+            .wait_for(|&state| state == wanted)
+            .await;
     }
 
     /// Records a connection to the node with this number. Returns whether it is new.

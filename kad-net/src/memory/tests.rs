@@ -16,7 +16,10 @@ fn address(host: u8) -> SocketAddr {
 }
 
 fn pair(network: &Network) -> (MemoryTransport, MemoryTransport) {
-    (network.join(id(1), address(1)), network.join(id(2), address(2)))
+    (
+        network.join(id(1), address(1)),
+        network.join(id(2), address(2)),
+    )
 }
 
 async fn echo(transport: &MemoryTransport) {
@@ -122,14 +125,20 @@ async fn a_full_inbox_is_busy() {
     for request in &mut waiting {
         assert!(poll!(request.as_mut()).is_pending());
     }
-    assert_eq!(alice.request(&to, Bytes::new()).await, Err(MemoryError::Busy));
+    assert_eq!(
+        alice.request(&to, Bytes::new()).await,
+        Err(MemoryError::Busy)
+    );
     assert_eq!(bob.stats().requests_refused, 1);
     let answers = tokio::select! {
         biased;
         answers = join_all(waiting) => answers,
         () = echo(&bob) => panic!("accept ended early"),
     };
-    assert!(answers.iter().all(Result::is_ok), "waiting requests are answered");
+    assert!(
+        answers.iter().all(Result::is_ok),
+        "waiting requests are answered"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -154,9 +163,15 @@ async fn partitions_exchange_nothing_until_the_network_heals() {
     network.partition([address(2), address(3)]);
     assert_eq!(ask(&alice, &bob).await, Err(MemoryError::Unreachable));
     assert_eq!(ask(&bob, &alice).await, Err(MemoryError::Unreachable));
-    assert!(ask(&carol, &bob).await.is_ok(), "both are in the same partition");
+    assert!(
+        ask(&carol, &bob).await.is_ok(),
+        "both are in the same partition"
+    );
     network.partition([address(3)]);
-    assert!(ask(&alice, &bob).await.is_ok(), "the latest partition counts");
+    assert!(
+        ask(&alice, &bob).await.is_ok(),
+        "the latest partition counts"
+    );
 
     let to = bob.local();
     let mut request = pin!(alice.request(&to, Bytes::new()));
@@ -164,7 +179,11 @@ async fn partitions_exchange_nothing_until_the_network_heals() {
     let inbound = bob.accept().await.unwrap();
     network.partition([address(1)]);
     inbound.reply.send(Bytes::new()).await;
-    assert_eq!(request.await, Err(MemoryError::Unreachable), "the answer is lost");
+    assert_eq!(
+        request.await,
+        Err(MemoryError::Unreachable),
+        "the answer is lost"
+    );
     network.heal();
     assert!(ask(&alice, &bob).await.is_ok());
 }
@@ -229,7 +248,10 @@ async fn bytes_and_connections_are_counted() {
         ask(&alice, &bob).await.unwrap();
     }
     let (asker, answerer) = (alice.stats(), bob.stats());
-    assert_eq!((asker.dialled, asker.accepted, asker.connections), (1, 0, 1));
+    assert_eq!(
+        (asker.dialled, asker.accepted, asker.connections),
+        (1, 0, 1)
+    );
     assert_eq!(
         (answerer.dialled, answerer.accepted, answerer.connections),
         (0, 1, 1)
@@ -240,7 +262,11 @@ async fn bytes_and_connections_are_counted() {
 }
 
 /// Sends several frames at once, and returns after how many milliseconds each was answered.
-async fn answered_after(asker: &MemoryTransport, answerer: &MemoryTransport, frames: &[usize]) -> Vec<u128> {
+async fn answered_after(
+    asker: &MemoryTransport,
+    answerer: &MemoryTransport,
+    frames: &[usize],
+) -> Vec<u128> {
     let (to, started) = (answerer.local(), Instant::now());
     let requests = frames.iter().map(async |&bytes| {
         asker.request(&to, vec![0; bytes].into()).await.unwrap();
@@ -294,7 +320,10 @@ async fn a_dropped_request_frees_the_uplink() {
     }
     drop(requests);
     let alone = answered_after(&alice, &bob, &[64 * 1024]).await[0];
-    assert!((550..650).contains(&alone), "64 KiB at 1 Mbit/s: {alone} ms");
+    assert!(
+        (550..650).contains(&alone),
+        "64 KiB at 1 Mbit/s: {alone} ms"
+    );
 }
 
 #[tokio::test(start_paused = true)]

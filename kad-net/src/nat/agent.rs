@@ -211,11 +211,21 @@ impl Agent {
     /// Begins without peers. `sockets` are the local addresses of the sockets, one for each address family, and
     /// connections close after `idle_timeout` without traffic. The seed must be secret.
     #[must_use]
-    pub fn new(config: NatConfig, idle_timeout: Duration, sockets: Vec<SocketAddr>, seed: &[u8; 32]) -> Self {
+    pub fn new(
+        config: NatConfig,
+        idle_timeout: Duration,
+        sockets: Vec<SocketAddr>,
+        seed: &[u8; 32],
+    ) -> Self {
         let scope = config.scope;
         let mut agent = Self {
             observations: Observations::new(scope),
-            reachability: Reachability::new(config.reachability.clone(), scope, config.is_first_node, seed),
+            reachability: Reachability::new(
+                config.reachability.clone(),
+                scope,
+                config.is_first_node,
+                seed,
+            ),
             dial_back: DialBack::new(scope, seed),
             reservations: Reservations::new(scope, seed),
             config,
@@ -235,7 +245,13 @@ impl Agent {
 
     /// Handles one event and appends the resulting actions to `out`. `relay` is the relay of this node, if it has one:
     /// the driver owns it, as it also forwards datagrams.
-    pub fn handle(&mut self, now: Instant, relay: Option<&mut Relay>, event: Event, out: &mut Vec<Action>) {
+    pub fn handle(
+        &mut self,
+        now: Instant,
+        relay: Option<&mut Relay>,
+        event: Event,
+        out: &mut Vec<Action>,
+    ) {
         if let Some(relay) = relay {
             relay_server::handle(now, relay, &event, out);
         }
@@ -256,9 +272,13 @@ impl Agent {
                 nonce,
                 is_unsolicited,
             } => {
-                self.reachability.on_probe(now, from.ip(), nonce, is_unsolicited);
+                self.reachability
+                    .on_probe(now, from.ip(), nonce, is_unsolicited);
             }
-            Event::InboundConnection { from, is_unsolicited } => {
+            Event::InboundConnection {
+                from,
+                is_unsolicited,
+            } => {
                 self.reachability
                     .on_inbound_connection(now, from.ip(), is_unsolicited);
             }
@@ -301,7 +321,8 @@ impl Agent {
     /// Whether this node sends HELLO to its peers. A server in a private network does not, as it needs no proof.
     #[must_use]
     pub fn queries_peers(&self) -> bool {
-        !self.config.is_passive && (!self.reachability.needs_no_proof() || self.mode() == Mode::Client)
+        !self.config.is_passive
+            && (!self.reachability.needs_no_proof() || self.mode() == Mode::Client)
     }
 
     /// Whether a check of reachability needs more servers. Then newly dialled ones are asked at once, as joining waits
@@ -351,7 +372,9 @@ impl Agent {
                 }
             }
             // Clients test firewalls too: after a power cut, a small network may have no server.
-            NatRequest::DialBack { address: to, nonce } if is_server || to.ip() == from.address.ip() => {
+            NatRequest::DialBack { address: to, nonce }
+                if is_server || to.ip() == from.address.ip() =>
+            {
                 let accepted = self
                     .dial_back
                     .dial_back(now, from.peer, Probe { to, nonce }, bytes);
@@ -385,7 +408,9 @@ impl Agent {
             observed: from.address,
             is_server,
             relays,
-            other_address: self.address_in_other_family(from.address).filter(|_| is_server),
+            other_address: self
+                .address_in_other_family(from.address)
+                .filter(|_| is_server),
         }
     }
 
@@ -409,7 +434,12 @@ impl Agent {
             });
         }
         self.update_mode(now, out);
-        out.extend(self.dial_back.due_probes(now).into_iter().map(Action::Probe));
+        out.extend(
+            self.dial_back
+                .due_probes(now)
+                .into_iter()
+                .map(Action::Probe),
+        );
         if is_due(self.reservations.poll_timeout()) {
             self.reservations.on_timeout(now);
             self.update_reservations(now, out);

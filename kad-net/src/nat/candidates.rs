@@ -83,7 +83,9 @@ impl PeerPair {
                 && self.may_be_peer(candidate.address)
         };
         let fit = ranked.iter().filter(may_be_punched);
-        fit.map(|candidate| candidate.address).take(MAX_TARGETS).collect()
+        fit.map(|candidate| candidate.address)
+            .take(MAX_TARGETS)
+            .collect()
     }
 
     /// Whether both peers share a local network: one IPv4 address or one IPv6 /64.
@@ -101,7 +103,9 @@ impl PeerPair {
         let address = candidate.address;
         if self.scope == Scope::Global && is_local(address.ip()) {
             // Ports below 1024 are refused, so that no peer can make this node dial the services of its router.
-            return candidate.kind == CandidateKind::Lan && self.is_same_network() && address.port() >= 1024;
+            return candidate.kind == CandidateKind::Lan
+                && self.is_same_network()
+                && address.port() >= 1024;
         }
         self.scope.admits(address)
     }
@@ -154,7 +158,10 @@ mod tests {
             candidate(Verified, "8.8.8.8:4003"),
             candidate(Verified, "[2001:db8::1]:4001"),
             candidate(Lan, "192.168.0.7:4001"),
-            candidate(Observed, "::ffff:8.8.8.8:4001".trim_start_matches("::ffff:")),
+            candidate(
+                Observed,
+                "::ffff:8.8.8.8:4001".trim_start_matches("::ffff:"),
+            ),
         ];
         let order = [
             "[2001:db8::1]:4001",

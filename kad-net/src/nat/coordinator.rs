@@ -75,7 +75,10 @@ mod tests {
     use super::*;
 
     fn party(n: u64, millis: u64) -> (NodeId, Duration) {
-        (NodeId::from_limbs([n, 0, 0, 0]), Duration::from_millis(millis))
+        (
+            NodeId::from_limbs([n, 0, 0, 0]),
+            Duration::from_millis(millis),
+        )
     }
 
     fn at(secs: u64) -> Instant {

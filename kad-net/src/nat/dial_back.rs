@@ -137,7 +137,8 @@ impl DialBack {
     /// The node has connected from a private network to the internet.
     pub(super) fn enter_global_scope(&mut self) {
         (self.scope, self.own_host) = (Scope::Global, None);
-        self.targets.retain(|target| Scope::Global.admits_host(target.ip));
+        self.targets
+            .retain(|target| Scope::Global.admits_host(target.ip));
     }
 
     /// When the next probe is due.
@@ -188,10 +189,19 @@ impl DialBack {
 
     /// Chooses a target that adds the most information about this address. The subnet is drawn first, so that the
     /// owner of many nodes in one subnet is not asked more often.
-    fn choose_target(&mut self, now: Instant, client: NodeId, address: SocketAddr) -> Option<Target> {
+    fn choose_target(
+        &mut self,
+        now: Instant,
+        client: NodeId,
+        address: SocketAddr,
+    ) -> Option<Target> {
         let subnet = |ip| subnet(ip, self.scope);
         let ends = || self.own_host.into_iter().chain([address.ip()]);
-        let of_address = || self.delegations.grants(now).filter(|it| it.address == address);
+        let of_address = || {
+            self.delegations
+                .grants(now)
+                .filter(|it| it.address == address)
+        };
         let eligible = self.targets.iter().filter(|target| {
             target.id != client
                 && Family::of(target.ip) == Family::of(address.ip())
@@ -211,7 +221,9 @@ impl DialBack {
             ]
         };
         let least = eligible.clone().map(drawbacks).min()?;
-        let mut best: Vec<_> = eligible.filter(|target| drawbacks(target) == least).collect();
+        let mut best: Vec<_> = eligible
+            .filter(|target| drawbacks(target) == least)
+            .collect();
         let subnets: BTreeSet<_> = best.iter().map(|target| subnet(target.ip)).collect();
         let chosen = *subnets.iter().nth(self.rng.pick(subnets.len())?)?;
         best.retain(|target| subnet(target.ip) == chosen);
@@ -237,7 +249,8 @@ impl DialBack {
             return Err(NatRefusal::Busy);
         }
         self.helpers.take(now, helper);
-        self.due.extend(PROBE_DELAYS.map(|delay| (now + delay, probe)));
+        self.due
+            .extend(PROBE_DELAYS.map(|delay| (now + delay, probe)));
         self.due.make_contiguous().sort_by_key(|(at, _)| *at);
         Ok(())
     }

@@ -35,7 +35,9 @@ impl KeyedRng {
     /// A random index below `of`; `None` if `of` is 0.
     pub(super) fn pick(&mut self, of: usize) -> Option<usize> {
         // `of` is small, so the bias of the remainder does not matter.
-        self.next_u64().checked_rem(of as u64).map(|index| index as usize)
+        self.next_u64()
+            .checked_rem(of as u64)
+            .map(|index| index as usize)
     }
 
     /// Adds up to an eighth at random, so that timers that start together do not fire together.

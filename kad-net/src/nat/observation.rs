@@ -81,7 +81,12 @@ impl Observations {
     }
 
     /// Records that an authenticated peer at `observer` sees this node at `observed`.
-    pub(super) fn vote(&mut self, now: Instant, observer: IpAddr, observed: SocketAddr) -> Option<Change> {
+    pub(super) fn vote(
+        &mut self,
+        now: Instant,
+        observer: IpAddr,
+        observed: SocketAddr,
+    ) -> Option<Change> {
         let family = Family::of(observed.ip());
         let is_plausible = Family::of(observer) == family
             && observed.port() != 0
@@ -120,7 +125,9 @@ impl Observations {
     pub(super) fn expire(&mut self, now: Instant) -> Vec<Change> {
         let mut changes = Vec::new();
         self.tallies.retain(|&family, tally| {
-            tally.votes.retain(|vote| now.since(vote.at) < VOTE_LIFETIME);
+            tally
+                .votes
+                .retain(|vote| now.since(vote.at) < VOTE_LIFETIME);
             changes.extend(tally.recount(family));
             !tally.votes.is_empty()
         });
@@ -185,7 +192,9 @@ impl Tally {
             all if ports.len() == all => NatMapping::EndpointDependent,
             _ => NatMapping::Unknown,
         };
-        let agreed = ranked.into_iter().filter(|(_, (votes, ..))| *votes >= QUORUM);
+        let agreed = ranked
+            .into_iter()
+            .filter(|(_, (votes, ..))| *votes >= QUORUM);
         let candidates: Vec<_> = agreed
             .map(|(observed, _)| observed)
             .take(MAX_CANDIDATES)
@@ -194,7 +203,10 @@ impl Tally {
         let is_new_host = self.host.is_some() && self.host != host;
         let has_changed = candidates != self.candidates || mapping != self.mapping;
         (self.candidates, self.mapping, self.host) = (candidates, mapping, host);
-        has_changed.then_some(Change { family, is_new_host })
+        has_changed.then_some(Change {
+            family,
+            is_new_host,
+        })
     }
 }
 

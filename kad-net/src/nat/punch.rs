@@ -241,7 +241,12 @@ impl HolePunch {
     fn on_punch(&mut self, now: Instant, from: SocketAddr, out: &mut Vec<Action>) {
         let from = canonical(from);
         // The peer may choose the port, never the host.
-        if !self.config.targets.iter().any(|target| target.ip() == from.ip()) {
+        if !self
+            .config
+            .targets
+            .iter()
+            .any(|target| target.ip() == from.ip())
+        {
             return;
         }
         let mut round = match self.state {
@@ -298,7 +303,10 @@ impl HolePunch {
                     until: Some(now + SYNC_TIMEOUT),
                 };
             }
-            State::Waiting { .. } | State::Armed { .. } | State::Silent { .. } | State::Direct(_) => {}
+            State::Waiting { .. }
+            | State::Armed { .. }
+            | State::Silent { .. }
+            | State::Direct(_) => {}
         }
     }
 

@@ -72,7 +72,12 @@ pub(crate) struct TargetLimiter {
 }
 
 impl TargetLimiter {
-    pub(crate) const fn new(window: Duration, per_host: usize, per_subnet: usize, total: usize) -> Self {
+    pub(crate) const fn new(
+        window: Duration,
+        per_host: usize,
+        per_subnet: usize,
+        total: usize,
+    ) -> Self {
         Self {
             sent: RateLimiter::new(window, total),
             per_host,
@@ -88,7 +93,9 @@ impl TargetLimiter {
             false => subnet(to, scope),
         };
         let host = host(to);
-        let is_allowed = self.sent.allows(now, self.per_host, |(known, _)| *known == host)
+        let is_allowed = self
+            .sent
+            .allows(now, self.per_host, |(known, _)| *known == host)
             && self
                 .sent
                 .allows(now, self.per_subnet, |(_, known)| *known == subnet);

@@ -134,7 +134,10 @@ impl Reachability {
 
     /// Addresses proven to accept unsolicited packets.
     pub(super) fn reachable(&self) -> impl Iterator<Item = SocketAddr> {
-        let proven = self.addresses.iter().filter(|candidate| candidate.is_reachable());
+        let proven = self
+            .addresses
+            .iter()
+            .filter(|candidate| candidate.is_reachable());
         proven.map(|candidate| candidate.address)
     }
 
@@ -150,7 +153,10 @@ impl Reachability {
 
     /// The best progress of all addresses.
     pub(super) fn probe_progress(&self, now: Instant) -> ProbeProgress {
-        let progress = self.addresses.iter().map(|candidate| candidate.progress(now));
+        let progress = self
+            .addresses
+            .iter()
+            .map(|candidate| candidate.progress(now));
         progress.max().unwrap_or_default()
     }
 
@@ -218,7 +224,13 @@ impl Reachability {
     }
 
     /// A probe has arrived. It is unsolicited if this node has not contacted its host.
-    pub(super) fn on_probe(&mut self, now: Instant, from: IpAddr, nonce: [u8; 16], is_unsolicited: bool) {
+    pub(super) fn on_probe(
+        &mut self,
+        now: Instant,
+        from: IpAddr,
+        nonce: [u8; 16],
+        is_unsolicited: bool,
+    ) {
         let grouping = self.grouping(Family::of(from));
         let Some((candidate, check)) = find_check(&mut self.addresses, nonce) else {
             return;
@@ -233,7 +245,12 @@ impl Reachability {
 
     /// A peer has connected directly. That counts only if its family has one address under test, as the address that it
     /// dialled is unknown.
-    pub(super) fn on_inbound_connection(&mut self, now: Instant, from: IpAddr, is_unsolicited: bool) {
+    pub(super) fn on_inbound_connection(
+        &mut self,
+        now: Instant,
+        from: IpAddr,
+        is_unsolicited: bool,
+    ) {
         self.has_public_inbound |= is_unsolicited && Scope::Global.admits_host(from);
         if !is_unsolicited || !self.scope.admits_host(from) {
             return;
@@ -251,7 +268,8 @@ impl Reachability {
         self.scope = Scope::Global;
         self.addresses
             .retain(|candidate| Scope::Global.admits(candidate.address));
-        self.helpers.retain(|helper| Scope::Global.admits_host(helper.ip));
+        self.helpers
+            .retain(|helper| Scope::Global.admits_host(helper.ip));
         self.assumed_reachable &= self.has_public_inbound;
     }
 
@@ -299,12 +317,19 @@ impl Reachability {
     }
 
     /// Asks the helper with the least influence on this address so far, or waits for one.
-    fn start_check(&mut self, now: Instant, index: usize, grouping: Grouping) -> Option<CheckRequest> {
+    fn start_check(
+        &mut self,
+        now: Instant,
+        index: usize,
+        grouping: Grouping,
+    ) -> Option<CheckRequest> {
         let candidate = &mut self.addresses[index];
         let useful = self.helpers.iter().filter(|helper| {
             Family::of(helper.ip) == candidate.family()
                 && candidate.can_gain_from(helper.ip, grouping)
-                && self.asked.allows(now, CHECKS_PER_HELPER, |id| *id == helper.id)
+                && self
+                    .asked
+                    .allows(now, CHECKS_PER_HELPER, |id| *id == helper.id)
         });
         let available = useful.clone().filter(|helper| helper.backoff_until <= now);
         let rank = |helper: &Helper| candidate.rank_helper(helper.id, helper.ip, grouping);
@@ -338,12 +363,19 @@ impl Reachability {
     }
 
     fn grouping(&self, family: Family) -> Grouping {
-        Grouping::among(self.helpers.iter().map(|helper| helper.ip), family, self.scope)
+        Grouping::among(
+            self.helpers.iter().map(|helper| helper.ip),
+            family,
+            self.scope,
+        )
     }
 }
 
 /// The running check with this nonce, and its address.
-fn find_check(addresses: &mut [AddressCheck], nonce: [u8; 16]) -> Option<(&mut AddressCheck, Check)> {
+fn find_check(
+    addresses: &mut [AddressCheck],
+    nonce: [u8; 16],
+) -> Option<(&mut AddressCheck, Check)> {
     addresses.iter_mut().find_map(|candidate| {
         let check = candidate.check().filter(|check| check.nonce == nonce)?;
         Some((candidate, check))

@@ -208,7 +208,10 @@ impl Relay {
     /// When the next reservation or circuit expires.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let reservations = self.reservations.values().map(|reservation| reservation.until);
+        let reservations = self
+            .reservations
+            .values()
+            .map(|reservation| reservation.until);
         reservations
             .chain(self.circuits.values().map(Circuit::expires_at))
             .min()
@@ -298,7 +301,9 @@ impl Relay {
     /// Closes a circuit if `peer` is one of its ends.
     pub(super) fn close(&mut self, now: Instant, circuit: CircuitId, peer: NodeId) {
         self.expire(now);
-        self.close_if(|id, it| (id == circuit && it.peers.contains(&peer)).then_some(CloseReason::Closed));
+        self.close_if(|id, it| {
+            (id == circuit && it.peers.contains(&peer)).then_some(CloseReason::Closed)
+        });
     }
 
     /// Ends the reservation and the circuits of a disconnected peer.
@@ -327,7 +332,8 @@ impl Relay {
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
-        self.reservations.retain(|_, reservation| now < reservation.until);
+        self.reservations
+            .retain(|_, reservation| now < reservation.until);
         self.close_if(|_, circuit| match circuit.is_exhausted {
             true => Some(CloseReason::Bytes),
             false => (circuit.until <= now).then_some(CloseReason::Time),
@@ -342,7 +348,10 @@ impl Relay {
         bytes: usize,
     ) -> Result<SocketAddr, DropReason> {
         let circuit = self.circuits.get_mut(&id).ok_or(DropReason::NoCircuit)?;
-        let side = circuit.addresses.iter().position(|address| *address == from);
+        let side = circuit
+            .addresses
+            .iter()
+            .position(|address| *address == from);
         let side = side.ok_or(DropReason::UnknownSender)?;
         if bytes == 0 || bytes > MAX_DATAGRAM {
             return Err(DropReason::Size);
@@ -396,12 +405,14 @@ impl Relay {
     ) -> Result<Duration, NatRefusal> {
         let others = self.reservations.iter().filter(|(id, _)| **id != peer);
         if others.clone().count() >= self.config.reservations.min(MAX_RESERVATIONS) {
-            let evicted = choose_eviction(others.map(|(id, it)| (*id, it.address, it.until)), address)?;
+            let evicted =
+                choose_eviction(others.map(|(id, it)| (*id, it.address, it.until)), address)?;
             // The peer notices at its next refresh, and reserves elsewhere. Its circuits continue.
             self.reservations.remove(&evicted);
         }
         let until = now + self.config.reservation_duration;
-        self.reservations.insert(peer, Reservation { address, until });
+        self.reservations
+            .insert(peer, Reservation { address, until });
         Ok(self.config.reservation_duration)
     }
 
@@ -451,7 +462,11 @@ impl Relay {
     }
 
     /// Checks the limits on concurrent circuits, and evicts a circuit if the target or this relay is full.
-    fn free_circuit_slot(&mut self, [peer, to]: [NodeId; 2], address: SocketAddr) -> Result<(), NatRefusal> {
+    fn free_circuit_slot(
+        &mut self,
+        [peer, to]: [NodeId; 2],
+        address: SocketAddr,
+    ) -> Result<(), NatRefusal> {
         let pairs = || self.circuits.values().map(|circuit| circuit.peers);
         // Openers and targets have separate limits, so that circuits to a peer do not keep it from opening its own.
         if pairs().filter(|pair| *pair == [peer, to]).count() >= self.config.circuits_per_pair
@@ -459,7 +474,8 @@ impl Relay {
         {
             return Err(NatRefusal::Full);
         }
-        let is_target_full = pairs().filter(|pair| pair[1] == to).count() >= self.config.circuits_per_target;
+        let is_target_full =
+            pairs().filter(|pair| pair[1] == to).count() >= self.config.circuits_per_target;
         if is_target_full || self.circuits.len() >= self.config.circuits.min(MAX_CIRCUITS) {
             let entries = self
                 .circuits
@@ -501,7 +517,8 @@ fn choose_eviction<T: Clone>(
     entries: impl Iterator<Item = (T, SocketAddr, Instant)> + Clone,
     newcomer: SocketAddr,
 ) -> Result<T, NatRefusal> {
-    let entries = entries.map(|(id, address, time)| (Some(id), Source::of_host(address.ip()), Reverse(time)));
+    let entries =
+        entries.map(|(id, address, time)| (Some(id), Source::of_host(address.ip()), Reverse(time)));
     let newcomer = (None, Source::of_host(newcomer.ip()), Reverse(Instant::ZERO));
     let evicted = eviction_victim(entries.chain([newcomer])).flatten();
     evicted.ok_or(NatRefusal::Full)

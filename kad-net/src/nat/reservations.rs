@@ -56,10 +56,20 @@ pub(super) enum Request {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    Idle { backoff_until: Instant },
-    Requested { until: Instant },
-    Held { renew_at: Instant, expires_at: Instant },
-    Renewing { until: Instant, expires_at: Instant },
+    Idle {
+        backoff_until: Instant,
+    },
+    Requested {
+        until: Instant,
+    },
+    Held {
+        renew_at: Instant,
+        expires_at: Instant,
+    },
+    Renewing {
+        until: Instant,
+        expires_at: Instant,
+    },
 }
 
 #[derive(Debug)]
@@ -196,14 +206,17 @@ impl Reservations {
         if let Some(known) = find(&mut self.relays, id) {
             known.rtt = rtt;
             if known.is_idle() {
-                (known.address, known.other_address, known.subnet) = (address, other_address, subnet);
+                (known.address, known.other_address, known.subnet) =
+                    (address, other_address, subnet);
             }
             return;
         }
         if self.relays.len() >= MAX_RELAYS {
             let idle = (0..self.relays.len()).filter(|&index| self.relays[index].is_idle());
             match idle.max_by_key(|&index| self.relays[index].rtt) {
-                Some(slowest) if rtt < self.relays[slowest].rtt => drop(self.relays.swap_remove(slowest)),
+                Some(slowest) if rtt < self.relays[slowest].rtt => {
+                    drop(self.relays.swap_remove(slowest))
+                }
                 _ => return,
             }
         }
@@ -251,7 +264,13 @@ impl Reservations {
         let expires_at = now + lifetime;
         match find(&mut self.relays, id) {
             Some(relay) if !relay.is_idle() => {
-                (relay.state, relay.busy) = (State::Held { renew_at, expires_at }, 0);
+                (relay.state, relay.busy) = (
+                    State::Held {
+                        renew_at,
+                        expires_at,
+                    },
+                    0,
+                );
             }
             // The request has timed out or the relay was removed, so the relay holds an unused reservation.
             _ => self.requests.push(Request::Release { relay: id }),
@@ -269,7 +288,10 @@ impl Reservations {
         match relay.state {
             State::Idle { .. } => return,
             State::Renewing { expires_at, .. } if renew_at < expires_at => {
-                relay.state = State::Held { renew_at, expires_at };
+                relay.state = State::Held {
+                    renew_at,
+                    expires_at,
+                };
             }
             // There is no reservation, or it would expire before the next request.
             State::Requested { .. } | State::Renewing { .. } => relay.set_idle(renew_at),
@@ -289,7 +311,10 @@ impl Reservations {
     pub(super) fn on_timeout(&mut self, now: Instant) {
         for index in 0..self.relays.len() {
             match self.relays[index].state {
-                State::Held { renew_at, expires_at } if renew_at <= now => {
+                State::Held {
+                    renew_at,
+                    expires_at,
+                } if renew_at <= now => {
                     let has_faster = self.has_faster(now, &self.relays[index]);
                     let relay = &mut self.relays[index];
                     if has_faster {
@@ -320,7 +345,8 @@ impl Reservations {
     /// The relays that may be asked for a reservation now, each with its index.
     fn candidates(&self, now: Instant) -> impl Iterator<Item = (usize, &Relay)> {
         let relays = self.relays.iter().enumerate();
-        relays.filter(move |(_, relay)| relay.is_available(now) && self.is_subnet_free(relay.subnet))
+        relays
+            .filter(move |(_, relay)| relay.is_available(now) && self.is_subnet_free(relay.subnet))
     }
 
     fn uses_family(&self, family: Family) -> bool {
@@ -330,8 +356,10 @@ impl Reservations {
     /// Whether a reservation at this relay would be the first in its IP family, or the first that callers of the other
     /// family can use.
     fn adds_family(&self, relay: &Relay) -> bool {
-        let serves_other = |used: &Relay| used.family() != relay.family() || used.other_address.is_some();
-        !self.uses_family(relay.family()) || relay.other_address.is_some() && !self.in_use().any(serves_other)
+        let serves_other =
+            |used: &Relay| used.family() != relay.family() || used.other_address.is_some();
+        !self.uses_family(relay.family())
+            || relay.other_address.is_some() && !self.in_use().any(serves_other)
     }
 
     /// Whether another relay that could replace this one is clearly faster.
@@ -347,7 +375,9 @@ impl Reservations {
     /// Gives up the slowest reservation if an available relay would add an IP family.
     fn release_for_other_family(&mut self, now: Instant) {
         if self.held().count() < MAX_RESERVED
-            || !self.candidates(now).any(|(_, relay)| self.adds_family(relay))
+            || !self
+                .candidates(now)
+                .any(|(_, relay)| self.adds_family(relay))
         {
             return;
         }

@@ -55,7 +55,12 @@ impl World {
             now: Instant::ZERO,
             nat: Nat::new(kind, Ipv4Addr::new(8, 8, 8, 8)),
             observations: Observations::new(Scope::Global),
-            reachability: Reachability::new(ReachabilityConfig::default(), Scope::Global, false, &[9; 32]),
+            reachability: Reachability::new(
+                ReachabilityConfig::default(),
+                Scope::Global,
+                false,
+                &[9; 32],
+            ),
             contacted: ContactedHosts::default(),
             servers,
             keep_alive: Instant::ZERO,
@@ -75,7 +80,10 @@ impl World {
             let Some(source) = self.nat.send(self.now, server(helper)) else {
                 continue;
             };
-            let machine = self.servers.get_mut(&helper).expect("only servers are asked");
+            let machine = self
+                .servers
+                .get_mut(&helper)
+                .expect("only servers are asked");
             let target = machine.check(self.now, id(100), source.ip(), address, CHECK_BYTES);
             let target = target.expect("the helper knows targets").to_bytes()[0];
             self.reachability.on_answer(self.now, nonce, true);

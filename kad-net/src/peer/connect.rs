@@ -138,7 +138,10 @@ pub(crate) fn candidates_handler(network: Weak<PeerNetwork>) -> NatHandler {
 /// A member has sent its candidates. Its link dials them, as hole punching fails if the relay does not see the public
 /// addresses of both ends.
 fn on_candidates(network: &Arc<PeerNetwork>, peer: NodeId, candidates: &[Candidate]) {
-    let addresses: Vec<_> = candidates.iter().map(|candidate| candidate.address).collect();
+    let addresses: Vec<_> = candidates
+        .iter()
+        .map(|candidate| candidate.address)
+        .collect();
     links::get_or_open(network, peer, &addresses, Duration::ZERO);
 }
 
@@ -167,13 +170,23 @@ pub(crate) async fn connect(
     let guard = network.sessions.get_or_open(to)?;
     // The search lasts while the session has connections.
     let connection = guard.session().new_connection(protocol)?;
-    let named = peer_record.candidates.iter().map(|candidate| candidate.address);
+    let named = peer_record
+        .candidates
+        .iter()
+        .map(|candidate| candidate.address);
     let addresses: Vec<_> = named.chain(hints.local.iter().copied()).collect();
     let failed = async {
         Ok(
             match links::get_or_open(network, to, &addresses, Duration::ZERO) {
-                Some(link) => link.failed(network.transport.limits.handshake_timeout).await,
-                None => search::start(network, to, peer_record, hints)?.failed().await,
+                Some(link) => {
+                    link.failed(network.transport.limits.handshake_timeout)
+                        .await
+                }
+                None => {
+                    search::start(network, to, peer_record, hints)?
+                        .failed()
+                        .await
+                }
             },
         )
     };

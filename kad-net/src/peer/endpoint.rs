@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use quinn::{ClientConfig, MtuDiscoveryConfig, NoneTokenStore, ServerConfig, TransportConfig, VarInt};
+use quinn::{
+    ClientConfig, MtuDiscoveryConfig, NoneTokenStore, ServerConfig, TransportConfig, VarInt,
+};
 
 use super::congestion::PerPathFactory;
 use super::session::windows::STREAM_WINDOW;

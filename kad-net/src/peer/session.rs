@@ -113,7 +113,12 @@ impl Drop for SessionGuard {
 }
 
 impl PeerSession {
-    fn new(peer: NodeId, source: Option<Source>, admission: Admission, all: Arc<SessionTable>) -> Arc<Self> {
+    fn new(
+        peer: NodeId,
+        source: Option<Source>,
+        admission: Admission,
+        all: Arc<SessionTable>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             peer,
             inbound: source.map(|source| (source, Instant::now())),
@@ -163,7 +168,10 @@ impl PeerSession {
 
     /// The current value of [`healthy`](Self::healthy).
     pub(crate) fn is_healthy(&self) -> bool {
-        self.best.borrow().as_ref().is_some_and(|best| !best.is_suspect())
+        self.best
+            .borrow()
+            .as_ref()
+            .is_some_and(|best| !best.is_suspect())
     }
 
     pub(crate) fn report(&self) -> watch::Receiver<PathReport> {
@@ -172,7 +180,11 @@ impl PeerSession {
 
     /// Adds a path on which the peer is authenticated, and serves it. Returns whether it was accepted; if not, it is
     /// closed.
-    pub(crate) fn add_path(self: &Arc<Self>, connection: quinn::Connection, info: PathInfo) -> bool {
+    pub(crate) fn add_path(
+        self: &Arc<Self>,
+        connection: quinn::Connection,
+        info: PathInfo,
+    ) -> bool {
         if self.all.tasks.is_closed() {
             connection.close(code::SHUTDOWN, b"");
             return false;
@@ -181,8 +193,8 @@ impl PeerSession {
         let path = {
             let mut inner = self.inner.lock();
             inner.remove_closed_paths();
-            let full =
-                inner.paths.len() >= MAX_PATHS && !inner.evict_unused_path(self.best.borrow().as_ref());
+            let full = inner.paths.len() >= MAX_PATHS
+                && !inner.evict_unused_path(self.best.borrow().as_ref());
             if inner.ended || full {
                 drop(inner);
                 connection.close(code::BUSY, b"");
@@ -220,7 +232,10 @@ impl PeerSession {
     ///
     /// # Errors
     /// [`ConnectError::TooMany`], [`ConnectError::Closed`].
-    pub(crate) fn new_connection(self: &Arc<Self>, protocol: Protocol) -> Result<Connection, ConnectError> {
+    pub(crate) fn new_connection(
+        self: &Arc<Self>,
+        protocol: Protocol,
+    ) -> Result<Connection, ConnectError> {
         let state = self.insert_connection(self.all.new_connection_id(), protocol, true)?;
         Ok(Connection::new(state))
     }
@@ -281,7 +296,9 @@ impl PeerSession {
                 Ok(None) => ConnectError::Unreachable {
                     reason: "the peer does not understand the request for a connection".to_owned(),
                 },
-                Err(quinn::ConnectionError::ApplicationClosed(close)) if close.error_code == code::BUSY => {
+                Err(quinn::ConnectionError::ApplicationClosed(close))
+                    if close.error_code == code::BUSY =>
+                {
                     ConnectError::Busy
                 }
                 Err(error) if duplicate::is_refusal(&error) => ConnectError::DuplicateKey,
@@ -314,7 +331,11 @@ impl PeerSession {
     }
 
     /// A peer requests a connection. It takes nothing from other peers until its handshake is complete.
-    pub(crate) fn on_connect_request(self: &Arc<Self>, id: ConnectionId, protocol: Protocol) -> Answer {
+    pub(crate) fn on_connect_request(
+        self: &Arc<Self>,
+        id: ConnectionId,
+        protocol: Protocol,
+    ) -> Answer {
         if let Some(state) = self.connection(&id) {
             // The request is repeated over another path.
             return if !state.dialled && state.protocol == protocol {
@@ -391,7 +412,11 @@ impl PeerSession {
 
 /// Waits for the best path. Never resolves once the session is dropped.
 pub(crate) async fn wait_for_path(best: &mut Best) -> Arc<Path> {
-    match best.wait_for(Option::is_some).await.map(|path| path.clone()) {
+    match best
+        .wait_for(Option::is_some)
+        .await
+        .map(|path| path.clone())
+    {
         Ok(Some(path)) => path,
         _ => std::future::pending().await,
     }
@@ -399,7 +424,8 @@ pub(crate) async fn wait_for_path(best: &mut Best) -> Arc<Path> {
 
 /// Waits until the best path differs from this one, or none is left.
 pub(crate) async fn wait_for_other_path(best: &mut Best, than: &Path) {
-    let other = |path: &Option<Arc<Path>>| path.as_ref().is_none_or(|path| path.number != than.number);
+    let other =
+        |path: &Option<Arc<Path>>| path.as_ref().is_none_or(|path| path.number != than.number);
     if best.wait_for(other).await.is_err() {
         std::future::pending::<()>().await;
     }

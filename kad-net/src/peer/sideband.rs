@@ -261,7 +261,10 @@ impl Sideband {
         let from = canonical(from);
         if self
             .connection_sender
-            .try_send(AcceptedConnection { from, is_unsolicited })
+            .try_send(AcceptedConnection {
+                from,
+                is_unsolicited,
+            })
             .is_err()
         {
             self.counters.count(Count::Overflow);

@@ -107,7 +107,9 @@ impl AsyncUdpSocket for VirtualSocket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        let socket = self.sideband.quic_socket(self.to.is_some_and(|to| to.is_ipv6()));
+        let socket = self
+            .sideband
+            .quic_socket(self.to.is_some_and(|to| to.is_ipv6()));
         socket.map_or(1, |socket| socket.max_transmit_segments())
     }
 
@@ -171,7 +173,11 @@ impl EndpointFactory {
 
     /// The endpoint that accepts all paths and application connections.
     pub(crate) fn server(&self, config: ServerConfig) -> io::Result<Endpoint> {
-        let socket = VirtualSocket::new(self.sideband.inboxes.server.clone(), self.sideband.clone(), None);
+        let socket = VirtualSocket::new(
+            self.sideband.inboxes.server.clone(),
+            self.sideband.clone(),
+            None,
+        );
         self.reset
             .endpoint_over(socket, Some(config), Some(SERVER_ENDPOINT))
     }
@@ -182,7 +188,8 @@ impl EndpointFactory {
     pub(crate) fn relayed(&self, dht: Option<ServerConfig>) -> io::Result<Endpoint> {
         let inbox = self.sideband.inboxes.relayed();
         let socket = VirtualSocket::new(inbox, self.sideband.clone(), None);
-        self.reset.endpoint_over(socket, dht, Some(RELAYED_ENDPOINT))
+        self.reset
+            .endpoint_over(socket, dht, Some(RELAYED_ENDPOINT))
     }
 
     /// Creates the endpoint of one application connection, whose packets go to this address first.
@@ -224,7 +231,11 @@ impl MigratingEndpoint {
 
     /// Sends packets to this address from now on, or again after an outage.
     pub(crate) fn migrate(&mut self, to: SocketAddr) {
-        let socket = VirtualSocket::new(self.socket.inbox.clone(), self.socket.sideband.clone(), Some(to));
+        let socket = VirtualSocket::new(
+            self.socket.inbox.clone(),
+            self.socket.sideband.clone(),
+            Some(to),
+        );
         self.socket = socket.clone();
         self.path_counter.fetch_add(1, Ordering::Relaxed);
         // quinn sends a PING then. It shows the new path to the server, and its acknowledgement ends an outage at once.

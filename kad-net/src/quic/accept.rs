@@ -70,7 +70,8 @@ pub(crate) async fn listen(
 fn admit(state: &TransportState, incoming: Incoming) -> Option<(Incoming, Permit)> {
     let (limits, pending) = (&state.limits, state.handshakes.get());
     let source = state.source(incoming.remote_address().ip());
-    let permit = if pending >= limits.pending_handshakes || state.connections.get() >= state.max_connections()
+    let permit = if pending >= limits.pending_handshakes
+        || state.connections.get() >= state.max_connections()
     {
         None
     } else if incoming.remote_address_validated() {
@@ -113,7 +114,10 @@ async fn handshake(
     match tls::peer_id(&connection) {
         Some(peer) if peer != state.local => {
             if let Some(membership) = &state.membership {
-                let left = state.limits.handshake_timeout.saturating_sub(started.elapsed());
+                let left = state
+                    .limits
+                    .handshake_timeout
+                    .saturating_sub(started.elapsed());
                 timeout(left, admission::admit(membership, &connection))
                     .await
                     .ok()?
@@ -147,7 +151,11 @@ async fn connected(state: Arc<TransportState>, inbound: InboundConnection) {
 }
 
 /// Accepts requests of one peer until its connection ends or has drained.
-pub(super) async fn serve(state: Arc<TransportState>, pooled: Arc<PooledConnection>, _open: GaugeGuard) {
+pub(super) async fn serve(
+    state: Arc<TransportState>,
+    pooled: Arc<PooledConnection>,
+    _open: GaugeGuard,
+) {
     state.extension.pooled(&pooled);
     if let Some(membership) = state.membership.clone() {
         // Reservations and circuits end with the connection.

@@ -178,7 +178,9 @@ mod tests {
     #[test]
     fn equivalent_socket_lists_are_equal_addresses() {
         let one: QuicAddress = "[::1]:2,127.0.0.1:1".parse().unwrap();
-        let other: QuicAddress = "127.0.0.1:1, [::ffff:127.0.0.1]:1, [::1]:2".parse().unwrap();
+        let other: QuicAddress = "127.0.0.1:1, [::ffff:127.0.0.1]:1, [::1]:2"
+            .parse()
+            .unwrap();
         assert_eq!(one, other);
         assert_eq!(one.to_string(), "127.0.0.1:1,[::1]:2");
         assert_eq!(one.to_string().parse(), Ok(one.clone()));
@@ -199,14 +201,21 @@ mod tests {
             "1.1.1.1:1,",
             "localhost:1",
         ] {
-            assert_eq!(bad.parse::<QuicAddress>(), Err(ParseQuicAddressError), "{bad}");
+            assert_eq!(
+                bad.parse::<QuicAddress>(),
+                Err(ParseQuicAddressError),
+                "{bad}"
+            );
         }
         assert_eq!(
             "1.1.1.1:1,1.1.1.1:2,1.1.1.1:3,1.1.1.1:4,1.1.1.1:5".parse::<QuicAddress>(),
             Err(ParseQuicAddressError)
         );
         assert_eq!(QuicAddress::from_sockets(&[]), None);
-        assert_eq!(QuicAddress::from_sockets(&["0.0.0.0:1".parse().unwrap()]), None);
+        assert_eq!(
+            QuicAddress::from_sockets(&["0.0.0.0:1".parse().unwrap()]),
+            None
+        );
     }
 
     #[test]
@@ -214,7 +223,10 @@ mod tests {
         let many: Vec<SocketAddr> = (1..=9)
             .map(|port| SocketAddr::from(([192, 0, 2, 1], port)))
             .collect();
-        assert_eq!(QuicAddress::from_sockets(&many).unwrap().sockets(), &many[..4]);
+        assert_eq!(
+            QuicAddress::from_sockets(&many).unwrap().sockets(),
+            &many[..4]
+        );
     }
 
     #[test]
@@ -231,7 +243,10 @@ mod tests {
     #[test]
     fn groups_are_those_of_the_first_socket() {
         let address: QuicAddress = "8.8.8.8:1,[2001:db8::1]:1".parse().unwrap();
-        assert_eq!(address.groups(), AddressGroups::of_ip("8.8.8.8".parse().unwrap()));
+        assert_eq!(
+            address.groups(),
+            AddressGroups::of_ip("8.8.8.8".parse().unwrap())
+        );
         let both = ["8.8.8.8", "2001:db8::1"].map(|ip| AddressGroups::of_ip(ip.parse().unwrap()));
         assert_eq!(address.all_groups(), [both[0], both[1], None, None]);
         assert_eq!(

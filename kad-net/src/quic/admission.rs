@@ -25,7 +25,10 @@ const STREAM_ADMISSION: u8 = 0x04;
 const MAX_INTRODUCTION: usize = 1024;
 
 /// Exchanges the certificates. Closes the connection unless both ends are members.
-pub(crate) async fn admit(membership: &Membership, connection: &Connection) -> Result<(), QuicError> {
+pub(crate) async fn admit(
+    membership: &Membership,
+    connection: &Connection,
+) -> Result<(), QuicError> {
     let key = tls::peer_key(connection).ok_or(QuicError::OtherNetwork)?;
     let revocation = || revocation(membership, NodeId::from_public_key(&key));
     let exchanged = match connection.side() {
@@ -37,7 +40,9 @@ pub(crate) async fn admit(membership: &Membership, connection: &Connection) -> R
     match (revocation(), exchanged, connection.close_reason()) {
         (Some(revocation), ..) => {
             connection.close(code::REVOKED, &revocation.to_bytes());
-            Err(QuicError::Revoked { id: revocation.id() })
+            Err(QuicError::Revoked {
+                id: revocation.id(),
+            })
         }
         (None, Some(()), _) => Ok(()),
         (None, None, Some(error)) => Err(QuicError::from_dial(&error)),
@@ -50,7 +55,11 @@ pub(crate) async fn admit(membership: &Membership, connection: &Connection) -> R
 
 async fn call(membership: &Membership, connection: &Connection, key: PublicKey) -> Option<()> {
     let (mut send, mut recv) = connection.open_bi().await.ok()?;
-    let concealed = [&[STREAM_ADMISSION][..], &membership.certificate().concealed()].concat();
+    let concealed = [
+        &[STREAM_ADMISSION][..],
+        &membership.certificate().concealed(),
+    ]
+    .concat();
     send.write_all(&concealed).await.ok()?;
     read_introduction(membership, &mut recv, key).await?;
     introduce(membership, &mut send).await
@@ -79,7 +88,11 @@ async fn introduce(membership: &Membership, send: &mut SendStream) -> Option<()>
     send.finish().ok()
 }
 
-async fn read_introduction(membership: &Membership, recv: &mut RecvStream, key: PublicKey) -> Option<()> {
+async fn read_introduction(
+    membership: &Membership,
+    recv: &mut RecvStream,
+    key: PublicKey,
+) -> Option<()> {
     let introduction = recv.read_to_end(MAX_INTRODUCTION).await.ok()?;
     let (certificate, rest) = Certificate::parse(&introduction)?;
     let is_member = certificate.key() == key && membership.insert(certificate);
@@ -88,7 +101,8 @@ async fn read_introduction(membership: &Membership, recv: &mut RecvStream, key: 
         .split(|&byte| byte == 0)
         .next()
         .and_then(parse_software_version);
-    is_member.then(|| membership.set_version(NodeId::from_public_key(&key), version.map(str::to_owned)))
+    is_member
+        .then(|| membership.set_version(NodeId::from_public_key(&key), version.map(str::to_owned)))
 }
 
 /// The revocation of this node, or else of the peer.
@@ -110,7 +124,11 @@ pub(crate) async fn revoked(membership: Option<&Membership>, peer: NodeId) -> Re
 }
 
 /// Closes an admitted connection when one of its ends is revoked. Returns once the connection is closed.
-pub(crate) async fn close_on_revocation(membership: Membership, connection: Connection, peer: NodeId) {
+pub(crate) async fn close_on_revocation(
+    membership: Membership,
+    connection: Connection,
+    peer: NodeId,
+) {
     tokio::select! {
         revocation = revoked(Some(&membership), peer) => connection.close(code::REVOKED, &revocation.to_bytes()),
         _ = connection.closed() => read_close_reason(&membership, &connection),

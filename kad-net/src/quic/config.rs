@@ -84,7 +84,10 @@ impl QuicLimits {
 
     /// The limit on inbound requests of all connections, open or draining.
     pub(super) const fn max_requests(&self) -> usize {
-        let further_connections = self.connections.saturating_sub(SMALL_POOL).saturating_mul(2);
+        let further_connections = self
+            .connections
+            .saturating_sub(SMALL_POOL)
+            .saturating_mul(2);
         self.inbound_requests.saturating_add(further_connections)
     }
 }

@@ -31,7 +31,11 @@ pub trait DatagramSocket: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// Errors are counted, and the call is repeated. A medium that is down returns [`Poll::Pending`].
-    fn poll_recv(&self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<(usize, SocketAddr)>>;
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<(usize, SocketAddr)>>;
 }
 
 /// A [`DatagramSocket`] with the interface of quinn.
@@ -46,7 +50,8 @@ impl AsyncUdpSocket for Adapter {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let size = transmit.segment_size.unwrap_or(transmit.contents.len());
         let mut datagrams = transmit.contents.chunks(size.max(1));
-        let sent = datagrams.try_for_each(|datagram| self.0.try_send(datagram, transmit.destination));
+        let sent =
+            datagrams.try_for_each(|datagram| self.0.try_send(datagram, transmit.destination));
         // After `WouldBlock`, quinn would try again at once.
         sent.map_err(io::Error::other)
     }

@@ -72,8 +72,11 @@ pub(crate) async fn get_or_dial_in_family(
     state: &Arc<TransportState>,
     to: &Contact<QuicAddress>,
 ) -> Result<ConnectionGuard, QuicError> {
-    let same_family =
-        |pooled: &ConnectionGuard| to.address.socket_of(Family::of(pooled.address.ip())).is_some();
+    let same_family = |pooled: &ConnectionGuard| {
+        to.address
+            .socket_of(Family::of(pooled.address.ip()))
+            .is_some()
+    };
     match state.pool.get(&to.id).filter(same_family) {
         Some(open) => Ok(open),
         None if to.id == state.local => Err(QuicError::SelfDial),
@@ -119,7 +122,9 @@ pub(crate) fn add_to_pool(
         return Err(QuicError::PoolFull);
     };
     let open = state.connections.increment();
-    state.tasks.spawn(accept::serve(state.clone(), pooled, open));
+    state
+        .tasks
+        .spawn(accept::serve(state.clone(), pooled, open));
     state.extension.dialled(remote.ip());
     Ok(usable)
 }
@@ -131,8 +136,11 @@ pub(crate) async fn connect(
     address: &QuicAddress,
     expected: Option<NodeId>,
 ) -> Result<(quinn::Connection, NodeId), QuicError> {
-    let passes_uplink =
-        state.limits.limit_loopback || address.sockets().iter().any(|socket| !socket.ip().is_loopback());
+    let passes_uplink = state.limits.limit_loopback
+        || address
+            .sockets()
+            .iter()
+            .any(|socket| !socket.ip().is_loopback());
     let attempt = |socket: SocketAddr| async move {
         let endpoint = state.endpoint_for(socket.ip());
         let result = handshake(state, endpoint, config, socket, expected).await;
@@ -142,7 +150,9 @@ pub(crate) async fn connect(
         result
     };
     let racing = async {
-        let first = expected.map_or(Family::V6, |peer| dual_stack::preferred_family(state.local, peer));
+        let first = expected.map_or(Family::V6, |peer| {
+            dual_stack::preferred_family(state.local, peer)
+        });
         let mut order = address.dial_order(first);
         // An address family without a route counts as one without a socket.
         order.retain(|socket| !state.is_unroutable(socket.ip()));
@@ -151,7 +161,9 @@ pub(crate) async fn connect(
             .map_err(|failures| {
                 // The first of the most specific errors.
                 let errors = failures.into_iter().rev().map(|(_, error)| error);
-                errors.max_by_key(specificity).unwrap_or(QuicError::NoSocket)
+                errors
+                    .max_by_key(specificity)
+                    .unwrap_or(QuicError::NoSocket)
             })
     };
     let (_, connected) = within_limits(state, passes_uplink, racing).await?;
@@ -167,7 +179,9 @@ pub(crate) async fn within_limits<T>(
 ) -> Result<T, QuicError> {
     let limit = state.limits.handshake_timeout;
     let result = tokio::time::timeout(limit, state.dials.run(passes_uplink, dial)).await;
-    result.map_err(|_| QuicError::unreachable(format_args!("the handshake timed out after {limit:?}")))?
+    result.map_err(|_| {
+        QuicError::unreachable(format_args!("the handshake timed out after {limit:?}"))
+    })?
 }
 
 /// Happy Eyeballs (RFC 8305, section 5): the attempts start one after another, `stagger` apart or as soon as an earlier

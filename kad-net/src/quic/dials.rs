@@ -46,10 +46,18 @@ impl Dials {
         passes_uplink: bool,
         dial: impl Future<Output = Result<T, QuicError>>,
     ) -> Result<T, QuicError> {
-        let _permit = self.concurrent.acquire().await.map_err(|_| QuicError::Closed)?;
+        let _permit = self
+            .concurrent
+            .acquire()
+            .await
+            .map_err(|_| QuicError::Closed)?;
         tokio::pin!(dial);
         if passes_uplink {
-            let _permit = self.unanswered.acquire().await.map_err(|_| QuicError::Closed)?;
+            let _permit = self
+                .unanswered
+                .acquire()
+                .await
+                .map_err(|_| QuicError::Closed)?;
             if let Ok(result) = timeout(UNANSWERED_TIMEOUT, &mut dial).await {
                 return result.inspect(|_| self.on_answer());
             }
@@ -112,6 +120,9 @@ mod tests {
     async fn unanswered_dials_delay_others_only_briefly() {
         let dials = Dials::new(64);
         let dead = peak_concurrency(&dials, 20, Duration::from_secs(5));
-        assert_eq!(tokio::time::timeout(Duration::from_secs(6), dead).await, Ok(20));
+        assert_eq!(
+            tokio::time::timeout(Duration::from_secs(6), dead).await,
+            Ok(20)
+        );
     }
 }

@@ -31,7 +31,8 @@ pub(crate) fn has_route(to: IpAddr) -> bool {
         Family::V4 => Ipv4Addr::UNSPECIFIED.into(),
         Family::V6 => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let looked_up = UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((to.to_canonical(), 9)));
+    let looked_up =
+        UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((to.to_canonical(), 9)));
     looked_up.is_ok()
 }
 
@@ -100,7 +101,12 @@ impl AddressBook {
     }
 
     /// `known` together with the peer's address in the other family, if it was reached there.
-    pub(crate) fn address(&self, now: Instant, peer: &NodeId, known: SocketAddr) -> Option<QuicAddress> {
+    pub(crate) fn address(
+        &self,
+        now: Instant,
+        peer: &NodeId,
+        known: SocketAddr,
+    ) -> Option<QuicAddress> {
         let other = self.get(now, peer, Family::of(known.ip()).other())?;
         QuicAddress::new(&[known, other])
     }
@@ -188,7 +194,11 @@ mod tests {
         for n in std::iter::once(0).chain((1..=last).rev()) {
             reached.claim(at(1), peer(n), v6);
         }
-        assert_eq!(reached.take_claims(1), [(peer(last), v6)], "the oldest claim");
+        assert_eq!(
+            reached.take_claims(1),
+            [(peer(last), v6)],
+            "the oldest claim"
+        );
         assert_eq!(reached.take_claims(usize::MAX / 2).len(), MAX_CLAIMS - 1);
         assert!(reached.take_claims(1).is_empty());
     }

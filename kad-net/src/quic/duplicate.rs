@@ -80,8 +80,15 @@ impl Default for Duplicates {
 impl Duplicates {
     /// Whether a new connection may be used beside the existing connections to its peer. Closes the connections of the
     /// process that loses.
-    pub(crate) async fn admit(&self, new: &Connection, peer: NodeId, mut others: Vec<Connection>) -> bool {
-        others.retain(|other| other.close_reason().is_none() && certificates(other) != certificates(new));
+    pub(crate) async fn admit(
+        &self,
+        new: &Connection,
+        peer: NodeId,
+        mut others: Vec<Connection>,
+    ) -> bool {
+        others.retain(|other| {
+            other.close_reason().is_none() && certificates(other) != certificates(new)
+        });
         // Without datagrams, a peer cannot be pinged.
         others.retain(|other| other.max_datagram_size().is_some());
         let address = canonical(new.remote_address());
@@ -89,7 +96,9 @@ impl Duplicates {
             .iter()
             .any(|other| canonical(other.remote_address()) == address);
         if has_same_socket || !any_answers(&others).await {
-            others.iter().for_each(|other| other.close(code::UNUSED, b""));
+            others
+                .iter()
+                .for_each(|other| other.close(code::UNUSED, b""));
             return true;
         }
         new.close(code::DUPLICATE_KEY, b"");
@@ -104,9 +113,9 @@ impl Duplicates {
     pub(crate) fn on_closed(&self, connection: &Connection) {
         if connection.close_reason().as_ref().is_some_and(is_refusal) {
             // The application need not subscribe.
-            let _ = self
-                .conflicts
-                .send(KeyConflict::ReportedBy(canonical(connection.remote_address())));
+            let _ = self.conflicts.send(KeyConflict::ReportedBy(canonical(
+                connection.remote_address(),
+            )));
         }
     }
 
@@ -116,7 +125,12 @@ impl Duplicates {
 
     /// Records one end of a handshake in which the peer has proven this node's key. Warns once if the other end is not
     /// in this process.
-    pub(crate) fn check(self: &Arc<Self>, connection: &Connection, local: NodeId, tasks: &TaskTracker) {
+    pub(crate) fn check(
+        self: &Arc<Self>,
+        connection: &Connection,
+        local: NodeId,
+        tasks: &TaskTracker,
+    ) {
         let mut material = [0; 32];
         let exported = connection.export_keying_material(&mut material, LABEL, b"");
         if exported.is_err() || self.is_reported() || !self.is_first_end(material) {
@@ -168,8 +182,17 @@ fn certificates(connection: &Connection) -> Option<Vec<CertificateDer<'static>>>
 
 /// Pings over all connections, and returns whether an acknowledgement arrives in time.
 async fn any_answers(connections: &[Connection]) -> bool {
-    let acknowledgements = || -> u64 { connections.iter().map(|each| each.stats().frame_rx.acks).sum() };
-    let rtt = connections.iter().map(Connection::rtt).max().unwrap_or_default();
+    let acknowledgements = || -> u64 {
+        connections
+            .iter()
+            .map(|each| each.stats().frame_rx.acks)
+            .sum()
+    };
+    let rtt = connections
+        .iter()
+        .map(Connection::rtt)
+        .max()
+        .unwrap_or_default();
     let (before, deadline) = (
         acknowledgements(),
         Instant::now() + PING_TIMEOUT + 4 * rtt.min(MAX_PING_RTT),

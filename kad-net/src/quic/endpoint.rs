@@ -10,8 +10,9 @@ use kad_core::{Keypair, NetworkId};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
-    AsyncUdpSocket, ClientConfig, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig, IdleTimeout,
-    MtuDiscoveryConfig, NoneTokenStore, ServerConfig, TokioRuntime, TransportConfig, VarInt,
+    AsyncUdpSocket, ClientConfig, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig,
+    IdleTimeout, MtuDiscoveryConfig, NoneTokenStore, ServerConfig, TokioRuntime, TransportConfig,
+    VarInt,
 };
 
 use super::config::QuicLimits;
@@ -38,7 +39,11 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
-    pub(crate) fn new(keypair: &Keypair, network: NetworkId, limits: &QuicLimits) -> Result<Self, BindError> {
+    pub(crate) fn new(
+        keypair: &Keypair,
+        network: NetworkId,
+        limits: &QuicLimits,
+    ) -> Result<Self, BindError> {
         let tls = Tls::new(keypair, network).map_err(|e| BindError::Certificate {
             reason: e.to_string(),
         })?;
@@ -85,7 +90,8 @@ impl Setup {
 
     /// Creates an endpoint over a UDP socket.
     pub(crate) fn endpoint(&self, socket: Arc<dyn AsyncUdpSocket>) -> std::io::Result<Endpoint> {
-        self.reset.endpoint_over(socket, Some(self.server.clone()), None)
+        self.reset
+            .endpoint_over(socket, Some(self.server.clone()), None)
     }
 }
 
@@ -149,7 +155,9 @@ impl HmacKey for ResetKey {
 
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
         // Compares only tokens of this node that arrived over an authenticated connection.
-        (self.mac(data) == signature).then_some(()).ok_or(CryptoError)
+        (self.mac(data) == signature)
+            .then_some(())
+            .ok_or(CryptoError)
     }
 }
 

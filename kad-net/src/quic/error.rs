@@ -82,11 +82,15 @@ impl TransportError for QuicError {
     fn failure(&self) -> Failure {
         match self {
             Self::Busy => Failure::Busy,
-            Self::Closed | Self::FrameTooLarge { .. } | Self::NoSocket | Self::SelfDial | Self::PoolFull => {
-                Failure::Local
-            }
+            Self::Closed
+            | Self::FrameTooLarge { .. }
+            | Self::NoSocket
+            | Self::SelfDial
+            | Self::PoolFull => Failure::Local,
             Self::Lost { .. } | Self::Unreachable { .. } => Failure::Unreachable,
-            Self::OtherNetwork | Self::Revoked { .. } | Self::WrongIdentity { .. } => Failure::WrongIdentity,
+            Self::OtherNetwork | Self::Revoked { .. } | Self::WrongIdentity { .. } => {
+                Failure::WrongIdentity
+            }
             Self::AnswerTooLarge | Self::Refused { .. } => Failure::Malformed,
         }
     }
@@ -106,10 +110,14 @@ impl QuicError {
     /// The error of a failed dial.
     pub(crate) fn from_dial(error: &ConnectionError) -> Self {
         match error {
-            ConnectionClosed(close) if close.error_code == TransportErrorCode::CONNECTION_REFUSED => {
+            ConnectionClosed(close)
+                if close.error_code == TransportErrorCode::CONNECTION_REFUSED =>
+            {
                 Self::Busy
             }
-            ConnectionError::TransportError(inner) if is_other_network(inner.code) => Self::OtherNetwork,
+            ConnectionError::TransportError(inner) if is_other_network(inner.code) => {
+                Self::OtherNetwork
+            }
             ConnectionError::LocallyClosed => Self::Closed,
             _ => match Self::from_connection(error) {
                 Self::Lost { reason } => Self::Unreachable { reason },
@@ -123,7 +131,9 @@ impl QuicError {
     pub(crate) fn from_connection(error: &ConnectionError) -> Self {
         match error {
             ApplicationClosed(close) if close.error_code == code::BUSY => Self::Busy,
-            ApplicationClosed(close) if close.error_code == code::NOT_A_MEMBER => Self::OtherNetwork,
+            ApplicationClosed(close) if close.error_code == code::NOT_A_MEMBER => {
+                Self::OtherNetwork
+            }
             ApplicationClosed(close) if close.error_code == code::DUPLICATE_KEY => {
                 Self::lost("another running process uses the key of this node")
             }
@@ -131,7 +141,9 @@ impl QuicError {
                 Self::lost(format!("the peer closed it with code {}", close.error_code))
             }
             ConnectionClosed(close) if is_other_network(close.error_code) => Self::OtherNetwork,
-            ConnectionClosed(close) => Self::lost(format!("the peer closed it: {}", close.error_code)),
+            ConnectionClosed(close) => {
+                Self::lost(format!("the peer closed it: {}", close.error_code))
+            }
             other => Self::lost(other),
         }
     }
@@ -276,9 +288,15 @@ mod tests {
             }),
         ];
         for error in closed {
-            for converted in [QuicError::from_dial(&error), QuicError::from_connection(&error)] {
+            for converted in [
+                QuicError::from_dial(&error),
+                QuicError::from_connection(&error),
+            ] {
                 let text = converted.to_string();
-                assert!(text.contains("closed it") && !text.contains("done"), "{text}");
+                assert!(
+                    text.contains("closed it") && !text.contains("done"),
+                    "{text}"
+                );
             }
         }
     }

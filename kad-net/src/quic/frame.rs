@@ -64,7 +64,9 @@ impl FrameSender {
         header: Bytes,
         frame: Bytes,
     ) -> Result<(), SendError> {
-        permit.send(connection, &mut self.stream, header, frame).await?;
+        permit
+            .send(connection, &mut self.stream, header, frame)
+            .await?;
         self.is_done = true;
         Ok(())
     }

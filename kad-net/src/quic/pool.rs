@@ -314,7 +314,11 @@ impl Pool {
         source: Source,
         dialled: bool,
     ) -> Option<Arc<PooledConnection>> {
-        let outbound = inner.connections.values().filter(|pooled| pooled.dialled).count();
+        let outbound = inner
+            .connections
+            .values()
+            .filter(|pooled| pooled.dialled)
+            .count();
         let reserved = self.capacity() / OUTBOUND_RESERVE_DIVISOR;
         let protects_outbound = outbound + usize::from(dialled) <= reserved;
         let candidates = inner
@@ -323,7 +327,11 @@ impl Pool {
             .filter(|pooled| !(protects_outbound && pooled.dialled))
             .map(|pooled| (Some(pooled), pooled.source, pooled.eviction_rank()));
         let yields = dialled && !protects_outbound;
-        let new = (None, source, (false, Reverse(if yields { 0 } else { u64::MAX })));
+        let new = (
+            None,
+            source,
+            (false, Reverse(if yields { 0 } else { u64::MAX })),
+        );
         eviction_victim(candidates.chain([new])).flatten().cloned()
     }
 
@@ -417,9 +425,10 @@ impl Pool {
 
     /// Marks a connection as used now, by this node or by a complete request of the peer.
     pub(crate) fn mark_used(&self, pooled: &PooledConnection) {
-        pooled
-            .last_used
-            .store(self.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
+        pooled.last_used.store(
+            self.clock.fetch_add(1, Ordering::Relaxed),
+            Ordering::Relaxed,
+        );
     }
 
     fn touch(&self, pooled: &Arc<PooledConnection>) -> ConnectionGuard {
@@ -428,7 +437,8 @@ impl Pool {
     }
 
     fn keeps_old(&self, old: &PooledConnection, new: &PooledConnection) -> bool {
-        let is_simultaneous = old.dialled != new.dialled && old.opened.elapsed() <= SIMULTANEOUS_OPEN_WINDOW;
+        let is_simultaneous =
+            old.dialled != new.dialled && old.opened.elapsed() <= SIMULTANEOUS_OPEN_WINDOW;
         // A direct connection often follows a relayed one at once.
         let is_same_kind = is_virtual(old.address.ip()) == is_virtual(new.address.ip());
         is_simultaneous && is_same_kind && old.dialled == (self.local < old.peer)

@@ -92,7 +92,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_with_many_frames_gets_no_more_than_a_connection_with_one() {
-        let (limit, started) = (RateLimit::new(NonZeroU64::new(100_000).unwrap()), Instant::now());
+        let (limit, started) = (
+            RateLimit::new(NonZeroU64::new(100_000).unwrap()),
+            Instant::now(),
+        );
         let (greedy, modest) = (Turn::default(), Turn::default());
         let send = async |turn, pieces| {
             for _ in 0..pieces {
@@ -100,14 +103,20 @@ mod tests {
             }
             started.elapsed().as_millis()
         };
-        let (greedy, modest) = tokio::join!(join_all((0..64).map(|_| send(&greedy, 10))), send(&modest, 100));
+        let (greedy, modest) = tokio::join!(
+            join_all((0..64).map(|_| send(&greedy, 10))),
+            send(&modest, 100)
+        );
         assert!((1950..2050).contains(&modest), "{modest} ms");
         assert_eq!(greedy.into_iter().max(), Some(7400));
     }
 
     #[tokio::test(start_paused = true)]
     async fn large_frames_and_cancelled_frames_take_no_more_than_their_share() {
-        let (limit, started) = (RateLimit::new(NonZeroU64::new(100_000).unwrap()), Instant::now());
+        let (limit, started) = (
+            RateLimit::new(NonZeroU64::new(100_000).unwrap()),
+            Instant::now(),
+        );
         let pay = async |bytes| {
             limit.pay(&Turn::default(), bytes).await;
             started.elapsed().as_millis()

@@ -86,7 +86,9 @@ pub(super) async fn request_with_progress(
     // stream is open (RFC 9000, section 3.2).
     let (permit, opened) = if uplink.is_paced(connection, size) {
         progress(false);
-        let permit = uplink.with_progress(uplink.acquire(), || progress(false)).await;
+        let permit = uplink
+            .with_progress(uplink.acquire(), || progress(false))
+            .await;
         match connection.open_bi().now_or_never() {
             Some(opened) => (Some(permit), opened),
             // The peer's stream limit paces this frame, and must not block the frames of other peers.
@@ -115,10 +117,13 @@ pub(super) async fn request_with_progress(
     let sent = match permit {
         Some(permit) => {
             let sent = request.sender.send_paced(permit, connection, header, frame);
-            uplink.with_progress(sent, || progress(false)).await.map(|()| {
-                progress(true);
-                started = Instant::now();
-            })
+            uplink
+                .with_progress(sent, || progress(false))
+                .await
+                .map(|()| {
+                    progress(true);
+                    started = Instant::now();
+                })
         }
         None => request.sender.send(&mut [header, frame]).await,
     };
@@ -131,7 +136,9 @@ pub(super) async fn request_with_progress(
             return Err(match error {
                 WriteError::Stopped(code) => QuicError::from_code(code).into(),
                 WriteError::ConnectionLost(e) => RequestError::from_connection(&e, true),
-                WriteError::ClosedStream | WriteError::ZeroRttRejected => QuicError::lost(&error).into(),
+                WriteError::ClosedStream | WriteError::ZeroRttRejected => {
+                    QuicError::lost(&error).into()
+                }
             });
         }
     }
@@ -157,7 +164,10 @@ pub(super) async fn request_with_progress(
     state.on_frame(pooled, size.max(answer.len()));
     let elapsed = started.elapsed();
     if let Some(limit) = limit_for(&state.setup.max_download, answer.len()) {
-        report_while(limit.pay(&pooled.download_turn, answer.len()), || progress(true)).await;
+        report_while(limit.pay(&pooled.download_turn, answer.len()), || {
+            progress(true)
+        })
+        .await;
     }
     Ok((answer.into(), elapsed))
 }
@@ -273,7 +283,9 @@ fn deliver(is_nat: bool, frame: Bytes, reply: QuicReply) {
     let (state, pooled) = (&reply.state, &reply.pooled);
     let (counters, mut address) = (&state.counters, pooled.contact_address());
     state.pool.mark_used(pooled);
-    counters.bytes_received.fetch_add(frame.len() as u64, Relaxed);
+    counters
+        .bytes_received
+        .fetch_add(frame.len() as u64, Relaxed);
     state.on_frame(pooled, frame.len());
     if is_nat {
         counters.nat_requests.fetch_add(1, Relaxed);
@@ -332,7 +344,12 @@ async fn send_large(
 ) -> Result<(), SendError> {
     let size = frame.len();
     sender.yield_to_small_frames();
-    while let Some(limit) = state.setup.max_upload.as_ref().filter(|_| !frame.is_empty()) {
+    while let Some(limit) = state
+        .setup
+        .max_upload
+        .as_ref()
+        .filter(|_| !frame.is_empty())
+    {
         let piece = frame.split_to(limit.piece().min(frame.len()));
         limit.pay(&pooled.upload_turn, piece.len()).await;
         while_peer_reads(state, pooled, sender.send_part(piece)).await?;
@@ -348,7 +365,9 @@ async fn while_peer_reads(
     pooled: &ConnectionGuard,
     write: impl Future<Output = Result<(), SendError>>,
 ) -> Result<(), SendError> {
-    let (mut write, sent_bytes) = (std::pin::pin!(write), || pooled.connection.stats().udp_tx.bytes);
+    let (mut write, sent_bytes) = (std::pin::pin!(write), || {
+        pooled.connection.stats().udp_tx.bytes
+    });
     loop {
         let before = sent_bytes();
         match timeout(state.limits.stream_deadline, &mut write).await {

@@ -47,7 +47,11 @@ impl Socket {
 
     /// Opens a non-blocking UDP socket with large buffers and segmentation offload.
     pub(crate) fn open(address: SocketAddr) -> io::Result<Self> {
-        let socket = socket2::Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
+        let socket = socket2::Socket::new(
+            Domain::for_address(address),
+            Type::DGRAM,
+            Some(Protocol::UDP),
+        )?;
         if address.is_ipv6() {
             // One socket for each address family, so that each peer has one form of its address.
             socket.set_only_v6(true)?;
@@ -164,7 +168,9 @@ impl AsyncUdpSocket for DemuxSocket {
                 continue;
             };
             let batch = || meta.iter().take(count);
-            let datagrams = batch().map(|m| m.len.div_ceil(m.stride.max(1)) as u64).sum();
+            let datagrams = batch()
+                .map(|m| m.len.div_ceil(m.stride.max(1)) as u64)
+                .sum();
             if counters.is_blackholed() {
                 counters.add(Count::Blackholed, datagrams);
                 continue;

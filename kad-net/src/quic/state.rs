@@ -121,10 +121,16 @@ impl TransportState {
     /// Admits an inbound request; `None` if too many are pending. Half of the limit is divided evenly between the
     /// connections, so that peers that never read their answers cannot starve others. Of the other half, a connection
     /// may take a fraction of what is free (dynamic thresholds, Choudhury and Hahne 1998).
-    pub(super) fn request_permit(&self, pooled: &PooledConnection, is_nat: bool) -> Option<RequestPermit> {
+    pub(super) fn request_permit(
+        &self,
+        pooled: &PooledConnection,
+        is_nat: bool,
+    ) -> Option<RequestPermit> {
         let limit = self.limits.inbound_requests;
         let share = (limit / 2 / self.max_connections().max(1)).max(1);
-        let free = limit.div_ceil(2).saturating_sub(self.pending_requests.get());
+        let free = limit
+            .div_ceil(2)
+            .saturating_sub(self.pending_requests.get());
         Some(RequestPermit {
             _nat: match is_nat {
                 true => Some(pooled.nat_requests.try_increment(MAX_NAT_REQUESTS)?),
@@ -133,7 +139,9 @@ impl TransportState {
             _connection: pooled
                 .pending_requests
                 .try_increment(share + free.div_ceil(DYNAMIC_THRESHOLD_DIVISOR))?,
-            _total: self.pending_requests.try_increment(self.limits.max_requests())?,
+            _total: self
+                .pending_requests
+                .try_increment(self.limits.max_requests())?,
         })
     }
 
@@ -168,7 +176,10 @@ impl TransportState {
     /// The endpoint whose socket has the address family of `ip`.
     pub(crate) fn endpoint_for(&self, ip: IpAddr) -> Option<Endpoint> {
         let endpoints = self.endpoints.lock();
-        let same = |e: &&Endpoint| e.local_addr().is_ok_and(|local| local.is_ipv6() == ip.is_ipv6());
+        let same = |e: &&Endpoint| {
+            e.local_addr()
+                .is_ok_and(|local| local.is_ipv6() == ip.is_ipv6())
+        };
         endpoints.iter().find(same).cloned()
     }
 

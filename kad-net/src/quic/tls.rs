@@ -17,7 +17,8 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate};
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible,
+    SignatureScheme,
 };
 
 /// The server name in every handshake. It is the same for all nodes, so that it reveals nothing to an observer.
@@ -39,7 +40,10 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    pub(crate) fn new(keypair: &Keypair, network: NetworkId) -> Result<Self, Box<dyn std::error::Error>> {
+    pub(crate) fn new(
+        keypair: &Keypair,
+        network: NetworkId,
+    ) -> Result<Self, Box<dyn std::error::Error>> {
         let pkcs8 = pkcs8(keypair);
         let chain = vec![certificate(&pkcs8)?];
         let key = || PrivateKeyDer::Pkcs8(pkcs8.clone_key());
@@ -135,7 +139,9 @@ pub(crate) fn pkcs8(keypair: &Keypair) -> PrivatePkcs8KeyDer<'static> {
     PrivatePkcs8KeyDer::from([PKCS8_PREFIX.as_slice(), &keypair.secret()].concat())
 }
 
-pub(crate) fn certificate(pkcs8: &PrivatePkcs8KeyDer<'_>) -> Result<CertificateDer<'static>, rcgen::Error> {
+pub(crate) fn certificate(
+    pkcs8: &PrivatePkcs8KeyDer<'_>,
+) -> Result<CertificateDer<'static>, rcgen::Error> {
     let key = rcgen::KeyPair::from_pkcs8_der_and_sign_algo(pkcs8, &rcgen::PKCS_ED25519)?;
     let mut parameters = rcgen::CertificateParams::default();
     parameters.distinguished_name = rcgen::DistinguishedName::new();

@@ -149,7 +149,11 @@ impl Window {
         round.was_full |= is_full;
         round.min_delay = round.min_delay.min(delay);
         round.min_rtt = round.min_rtt.min(min_rtt);
-        self.delayed = if delay > TARGET_DELAY { self.delayed + 1 } else { 0 };
+        self.delayed = if delay > TARGET_DELAY {
+            self.delayed + 1
+        } else {
+            0
+        };
         if self.in_slow_start {
             if self.delayed >= SLOW_START_EXIT_PACKETS {
                 self.in_slow_start = false;
@@ -157,7 +161,9 @@ impl Window {
             } else if is_full {
                 self.size = (self.size + bytes).min(MAX_WINDOW);
             }
-        } else if now.saturating_duration_since(round.start) >= ROUND_DURATION.max(2 * round.min_rtt) {
+        } else if now.saturating_duration_since(round.start)
+            >= ROUND_DURATION.max(2 * round.min_rtt)
+        {
             self.end_round(now);
         }
     }
@@ -225,7 +231,12 @@ impl Uplink {
     /// Whether a frame of this size to this peer needs a [`SendPermit`].
     pub(super) fn is_paced(&self, connection: &Connection, size: usize) -> bool {
         size > LARGE_FRAME
-            && (self.limits_loopback || !connection.remote_address().ip().to_canonical().is_loopback())
+            && (self.limits_loopback
+                || !connection
+                    .remote_address()
+                    .ip()
+                    .to_canonical()
+                    .is_loopback())
     }
 
     /// Waits for the permit to send a large frame.
@@ -238,7 +249,11 @@ impl Uplink {
 
     /// Waits for the permit or for a transfer, and reports while peers acknowledge bytes. Those bytes may belong to
     /// another state machine, so that of the request would otherwise consider the uplink stalled.
-    pub(super) async fn with_progress<T>(&self, waiting: impl Future<Output = T>, advanced: impl Fn()) -> T {
+    pub(super) async fn with_progress<T>(
+        &self,
+        waiting: impl Future<Output = T>,
+        advanced: impl Fn(),
+    ) -> T {
         let mut waiting = std::pin::pin!(waiting);
         loop {
             let before = self.acknowledged.load(Relaxed);
@@ -332,8 +347,12 @@ impl SendPermit<'_> {
                     return Ok(());
                 }
                 Ok(stopped) => return Err(stopped_error(stopped)),
-                Err(_) if active.as_ref().is_none_or(|active| active.0.is_silent()) => return Ok(()),
-                Err(_) if uplink.window.lock().is_slow(started.elapsed()) => return Err(SendError::Slow),
+                Err(_) if active.as_ref().is_none_or(|active| active.0.is_silent()) => {
+                    return Ok(());
+                }
+                Err(_) if uplink.window.lock().is_slow(started.elapsed()) => {
+                    return Err(SendError::Slow);
+                }
                 Err(_) => {}
             }
         }
@@ -443,17 +462,38 @@ impl Controller for ReportingController {
         self.inner.on_sent(now, bytes, last_packet_number);
     }
 
-    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
+    fn on_ack(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        bytes: u64,
+        app_limited: bool,
+        rtt: &RttEstimator,
+    ) {
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
-        let delay = now.saturating_duration_since(sent).saturating_sub(rtt.min());
+        let delay = now
+            .saturating_duration_since(sent)
+            .saturating_sub(rtt.min());
         self.flow.on_ack(now, bytes, delay, rtt.min());
     }
 
-    fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest: Option<u64>) {
+    fn on_end_acks(
+        &mut self,
+        now: Instant,
+        in_flight: u64,
+        app_limited: bool,
+        largest: Option<u64>,
+    ) {
         self.inner.on_end_acks(now, in_flight, app_limited, largest);
     }
 
-    fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
+    fn on_congestion_event(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        is_persistent: bool,
+        lost_bytes: u64,
+    ) {
         self.inner
             .on_congestion_event(now, sent, is_persistent, lost_bytes);
         if self.flow.is_active() {
@@ -549,7 +589,10 @@ mod tests {
                 delivered * 10 >= rate * 8,
                 "{megabits} Mbit/s: {delivered} bytes in a second"
             );
-            assert!(wait <= 2 * TARGET_DELAY + packets, "{megabits} Mbit/s: {wait:?}");
+            assert!(
+                wait <= 2 * TARGET_DELAY + packets,
+                "{megabits} Mbit/s: {wait:?}"
+            );
         }
     }
 

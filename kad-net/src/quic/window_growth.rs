@@ -35,7 +35,13 @@ pub(super) struct Windows(Arc<Mutex<Growth>>);
 
 impl Windows {
     /// The connection has carried a frame of this size. While its windows are enlarged, a task shrinks them.
-    pub(super) fn on_frame(&self, budget: &Gauge, tasks: &TaskTracker, connection: &Connection, size: usize) {
+    pub(super) fn on_frame(
+        &self,
+        budget: &Gauge,
+        tasks: &TaskTracker,
+        connection: &Connection,
+        size: usize,
+    ) {
         if size <= LARGE_FRAME {
             return;
         }
@@ -74,12 +80,15 @@ impl Growth {
         self.carried = self.carried.saturating_add(size);
         let share = MAX_TOTAL_STEPS.saturating_sub(budget.get()).div_ceil(2);
         let may_grow = self.carried / STEP > before && self.steps.len() < share.min(MAX_STEPS);
-        let step = may_grow.then(|| budget.try_increment(MAX_TOTAL_STEPS)).flatten();
+        let step = may_grow
+            .then(|| budget.try_increment(MAX_TOTAL_STEPS))
+            .flatten();
         step.map(|step| self.steps.push(step)).is_some()
     }
 
     fn shrink(&mut self) {
-        self.steps.truncate(std::mem::take(&mut self.carried) / STEP);
+        self.steps
+            .truncate(std::mem::take(&mut self.carried) / STEP);
     }
 
     fn apply(&self, connection: &Connection) {

@@ -98,7 +98,10 @@ mod tests {
     fn an_address_outside_of_the_scope_is_dropped_and_the_payload_stays() {
         let address: SocketAddr = "127.0.0.1:4000".parse().unwrap();
         let signed = with_address(&address, b"here").unwrap();
-        assert_eq!(back(signed, Scope::Global), (None, Bytes::from_static(b"here")));
+        assert_eq!(
+            back(signed, Scope::Global),
+            (None, Bytes::from_static(b"here"))
+        );
     }
 
     proptest! {

@@ -229,7 +229,8 @@ fn write_circuit(body: &mut BodyWriter, circuit: CircuitId) -> Result<(), Encode
 }
 
 fn read_circuit(body: &mut BodyReader<'_>) -> Result<CircuitId, DecodeError> {
-    body.value().map(|bytes| CircuitId(u64::from_be_bytes(bytes)))
+    body.value()
+        .map(|bytes| CircuitId(u64::from_be_bytes(bytes)))
 }
 
 fn write_wait(body: &mut BodyWriter, wait: Duration) -> Result<(), EncodeError> {

@@ -106,7 +106,9 @@ impl<A: EncodeAddress> PeerRecord<A> {
         if value.len() > MAX_PEER_RECORD_BYTES {
             return Err(DecodeError::TooLarge);
         }
-        let rest = value.strip_prefix(MARKER).ok_or(DecodeError::NoPeerRecord)?;
+        let rest = value
+            .strip_prefix(MARKER)
+            .ok_or(DecodeError::NoPeerRecord)?;
         let mut body = BodyReader::new(rest);
         match body.value()? {
             VERSION => (),

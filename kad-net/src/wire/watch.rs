@@ -109,7 +109,9 @@ impl Changes {
         let mut body = BodyWriter::new(CHANGES, 0, 0);
         body.value(&(self.cursor, self.depth))?;
         body.count(self.records.len())?;
-        self.records.iter().try_for_each(|record| body.bytes(record))?;
+        self.records
+            .iter()
+            .try_for_each(|record| body.bytes(record))?;
         body.finish()
     }
 
@@ -120,8 +122,8 @@ impl Changes {
     pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
         let mut body = open(frame, CHANGES)?;
         let (cursor, depth) = body.value()?;
-        let records =
-            (0..body.count("records", MAX_RECORDS, 1)?).map(|_| body.bytes().map(Bytes::copy_from_slice));
+        let records = (0..body.count("records", MAX_RECORDS, 1)?)
+            .map(|_| body.bytes().map(Bytes::copy_from_slice));
         let records = records.collect::<Result<_, _>>()?;
         body.finish().map(|()| Self {
             cursor,

@@ -83,7 +83,9 @@ struct Half<T: Transport> {
 
 impl<T: Transport> Drop for Half<T> {
     fn drop(&mut self) {
-        let Some(frame) = self.frame.take() else { return };
+        let Some(frame) = self.frame.take() else {
+            return;
+        };
         let (transport, to) = (Arc::clone(&self.transport), self.to.clone());
         tokio::spawn(async move { transport.request(&to, frame.slice(..frame.len() / 2)).await });
     }
@@ -148,7 +150,10 @@ impl<T: Transport> Transport for Planted<T> {
         let had_answer = self.has_answer.swap(true, Ordering::Relaxed);
         match self.fault {
             Fault::NeverDialsAgain
-                if had_answer && !answer.reused && others == 0 && self.inner.stats().dialled > 1 =>
+                if had_answer
+                    && !answer.reused
+                    && others == 0
+                    && self.inner.stats().dialled > 1 =>
             {
                 pending::<()>().await;
             }

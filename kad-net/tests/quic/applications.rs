@@ -6,8 +6,8 @@ use kad_core::Contact;
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
-    ConnectError, Connection, ConnectionError, DatagramError, ListenError, PathKind, Protocol, QuicAddress,
-    QuicTransport, StreamError,
+    ConnectError, Connection, ConnectionError, DatagramError, ListenError, PathKind, Protocol,
+    QuicAddress, QuicTransport, StreamError,
 };
 use kad_net::{Transport, WireAddress as _};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -39,7 +39,8 @@ async fn connected(a: &QuicTransport, b: &QuicTransport) -> (Connection, Connect
     let listener = b.listen(protocol("test/1")).unwrap();
     let to = b.local();
     let (ours, theirs) =
-        soon(async { tokio::join!(connect_at(a, &to, protocol("test/1")), listener.accept()) }).await;
+        soon(async { tokio::join!(connect_at(a, &to, protocol("test/1")), listener.accept()) })
+            .await;
     (ours.unwrap(), theirs.unwrap())
 }
 
@@ -177,7 +178,10 @@ async fn connecting_to_a_peer_that_does_not_listen_fails() {
             .unwrap_err(),
         expected
     );
-    assert!(b.listen(protocol("test/1")).is_ok(), "and the name is free again");
+    assert!(
+        b.listen(protocol("test/1")).is_ok(),
+        "and the name is free again"
+    );
     assert_eq!(
         soon(connect_at(&a, &a.local(), protocol("test/1")))
             .await
@@ -240,7 +244,8 @@ async fn several_connections_share_a_path_without_mixing_their_data() {
         let name = protocol(&format!("test/{n}"));
         let listener = b.listen(name.clone()).unwrap();
         let to = b.local();
-        let (ours, theirs) = soon(async { tokio::join!(connect_at(&a, &to, name), listener.accept()) }).await;
+        let (ours, theirs) =
+            soon(async { tokio::join!(connect_at(&a, &to, name), listener.accept()) }).await;
         pairs.push((ours.unwrap(), theirs.unwrap(), listener));
     }
     for (n, (ours, _, _)) in pairs.iter().enumerate() {
@@ -302,7 +307,9 @@ async fn a_peer_that_was_restarted_does_not_know_the_connection() {
     // It loses power, so its peer is not notified.
     b.blackhole();
     let mut path = ours.path();
-    soon(path.wait_for(|path| path.kind.is_none())).await.unwrap();
+    soon(path.wait_for(|path| path.kind.is_none()))
+        .await
+        .unwrap();
     let b = node(2);
     let _listener = b.listen(protocol("test/1")).unwrap();
     // The search for paths finds the new one.
@@ -342,12 +349,18 @@ async fn close_a_transport_with_a_connection() -> std::time::Duration {
         one.write(b"x").await.unwrap_err().kind(),
         ErrorKind::ConnectionAborted
     );
-    assert_eq!(ours.open().await.unwrap_err(), ConnectionError::TransportClosed);
+    assert_eq!(
+        ours.open().await.unwrap_err(),
+        ConnectionError::TransportClosed
+    );
     let error = soon(connect_at(&a, &b.local(), protocol("test/1")))
         .await
         .unwrap_err();
     assert_eq!(error, ConnectError::Closed);
-    assert!(matches!(a.listen(protocol("test/2")), Err(ListenError::Closed)));
+    assert!(matches!(
+        a.listen(protocol("test/2")),
+        Err(ListenError::Closed)
+    ));
     let error = soon(other.read_to_end(&mut Vec::new())).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     took

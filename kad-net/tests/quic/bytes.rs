@@ -51,7 +51,9 @@ async fn a_request_costs_some_two_hundred_bytes_and_a_handshake_some_four_thousa
     let both_frames = 2 * FRAME.len() as u64;
     let request = (on_the_wire(&a) - first) / REQUESTS - both_frames;
     let handshake = first - 11 * (request + both_frames);
-    println!("a request and its answer: {request} bytes beyond the frames; a handshake: {handshake} bytes");
+    println!(
+        "a request and its answer: {request} bytes beyond the frames; a handshake: {handshake} bytes"
+    );
     assert!((140..=260).contains(&request), "{request} bytes");
     assert!((3_200..=6_000).contains(&handshake), "{handshake} bytes");
 }

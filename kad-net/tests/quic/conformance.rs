@@ -52,4 +52,5 @@ async fn the_quic_transport_conforms_on_several_threads() {
     assert_eq!(conformance::run(&Quic::new()).await, Ok(()));
 }
 
-const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
+const LOOPBACK: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);

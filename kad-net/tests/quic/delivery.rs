@@ -9,8 +9,8 @@ use kad_core::Contact;
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
-    AddressHints, Connection, ConnectionError, Protocol, QuicAddress, QuicConfig, QuicLimits, QuicTransport,
-    Stream,
+    AddressHints, Connection, ConnectionError, Protocol, QuicAddress, QuicConfig, QuicLimits,
+    QuicTransport, Stream,
 };
 use kad_net::{Transport, WireAddress};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -36,7 +36,10 @@ fn with_path_timeout(n: u8, path_timeout: Duration) -> Arc<QuicTransport> {
         path_timeout,
         ..QuicLimits::default()
     };
-    bind(QuicConfig { limits, ..config(n) })
+    bind(QuicConfig {
+        limits,
+        ..config(n)
+    })
 }
 
 async fn connected(a: &QuicTransport, b: &QuicTransport) -> (Connection, Connection) {
@@ -50,7 +53,8 @@ async fn connected_at(
 ) -> (Connection, Connection) {
     let protocol = Protocol::new("test/1").unwrap();
     let listener = b.listen(protocol.clone()).unwrap();
-    let (ours, theirs) = soon(async { tokio::join!(connect_at(a, &to, protocol), listener.accept()) }).await;
+    let (ours, theirs) =
+        soon(async { tokio::join!(connect_at(a, &to, protocol), listener.accept()) }).await;
     (ours.unwrap(), theirs.unwrap())
 }
 
@@ -212,7 +216,10 @@ async fn streams_that_the_application_does_not_read_leave_the_others_of_their_co
         let reader = soon(theirs.accept()).await.unwrap();
         let too_much = bytes(2 * WINDOW);
         let writing = timeout(Duration::from_millis(100), filled.write_all(&too_much));
-        assert!(writing.await.is_err(), "the peer takes more than the window");
+        assert!(
+            writing.await.is_err(),
+            "the peer takes more than the window"
+        );
         unread.push((filled, reader));
     }
     let mut asking = ours.open().await.unwrap();

@@ -24,7 +24,10 @@ async fn both_sides_learn_the_id_of_the_other() {
     let answer = asking.await.unwrap().unwrap();
     assert_eq!(answer.frame, "b");
     assert!(!answer.reused);
-    assert_eq!(soon(a.identify(&b.local().address)).await.unwrap(), b.local());
+    assert_eq!(
+        soon(a.identify(&b.local().address)).await.unwrap(),
+        b.local()
+    );
 }
 
 #[tokio::test]
@@ -107,19 +110,27 @@ async fn a_server_with_the_certificate_of_another_key_is_refused() {
         tls.alpn_protocols = vec![format!("nkad/9/{}", network()).into_bytes()];
         let tls = quinn::crypto::rustls::QuicServerConfig::try_from(tls).unwrap();
         let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
-        let server = quinn::Endpoint::server(config, SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let server =
+            quinn::Endpoint::server(config, SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let (a, address) = (node(1), server.local_addr().unwrap().into());
         let accept = async { server.accept().await.unwrap().await };
         let (found, _connection) = soon(async { tokio::join!(a.identify(&address), accept) }).await;
         let expected = is_accepted.then(|| key(2).node_id());
-        assert_eq!(found.as_ref().ok().map(|found| found.id), expected, "{found:?}");
+        assert_eq!(
+            found.as_ref().ok().map(|found| found.id),
+            expected,
+            "{found:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn another_protocol_is_refused() {
     let a = node(1);
-    let error = Plain::new(Some(&key(2)), "h3").try_connect(&a).await.unwrap_err();
+    let error = Plain::new(Some(&key(2)), "h3")
+        .try_connect(&a)
+        .await
+        .unwrap_err();
     assert!(
         matches!(error, quinn::ConnectionError::ConnectionClosed(_)),
         "{error}"
@@ -130,7 +141,10 @@ async fn another_protocol_is_refused() {
 #[tokio::test]
 async fn own_address_is_not_dialled_into_a_loop() {
     let a = node(1);
-    assert_eq!(ask(&a, &a.local(), b"x").await.unwrap_err(), QuicError::SelfDial);
+    assert_eq!(
+        ask(&a, &a.local(), b"x").await.unwrap_err(),
+        QuicError::SelfDial
+    );
     assert_eq!(
         soon(a.identify(&a.local().address)).await,
         Err(QuicError::SelfDial)
@@ -154,19 +168,32 @@ async fn ipv6_and_ipv4_nodes_meet_on_the_family_that_both_have() {
         serve_echo(node);
     }
     assert_eq!(both.local().address.sockets().len(), 2);
-    for (from, to) in [(&only4, &both), (&only6, &both), (&both, &only6), (&both, &only4)] {
+    for (from, to) in [
+        (&only4, &both),
+        (&only6, &both),
+        (&both, &only6),
+        (&both, &only4),
+    ] {
         assert_eq!(ask(from, &to.local(), b"x").await.unwrap().frame, "x");
     }
     let error = ask(&only4, &only6.local(), b"x").await.unwrap_err();
-    assert_eq!((error.failure(), error), (Failure::Local, QuicError::NoSocket));
+    assert_eq!(
+        (error.failure(), error),
+        (Failure::Local, QuicError::NoSocket)
+    );
 }
 
 #[tokio::test]
 async fn bind_errors_name_their_cause() {
     let a = node(1);
     let taken = a.local().address.sockets()[0];
-    let try_bind =
-        |listen: Vec<SocketAddr>| QuicTransport::bind(QuicConfig { listen, ..config(2) }).unwrap_err();
+    let try_bind = |listen: Vec<SocketAddr>| {
+        QuicTransport::bind(QuicConfig {
+            listen,
+            ..config(2)
+        })
+        .unwrap_err()
+    };
     assert!(matches!(try_bind(vec![taken]), BindError::PortInUse { address } if address == taken));
     let foreign: SocketAddr = "192.0.2.1:0".parse().unwrap();
     assert!(matches!(

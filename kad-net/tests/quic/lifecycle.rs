@@ -60,7 +60,10 @@ async fn restarted_peer_is_dialled_again() {
     b.blackhole();
     b.close().await;
     let listen = to.address.sockets().to_vec();
-    let again = bind(QuicConfig { listen, ..config(2) });
+    let again = bind(QuicConfig {
+        listen,
+        ..config(2)
+    });
     serve_echo(&again);
     let answer = ask(&a, &to, b"y").await.unwrap();
     assert_eq!((answer.frame, answer.reused), ("y".into(), false));
@@ -73,7 +76,13 @@ async fn peer_that_left_is_unreachable() {
         handshake_timeout: Duration::from_millis(200),
         ..QuicLimits::default()
     };
-    let (a, b) = (bind(QuicConfig { limits, ..config(1) }), echo(2));
+    let (a, b) = (
+        bind(QuicConfig {
+            limits,
+            ..config(1)
+        }),
+        echo(2),
+    );
     let to = b.local();
     ask(&a, &to, b"x").await.unwrap();
     b.close().await;
@@ -91,7 +100,13 @@ async fn addresses_are_raced() {
         handshake_timeout: Duration::from_secs(3600),
         ..QuicLimits::default()
     };
-    let (a, b) = (bind(QuicConfig { limits, ..config(1) }), echo(2));
+    let (a, b) = (
+        bind(QuicConfig {
+            limits,
+            ..config(1)
+        }),
+        echo(2),
+    );
     let dead = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut sockets = b.local().address.sockets().to_vec();
     sockets.push(dead.local_addr().unwrap());
@@ -106,7 +121,10 @@ async fn a_blackholed_node_sends_no_datagram_any_more() {
     // A proxy in between, which sees every datagram of the blackholed node.
     let proxy = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let to = kad_core::Contact::new(b.local().id, proxy.local_addr().unwrap().into());
-    let (a_socket, b_socket) = (a.local().address.sockets()[0], b.local().address.sockets()[0]);
+    let (a_socket, b_socket) = (
+        a.local().address.sockets()[0],
+        b.local().address.sockets()[0],
+    );
     let seen = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
     let counting = seen.clone();
     let relay = tokio::spawn(async move {
@@ -163,7 +181,10 @@ async fn close_ends_everything() {
     };
     soon(async { tokio::join!(a.close(), a.close()) }).await;
     assert_eq!(soon(asking).await.unwrap().unwrap_err(), QuicError::Closed);
-    assert_eq!(soon(dialling).await.unwrap().unwrap_err(), QuicError::Closed);
+    assert_eq!(
+        soon(dialling).await.unwrap().unwrap_err(),
+        QuicError::Closed
+    );
     assert!(soon(accepting).await.unwrap());
     assert!(soon(a.accept()).await.is_none());
     assert_eq!(ask(&a, &to, b"x").await.unwrap_err(), QuicError::Closed);
@@ -188,7 +209,13 @@ async fn idle_connections_close() {
         idle_timeout: Duration::from_millis(100),
         ..QuicLimits::default()
     };
-    let (a, b) = (bind(QuicConfig { limits, ..config(1) }), echo(2));
+    let (a, b) = (
+        bind(QuicConfig {
+            limits,
+            ..config(1)
+        }),
+        echo(2),
+    );
     ask(&a, &b.local(), b"x").await.unwrap();
     eventually("both have closed it", || {
         a.stats().connections + b.stats().connections == 0
@@ -206,5 +233,8 @@ async fn a_closed_transport_frees_its_port_although_requests_were_never_accepted
     b.close().await;
     asked.await.unwrap().unwrap_err();
     let port = b.local().address.sockets()[0];
-    eventually("the port is free", || std::net::UdpSocket::bind(port).is_ok()).await;
+    eventually("the port is free", || {
+        std::net::UdpSocket::bind(port).is_ok()
+    })
+    .await;
 }

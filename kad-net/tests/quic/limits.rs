@@ -7,7 +7,10 @@ use kad_net::{MAX_FRAME, Reply, Transport};
 use crate::quic::nodes::*;
 
 fn limited(n: u8, limits: QuicLimits) -> std::sync::Arc<kad_net::quic::QuicTransport> {
-    bind(QuicConfig { limits, ..config(n) })
+    bind(QuicConfig {
+        limits,
+        ..config(n)
+    })
 }
 
 #[tokio::test]
@@ -25,7 +28,10 @@ async fn full_pool_closes_the_connection_that_was_idle_longest() {
     }
     assert!(ask(&a, &peers[0].local(), b"x").await.unwrap().reused);
     ask(&a, &peers[2].local(), b"x").await.unwrap();
-    eventually("the second one is closed", || peers[1].stats().connections == 0).await;
+    eventually("the second one is closed", || {
+        peers[1].stats().connections == 0
+    })
+    .await;
     eventually("two are left", || a.stats().connections == 2).await;
     assert!(ask(&a, &peers[0].local(), b"x").await.unwrap().reused);
     assert!(ask(&a, &peers[2].local(), b"x").await.unwrap().reused);
@@ -48,7 +54,10 @@ async fn callers_are_answered_while_every_connection_has_a_request_under_way() {
     }
     serve_echo(&a);
     for n in 6..8 {
-        assert_eq!(ask(&node(n), &a.local(), b"late").await.unwrap().frame, "late");
+        assert_eq!(
+            ask(&node(n), &a.local(), b"late").await.unwrap().frame,
+            "late"
+        );
     }
     for inbound in unanswered {
         inbound.reply.send(inbound.frame).await;
@@ -74,7 +83,10 @@ async fn an_own_dial_fails_while_own_requests_use_every_connection() {
         tokio::spawn(async move { ask(&a, &to, b"x").await })
     };
     let inbound = soon(b.accept()).await.unwrap();
-    assert_eq!(ask(&a, &c.local(), b"y").await.unwrap_err(), QuicError::PoolFull);
+    assert_eq!(
+        ask(&a, &c.local(), b"y").await.unwrap_err(),
+        QuicError::PoolFull
+    );
     inbound.reply.send("answer".into()).await;
     assert_eq!(asking.await.unwrap().unwrap().frame, "answer");
     ask(&a, &c.local(), b"y").await.unwrap();
@@ -240,7 +252,11 @@ async fn with_two_handshakes_from_one_address_the_next_has_to_prove_it() {
         assert_eq!(answer.unwrap().frame, "x");
     }
     let stats = a.quic_stats();
-    assert!((1..=4).contains(&stats.retries), "{} retries", stats.retries);
+    assert!(
+        (1..=4).contains(&stats.retries),
+        "{} retries",
+        stats.retries
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -275,7 +291,10 @@ async fn flood_of_connections_is_bounded() {
     // All have the same id, so only one stays in the pool.
     eventually("one connection is left", || a.stats().connections == 1).await;
     assert_eq!(
-        ask(&node(3), &a.local(), b"still there").await.unwrap().frame,
+        ask(&node(3), &a.local(), b"still there")
+            .await
+            .unwrap()
+            .frame,
         "still there"
     );
 }

@@ -23,7 +23,11 @@ pub(crate) fn key(n: u8) -> Keypair {
 }
 
 pub(crate) fn config(n: u8) -> QuicConfig {
-    QuicConfig::new(key(n), network(), vec![SocketAddr::from(([127, 0, 0, 1], 0))])
+    QuicConfig::new(
+        key(n),
+        network(),
+        vec![SocketAddr::from(([127, 0, 0, 1], 0))],
+    )
 }
 
 pub(crate) fn bind(config: QuicConfig) -> Arc<QuicTransport> {
@@ -59,7 +63,9 @@ pub(crate) async fn ask(
 }
 
 pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(PATIENCE, future).await.expect("it hangs")
+    tokio::time::timeout(PATIENCE, future)
+        .await
+        .expect("it hangs")
 }
 
 /// Polls a condition until it holds.
@@ -85,7 +91,10 @@ pub(crate) fn credentials(claimed: &Keypair, signer: &Keypair) -> Arc<SingleCert
     Arc::new(CertifiedKey::new(vec![certificate(claimed).0], signer).into())
 }
 
-pub(crate) fn client_with(credentials: Option<Arc<SingleCertAndKey>>, alpn: &str) -> quinn::ClientConfig {
+pub(crate) fn client_with(
+    credentials: Option<Arc<SingleCertAndKey>>,
+    alpn: &str,
+) -> quinn::ClientConfig {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -132,7 +141,9 @@ pub(crate) fn certificate(key: &Keypair) -> (CertificateDer<'static>, PrivateKey
     der.extend_from_slice(&key.secret());
     let der = PrivatePkcs8KeyDer::from(der);
     let key = rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&der, &rcgen::PKCS_ED25519).unwrap();
-    let certificate = rcgen::CertificateParams::default().self_signed(&key).unwrap();
+    let certificate = rcgen::CertificateParams::default()
+        .self_signed(&key)
+        .unwrap();
     (certificate.der().clone(), PrivateKeyDer::Pkcs8(der))
 }
 

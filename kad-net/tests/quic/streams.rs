@@ -14,7 +14,11 @@ async fn frames_of_every_size_come_back_whole() {
     let (a, b) = (node(1), echo(2));
     for size in [0, 1, 1199, 1200, 5000, 60_000, MAX_FRAME] {
         let frame: Vec<u8> = (0..size).map(|i| (i % 251) as u8).collect();
-        assert_eq!(ask(&a, &b.local(), &frame).await.unwrap().frame, frame, "{size}");
+        assert_eq!(
+            ask(&a, &b.local(), &frame).await.unwrap().frame,
+            frame,
+            "{size}"
+        );
     }
     let stats = a.stats();
     assert_eq!(stats.bytes_sent, stats.bytes_received);
@@ -58,7 +62,10 @@ async fn request_too_large_is_refused_by_the_receiver() {
 async fn answer_too_large_is_refused_by_the_receiver() {
     let a = node(1);
     let connection = Plain::member(2).connect(&a).await;
-    eventually("the connection is in the pool", || a.stats().connections == 1).await;
+    eventually("the connection is in the pool", || {
+        a.stats().connections == 1
+    })
+    .await;
     let answering = tokio::spawn(async move {
         let (mut send, _recv) = connection.accept_bi().await.unwrap();
         // More than fits into the window of the connection, so that it cannot all have arrived when it is refused.
@@ -83,10 +90,18 @@ async fn reply_dropped_means_busy() {
     let to = b.local();
     let asking = tokio::spawn(async move { (ask(&a, &to, b"x").await, ask(&a, &to, b"y").await) });
     drop(soon(b.accept()).await.unwrap());
-    soon(b.accept()).await.unwrap().reply.send(Bytes::new()).await;
+    soon(b.accept())
+        .await
+        .unwrap()
+        .reply
+        .send(Bytes::new())
+        .await;
     let (refused, answered) = asking.await.unwrap();
     let refused = refused.unwrap_err();
-    assert_eq!((refused.failure(), refused), (Failure::Busy, QuicError::Busy));
+    assert_eq!(
+        (refused.failure(), refused),
+        (Failure::Busy, QuicError::Busy)
+    );
     let answered = answered.unwrap();
     assert_eq!((answered.frame, answered.reused), (Bytes::new(), true));
 }
@@ -98,7 +113,13 @@ async fn more_requests_than_may_wait_are_busy() {
         inbound_requests: 4,
         ..QuicLimits::default()
     };
-    let (a, b) = (node(1), bind(QuicConfig { limits, ..config(2) }));
+    let (a, b) = (
+        node(1),
+        bind(QuicConfig {
+            limits,
+            ..config(2)
+        }),
+    );
     let to = b.local();
     let asking: Vec<_> = (0..5u8)
         .map(|i| {
@@ -129,7 +150,10 @@ async fn more_requests_than_may_wait_are_busy() {
     );
 }
 
-async fn ask_and_answer(a: &kad_net::quic::QuicTransport, b: &kad_net::quic::QuicTransport) -> Bytes {
+async fn ask_and_answer(
+    a: &kad_net::quic::QuicTransport,
+    b: &kad_net::quic::QuicTransport,
+) -> Bytes {
     let to = b.local();
     let answering = async {
         let inbound = soon(b.accept()).await.unwrap();
@@ -205,7 +229,10 @@ async fn silent_streams_are_reaped() {
         stream_deadline: Duration::from_millis(100),
         ..QuicLimits::default()
     };
-    let a = bind(QuicConfig { limits, ..config(1) });
+    let a = bind(QuicConfig {
+        limits,
+        ..config(1)
+    });
     let connection = Plain::member(2).connect(&a).await;
     let mut open = Vec::new();
     for _ in 0..64 {

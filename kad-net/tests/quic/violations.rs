@@ -77,7 +77,9 @@ impl Victim {
     async fn carry(&self, plain: &Plain, id: u8) -> quinn::Connection {
         let address = kad_net::WireAddress::sockets(&self.node.local().address)[0];
         let name = format!("c{}", format!("{id:02x}").repeat(16));
-        soon(plain.0.connect(address, &name).unwrap()).await.unwrap()
+        soon(plain.0.connect(address, &name).unwrap())
+            .await
+            .unwrap()
     }
 }
 
@@ -115,7 +117,10 @@ async fn a_stream_with_an_incomplete_header_times_out() {
         stream_deadline: Duration::from_millis(100),
         ..QuicLimits::default()
     };
-    let node = bind(QuicConfig { limits, ..config(1) });
+    let node = bind(QuicConfig {
+        limits,
+        ..config(1)
+    });
     let peer = member(2).connect(&node).await;
     let mut open = Vec::new();
     for _ in 0..64 {
@@ -160,7 +165,10 @@ async fn the_carrier_of_an_unsolicited_connection_is_closed() {
         stream_deadline: Duration::from_millis(200),
         ..QuicLimits::default()
     };
-    let node = bind(QuicConfig { limits, ..config(1) });
+    let node = bind(QuicConfig {
+        limits,
+        ..config(1)
+    });
     let listener = node.listen(Protocol::new("test").unwrap()).unwrap();
     let victim = Victim { node, listener };
     let carrier = victim.carry(&member(2), 7).await;
@@ -176,7 +184,10 @@ async fn a_peer_that_does_not_answer_when_it_is_asked_for_a_connection_is_given_
         stream_deadline: Duration::from_millis(200),
         ..QuicLimits::default()
     };
-    let node = bind(QuicConfig { limits, ..config(1) });
+    let node = bind(QuicConfig {
+        limits,
+        ..config(1)
+    });
     let listener = node.listen(Protocol::new("test").unwrap()).unwrap();
     let victim = Victim { node, listener };
     let plain = member(2);
@@ -190,5 +201,8 @@ async fn a_peer_that_does_not_answer_when_it_is_asked_for_a_connection_is_given_
         .await
         .unwrap_err();
     assert!(refused.to_string().contains("did not answer"), "{refused}");
-    assert!(peer.close_reason().is_none(), "the path is as good as before");
+    assert!(
+        peer.close_reason().is_none(),
+        "the path is as good as before"
+    );
 }

@@ -112,6 +112,9 @@ fn damaged_messages_are_read_or_refused() {
             let request = sample(&request(), *seed);
             try_request(&hurt(codec().encode_request(NOW, false, &request).unwrap()));
             let (asked, response) = sample(&exchange(Family::Both), *seed);
-            try_answer(&hurt(codec().encode_response(NOW, &response).unwrap()), &asked);
+            try_answer(
+                &hurt(codec().encode_response(NOW, &response).unwrap()),
+                &asked,
+            );
         });
 }

@@ -26,8 +26,20 @@ fn socket() -> SocketAddr {
 
 /// Two encoded contacts, and the one of them that has a known socket.
 fn contacts() -> (Bytes, Vec<Contact<SocketAddr>>) {
-    let bytes = join(&[&[2], &[8; 32], &[1], UNKNOWN, &[9; 32], &[2], UNKNOWN, KNOWN]);
-    (bytes, vec![Contact::new(NodeId::from_bytes([9; 32]), socket())])
+    let bytes = join(&[
+        &[2],
+        &[8; 32],
+        &[1],
+        UNKNOWN,
+        &[9; 32],
+        &[2],
+        UNKNOWN,
+        KNOWN,
+    ]);
+    (
+        bytes,
+        vec![Contact::new(NodeId::from_bytes([9; 32]), socket())],
+    )
 }
 
 #[test]
@@ -47,7 +59,11 @@ fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
             let (found, next, closer) = (Vec::new(), None, closer.clone());
             assert_eq!(
                 codec().decode_response(NOW, frame, &asked),
-                Ok(Response::Values { found, next, closer })
+                Ok(Response::Values {
+                    found,
+                    next,
+                    closer
+                })
             );
         }
         let asked = Request::FindNode {
@@ -57,7 +73,10 @@ fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
         let (frame, peer_record) = (join(&[&[1, 0x82, 0], &bytes, &[1, 1, 3], &record]), None);
         assert_eq!(
             codec().decode_response(NOW, frame, &asked),
-            Ok(Response::Nodes { closer, peer_record })
+            Ok(Response::Nodes {
+                closer,
+                peer_record
+            })
         );
     }
 }
@@ -99,12 +118,16 @@ fn unknown_sockets_are_skipped_in_peer_records_announcements_and_nat_messages() 
         })
     ));
     let check = NatRequest::decode(&join(&[&[1, 0x22, 0], UNKNOWN, &[0; 18]]), Scope::Any);
-    assert_eq!(NatRefusal::of_error(&check.unwrap_err()), NatRefusal::Unsupported);
+    assert_eq!(
+        NatRefusal::of_error(&check.unwrap_err()),
+        NatRefusal::Unsupported
+    );
 }
 
 #[test]
 fn a_filter_of_an_unknown_kind_does_not_end_the_other_watches() {
-    let watch = Watch::decode(&join(&[&[1, 0x10, 0, 0, 2], &[99; 9], &[1], &[0; 8], &[0]])).unwrap();
+    let watch =
+        Watch::decode(&join(&[&[1, 0x10, 0, 0, 2], &[99; 9], &[1], &[0; 8], &[0]])).unwrap();
     assert_eq!(watch.filters, [Filter::new(Kind::Mutable, Key::default())]);
 }
 

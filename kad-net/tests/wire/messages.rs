@@ -3,14 +3,15 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use kad_core::raw::{
-    Difference, FindValue, Fingerprint, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES,
-    MAX_RECORDS, Offered, Prefix, Rejection, ReplicaClass, Request, Response, Segment, StoreEntry, Want,
+    Difference, FindValue, Fingerprint, Found, MAX_CLOSER, MAX_OFFER_HOLDERS,
+    MAX_PEER_RECORD_BYTES, MAX_RECORDS, Offered, Prefix, Rejection, ReplicaClass, Request,
+    Response, Segment, StoreEntry, Want,
 };
 use kad_core::record::MARK_MASK;
 use kad_core::summary::{MAX_COMPARED, MAX_MARKS};
 use kad_core::{
-    Announcement, Contact, Duration, Key, Keypair, Kind, MutableVersion, NodeId, Record, RecordError,
-    UnixTime, Verdict,
+    Announcement, Contact, Duration, Key, Keypair, Kind, MutableVersion, NodeId, Record,
+    RecordError, UnixTime, Verdict,
 };
 use proptest::array;
 use proptest::collection::vec;
@@ -44,7 +45,8 @@ pub(crate) fn key() -> impl Strategy<Value = Key> {
 }
 
 pub(crate) fn socket(family: Family) -> BoxedStrategy<SocketAddr> {
-    let v4 = (any::<[u8; 4]>(), any::<u16>()).prop_map(|(ip, port)| (Ipv4Addr::from(ip), port).into());
+    let v4 =
+        (any::<[u8; 4]>(), any::<u16>()).prop_map(|(ip, port)| (Ipv4Addr::from(ip), port).into());
     // A first byte of 0x20 keeps IPv4 in IPv6 clothes out, which comes back as IPv4.
     let v6 = (any::<[u8; 15]>(), any::<u16>()).prop_map(|(tail, port)| {
         let mut ip = [0x20; 16];
@@ -119,7 +121,11 @@ pub(crate) fn record(kind: Kind) -> BoxedStrategy<Record> {
 }
 
 fn kind() -> impl Strategy<Value = Kind> {
-    prop_oneof![Just(Kind::Immutable), Just(Kind::Mutable), Just(Kind::Provider)]
+    prop_oneof![
+        Just(Kind::Immutable),
+        Just(Kind::Mutable),
+        Just(Kind::Provider)
+    ]
 }
 
 fn want() -> impl Strategy<Value = Want> {
@@ -128,24 +134,26 @@ fn want() -> impl Strategy<Value = Want> {
 
 fn entries() -> impl Strategy<Value = Vec<StoreEntry>> {
     let entry =
-        (kind().prop_flat_map(record), option::of(any::<u64>())).prop_map(|(record, expected)| StoreEntry {
-            record: Ok(record),
-            expected,
+        (kind().prop_flat_map(record), option::of(any::<u64>())).prop_map(|(record, expected)| {
+            StoreEntry {
+                record: Ok(record),
+                expected,
+            }
         });
     let entry = entry.boxed();
     prop_oneof![9 => vec(entry.clone(), 0..5), 1 => vec(entry, MAX_RECORDS - 4..=MAX_RECORDS)]
 }
 
 fn find_value() -> impl Strategy<Value = FindValue> {
-    (key(), kind(), want(), any::<u64>(), option::of(id())).prop_map(|(key, kind, want, min_seq, after)| {
-        FindValue {
+    (key(), kind(), want(), any::<u64>(), option::of(id())).prop_map(
+        |(key, kind, want, min_seq, after)| FindValue {
             key,
             kind,
             min_seq,
             after,
             want,
-        }
-    })
+        },
+    )
 }
 
 fn segment() -> impl Strategy<Value = Segment> {
@@ -180,13 +188,16 @@ fn difference() -> impl Strategy<Value = Difference> {
 }
 
 fn offered() -> impl Strategy<Value = Offered> {
-    (key(), 0..=LONGEST.as_secs(), vec(id(), 0..=MAX_OFFER_HOLDERS)).prop_map(|(key, seconds, holders)| {
-        Offered {
+    (
+        key(),
+        0..=LONGEST.as_secs(),
+        vec(id(), 0..=MAX_OFFER_HOLDERS),
+    )
+        .prop_map(|(key, seconds, holders)| Offered {
             key,
             expiry: NOW + Duration::from_secs(seconds),
             holders,
-        }
-    })
+        })
 }
 
 pub(crate) fn request() -> impl Strategy<Value = Request> {
@@ -248,7 +259,8 @@ fn providers(key: Key) -> impl Strategy<Value = Vec<Found>> {
                 expiry: NOW + life,
                 payload: Some(&payload),
             };
-            Record::provider(&keypair(seed), &announcement, &rules(), NOW).expect("within the rules")
+            Record::provider(&keypair(seed), &announcement, &rules(), NOW)
+                .expect("within the rules")
         };
         announced
             .into_iter()
@@ -265,10 +277,15 @@ fn found(kind: Kind) -> BoxedStrategy<(FindValue, Vec<Found>)> {
         after: None,
         want,
     };
-    let digest = (any::<u64>(), any::<[u8; 32]>()).prop_map(|(seq, digest)| Found::Digest { seq, digest });
-    let most = if kind == Kind::Provider { MAX_RECORDS } else { 1 };
-    let digests =
-        (key(), vec(digest, 0..=most)).prop_map(move |(key, found)| (asked(key, Want::Digest, 0), found));
+    let digest =
+        (any::<u64>(), any::<[u8; 32]>()).prop_map(|(seq, digest)| Found::Digest { seq, digest });
+    let most = if kind == Kind::Provider {
+        MAX_RECORDS
+    } else {
+        1
+    };
+    let digests = (key(), vec(digest, 0..=most))
+        .prop_map(move |(key, found)| (asked(key, Want::Digest, 0), found));
     let records = match kind {
         Kind::Provider => (key(), option::of(id()))
             .prop_flat_map(|(key, after)| (Just(key), Just(after), providers(key)))
@@ -326,65 +343,98 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
             target,
             peer_record: peer_record.is_some(),
         };
-        (asked, Response::Nodes { closer, peer_record })
-    });
-    let values = (kind().prop_flat_map(found), option::of(id()), contacts(family)).prop_map(
-        |((asked, found), next, closer)| {
-            // The next page comes after this one.
-            let last = found.last().and_then(|found| page_key(&asked, found));
-            let next =
-                next.filter(|&next| asked.after != Some(next) && Some(asked.page_position(next)) >= last);
-            (
-                Request::FindValue(asked),
-                Response::Values { found, next, closer },
-            )
-        },
-    );
-    // What was stored does not matter to the answer, only how much.
-    let stored = (vec(verdict(), 0..=MAX_RECORDS), contacts(family)).prop_map(|(verdicts, closer)| {
-        let record = Record::immutable(b"", NOW + LONGEST, &rules(), NOW);
-        let entry = StoreEntry {
-            record,
-            expected: None,
-        };
-        let entries = vec![entry; verdicts.len()];
-        let offered = Offered {
-            key: Key::default(),
-            expiry: NOW,
-            holders: Vec::new(),
-        };
-        // Both are answered alike.
-        let asked = match verdicts.len() % 2 {
-            0 => Request::Store { entries },
-            _ => Request::Offer {
-                entries: vec![offered; verdicts.len()],
-            },
-        };
-        (asked, Response::Stored { verdicts, closer })
-    });
-    let compared = vec((segment(), fingerprint(), difference()), 0..=MAX_COMPARED).prop_map(|parts| {
-        let asked = parts.iter().map(|&(segment, sum, _)| (segment, sum)).collect();
-        let differences = parts.into_iter().map(|(.., difference)| difference).collect();
         (
-            Request::Compare { parts: asked },
-            Response::Compared { differences },
+            asked,
+            Response::Nodes {
+                closer,
+                peer_record,
+            },
         )
     });
+    let values = (
+        kind().prop_flat_map(found),
+        option::of(id()),
+        contacts(family),
+    )
+        .prop_map(|((asked, found), next, closer)| {
+            // The next page comes after this one.
+            let last = found.last().and_then(|found| page_key(&asked, found));
+            let next = next.filter(|&next| {
+                asked.after != Some(next) && Some(asked.page_position(next)) >= last
+            });
+            (
+                Request::FindValue(asked),
+                Response::Values {
+                    found,
+                    next,
+                    closer,
+                },
+            )
+        });
+    // What was stored does not matter to the answer, only how much.
+    let stored =
+        (vec(verdict(), 0..=MAX_RECORDS), contacts(family)).prop_map(|(verdicts, closer)| {
+            let record = Record::immutable(b"", NOW + LONGEST, &rules(), NOW);
+            let entry = StoreEntry {
+                record,
+                expected: None,
+            };
+            let entries = vec![entry; verdicts.len()];
+            let offered = Offered {
+                key: Key::default(),
+                expiry: NOW,
+                holders: Vec::new(),
+            };
+            // Both are answered alike.
+            let asked = match verdicts.len() % 2 {
+                0 => Request::Store { entries },
+                _ => Request::Offer {
+                    entries: vec![offered; verdicts.len()],
+                },
+            };
+            (asked, Response::Stored { verdicts, closer })
+        });
+    let compared =
+        vec((segment(), fingerprint(), difference()), 0..=MAX_COMPARED).prop_map(|parts| {
+            let asked = parts
+                .iter()
+                .map(|&(segment, sum, _)| (segment, sum))
+                .collect();
+            let differences = parts
+                .into_iter()
+                .map(|(.., difference)| difference)
+                .collect();
+            (
+                Request::Compare { parts: asked },
+                Response::Compared { differences },
+            )
+        });
     let fetched = vec(vec(any::<u8>(), 0..200), 0..=MAX_RECORDS).prop_map(|values| {
-        let record = |value: &Vec<u8>| Record::immutable(value, NOW + LONGEST, &rules(), NOW).unwrap();
+        let record =
+            |value: &Vec<u8>| Record::immutable(value, NOW + LONGEST, &rules(), NOW).unwrap();
         let records: Vec<_> = values.iter().map(record).collect();
-        let marks = records.iter().map(|record| record.as_raw().mark()).collect();
+        let marks = records
+            .iter()
+            .map(|record| record.as_raw().mark())
+            .collect();
         let segment = Prefix::ALL.into();
-        (Request::Fetch { segment, marks }, Response::Fetched { records })
+        (
+            Request::Fetch { segment, marks },
+            Response::Fetched { records },
+        )
     });
-    let space =
-        (proptest::option::of(id()), any::<u64>(), any::<u8>()).prop_map(|(id, free, storing_nodes)| {
+    let space = (proptest::option::of(id()), any::<u64>(), any::<u8>()).prop_map(
+        |(id, free, storing_nodes)| {
             let asked = id.map_or(Request::Space, |id| Request::Forget { id });
             (
                 asked,
-                Response::Space(kad_core::raw::Space { free, storing_nodes }),
+                Response::Space(kad_core::raw::Space {
+                    free,
+                    storing_nodes,
+                }),
             )
-        });
+        },
+    );
     let rejection = prop_oneof![
         Just(Rejection::Unsupported),
         Just(Rejection::Busy),
@@ -392,7 +442,8 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
         Just(Rejection::ClientMode),
         Just(Rejection::StoresNothing),
     ];
-    let rejected = (request(), rejection).prop_map(|(asked, reason)| (asked, Response::Rejected(reason)));
+    let rejected =
+        (request(), rejection).prop_map(|(asked, reason)| (asked, Response::Rejected(reason)));
     let exchange = any_variant! {
         (_, Response::Pong { .. }) => pong,
         (_, Response::Nodes { .. }) => nodes,

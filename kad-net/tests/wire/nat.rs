@@ -10,7 +10,9 @@ use kad_net::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
 use kad_net::nat::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES};
 use kad_net::nat::observation::NatMapping;
 use kad_net::nat::relay::{CircuitId, RelayConfig};
-use kad_net::wire::nat::{CircuitLimits, LONGEST_WAIT, MAX_NAT_FRAME, NatRefusal, NatRequest, NatResponse};
+use kad_net::wire::nat::{
+    CircuitLimits, LONGEST_WAIT, MAX_NAT_FRAME, NatRefusal, NatRequest, NatResponse,
+};
 use kad_net::wire::{DecodeError, MAX_EXTENSION_BYTES, Scope};
 use proptest::prelude::*;
 
@@ -117,7 +119,10 @@ fn every_reason_to_refuse_a_frame_has_a_name() {
     let read = |frame: &[u8]| NatRequest::decode(&Bytes::copy_from_slice(frame), Scope::Any);
     assert_eq!(read(&[1, 0x21]), Err(DecodeError::Truncated));
     assert_eq!(read(&[2, 0x21, 0, 0]), Err(DecodeError::UnknownVersion(2)));
-    assert_eq!(read(&[1, 0x21, 0x10, 0]), Err(DecodeError::UnknownFlags(0x10)));
+    assert_eq!(
+        read(&[1, 0x21, 0x10, 0]),
+        Err(DecodeError::UnknownFlags(0x10))
+    );
     // Kinds of other streams are none here, and the other way round.
     for kind in [0x00, 0x01, 0x06, 0x20, 0x2d, 0x81, 0xa1, 0xff] {
         assert_eq!(read(&[1, kind, 0, 0]), Err(DecodeError::UnknownKind(kind)));
@@ -134,8 +139,13 @@ fn every_reason_to_refuse_a_frame_has_a_name() {
     .concat();
     assert_eq!(read(&padding), Err(DecodeError::Truncated));
 
-    let answer =
-        |frame: &[u8]| NatResponse::decode(&Bytes::copy_from_slice(frame), &NatRequest::Hello, Scope::Any);
+    let answer = |frame: &[u8]| {
+        NatResponse::decode(
+            &Bytes::copy_from_slice(frame),
+            &NatRequest::Hello,
+            Scope::Any,
+        )
+    };
     let hello = |is_server, relays| [1, 0xa1, 0, 0, 1, 2, 3, 4, 9, is_server, relays, 0];
     assert!(answer(&hello(1, 0)).is_ok());
     assert_eq!(answer(&hello(2, 0)), Err(DecodeError::Body));
@@ -178,7 +188,11 @@ fn candidates_outside_of_the_scope_are_left_out() {
     let far = candidate("8.8.8.8:4000", CandidateKind::Observed);
     let asked = NatRequest::Candidates {
         mapping: NatMapping::Unknown,
-        candidates: vec![lan, candidate("10.0.0.1:4000", CandidateKind::Observed), far],
+        candidates: vec![
+            lan,
+            candidate("10.0.0.1:4000", CandidateKind::Observed),
+            far,
+        ],
     };
     let read = NatRequest::decode(&asked.encode().unwrap(), Scope::Global);
     let NatRequest::Candidates { candidates, .. } = read.unwrap() else {
@@ -214,7 +228,12 @@ fn what_the_document_prints_is_what_the_codec_writes_and_reads() {
         .collect();
     let printed = printed("nat-vectors");
     let written: BTreeMap<_, _> = written.into_iter().collect();
-    assert_eq!(printed, written, "the vectors should be:\n{}", block.join("\n"));
+    assert_eq!(
+        printed,
+        written,
+        "the vectors should be:\n{}",
+        block.join("\n")
+    );
 
     let frame = |name: &str| Bytes::from(unhex(&printed[name]));
     for (name, request) in requests() {
@@ -290,7 +309,10 @@ fn requests() -> Vec<(&'static str, NatRequest)> {
 
 /// Each answer of the document, and the request that it answers.
 fn answers() -> Vec<(&'static str, NatRequest, NatResponse)> {
-    let (circuit, limits) = (circuit_of_document(), CircuitLimits::of(&RelayConfig::default()));
+    let (circuit, limits) = (
+        circuit_of_document(),
+        CircuitLimits::of(&RelayConfig::default()),
+    );
     let hello = NatResponse::Hello {
         observed: observed(),
         is_server: true,
@@ -311,7 +333,9 @@ fn answers() -> Vec<(&'static str, NatRequest, NatResponse)> {
         lifetime: Duration::from_secs(3600),
         limits,
     };
-    let sync_request = NatResponse::Sync { wait: Duration::ZERO };
+    let sync_request = NatResponse::Sync {
+        wait: Duration::ZERO,
+    };
     let candidates = NatResponse::Candidates {
         mapping: NatMapping::EndpointDependent,
         candidates: Vec::new(),
@@ -334,7 +358,9 @@ fn answers() -> Vec<(&'static str, NatRequest, NatResponse)> {
         (
             "refresh, answered",
             NatRequest::Refresh,
-            NatResponse::Refreshed { observed: observed() },
+            NatResponse::Refreshed {
+                observed: observed(),
+            },
         ),
         ("open, granted", NatRequest::Open { to: id_of(2) }, opened),
         (

@@ -49,8 +49,9 @@ pub(crate) fn candidates() -> impl Strategy<Value = Vec<Candidate>> {
         Just(CandidateKind::Mapped),
         Just(CandidateKind::Observed)
     ];
-    let sane =
-        socket(Family::Both).prop_filter("one that can be sent to", |socket| Scope::Any.admits(*socket));
+    let sane = socket(Family::Both).prop_filter("one that can be sent to", |socket| {
+        Scope::Any.admits(*socket)
+    });
     let candidate = (kind, sane).prop_map(|(kind, address)| Candidate { address, kind });
     vec(candidate, 0..=MAX_CANDIDATES)
 }
@@ -114,7 +115,16 @@ pub(crate) fn exchange() -> impl Strategy<Value = (NatRequest, NatResponse)> {
     (request(), parts).prop_map(
         |(
             asked,
-            (observed, flags, circuit, hosts, limits, (seconds, wait), (mapping, candidates), refusal),
+            (
+                observed,
+                flags,
+                circuit,
+                hosts,
+                limits,
+                (seconds, wait),
+                (mapping, candidates),
+                refusal,
+            ),
         )| {
             let answer = match asked {
                 _ if flags[2] => NatResponse::Refused(REFUSALS[refusal]),
@@ -136,7 +146,10 @@ pub(crate) fn exchange() -> impl Strategy<Value = (NatRequest, NatResponse)> {
                     limits,
                 },
                 NatRequest::SyncRequest { .. } => NatResponse::Sync { wait },
-                NatRequest::Candidates { .. } => NatResponse::Candidates { mapping, candidates },
+                NatRequest::Candidates { .. } => NatResponse::Candidates {
+                    mapping,
+                    candidates,
+                },
                 NatRequest::Check { .. }
                 | NatRequest::DialBack { .. }
                 | NatRequest::Release

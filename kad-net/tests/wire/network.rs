@@ -6,7 +6,9 @@ use std::net::SocketAddr;
 use kad_core::{Address, NetworkId, Parameters, Rules, UnixTime};
 use kad_net::WireAddress;
 use kad_net::wire::body::{BodyReader, BodyWriter};
-use kad_net::wire::{Codec, DecodeError, EncodeAddress, EncodeError, Scope, read_sockets, write_sockets};
+use kad_net::wire::{
+    Codec, DecodeError, EncodeAddress, EncodeError, Scope, read_sockets, write_sockets,
+};
 
 /// When all of this happens.
 pub(crate) const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);

@@ -4,7 +4,9 @@
 //! each message here, from the words of `docs/protocol.md` and not from the codec's own types.
 
 use bytes::Bytes;
-use kad_core::raw::{Difference, FindValue, Fingerprint, Found, Rejection, Request, Response, Segment, Want};
+use kad_core::raw::{
+    Difference, FindValue, Fingerprint, Found, Rejection, Request, Response, Segment, Want,
+};
 use kad_core::{Contact, Kind, Record, RecordError, Verdict};
 use proptest::prelude::*;
 use wincode::config::Configuration;
@@ -34,13 +36,17 @@ macro_rules! oracle {
         let (frame, value): (&Bytes, $ty) = ($frame, $value);
         let written = wincode::config::serialize(&value, config).expect("wincode writes");
         prop_assert_eq!(&frame[3..], &written, "written");
-        let read: $ty = wincode::config::deserialize_exact(&frame[3..], config).expect("wincode reads");
+        let read: $ty =
+            wincode::config::deserialize_exact(&frame[3..], config).expect("wincode reads");
         prop_assert_eq!(read, value, "read");
     }};
 }
 
 /// The contacts of a message whose sockets are all of one family.
-fn contacts<S>(closer: &[Contact<Sockets>], socket: impl Fn(&std::net::SocketAddr) -> S) -> Contacts<S> {
+fn contacts<S>(
+    closer: &[Contact<Sockets>],
+    socket: impl Fn(&std::net::SocketAddr) -> S,
+) -> Contacts<S> {
     let contact = |contact: &Contact<Sockets>| {
         (
             contact.id.to_bytes(),
@@ -95,7 +101,11 @@ fn segment(Segment { prefix, replicas }: Segment) -> WireSegment {
 /// Its hash has no fixed length.
 fn fingerprint(fingerprint: Fingerprint) -> Vec<u8> {
     let length = [0, 12, 32][fingerprint.count.min(2) as usize];
-    [&written!(&fingerprint.count)[..], &fingerprint.hash[..length]].concat()
+    [
+        &written!(&fingerprint.count)[..],
+        &fingerprint.hash[..length],
+    ]
+    .concat()
 }
 
 fn big_endian(marks: &[u128]) -> Vec<[u8; 12]> {

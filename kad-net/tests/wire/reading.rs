@@ -1,7 +1,9 @@
 //! Frames from anywhere, and what must hold for each that can be read. The fuzzer includes this file.
 
 use bytes::Bytes;
-use kad_core::raw::{Difference, FindValue, Fingerprint, Found, Prefix, Request, Response, StoreEntry, Want};
+use kad_core::raw::{
+    Difference, FindValue, Fingerprint, Found, Prefix, Request, Response, StoreEntry, Want,
+};
 use kad_core::{Contact, Key, Kind, Record, Verdict};
 use kad_net::wire::Scope;
 use kad_net::wire::nat::{NatRequest, NatResponse};
@@ -40,7 +42,8 @@ pub(crate) fn try_answer(frame: &Bytes, asked: &Request) -> Option<Response<Sock
         Response::Pong { .. } | Response::Space(_) | Response::Rejected(_) => 0,
         Response::Nodes { closer, .. } => closer.capacity() * size_of::<Contact<Sockets>>(),
         Response::Values { found, closer, .. } => {
-            found.capacity() * size_of::<Found>() + closer.capacity() * size_of::<Contact<Sockets>>()
+            found.capacity() * size_of::<Found>()
+                + closer.capacity() * size_of::<Contact<Sockets>>()
         }
         Response::Compared { differences } => {
             let marks = differences.iter().map(|difference| match difference {
@@ -51,7 +54,8 @@ pub(crate) fn try_answer(frame: &Bytes, asked: &Request) -> Option<Response<Sock
         }
         Response::Fetched { records } => records.capacity() * size_of::<Record>(),
         Response::Stored { verdicts, closer } => {
-            verdicts.capacity() * size_of::<Verdict>() + closer.capacity() * size_of::<Contact<Sockets>>()
+            verdicts.capacity() * size_of::<Verdict>()
+                + closer.capacity() * size_of::<Contact<Sockets>>()
         }
     };
     assert!(
@@ -60,7 +64,10 @@ pub(crate) fn try_answer(frame: &Bytes, asked: &Request) -> Option<Response<Sock
         frame.len()
     );
     let again = codec().encode_response(NOW, &response).unwrap();
-    assert_eq!(codec().decode_response(NOW, again, asked).as_ref(), Ok(&response));
+    assert_eq!(
+        codec().decode_response(NOW, again, asked).as_ref(),
+        Ok(&response)
+    );
     Some(response)
 }
 
@@ -68,7 +75,10 @@ pub(crate) fn try_answer(frame: &Bytes, asked: &Request) -> Option<Response<Sock
 pub(crate) fn try_nat_request(frame: &Bytes) -> Option<NatRequest> {
     let request = NatRequest::decode(frame, Scope::Any).ok()?;
     let again = request.encode().unwrap();
-    assert_eq!(NatRequest::decode(&again, Scope::Any).as_ref(), Ok(&request));
+    assert_eq!(
+        NatRequest::decode(&again, Scope::Any).as_ref(),
+        Ok(&request)
+    );
     Some(request)
 }
 
@@ -104,8 +114,12 @@ pub(crate) fn questions() -> [Request; 10] {
         },
         Request::FindValue(find),
         Request::FindValue(digests),
-        Request::Store { entries: Vec::new() },
-        Request::Offer { entries: Vec::new() },
+        Request::Store {
+            entries: Vec::new(),
+        },
+        Request::Offer {
+            entries: Vec::new(),
+        },
         Request::Compare {
             parts: vec![(Prefix::ALL.into(), Fingerprint::default())],
         },

@@ -34,7 +34,11 @@ fn find(record: &Record) -> FindValue {
 
 fn values(found: Vec<Found>, next: Option<NodeId>) -> Response<Sockets> {
     let closer = Vec::new();
-    Response::Values { found, next, closer }
+    Response::Values {
+        found,
+        next,
+        closer,
+    }
 }
 
 /// What a node that asked says to an answer encoded with the rules of another network, at another time.

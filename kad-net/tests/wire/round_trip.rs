@@ -1,6 +1,8 @@
 //! What is encoded is decoded again, and stays within a frame.
 
-use kad_core::raw::{Found, MAX_CLOSER, MAX_RECORD, MAX_RECORDS, MAX_VALUE, Request, Response, StoreEntry};
+use kad_core::raw::{
+    Found, MAX_CLOSER, MAX_RECORD, MAX_RECORDS, MAX_VALUE, Request, Response, StoreEntry,
+};
 use kad_core::{Contact, Kind, NodeId, Record, Verdict};
 use kad_net::MAX_FRAME;
 use kad_net::wire::{Codec, EncodeError, IncomingRequest, Scope};
@@ -32,7 +34,9 @@ fn largest_record() -> Record {
 }
 
 fn widest_contacts(count: usize) -> Vec<Contact<Sockets>> {
-    let socket = "[2fff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535".parse().unwrap();
+    let socket = "[2fff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535"
+        .parse()
+        .unwrap();
     let contact = Contact::new(NodeId::from_bytes([0xff; 32]), Sockets(vec![socket; 4]));
     vec![contact; count]
 }
@@ -143,7 +147,12 @@ fn an_immutable_record_loses_the_time_that_passes() {
     let Request::Store { entries } = codec().decode_request(ahead, frame).unwrap().request else {
         panic!("a STORE");
     };
-    let left = entries[0].record.as_ref().unwrap().expiry().secs_since(ahead);
+    let left = entries[0]
+        .record
+        .as_ref()
+        .unwrap()
+        .expiry()
+        .secs_since(ahead);
     assert_eq!(left, LONGEST.as_secs() - 3600);
 }
 
@@ -164,7 +173,9 @@ fn a_record_that_has_just_ended_is_left_out_of_an_answer() {
     };
     let ended = NOW + LONGEST;
     let frame = codec().encode_response(ended, &values).unwrap();
-    let Ok(Response::<Sockets>::Values { found, .. }) = codec().decode_response(ended, frame, &asked) else {
+    let Ok(Response::<Sockets>::Values { found, .. }) =
+        codec().decode_response(ended, frame, &asked)
+    else {
         panic!("values");
     };
     assert_eq!(found, []);
@@ -172,8 +183,10 @@ fn a_record_that_has_just_ended_is_left_out_of_an_answer() {
 
 #[test]
 fn contacts_outside_of_the_scope_are_dropped_and_counted() {
-    let address = |sockets: &[&str]| Sockets(sockets.iter().map(|text| text.parse().unwrap()).collect());
-    let contact = |byte: u8, sockets: &[&str]| Contact::new(NodeId::from_bytes([byte; 32]), address(sockets));
+    let address =
+        |sockets: &[&str]| Sockets(sockets.iter().map(|text| text.parse().unwrap()).collect());
+    let contact =
+        |byte: u8, sockets: &[&str]| Contact::new(NodeId::from_bytes([byte; 32]), address(sockets));
     let closer = vec![
         contact(1, &["192.168.0.1:4000", "8.8.8.8:4000"]),
         contact(2, &["10.0.0.1:4000", "[::1]:4000"]),
@@ -195,7 +208,10 @@ fn contacts_outside_of_the_scope_are_dropped_and_counted() {
     };
     let global = Codec::new(rules(), Scope::Global);
     let expected = Response::Nodes {
-        closer: vec![contact(1, &["8.8.8.8:4000"]), contact(4, &["[2001:db8::1]:4000"])],
+        closer: vec![
+            contact(1, &["8.8.8.8:4000"]),
+            contact(4, &["[2001:db8::1]:4000"]),
+        ],
         peer_record: None,
     };
     let clone = global.clone();
@@ -216,5 +232,8 @@ fn a_request_carries_the_external_address_of_its_sender_beside_other_extensions(
     };
     let frame = codec.encode_request(NOW, false, &request).unwrap();
     let decoded = codec.decode_request(NOW, frame).unwrap();
-    assert_eq!((decoded.external_address, decoded.request), (address, request));
+    assert_eq!(
+        (decoded.external_address, decoded.request),
+        (address, request)
+    );
 }

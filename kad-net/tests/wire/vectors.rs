@@ -5,13 +5,13 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use kad_core::raw::{
-    Difference, FindValue, Fingerprint, Found, Offered, Prefix, Rejection, Request, Response, Space,
-    StoreEntry, Want,
+    Difference, FindValue, Fingerprint, Found, Offered, Prefix, Rejection, Request, Response,
+    Space, StoreEntry, Want,
 };
 use kad_core::record::{Content, immutable_key, mutable_key};
 use kad_core::{
-    Announcement, Contact, Duration, Key, Kind, MutableVersion, NetworkId, NodeId, Parameters, Record,
-    RecordError, UnixTime, Verdict,
+    Announcement, Contact, Duration, Key, Kind, MutableVersion, NetworkId, NodeId, Parameters,
+    Record, RecordError, UnixTime, Verdict,
 };
 
 use kad_net::nat::candidates::{Candidate, CandidateKind};
@@ -32,7 +32,10 @@ pub(crate) fn unhex(text: &str) -> Vec<u8> {
         .chars()
         .map(|digit| digit.to_digit(16).expect("hexadecimal") as u8)
         .collect();
-    digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
+    digits
+        .chunks(2)
+        .map(|pair| pair[0] << 4 | pair[1])
+        .collect()
 }
 
 /// The lines `name = hex` of all blocks with this mark; a line that is indented continues the one before.
@@ -218,7 +221,11 @@ fn requests() -> Vec<(&'static str, bool, Request)> {
             false,
             Request::FindValue(find(&immutable())),
         ),
-        ("find_value, mutable digest", false, Request::FindValue(newer)),
+        (
+            "find_value, mutable digest",
+            false,
+            Request::FindValue(newer),
+        ),
         ("find_value, providers", false, Request::FindValue(page)),
         ("store", false, Request::Store { entries }),
         ("offer", false, offer()),
@@ -257,7 +264,11 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         observed: contact(1, &[socket]).address,
         version: version.map(Into::into),
     };
-    let values = |found, next, closer| Response::Values { found, next, closer };
+    let values = |found, next, closer| Response::Values {
+        found,
+        next,
+        closer,
+    };
     let target = immutable_key(Content::PLAIN, b"hello");
     let store = |count| Request::Store {
         entries: vec![entry(immutable(), None); count],
@@ -434,7 +445,10 @@ fn names() -> Vec<(String, String)> {
             "key of node id 1 and salt blog",
             mutable_key(keypair(1).node_id(), b"blog"),
         ),
-        ("value of a peer record".to_owned(), hex(&peer_record_value())),
+        (
+            "value of a peer record".to_owned(),
+            hex(&peer_record_value()),
+        ),
         (
             "fingerprint of 100 values".to_owned(),
             hex(&fingerprint(&numbers()).hash),
@@ -478,7 +492,11 @@ fn what_the_document_prints_is_what_the_codec_writes() {
         writeln!(block, "{name} = {value}").expect("a string takes everything");
     }
     let written: BTreeMap<_, _> = written.into_iter().collect();
-    assert_eq!(printed("vectors"), written, "the vectors should be:\n{block}");
+    assert_eq!(
+        printed("vectors"),
+        written,
+        "the vectors should be:\n{block}"
+    );
 }
 
 #[test]
@@ -508,8 +526,14 @@ fn the_limits_of_the_document_are_those_of_the_code() {
     let text = std::fs::read_to_string(path).expect("docs/protocol.md");
     for (limit, value) in [
         ("frame", format!("{} bytes", kad_net::MAX_FRAME)),
-        ("contacts in a message", kad_core::raw::MAX_CLOSER.to_string()),
-        ("sockets in an address", kad_net::wire::MAX_SOCKETS.to_string()),
+        (
+            "contacts in a message",
+            kad_core::raw::MAX_CLOSER.to_string(),
+        ),
+        (
+            "sockets in an address",
+            kad_net::wire::MAX_SOCKETS.to_string(),
+        ),
         (
             "records or verdicts in a message",
             kad_core::raw::MAX_RECORDS.to_string(),

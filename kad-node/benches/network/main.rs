@@ -95,13 +95,17 @@ struct Report {
 
 impl Report {
     fn add(&mut self, name: impl Into<String>, figure: f64) {
-        self.figures.push((name.into(), (figure * 100.0).round() / 100.0));
+        self.figures
+            .push((name.into(), (figure * 100.0).round() / 100.0));
     }
 
     /// Counts the failures of some operations.
     fn check(&mut self, name: &str, summary: &Summary) {
         if summary.failed > 0 {
-            eprintln!("error: {} of {} {name} failed", summary.failed, summary.count);
+            eprintln!(
+                "error: {} of {} {name} failed",
+                summary.failed, summary.count
+            );
         }
         self.failed += summary.failed;
     }
@@ -116,7 +120,10 @@ impl Report {
         self.check(&format!("{name}s"), summary);
         let (count, cost) = (summary.count as f64, &summary.cost);
         self.add(format!("requests_per_{name}"), cost.requests as f64 / count);
-        self.add(format!("handshakes_per_{name}"), cost.handshakes as f64 / count);
+        self.add(
+            format!("handshakes_per_{name}"),
+            cost.handshakes as f64 / count,
+        );
         self.add(format!("cpu_ms_per_{name}"), millis(cost.cpu) / count);
     }
 
@@ -160,7 +167,11 @@ async fn churn(args: &Args, report: &mut Report) -> Measured {
         has_databases: true,
         ..args.setup()
     };
-    let (ops, concurrency, options) = (args.ops(300), args.concurrency.into(), PutOptions::default());
+    let (ops, concurrency, options) = (
+        args.ops(300),
+        args.concurrency.into(),
+        PutOptions::default(),
+    );
     let mut network = Network::start(setup).await?;
     report.check("joins", &network.join(args.nodes(25) - 1, 8).await);
     report.add_latencies("lookup", "", &network.lookups(0..ops, 1).await);
@@ -213,10 +224,14 @@ async fn pool(args: &Args, report: &mut Report) -> Measured {
     }
     report.add("handshakes_per_join", handshakes as f64 / joins as f64);
     report.add("max_handshakes_per_join", most);
-    let per_handshake = |summary: &Summary| millis(summary.cost.cpu) / summary.cost.handshakes.max(1) as f64;
+    let per_handshake =
+        |summary: &Summary| millis(summary.cost.cpu) / summary.cost.handshakes.max(1) as f64;
     let lookups = network.lookups(0..ops, 1).await;
     report.add_costs("lookup", &lookups);
-    report.add("message_bytes_per_lookup", lookups.cost.bytes as f64 / ops as f64);
+    report.add(
+        "message_bytes_per_lookup",
+        lookups.cost.bytes as f64 / ops as f64,
+    );
     report.add("cpu_ms_per_handshake", per_handshake(&lookups));
     let pings = network.pings(0..10 * ops).await;
     report.check("PINGs", &pings);

@@ -73,7 +73,8 @@ impl Network {
         let mut builder = Node::builder().network("bench").listen(listen);
         if self.setup.has_databases {
             let path = self.directory.path().join(format!("{number}.redb"));
-            builder = builder.store(RedbBackend::open(path, &RedbConfig::default()).expect("a new database"));
+            builder = builder
+                .store(RedbBackend::open(path, &RedbConfig::default()).expect("a new database"));
         }
         match self.setup.connections {
             Some(connections) => builder.quic_limits(QuicLimits {
@@ -86,7 +87,10 @@ impl Network {
 
     /// Starts further nodes. A node whose first attempt to join fails stays in the network, and tries again.
     pub(crate) async fn join(&mut self, count: usize, concurrency: usize) -> Summary {
-        let (first, before) = (self.nodes[0].local().address.sockets()[0], self.cost().await);
+        let (first, before) = (
+            self.nodes[0].local().address.sockets()[0],
+            self.cost().await,
+        );
         let joins = (self.nodes.len()..self.nodes.len() + count).map(|number| {
             let builder = self.builder(number).bootstrap(first);
             async move {
@@ -220,7 +224,10 @@ impl Network {
         let percentile = |percent: usize| outcomes[(count * percent).div_ceil(100) - 1].0;
         Summary {
             count,
-            failed: outcomes.iter().filter(|(_, is_correct)| !is_correct).count(),
+            failed: outcomes
+                .iter()
+                .filter(|(_, is_correct)| !is_correct)
+                .count(),
             p50: percentile(50),
             p99: percentile(99),
             elapsed,

@@ -50,7 +50,10 @@ impl Hosts {
         let host = authority.as_ref().map_or("", Authority::host);
         let is_accepted = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
             Ok(address) => address.is_loopback() || !self.is_loopback,
-            Err(_) => self.names.iter().any(|name| name.eq_ignore_ascii_case(host)),
+            Err(_) => self
+                .names
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(host)),
         };
         is_accepted.then_some(()).ok_or_else(|| {
             Problem::new(Code::Forbidden, "the Host header does not name this node")
@@ -89,15 +92,22 @@ impl Access {
     }
 
     fn check(&self, request: &Request, sessions: &Tickets<()>) -> Result<(), Problem> {
-        let is_reading = request.method().is_safe() || request.uri().path().starts_with("/v1/links/");
+        let is_reading =
+            request.method().is_safe() || request.uri().path().starts_with("/v1/links/");
         match bearer(request.headers()).map(|token| (token, Some(blake3::hash(token.as_bytes())))) {
             Some((token, hash)) if hash == self.token || sessions.contains(token) => Ok(()),
             Some((_, hash)) if hash == self.read_token => match is_reading {
                 true => Ok(()),
-                false => Err(Problem::new(Code::Forbidden, "this token allows only reading")),
+                false => Err(Problem::new(
+                    Code::Forbidden,
+                    "this token allows only reading",
+                )),
             },
-            _ => Err(Problem::new(Code::Unauthorized, "the token is missing or wrong")
-                .with_hint("send 'Authorization: Bearer TOKEN'; 'kad-node token' prints the token")),
+            _ => Err(
+                Problem::new(Code::Unauthorized, "the token is missing or wrong").with_hint(
+                    "send 'Authorization: Bearer TOKEN'; 'kad-node token' prints the token",
+                ),
+            ),
         }
     }
 }
@@ -119,7 +129,8 @@ pub(super) async fn check_token(
 
 pub(super) async fn check_origin(request: Request, next: Next) -> Result<Response, Problem> {
     if let Some(origin) = header(request.headers(), ORIGIN)
-        && origin.split_once("://").map(|(_, authority)| authority) != header(request.headers(), HOST)
+        && origin.split_once("://").map(|(_, authority)| authority)
+            != header(request.headers(), HOST)
     {
         return Err(Problem::new(
             Code::Forbidden,

@@ -69,13 +69,18 @@ impl Location {
     }
 
     /// Opens the whole file.
-    pub(super) async fn open(&self, api: &Api, key: Key, headers: &HeaderMap) -> Result<Content, Problem> {
-        let (reference, cache_control): (Reference, _) = match (header(headers, SECRET_HEADER), &self.target)
-        {
-            (Some(secret), _) => (parse("Kad-Secret", &format!("{key}#{secret}"))?, "no-store"),
-            (None, Target::Name(_)) => (key.into(), "no-cache"),
-            (None, Target::Key(_)) => (key.into(), "max-age=31536000, immutable"),
-        };
+    pub(super) async fn open(
+        &self,
+        api: &Api,
+        key: Key,
+        headers: &HeaderMap,
+    ) -> Result<Content, Problem> {
+        let (reference, cache_control): (Reference, _) =
+            match (header(headers, SECRET_HEADER), &self.target) {
+                (Some(secret), _) => (parse("Kad-Secret", &format!("{key}#{secret}"))?, "no-store"),
+                (None, Target::Name(_)) => (key.into(), "no-cache"),
+                (None, Target::Key(_)) => (key.into(), "max-age=31536000, immutable"),
+            };
         Ok(Content {
             file: api.node.files().open(reference).await?,
             entry: None,
@@ -145,7 +150,9 @@ impl Content {
             let range = match requested_range(&request.headers, &etag, size) {
                 Ok(range) => range,
                 Err(problem) => {
-                    return Ok(([(CONTENT_RANGE, format!("bytes */{size}"))], problem).into_response());
+                    return Ok(
+                        ([(CONTENT_RANGE, format!("bytes */{size}"))], problem).into_response()
+                    );
                 }
             };
             if let Some(Range { start, end }) = range {
@@ -174,7 +181,11 @@ impl Content {
 }
 
 /// `None` for the whole file, which also answers malformed and multiple ranges (RFC 9110, section 14.2).
-fn requested_range(headers: &HeaderMap, etag: &str, size: u64) -> Result<Option<Range<u64>>, Problem> {
+fn requested_range(
+    headers: &HeaderMap,
+    etag: &str,
+    size: u64,
+) -> Result<Option<Range<u64>>, Problem> {
     let is_current = header(headers, IF_RANGE).is_none_or(|condition| condition == etag);
     let Some(text) = header(headers, RANGE).filter(|_| is_current) else {
         return Ok(None);

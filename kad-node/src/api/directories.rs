@@ -69,5 +69,6 @@ impl Directories {
 
 fn is_too_large(recent: &Recent) -> bool {
     let sizes = || recent.iter().map(|(_, directory)| directory.memory());
-    recent.len() > MAX_DIRECTORIES || sizes().sum::<usize>() > MAX_BYTES + sizes().max().unwrap_or(0)
+    recent.len() > MAX_DIRECTORIES
+        || sizes().sum::<usize>() > MAX_BYTES + sizes().max().unwrap_or(0)
 }

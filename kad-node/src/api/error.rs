@@ -76,10 +76,19 @@ fn http_status(code: Code) -> StatusCode {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status = http_status(self.code);
-        let mut response = (status, [(CONTENT_TYPE, "application/problem+json")], Json(self)).into_response();
+        let mut response = (
+            status,
+            [(CONTENT_TYPE, "application/problem+json")],
+            Json(self),
+        )
+            .into_response();
         response.headers_mut().extend(match status {
-            StatusCode::UNAUTHORIZED => Some((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
-            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => Some((RETRY_AFTER, 5.into())),
+            StatusCode::UNAUTHORIZED => {
+                Some((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")))
+            }
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
+                Some((RETRY_AFTER, 5.into()))
+            }
             _ => None,
         });
         response
@@ -151,8 +160,12 @@ impl From<JoinError> for Problem {
 
 pub(super) const fn join_remedy(error: &JoinError) -> &'static str {
     match error {
-        JoinError::NoBootstrapNodes => "give --bootstrap HOST:PORT, or find members with --mainline",
-        JoinError::Unreachable(_) => "check that its bootstrap nodes run, and that no firewall blocks UDP",
+        JoinError::NoBootstrapNodes => {
+            "give --bootstrap HOST:PORT, or find members with --mainline"
+        }
+        JoinError::Unreachable(_) => {
+            "check that its bootstrap nodes run, and that no firewall blocks UDP"
+        }
         JoinError::MainlineUnreachable(_) => {
             "give a node of that DHT with --mainline-entry IP:PORT, or a member with --bootstrap HOST:PORT"
         }
@@ -205,14 +218,15 @@ impl From<GetFileError> for Problem {
             Error::MissingChunk { .. }
             | Error::NoHolder { .. }
             | Error::MissingIndex { .. }
-            | Error::LostStripe { .. } => {
-                Self::new(Code::Incomplete, detail).with_hint("start the nodes that hold or pin the file")
-            }
+            | Error::LostStripe { .. } => Self::new(Code::Incomplete, detail)
+                .with_hint("start the nodes that hold or pin the file"),
             Error::Encrypted | Error::WrongSecret | Error::NotEncrypted => {
                 Self::new(Code::WrongSecret, detail)
             }
             Error::NotPinned { .. } => Self::new(Code::Incomplete, detail),
-            Error::PinLimit { .. } => Self::new(Code::NoSpace, detail).with_hint(LOCAL_SPACE_REMEDY),
+            Error::PinLimit { .. } => {
+                Self::new(Code::NoSpace, detail).with_hint(LOCAL_SPACE_REMEDY)
+            }
             Error::BadParity { .. }
             | Error::Forged { .. }
             | Error::WrongChunk { .. }
@@ -327,7 +341,10 @@ fn remedy(count: &CopyCount) -> String {
         ],
     };
     let nodes = [count.full, count.failing, count.refusing, count.unreachable];
-    let fitting = nodes.into_iter().zip(remedies).filter(|(nodes, _)| *nodes > 0);
+    let fitting = nodes
+        .into_iter()
+        .zip(remedies)
+        .filter(|(nodes, _)| *nodes > 0);
     let fitting: Vec<&str> = fitting.map(|(_, remedy)| remedy).collect();
     match fitting.is_empty() {
         true => "add nodes".to_owned(),

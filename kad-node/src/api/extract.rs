@@ -69,7 +69,10 @@ impl<T: FromStr<Err: Display>> FromRequestParts<Api> for RecordPath<T> {
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
         let Path::<String>(mut text) = Path::from_request_parts(parts, api).await?;
         if let Some((name, owner)) = text.split_once('@') {
-            text = format!("{name}@{}", api.node.members().resolve(&parse("owner", owner)?)?);
+            text = format!(
+                "{name}@{}",
+                api.node.members().resolve(&parse("owner", owner)?)?
+            );
         }
         parse("path", &text).map(Self)
     }
@@ -117,7 +120,9 @@ pub(super) fn limit(limit: Option<u16>) -> Result<usize, Problem> {
 
 /// The text of a header. A value that is not ASCII is empty, and so is never mistaken for a missing header.
 pub(super) fn header(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
-    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+    headers
+        .get(name)
+        .map(|value| value.to_str().unwrap_or_default())
 }
 
 /// Reads a body of at most `limit` bytes.

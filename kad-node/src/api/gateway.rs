@@ -45,7 +45,8 @@ pub enum GatewayContent {
 }
 
 pub(super) fn routes(served: GatewayContent) -> Router<Api> {
-    let handler = get(move |State(api), connection, request| respond(api, served, connection, request));
+    let handler =
+        get(move |State(api), connection, request| respond(api, served, connection, request));
     Router::new()
         .route("/files/{*path}", handler.clone())
         .route("/names/{*path}", handler)
@@ -110,7 +111,9 @@ async fn browse(
                     (CONTENT_TYPE, "text/html; charset=utf-8"),
                     (CACHE_CONTROL, "no-store"),
                 ];
-                return Ok((headers, turn.into_body(listing(&directory, path.clone()))).into_response());
+                return Ok(
+                    (headers, turn.into_body(listing(&directory, path.clone()))).into_response()
+                );
             }
         } else {
             content.entry = match find(&directory, path, EntryKind::File) {
@@ -181,7 +184,11 @@ fn add_row(mut rows: String, entry: &Entry) -> String {
     let (link, name) = (encode(entry.name()), escape(entry.name()));
     // Writing to a string cannot fail.
     let _ = match entry.kind {
-        EntryKind::File => writeln!(rows, "<tr><td><a href=\"{link}\">{name}</a><td>{}", entry.size),
+        EntryKind::File => writeln!(
+            rows,
+            "<tr><td><a href=\"{link}\">{name}</a><td>{}",
+            entry.size
+        ),
         EntryKind::Directory => writeln!(rows, "<tr><td><a href=\"{link}/\">{name}/</a><td>"),
         EntryKind::Link => writeln!(rows, "<tr><td>{name}<td>symbolic link"),
     };

@@ -162,8 +162,9 @@ impl Operation {
             KEY.trim_matches(['^', '$']),
             NAME.trim_matches(['^', '$'])
         );
-        let [record, key_or_record] = [NAME, &key_or_name]
-            .map(|pattern| pattern.replace("(@", &format!("(@{}|@", MEMBER.trim_matches(['^', '$']))));
+        let [record, key_or_record] = [NAME, &key_or_name].map(|pattern| {
+            pattern.replace("(@", &format!("(@{}|@", MEMBER.trim_matches(['^', '$'])))
+        });
         let names = path
             .split('/')
             .filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
@@ -189,7 +190,10 @@ impl Operation {
                     ("key", _) => ("A key.", Some(KEY)),
                     ("file", _) => ("A key, `NAME` or `NAME@OWNER_ID`.", Some(&*key_or_name)),
                     ("name", _) => ("`NAME` or `NAME@OWNER_ID`.", Some(NAME)),
-                    ("path", _) => ("A path in the directory. Its slashes need not be encoded.", None),
+                    ("path", _) => (
+                        "A path in the directory. Its slashes need not be encoded.",
+                        None,
+                    ),
                     ("service", _) => (
                         "`NAME`, `NAME@MEMBER` or `NAME@ID`.",
                         Some("^[a-z][a-z0-9_-]{0,39}(@[0-9a-zA-F_,-]+)?$"),
@@ -204,7 +208,13 @@ impl Operation {
         )
     }
 
-    fn parameter(mut self, location: &str, name: &str, description: &str, pattern: Option<&str>) -> Self {
+    fn parameter(
+        mut self,
+        location: &str,
+        name: &str,
+        description: &str,
+        pattern: Option<&str>,
+    ) -> Self {
         let mut schema = json!({ "type": "string" });
         if let Some(pattern) = pattern {
             schema["pattern"] = pattern.into();
@@ -353,6 +363,9 @@ fn the_saved_document_matches_the_types() {
     if std::env::var_os("KAD_UPDATE_OPENAPI").is_some() {
         std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json"), text).unwrap();
     } else {
-        assert!(text == super::OPENAPI, "run this test with KAD_UPDATE_OPENAPI=1");
+        assert!(
+            text == super::OPENAPI,
+            "run this test with KAD_UPDATE_OPENAPI=1"
+        );
     }
 }

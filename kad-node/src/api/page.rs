@@ -36,8 +36,16 @@ const SCRIPT: &str = "text/javascript";
 /// The path, the media type and the content of each file.
 const FILES: &[(&str, &str, &str)] = &[
     ("/", "text/html", include_str!("../../web/index.html")),
-    ("/style.css", "text/css", include_str!("../../web/style.css")),
-    ("/icon.svg", "image/svg+xml", include_str!("../../web/icon.svg")),
+    (
+        "/style.css",
+        "text/css",
+        include_str!("../../web/style.css"),
+    ),
+    (
+        "/icon.svg",
+        "image/svg+xml",
+        include_str!("../../web/icon.svg"),
+    ),
     ("/api.js", SCRIPT, include_str!("../../web/api.js")),
     ("/dom.js", SCRIPT, include_str!("../../web/dom.js")),
     ("/files.js", SCRIPT, include_str!("../../web/files.js")),
@@ -46,7 +54,11 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/main.js", SCRIPT, include_str!("../../web/main.js")),
     ("/members.js", SCRIPT, include_str!("../../web/members.js")),
     ("/open.js", SCRIPT, include_str!("../../web/open.js")),
-    ("/overview.js", SCRIPT, include_str!("../../web/overview.js")),
+    (
+        "/overview.js",
+        SCRIPT,
+        include_str!("../../web/overview.js"),
+    ),
     ("/routing.js", SCRIPT, include_str!("../../web/routing.js")),
     ("/state.js", SCRIPT, include_str!("../../web/state.js")),
     ("/uploads.js", SCRIPT, include_str!("../../web/uploads.js")),

@@ -106,17 +106,22 @@ impl Api {
     /// Fails if the node would not keep a pin.
     fn check_lasting(&self) -> Result<(), Problem> {
         match self.shared.options.is_temporary {
-            true => Err(
-                Problem::new(Code::Conflict, "pins, names and renewals need a running node")
-                    .with_hint("start a node with 'kad-node run'"),
-            ),
+            true => Err(Problem::new(
+                Code::Conflict,
+                "pins, names and renewals need a running node",
+            )
+            .with_hint("start a node with 'kad-node run'")),
             false => Ok(()),
         }
     }
 
     /// The options of a write, which is pinned unless it has a lifetime. `renewed_ttl` is the default lifetime of a
     /// pinned write.
-    async fn write_options(&self, query: &WriteQuery, renewed_ttl: Duration) -> Result<PutOptions, Problem> {
+    async fn write_options(
+        &self,
+        query: &WriteQuery,
+        renewed_ttl: Duration,
+    ) -> Result<PutOptions, Problem> {
         let min_copies = extract::count("min_copies", query.min_copies, MAX_COPIES)?;
         if query.renew {
             self.check_lasting()?;
@@ -127,9 +132,12 @@ impl Api {
             self.node.count_storing_nodes().await?;
         }
         // The response counts the copies, so all holders are awaited.
-        let options = PutOptions::default().wait_for_all(true).min_copies(min_copies);
+        let options = PutOptions::default()
+            .wait_for_all(true)
+            .min_copies(min_copies);
         let pin = query.renew || query.ttl.is_none() && !self.shared.options.is_temporary;
-        let default = if pin { renewed_ttl } else { options.ttl }.min(self.node.rules().max_lifetime);
+        let default =
+            if pin { renewed_ttl } else { options.ttl }.min(self.node.rules().max_lifetime);
         Ok(options.pin(pin).ttl(query.ttl.map_or(default, |ttl| ttl.0)))
     }
 

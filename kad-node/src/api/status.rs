@@ -41,7 +41,11 @@ impl Api {
                 returned_by: ignored.returned_by.to_string(),
             });
         Ok(Status {
-            warnings: [self.warnings(&health, &stats), network::warnings(node).await?].concat(),
+            warnings: [
+                self.warnings(&health, &stats),
+                network::warnings(node).await?,
+            ]
+            .concat(),
             health,
             id: node.id().to_string(),
             membership: node.members().network().map(|network| Membership {
@@ -87,7 +91,10 @@ impl Api {
         let mut warnings = Vec::from_iter(space_warning(&stats.storage));
         warnings.extend(short_of_space_warning(health.short_of_space));
         if stats.core.contacts == 0 && health.health == HealthState::Healthy {
-            warnings.push(format!("the node has no peers; {}", self.second_node_hint()));
+            warnings.push(format!(
+                "the node has no peers; {}",
+                self.second_node_hint()
+            ));
         }
         if let Some(offset) = stats
             .core
@@ -100,7 +107,8 @@ impl Api {
         }
         if self.node.has_duplicate_key() {
             warnings.push(
-                "another node has used this node's key; stop the copy, then restart the original".to_owned(),
+                "another node has used this node's key; stop the copy, then restart the original"
+                    .to_owned(),
             );
         }
         warnings
@@ -140,7 +148,9 @@ pub(super) fn short_of_space_warning(chunks: u64) -> Option<String> {
     let noun = if chunks == 1 { "chunk" } else { "chunks" };
     let remedy = "raise --max-storage on those nodes, or add a node";
     (chunks > 0).then(|| {
-        format!("nodes are full, so there are fewer copies than wanted of {chunks} {noun}; {remedy}")
+        format!(
+            "nodes are full, so there are fewer copies than wanted of {chunks} {noun}; {remedy}"
+        )
     })
 }
 
@@ -164,7 +174,10 @@ pub(super) fn addresses(address: &QuicAddress) -> Vec<String> {
 /// A contact with its name as a member.
 pub(super) fn named(node: &Node, contact: &crate::Contact<QuicAddress>) -> Contact {
     Contact {
-        name: node.members().name_of(contact.id).map(|name| name.to_string()),
+        name: node
+            .members()
+            .name_of(contact.id)
+            .map(|name| name.to_string()),
         ..contact.into()
     }
 }

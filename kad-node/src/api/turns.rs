@@ -120,7 +120,9 @@ impl Turn {
     /// Waits for the client to send or take data.
     pub(super) async fn wait<T>(&mut self, client: impl Future<Output = T>) -> Result<T, Problem> {
         let (began, mut client) = (Instant::now(), pin!(within_pause(&self.connection, client)));
-        while self.lag + began.elapsed() <= self.queue.current_patience() || self.queue.waiting() == 0 {
+        while self.lag + began.elapsed() <= self.queue.current_patience()
+            || self.queue.waiting() == 0
+        {
             if let Ok(result) = timeout(CHECK_INTERVAL, &mut client).await {
                 // A pause that harmed no other request does not count for longer than the patience.
                 self.lag = (self.lag + began.elapsed()).min(self.queue.patience + CHECK_INTERVAL);
@@ -236,7 +238,10 @@ mod tests {
     async fn a_trickle_does_not_keep_a_turn_but_the_minimum_rate_does() {
         for (bytes, keeps) in [(1, false), (MIN_RATE as usize / 2, true)] {
             let queue = Queue::new(1, Duration::from_secs(5));
-            let (mut turn, _waiting) = (queue.turn(Connection::default()).await, queue.waiting.subscribe());
+            let (mut turn, _waiting) = (
+                queue.turn(Connection::default()).await,
+                queue.waiting.subscribe(),
+            );
             let mut steps = 0;
             while steps < 100 && turn.wait(sleep(Duration::from_millis(500))).await.is_ok() {
                 turn.count(bytes);

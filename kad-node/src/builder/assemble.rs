@@ -54,7 +54,8 @@ impl Builder {
     ) -> Result<Node<T::Address>, SpawnError> {
         let saved = self.saved_state(None).await?;
         let store = self.open_store(Some(keypair.node_id()), saved).await?;
-        self.assemble(keypair, transport, store, reachability, None).await
+        self.assemble(keypair, transport, store, reachability, None)
+            .await
     }
 
     /// Starts a node on a transport that belongs to `keypair`. `reachability` is set if the transport detects it, and
@@ -152,13 +153,22 @@ impl Builder {
             keypair: keypair.clone(),
         }));
         if let Some(connections) = member_connections {
-            tokio::spawn(mesh::add_connected_members(connections, engine.downgrade(), id));
+            tokio::spawn(mesh::add_connected_members(
+                connections,
+                engine.downgrade(),
+                id,
+            ));
         }
 
         let local_network = match &quic {
-            Some(quic) => {
-                LocalNetwork::start(&self, quic, &transport, engine.downgrade(), &table_state, &mode)
-            }
+            Some(quic) => LocalNetwork::start(
+                &self,
+                quic,
+                &transport,
+                engine.downgrade(),
+                &table_state,
+                &mode,
+            ),
             None => LocalNetwork::default(),
         };
         let mdns_addresses = local_network.mdns_addresses();
@@ -169,10 +179,14 @@ impl Builder {
             (Some(quic), entry_points) if !entry_points.is_empty() => {
                 let scope = quic.reachability().network_report().borrow().scope;
                 let socket = quic.krpc_socket().expect("the transport is new");
-                let file = saved.files.as_ref().map(|files| files.path("mainline.json"));
+                let file = saved
+                    .files
+                    .as_ref()
+                    .map(|files| files.path("mainline.json"));
                 let (sender, bootstrap_failed) = watch::channel(false);
                 let search = Search {
-                    dht: Dht::start(socket, scope, entry_points, file).map_err(SpawnError::System)?,
+                    dht: Dht::start(socket, scope, entry_points, file)
+                        .map_err(SpawnError::System)?,
                     rendezvous: Rendezvous::new(
                         network,
                         self.membership.as_ref().map(|file| file.mainline_seed),
@@ -194,8 +208,12 @@ impl Builder {
         };
         // Only a client that may become a server has to check its reachability before it joins. A server becomes such a
         // client if a bootstrap name resolves to a public address after the start.
-        let has_name = self.peers.iter().any(|peer| peer.host.parse::<IpAddr>().is_err());
-        let needs_check = self.mode == ModePolicy::Auto && (initial_mode == Mode::Client || has_name);
+        let has_name = self
+            .peers
+            .iter()
+            .any(|peer| peer.host.parse::<IpAddr>().is_err());
+        let needs_check =
+            self.mode == ModePolicy::Auto && (initial_mode == Mode::Client || has_name);
         let check = reachability.clone().filter(|_| needs_check);
         let check = check.map(|reachability| ReachabilityCheck {
             reachability,
@@ -215,7 +233,11 @@ impl Builder {
         };
         tokio::spawn(joiner.run(check, local_network.changes()));
         if let (ModePolicy::Auto, Some(reachability)) = (self.mode, &reachability) {
-            tokio::spawn(update_mode(reachability.clone(), engine.downgrade(), mode_sender));
+            tokio::spawn(update_mode(
+                reachability.clone(),
+                engine.downgrade(),
+                mode_sender,
+            ));
             if let Some(quic) = &quic {
                 let (quic, engine) = (Arc::downgrade(quic), engine.downgrade());
                 tokio::spawn(firewall::test_while_client(
@@ -239,12 +261,17 @@ impl Builder {
             min_interval: MIN_WRITE_INTERVAL,
         });
         let publisher = publisher.map(PeerRecordPublisher::start);
-        let published = publisher.as_ref().map(|publisher| publisher.published.clone());
-        let withdraw_record = publisher
-            .map(|publisher| -> WithdrawRecord { Box::new(move || Box::pin(publisher.clone().withdraw())) });
+        let published = publisher
+            .as_ref()
+            .map(|publisher| publisher.published.clone());
+        let withdraw_record = publisher.map(|publisher| -> WithdrawRecord {
+            Box::new(move || Box::pin(publisher.clone().withdraw()))
+        });
 
         let mdns_addresses = mdns_addresses.unwrap_or_else(|| Box::new(|_| Vec::new()));
-        let connector = quic.clone().map(|quic| PeerConnector::new(quic, mdns_addresses));
+        let connector = quic
+            .clone()
+            .map(|quic| PeerConnector::new(quic, mdns_addresses));
         let supervisor = Supervisor {
             engine: engine.downgrade(),
             transport: transport.clone(),
@@ -322,7 +349,9 @@ impl Builder {
             ));
         }
         if !(1..=config.k).contains(&config.chunk_replicas) {
-            return Err(SpawnError::Parameters("the copies of a chunk must be 1 to k"));
+            return Err(SpawnError::Parameters(
+                "the copies of a chunk must be 1 to k",
+            ));
         }
         Ok(config)
     }

@@ -39,7 +39,8 @@ impl BootstrapAddresses {
                 .flatten()
                 .copied()
                 .collect(),
-            is_public: has_default_entry_points || results.iter().flatten().flatten().any(is_public),
+            is_public: has_default_entry_points
+                || results.iter().flatten().flatten().any(is_public),
             is_incomplete: results.contains(&None),
         }
     }
@@ -57,7 +58,8 @@ mod tests {
     async fn a_name_counts_as_the_address_that_it_resolves_to() {
         let resolve = async |peer: &str| {
             let found =
-                BootstrapAddresses::resolve(&[peer.parse().unwrap()], &MainlineSettings::default()).await;
+                BootstrapAddresses::resolve(&[peer.parse().unwrap()], &MainlineSettings::default())
+                    .await;
             (found.is_public, found.is_incomplete)
         };
         assert_eq!(resolve("8.8.8.8:4000").await, (true, false));
@@ -73,7 +75,9 @@ mod tests {
             ..MainlineSettings::default()
         };
         assert!(BootstrapAddresses::resolve(&[], &mainline).await.is_public);
-        mainline.entry_points.push("127.0.0.1:6881".parse().unwrap());
+        mainline
+            .entry_points
+            .push("127.0.0.1:6881".parse().unwrap());
         assert!(!BootstrapAddresses::resolve(&[], &mainline).await.is_public);
     }
 }

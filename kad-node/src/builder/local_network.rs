@@ -37,7 +37,8 @@ pub enum Mdns {
 impl Mdns {
     /// Whether to run mDNS. A network on one machine, as in tests, must not connect to others by accident.
     pub(super) fn is_wanted(self, listen: &[SocketAddr], bootstrap: &[SocketAddr]) -> bool {
-        let is_on_one_machine = is_loopback(listen) || !bootstrap.is_empty() && is_loopback(bootstrap);
+        let is_on_one_machine =
+            is_loopback(listen) || !bootstrap.is_empty() && is_loopback(bootstrap);
         match self {
             Self::Off => false,
             Self::ListenOnly | Self::Auto => !is_on_one_machine,
@@ -72,7 +73,10 @@ pub(super) struct LocalNetwork {
 
 impl LocalNetwork {
     /// Starts the configured tasks. `quic` and `transport` are the same transport.
-    #[cfg_attr(not(feature = "mdns"), expect(unused_variables, reason = "most are for mDNS"))]
+    #[cfg_attr(
+        not(feature = "mdns"),
+        expect(unused_variables, reason = "most are for mDNS")
+    )]
     pub(super) fn start<T: Transport>(
         builder: &Builder,
         quic: &Arc<QuicTransport>,
@@ -100,12 +104,21 @@ impl LocalNetwork {
                 engine,
                 table_state: table_state.clone(),
             };
-            Discovery::start(MDNS_PORT, announcement, mode.clone(), table_state.clone(), dialer)
+            Discovery::start(
+                MDNS_PORT,
+                announcement,
+                mode.clone(),
+                table_state.clone(),
+                dialer,
+            )
         });
         #[cfg(feature = "port-mapping")]
         let mapping = match (&interfaces, builder.external_address) {
             (Some(interfaces), None) if builder.port_mapping && builder.nat => {
-                let (report, changes) = (quic.reachability().network_report(), interfaces.changes.clone());
+                let (report, changes) = (
+                    quic.reachability().network_report(),
+                    interfaces.changes.clone(),
+                );
                 Some(PortMapping::start(
                     listen.clone(),
                     bound.to_vec(),
@@ -118,14 +131,18 @@ impl LocalNetwork {
         let reporter = interfaces.as_ref().map(|interfaces| {
             let mapped = closed();
             #[cfg(feature = "port-mapping")]
-            let mapped = mapping.as_ref().map_or(mapped, |mapping| mapping.mapped.clone());
+            let mapped = mapping
+                .as_ref()
+                .map_or(mapped, |mapping| mapping.mapped.clone());
             let quic = quic.clone();
             let notify = move |event| match event {
                 LocalEvent::NetworkChanged(addresses) => {
                     quic.network_changed();
                     quic.reachability().network_changed(addresses);
                 }
-                LocalEvent::Mapped(address) => quic.reachability().set_mapped(address.into_iter().collect()),
+                LocalEvent::Mapped(address) => quic
+                    .reachability()
+                    .set_mapped(address.into_iter().collect()),
             };
             let (addresses, changes) = (interfaces.addresses.clone(), interfaces.changes.clone());
             tokio::spawn(report(addresses, changes, mapped, notify))
@@ -219,7 +236,11 @@ mod tests {
             (&loopback, addresses(&[]), false),
             (&loopback, addresses(&["192.168.1.7:4001"]), false),
             (&wildcard, addresses(&[]), true),
-            (&wildcard, addresses(&["127.0.0.1:4001", "[::1]:4002"]), false),
+            (
+                &wildcard,
+                addresses(&["127.0.0.1:4001", "[::1]:4002"]),
+                false,
+            ),
             (
                 &wildcard,
                 addresses(&["127.0.0.1:4001", "192.168.1.7:4001"]),
@@ -237,7 +258,10 @@ mod tests {
                 expected,
                 "{listen:?} {bootstrap:?}"
             );
-            assert!(Mdns::Always.is_wanted(listen, &bootstrap) && !Mdns::Off.is_wanted(listen, &bootstrap));
+            assert!(
+                Mdns::Always.is_wanted(listen, &bootstrap)
+                    && !Mdns::Off.is_wanted(listen, &bootstrap)
+            );
         }
     }
 
@@ -260,6 +284,9 @@ mod tests {
         map.send_replace(external);
         assert_eq!(reports.recv().await, Some(LocalEvent::Mapped(external)));
         moved.send_replace(());
-        assert_eq!(reports.recv().await, Some(LocalEvent::NetworkChanged(office)));
+        assert_eq!(
+            reports.recv().await,
+            Some(LocalEvent::NetworkChanged(office))
+        );
     }
 }

@@ -42,7 +42,8 @@ impl Builder {
             listen => listen,
         };
         let is_exposed = |listen: &SocketAddr| {
-            let covered = |ip: &&IpAddr| listen.ip().is_unspecified() && ip.is_ipv4() == listen.is_ipv4();
+            let covered =
+                |ip: &&IpAddr| listen.ip().is_unspecified() && ip.is_ipv4() == listen.is_ipv4();
             is_public(listen)
                 || interfaces
                     .iter()
@@ -63,7 +64,10 @@ impl Builder {
 /// The addresses of this machine. If they cannot be read, a public one stands for them.
 pub(super) fn interfaces() -> Vec<IpAddr> {
     let Ok(interfaces) = if_addrs::get_if_addrs() else {
-        return vec![[192, 0, 2, 1].into(), [0x2001, 0xdb8, 0, 0, 0, 0, 0, 1].into()];
+        return vec![
+            [192, 0, 2, 1].into(),
+            [0x2001, 0xdb8, 0, 0, 0, 0, 0, 1].into(),
+        ];
     };
     interfaces.iter().map(if_addrs::Interface::ip).collect()
 }
@@ -90,7 +94,10 @@ mod tests {
         assert_eq!(kind(&builder().mdns(Mdns::Always), &home), Open);
         assert_eq!(kind(&builder().network("home"), &home), Own);
         assert_eq!(kind(&builder().listen(at("0.0.0.0:4000")), &home), Own);
-        assert_eq!(kind(&builder().bootstrap(at("192.168.1.8:4000")), &home), Own);
+        assert_eq!(
+            kind(&builder().bootstrap(at("192.168.1.8:4000")), &home),
+            Own
+        );
     }
 
     #[test]
@@ -101,7 +108,10 @@ mod tests {
         assert_eq!(kind(&named().mode(ModePolicy::Client), &dual_stack), Own);
         assert_eq!(kind(&named().listen(at("0.0.0.0:4000")), &dual_stack), Own);
         assert_eq!(kind(&named().listen(at("8.8.8.8:4000")), &[]), Open);
-        assert_eq!(kind(&named().external_address(at("8.8.8.8:4000")), &[]), Open);
+        assert_eq!(
+            kind(&named().external_address(at("8.8.8.8:4000")), &[]),
+            Open
+        );
         let (private, public) = (
             BootstrapAddresses::default(),
             BootstrapAddresses {

@@ -33,10 +33,15 @@ pub(super) struct OpenStore {
 
 impl Builder {
     /// Reads the documents of the last run.
-    pub(super) async fn saved_state(&self, files: Option<DataDirectory>) -> Result<SavedState, SpawnError> {
+    pub(super) async fn saved_state(
+        &self,
+        files: Option<DataDirectory>,
+    ) -> Result<SavedState, SpawnError> {
         let saved = SavedState::new(files);
         match self.store.0.clone() {
-            Some(backend) => blocking(move || Ok(saved.with_rows_of(&Deadlines::new(backend))?)).await,
+            Some(backend) => {
+                blocking(move || Ok(saved.with_rows_of(&Deadlines::new(backend))?)).await
+            }
             None => Ok(saved),
         }
     }
@@ -129,7 +134,10 @@ impl OpenStore {
     pub(super) async fn record_identity(&self) {
         let identity = self.identity;
         if self.saved.is_persistent()
-            && let Err(error) = self.storage.update_meta(move |meta| identity.record(meta)).await
+            && let Err(error) = self
+                .storage
+                .update_meta(move |meta| identity.record(meta))
+                .await
         {
             tracing::warn!(%error, "the store could not record its node and network; the next start tries again");
         }

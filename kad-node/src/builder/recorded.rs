@@ -34,7 +34,9 @@ impl Recorded {
         match (saved.read(Document::Defaults), &saved.files) {
             (Ok(Some(recorded)), _) => Ok(recorded),
             (Ok(None), files) => {
-                let disk = files.as_ref().and_then(|files| DiskSpace::of(&files.path("")));
+                let disk = files
+                    .as_ref()
+                    .and_then(|files| DiskSpace::of(&files.path("")));
                 let recorded = Self {
                     network_kind: None,
                     free_bytes: disk.map(|disk| disk.free),

@@ -84,7 +84,8 @@ impl<T: Transport> Supervisor<T> {
             if let Ok(machine) = &machine {
                 self.save_storing_nodes(machine.storing_nodes());
                 // The records end with the process, so the node is gone for good.
-                if !self.saved.is_persistent() && machine.config().network_kind == NetworkKind::Own {
+                if !self.saved.is_persistent() && machine.config().network_kind == NetworkKind::Own
+                {
                     farewell = Request::Forget {
                         id: machine.local_id(),
                     };
@@ -102,7 +103,11 @@ impl<T: Transport> Supervisor<T> {
             let storage = self.storage.clone();
             // Closing blocks until the thread has flushed.
             let flush = tokio::task::spawn_blocking(move || storage.close());
-            let _ = tokio::join!(flush, local_network.close(), self.notify(notified, &farewell));
+            let _ = tokio::join!(
+                flush,
+                local_network.close(),
+                self.notify(notified, &farewell)
+            );
             self.transport.close().await;
             ShutdownReport {
                 contacts: contacts.len(),
@@ -110,7 +115,9 @@ impl<T: Transport> Supervisor<T> {
             }
         });
         let (contacts, records) = (0, 0);
-        Box::new(move || Box::pin(async move { task.await.unwrap_or(ShutdownReport { contacts, records }) }))
+        Box::new(move || {
+            Box::pin(async move { task.await.unwrap_or(ShutdownReport { contacts, records }) })
+        })
     }
 
     /// Saves the contacts. Without any, the file keeps those of the last run.

@@ -12,7 +12,11 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     pub(crate) const fn new(min: Duration, max: Duration) -> Self {
-        Self { min, max, delay: min }
+        Self {
+            min,
+            max,
+            delay: min,
+        }
     }
 
     pub(crate) const fn delay(&self) -> Duration {

@@ -35,7 +35,8 @@ pub(crate) async fn detect(
         match signs.recv().await {
             Ok(KeyConflict::ReportedBy(address)) if kind != NetworkKind::Own => {
                 if trusted.is_none() {
-                    trusted = Some(futures::future::join_all(bootstrap.iter().map(Peer::resolve)).await);
+                    trusted =
+                        Some(futures::future::join_all(bootstrap.iter().map(Peer::resolve)).await);
                 }
                 if trusted
                     .iter()

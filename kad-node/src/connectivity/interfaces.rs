@@ -56,7 +56,9 @@ impl Snapshot {
         let ((v4, v6), (v4_before, v6_before)) = (self.sources, before.sources);
         let offline = v4.is_none() && v6.is_none();
         // Without a default route, compare all addresses.
-        v4 != v4_before || prefix(v6) != prefix(v6_before) || offline && self.addresses != before.addresses
+        v4 != v4_before
+            || prefix(v6) != prefix(v6_before)
+            || offline && self.addresses != before.addresses
     }
 }
 
@@ -191,7 +193,10 @@ mod tests {
     fn state(addresses: &[&str], v4: Option<&str>, v6: Option<&str>) -> Snapshot {
         Snapshot {
             addresses: addresses.iter().map(|ip| ip.parse().unwrap()).collect(),
-            sources: (v4.map(|ip| ip.parse().unwrap()), v6.map(|ip| ip.parse().unwrap())),
+            sources: (
+                v4.map(|ip| ip.parse().unwrap()),
+                v6.map(|ip| ip.parse().unwrap()),
+            ),
         }
     }
 
@@ -269,7 +274,11 @@ mod tests {
     fn without_a_default_route_another_address_is_a_change_of_network() {
         let cable = |ip: &str| state(&[ip], None, None);
         assert_eq!(
-            network_changes(&[cable("192.168.1.7"), cable("192.168.1.7"), cable("192.168.5.7")]),
+            network_changes(&[
+                cable("192.168.1.7"),
+                cable("192.168.1.7"),
+                cable("192.168.5.7")
+            ]),
             [false, false, true]
         );
     }
@@ -278,8 +287,9 @@ mod tests {
     fn a_sleep_is_a_change_of_network_and_a_delay_is_not() {
         let (mut tracker, mut clocks) = (Tracker::default(), clocks());
         let home = state(&["192.168.1.7"], Some("192.168.1.7"), None);
-        let mut network_changed =
-            |awake, asleep| (tracker.diff(home.clone(), &[], clocks.pass(awake, asleep))).network_changed;
+        let mut network_changed = |awake, asleep| {
+            (tracker.diff(home.clone(), &[], clocks.pass(awake, asleep))).network_changed
+        };
         assert!(!network_changed(2, 0));
         assert!(!network_changed(90, 0), "the thread was delayed");
         assert!(!network_changed(2, 5), "the clock was set");
@@ -295,7 +305,11 @@ mod tests {
         let away = state(&["10.0.0.1"], Some("10.0.0.1"), None);
         let mut diff = |state: &Snapshot| {
             let change = tracker.diff(state.clone(), &listens, clocks.pass(2, 0));
-            (change.lost.len(), change.restored.len(), change.network_changed)
+            (
+                change.lost.len(),
+                change.restored.len(),
+                change.network_changed,
+            )
         };
         let changes: Vec<_> = [&here, &away, &away, &here, &here]
             .into_iter()

@@ -115,7 +115,8 @@ impl<T: Transport> Joiner<T> {
                 // The first contact may belong to a network that already exists. If this lookup fails, the next bucket
                 // refresh replaces it.
                 let target = self.transport.local().id.to_key();
-                let _: Result<outcome::Closest<_>, _> = self.engine.ask(Command::FindNode { target }).await;
+                let _: Result<outcome::Closest<_>, _> =
+                    self.engine.ask(Command::FindNode { target }).await;
             }
             if !self.wait_for_rejoin(&mut network_changes).await {
                 return;
@@ -161,7 +162,10 @@ impl<T: Transport> Joiner<T> {
             return false;
         };
         let is_new = |relay: &Contact<_>| !old.contains(relay);
-        wait_until(reachability, |now| now.peer_record.relays.iter().any(is_new)).await
+        wait_until(reachability, |now| {
+            now.peer_record.relays.iter().any(is_new)
+        })
+        .await
     }
 
     /// Waits until all contacts are lost or the network has changed, and checks for partitions meanwhile; false if the
@@ -185,7 +189,8 @@ impl<T: Transport> Joiner<T> {
     async fn wait_to_be_contacted(&self) -> bool {
         // A peer that mDNS finds is used to join at once.
         if self.uses_mdns
-            && let Ok(is_running) = timeout(MDNS_TIMEOUT, self.wait_for_table(TableState::Joined)).await
+            && let Ok(is_running) =
+                timeout(MDNS_TIMEOUT, self.wait_for_table(TableState::Joined)).await
         {
             return is_running;
         }
@@ -221,7 +226,10 @@ impl<T: Transport> Joiner<T> {
     }
 
     /// Dials only a few nodes before the reachability check, as dialled nodes cannot contribute to it.
-    async fn attempt(&self, check: &mut Option<ReachabilityCheck<T::Address>>) -> Result<(), JoinError> {
+    async fn attempt(
+        &self,
+        check: &mut Option<ReachabilityCheck<T::Address>>,
+    ) -> Result<(), JoinError> {
         let recent = self.recent_contacts.latest_first();
         let has_recent = !recent.is_empty();
         if self.peers.is_empty() && !has_recent {
@@ -233,7 +241,9 @@ impl<T: Transport> Joiner<T> {
         } else {
             self.peers.len()
         };
-        let (mut contacts, tried) = self.dial(&self.peers, parallel, has_recent, &mut errors).await;
+        let (mut contacts, tried) = self
+            .dial(&self.peers, parallel, has_recent, &mut errors)
+            .await;
         if contacts.is_empty() && !has_recent {
             return Err(JoinError::Unreachable(errors));
         }
@@ -243,14 +253,22 @@ impl<T: Transport> Joiner<T> {
             contacts.extend(self.dial(others, others.len(), true, &mut errors).await.0);
         }
         // The latest contacts come first.
-        let seeds = contacts.into_iter().rev().chain(recent).take(MAX_SEEDS).collect();
-        self.engine.bootstrap(seeds).await.map_err(|error| match error {
-            NodeError::Stopped => JoinError::Stopped,
-            error => {
-                errors.push(format!("joining through the known nodes failed: {error}"));
-                JoinError::Unreachable(errors)
-            }
-        })
+        let seeds = contacts
+            .into_iter()
+            .rev()
+            .chain(recent)
+            .take(MAX_SEEDS)
+            .collect();
+        self.engine
+            .bootstrap(seeds)
+            .await
+            .map_err(|error| match error {
+                NodeError::Stopped => JoinError::Stopped,
+                error => {
+                    errors.push(format!("joining through the known nodes failed: {error}"));
+                    JoinError::Unreachable(errors)
+                }
+            })
     }
 
     /// Dials `parallel` bootstrap nodes at once, and another one after each failure and each [`MAX_GRACE_PERIOD`]
@@ -265,7 +283,8 @@ impl<T: Transport> Joiner<T> {
     ) -> (Vec<Contact<T::Address>>, usize) {
         let identify = |peer| identify(&*self.transport, peer);
         let mut untried = peers.iter();
-        let mut dials: FuturesUnordered<_> = untried.by_ref().take(parallel).map(identify).collect();
+        let mut dials: FuturesUnordered<_> =
+            untried.by_ref().take(parallel).map(identify).collect();
         let mut contacts = Vec::new();
         let started = Instant::now();
         let mut deadline = started + MAX_GRACE_PERIOD;

@@ -35,7 +35,9 @@ impl Reachability<QuicAddress> {
     }
 
     /// Follows the QUIC transport, until it is closed.
-    pub(crate) fn follow(mut network_report: watch::Receiver<NetworkReport>) -> watch::Receiver<Self> {
+    pub(crate) fn follow(
+        mut network_report: watch::Receiver<NetworkReport>,
+    ) -> watch::Receiver<Self> {
         let (sender, reachability) = watch::channel(Self::of(&network_report.borrow_and_update()));
         tokio::spawn(async move {
             while network_report.changed().await.is_ok() {
@@ -93,7 +95,9 @@ pub(crate) async fn update_mode<A: WireAddress>(
 fn explain<A>(reachability: &Reachability<A>) -> String {
     let candidates = reachability.peer_record.candidates.iter();
     let verified = candidates.filter(|candidate| candidate.kind == CandidateKind::Verified);
-    let verified: Vec<_> = verified.map(|candidate| candidate.address.to_string()).collect();
+    let verified: Vec<_> = verified
+        .map(|candidate| candidate.address.to_string())
+        .collect();
     match (reachability.mode, verified.join(", ").as_str()) {
         (Mode::Client, _) => {
             "switched to client mode: it is no longer proven that others can reach it".into()
@@ -132,7 +136,10 @@ mod tests {
         sender.send_modify(|reachability| reachability.mode = Mode::Server);
         assert_eq!(first(ModePolicy::Auto), Mode::Server);
         assert_eq!(first(ModePolicy::Client), Mode::Client);
-        assert_eq!(initial_mode::<SocketAddr>(ModePolicy::Auto, None), Mode::Server);
+        assert_eq!(
+            initial_mode::<SocketAddr>(ModePolicy::Auto, None),
+            Mode::Server
+        );
     }
 
     #[test]

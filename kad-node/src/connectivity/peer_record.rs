@@ -151,7 +151,11 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
     }
 
     /// Publishes a version that is newer than all known ones, and returns its sequence number.
-    async fn publish(&self, peer_record: &PeerRecord<A>, last_seq: u64) -> Result<u64, PublishError> {
+    async fn publish(
+        &self,
+        peer_record: &PeerRecord<A>,
+        last_seq: u64,
+    ) -> Result<u64, PublishError> {
         let mut seq = next_clock_version(last_seq, unix_millis());
         match self.store(peer_record, seq).await {
             // The clock was set back, or another node has this key. Reports may be false, so read the record.
@@ -181,15 +185,21 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
             value: Some(&value),
         };
         let command = Command::Store {
-            record: Record::mutable(&self.keypair, &version, &self.rules, issued).map_err(NodeError::from)?,
+            record: Record::mutable(&self.keypair, &version, &self.rules, issued)
+                .map_err(NodeError::from)?,
             expected: None,
             pin: false,
             quorum: self.quorum,
         };
-        let outcome::Stored { holders, refused, .. } = self.engine.ask(command).await?;
+        let outcome::Stored {
+            holders, refused, ..
+        } = self.engine.ask(command).await?;
         let is_stale =
             |verdict: &Verdict| matches!(verdict, Verdict::Stale { .. } | Verdict::Conflict { .. });
-        let stale = refused.iter().filter(|(_, verdict)| is_stale(verdict)).count();
+        let stale = refused
+            .iter()
+            .filter(|(_, verdict)| is_stale(verdict))
+            .count();
         match holders.len() {
             stored if stale > stored => Err(PublishError::Stale),
             0 => Err(PublishError::Refused),
@@ -200,7 +210,8 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
     /// The sequence number of the newest version in the network, if one is found.
     async fn newest_seq(&self) -> Option<u64> {
         let id = self.keypair.node_id();
-        let outcome::Located { peer_record, .. } = self.engine.ask(Command::Locate { id }).await.ok()?;
+        let outcome::Located { peer_record, .. } =
+            self.engine.ask(Command::Locate { id }).await.ok()?;
         Some(peer_record?.seq())
     }
 }
@@ -209,14 +220,19 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
 fn to_publish<A: WireAddress>(reachability: &Reachability<A>) -> Option<PeerRecord<A>> {
     let peer_record = &reachability.peer_record;
     let is_proven = |kind| matches!(kind, CandidateKind::Verified | CandidateKind::Mapped);
-    let mut kinds = peer_record.candidates.iter().map(|candidate| candidate.kind);
+    let mut kinds = peer_record
+        .candidates
+        .iter()
+        .map(|candidate| candidate.kind);
     let is_redundant = peer_record.is_server && !kinds.any(is_proven);
     (!peer_record.is_unreachable() && !is_redundant).then(|| peer_record.clone())
 }
 
 /// The wall clock in milliseconds since 1970.
 fn unix_millis() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 

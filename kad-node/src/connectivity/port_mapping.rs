@@ -52,7 +52,8 @@ impl LocalPort {
         })?;
         let port = NonZeroU16::new(bound.iter().find(|address| address.is_ipv4())?.port())?;
         let listen_ip = (!ip.is_unspecified()).then_some(ip);
-        (scope == Scope::Global && listen_ip.is_none_or(is_behind_nat)).then_some(Self { port, listen_ip })
+        (scope == Scope::Global && listen_ip.is_none_or(is_behind_nat))
+            .then_some(Self { port, listen_ip })
     }
 }
 
@@ -113,7 +114,10 @@ impl PortMapping {
     pub(crate) async fn close(mut self) {
         // If the task has ended, there is no mapping.
         let _ = self.stop.send(());
-        if tokio::time::timeout(UNMAP_TIMEOUT, &mut self.task).await.is_err() {
+        if tokio::time::timeout(UNMAP_TIMEOUT, &mut self.task)
+            .await
+            .is_err()
+        {
             self.task.abort();
         }
     }
@@ -126,7 +130,11 @@ struct Mapper<R> {
 }
 
 impl<R: Router> Mapper<R> {
-    async fn run(mut self, mut network_changes: watch::Receiver<()>, mut stopped: oneshot::Receiver<()>) {
+    async fn run(
+        mut self,
+        mut network_changes: watch::Receiver<()>,
+        mut stopped: oneshot::Receiver<()>,
+    ) {
         let clock = Clock::new();
         let now = || clock.now().monotonic;
         let mut schedule = Schedule::new(now());

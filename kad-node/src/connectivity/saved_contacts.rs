@@ -56,7 +56,9 @@ pub(crate) fn save_storing_nodes<A: WireAddress>(
     network: &NetworkId,
     nodes: &[StoringNode<A>],
 ) {
-    let nodes = nodes.iter().map(|node| (&node.contact, Some(node.last_seen)));
+    let nodes = nodes
+        .iter()
+        .map(|node| (&node.contact, Some(node.last_seen)));
     write(state, storage, Document::StoringNodes, network, nodes);
 }
 

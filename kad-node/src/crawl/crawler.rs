@@ -130,7 +130,11 @@ pub(super) struct Crawler<A> {
 
 impl<A: Clone + PartialEq> Crawler<A> {
     /// A crawl by the node `own` that begins with these contacts. Nodes beyond `max_nodes` are only counted.
-    pub(super) fn new(own: NodeId, max_nodes: usize, contacts: impl IntoIterator<Item = Contact<A>>) -> Self {
+    pub(super) fn new(
+        own: NodeId,
+        max_nodes: usize,
+        contacts: impl IntoIterator<Item = Contact<A>>,
+    ) -> Self {
         let mut crawler = Self {
             own,
             max_nodes,
@@ -197,12 +201,18 @@ impl<A: Clone + PartialEq> Crawler<A> {
             .referrer(id)
             .and_then(|referrer| self.reputations.get(&referrer));
         reputation.is_some_and(|reputation| {
-            reputation.unresponsive >= MAX_UNRESPONSIVE && reputation.unresponsive > 4 * reputation.answered
+            reputation.unresponsive >= MAX_UNRESPONSIVE
+                && reputation.unresponsive > 4 * reputation.answered
         })
     }
 
     /// Handles an answer.
-    pub(super) fn on_contacts(&mut self, mut dump: TableDump<A>, closer: Vec<Contact<A>>, rtt: Duration) {
+    pub(super) fn on_contacts(
+        &mut self,
+        mut dump: TableDump<A>,
+        closer: Vec<Contact<A>>,
+        rtt: Duration,
+    ) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.requests += 1;
         let id = dump.contact.id;
@@ -290,7 +300,9 @@ impl<A: Clone + PartialEq> Crawler<A> {
                 add_mention(&mut pending.mentions, bucket);
                 match pending.referrer {
                     _ if is_new => pending.referrer = Referrer::One(referrer),
-                    Referrer::One(first) if first != referrer => pending.referrer = Referrer::Trusted,
+                    Referrer::One(first) if first != referrer => {
+                        pending.referrer = Referrer::Trusted
+                    }
                     Referrer::Malicious(first) if first != referrer => {
                         pending.referrer = Referrer::Trusted;
                         self.queue.push_back(contact);
@@ -324,7 +336,10 @@ impl<A: Clone + PartialEq> Crawler<A> {
             self.queue.push_back(contact);
             return;
         };
-        let others = node.pending.as_ref().map_or(&[][..], |pending| &pending.others);
+        let others = node
+            .pending
+            .as_ref()
+            .map_or(&[][..], |pending| &pending.others);
         let known = node.address == contact.address || others.contains(&contact.address);
         if node.state.is_alive() || known || usize::from(node.addresses) >= MAX_ADDRESSES {
             return;
@@ -345,7 +360,11 @@ impl<A: Clone + PartialEq> Crawler<A> {
         let Some(node) = self.unconfirmed(contact.id) else {
             return;
         };
-        match node.pending.as_mut().and_then(|pending| pending.others.pop()) {
+        match node
+            .pending
+            .as_mut()
+            .and_then(|pending| pending.others.pop())
+        {
             Some(address) => {
                 node.address = address.clone();
                 self.queue.push_back(Contact::new(contact.id, address));
@@ -356,19 +375,27 @@ impl<A: Clone + PartialEq> Crawler<A> {
 
     /// Sets the state of a node, unless it has answered before. A dead node may answer at another address.
     fn resolve(&mut self, id: NodeId, state: State) {
-        let Some(node) = self.unconfirmed(id) else { return };
-        let (before, pending) = (std::mem::replace(&mut node.state, state), node.pending.take());
+        let Some(node) = self.unconfirmed(id) else {
+            return;
+        };
+        let (before, pending) = (
+            std::mem::replace(&mut node.state, state),
+            node.pending.take(),
+        );
         self.resolved += usize::from(before == State::Unknown);
         if let Some(pending) = pending {
             if let (Referrer::One(referrer), true) = (pending.referrer, state.is_alive()) {
                 self.reputations.entry(referrer).or_default().answered += 1;
             }
-            self.bucket_counts.resolve(pending.mentions, state.is_alive());
+            self.bucket_counts
+                .resolve(pending.mentions, state.is_alive());
         }
     }
 
     /// A known node that has not answered any request.
     fn unconfirmed(&mut self, id: NodeId) -> Option<&mut KnownNode<A>> {
-        self.nodes.get_mut(&id).filter(|node| !node.state.is_alive())
+        self.nodes
+            .get_mut(&id)
+            .filter(|node| !node.state.is_alive())
     }
 }

@@ -172,7 +172,9 @@ impl GroupSizes {
         let distinct = groups.len();
         let named = groups.map(|(ip, nodes)| (prefix(ip, v4, v6), nodes));
         let mut largest: Vec<(String, usize)> = named.collect();
-        largest.sort_unstable_by(|(a, a_nodes), (b, b_nodes)| b_nodes.cmp(a_nodes).then_with(|| a.cmp(b)));
+        largest.sort_unstable_by(|(a, a_nodes), (b, b_nodes)| {
+            b_nodes.cmp(a_nodes).then_with(|| a.cmp(b))
+        });
         largest.truncate(MAX_GROUPS);
         Self { distinct, largest }
     }
@@ -195,11 +197,17 @@ fn prefix(ip: IpAddr, v4: u32, v6: u32) -> String {
 impl<A: WireAddress> Crawler<A> {
     /// The result so far. `is_server` is the mode of the crawling node.
     pub(super) fn report(&self, is_server: bool, stopped: bool, elapsed: Duration) -> CrawlReport {
-        let count = |state| self.nodes.values().filter(|node| node.state == state).count();
+        let count = |state| {
+            self.nodes
+                .values()
+                .filter(|node| node.state == state)
+                .count()
+        };
         let (answered, refused) = (count(State::Answered), count(State::Refused));
         let reachable = answered + refused;
         let alive = self.nodes.values().filter(|node| node.state.is_alive());
-        let ips = alive.filter_map(|node| node.address.sockets().first().map(std::net::SocketAddr::ip));
+        let ips =
+            alive.filter_map(|node| node.address.sockets().first().map(std::net::SocketAddr::ip));
         let bucket_stats = |(bucket, BucketCount { named, alive, dead })| BucketStats {
             bucket,
             contacts: named as f64 / answered.max(1) as f64,
@@ -240,7 +248,10 @@ mod tests {
         }
         let histogram = latency.histogram();
         assert_eq!(histogram.first(), Some(&(Duration::from_micros(1024), 1)));
-        assert_eq!(histogram.last(), Some(&(Duration::from_micros(131_072), 35)));
+        assert_eq!(
+            histogram.last(),
+            Some(&(Duration::from_micros(131_072), 35))
+        );
         assert_eq!(histogram.iter().map(|(_, nodes)| nodes).sum::<usize>(), 100);
         let one = Latency::new([Duration::ZERO, Duration::MAX].into_iter());
         assert_eq!(one.histogram().len(), 33);

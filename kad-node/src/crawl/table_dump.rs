@@ -57,7 +57,10 @@ impl<A> TableDump<A> {
         self.is_complete = closer.is_empty();
         let mut contacts = Vec::new();
         for contact in closer {
-            let shared = contact.id.distance(self.contact.id.to_key()).leading_zeros();
+            let shared = contact
+                .id
+                .distance(self.contact.id.to_key())
+                .leading_zeros();
             let Ok(bucket) = u8::try_from(shared) else {
                 continue; // It shares all bits: the node itself.
             };

@@ -27,7 +27,12 @@ impl Rng {
     }
 
     fn id(&mut self) -> NodeId {
-        NodeId::from_limbs([self.next_u64(), self.next_u64(), self.next_u64(), self.next_u64()])
+        NodeId::from_limbs([
+            self.next_u64(),
+            self.next_u64(),
+            self.next_u64(),
+            self.next_u64(),
+        ])
     }
 }
 
@@ -50,12 +55,20 @@ impl World {
             let first = rng.below(members);
             for step in 0..members {
                 let index = (first + 7 * step) % members;
-                let _ = table.on_response(Instant::ZERO, &Contact::new(ids[index], index as u32), None);
+                let _ =
+                    table.on_response(Instant::ZERO, &Contact::new(ids[index], index as u32), None);
             }
             tables.push(table);
         }
-        let dead = (0..dead).map(|_| 1 + rng.below(members - 1) as u32).collect();
-        Self { k, tables, dead, rng }
+        let dead = (0..dead)
+            .map(|_| 1 + rng.below(members - 1) as u32)
+            .collect();
+        Self {
+            k,
+            tables,
+            dead,
+            rng,
+        }
     }
 
     fn crawler(&self, max_nodes: usize) -> Crawler<u32> {
@@ -175,7 +188,12 @@ fn a_full_crawl_only_counts_further_nodes() {
     world.run(&mut crawler, 8);
     assert_eq!(crawler.nodes.len(), 30);
     assert!(crawler.skipped > 0);
-    assert!(crawler.nodes.values().all(|node| node.state == State::Answered));
+    assert!(
+        crawler
+            .nodes
+            .values()
+            .all(|node| node.state == State::Answered)
+    );
 }
 
 /// A crawl that begins with these contacts.
@@ -296,7 +314,12 @@ fn dial_limits_delay_a_crawl_but_do_not_change_its_result() {
     }
     assert!(refused > 0);
     assert_eq!(crawler.nodes.len(), 149);
-    assert!(crawler.nodes.values().all(|node| node.state == State::Answered));
+    assert!(
+        crawler
+            .nodes
+            .values()
+            .all(|node| node.state == State::Answered)
+    );
 }
 
 #[test]
@@ -314,7 +337,13 @@ fn nodes_beyond_the_dial_limits_stay_unknown() {
             crawler.on_failed(dump, QueryError::NotAsked);
         }
     }
-    let count = |state| crawler.nodes.values().filter(|node| node.state == state).count();
+    let count = |state| {
+        crawler
+            .nodes
+            .values()
+            .filter(|node| node.state == state)
+            .count()
+    };
     assert_eq!((count(State::Dead), count(State::Unknown)), (6, 14));
 }
 
@@ -331,7 +360,9 @@ fn invented_nodes_cost_a_limited_number_of_requests() {
             let id = NodeId::from_limbs([near[0], near[1], rng.next_u64(), rng.next_u64()]);
             Contact::new(id, rng.next_u64() as u32)
         };
-        let invented = (0..kad_core::raw::MAX_CLOSER).map(|_| invent(&mut rng)).collect();
+        let invented = (0..kad_core::raw::MAX_CLOSER)
+            .map(|_| invent(&mut rng))
+            .collect();
         crawler.on_contacts(dump, invented, Duration::ZERO);
     }
     assert_eq!(crawler.nodes.len(), 500);
@@ -340,7 +371,10 @@ fn invented_nodes_cost_a_limited_number_of_requests() {
 
 #[test]
 fn a_known_node_takes_at_most_64_bytes() {
-    let entry = size_of::<(NodeId, super::crawler::KnownNode<kad_net::quic::QuicAddress>)>();
+    let entry = size_of::<(
+        NodeId,
+        super::crawler::KnownNode<kad_net::quic::QuicAddress>,
+    )>();
     assert!(entry <= 64, "{entry} bytes");
 }
 

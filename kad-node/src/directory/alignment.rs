@@ -32,7 +32,11 @@ pub(super) struct Extent {
 impl Extent {
     pub(super) fn new(path: &[u8], start: u64, length: u64) -> Self {
         let rank = bytes::Buf::get_u64_le(&mut &blake3::hash(path).as_bytes()[..]);
-        Self { start, length, rank }
+        Self {
+            start,
+            length,
+            rank,
+        }
     }
 }
 
@@ -42,7 +46,10 @@ pub(super) fn shifts(extents: &[Extent]) -> impl Iterator<Item = u64> {
     let levels = [STRIPE, CHUNK].map(|unit| (unit, anchors(extents, total, SPACING * unit)));
     let mut shift = 0;
     extents.iter().map(move |extent| {
-        if let Some((unit, _)) = levels.iter().find(|(_, anchors)| anchors.contains(&extent.start)) {
+        if let Some((unit, _)) = levels
+            .iter()
+            .find(|(_, anchors)| anchors.contains(&extent.start))
+        {
             let needed = (extent.start + shift).next_multiple_of(*unit) - extent.start;
             if needed <= total / BYTES_PER_PADDING {
                 shift = needed;
@@ -79,7 +86,11 @@ mod tests {
         let mut extents = Vec::new();
         let mut start = 0;
         for (index, &length) in lengths.iter().enumerate() {
-            extents.push(Extent::new(format!("{seed}/{index}").as_bytes(), start, length));
+            extents.push(Extent::new(
+                format!("{seed}/{index}").as_bytes(),
+                start,
+                length,
+            ));
             start += length;
         }
         shifts(&extents)
@@ -91,9 +102,12 @@ mod tests {
     /// 5,000 lengths that add up to 500 MB: equal, uniform, or dominated by ever fewer files.
     fn lengths(seed: u64) -> Vec<u64> {
         let exponent = [0, 1, 8, 60, 400][seed as usize % 5];
-        let random =
-            |index| Extent::new(format!("{seed} {index}").as_bytes(), 0, 0).rank as f64 / u64::MAX as f64;
-        let weights: Vec<f64> = (0..5000).map(|index| random(index).powi(exponent)).collect();
+        let random = |index| {
+            Extent::new(format!("{seed} {index}").as_bytes(), 0, 0).rank as f64 / u64::MAX as f64
+        };
+        let weights: Vec<f64> = (0..5000)
+            .map(|index| random(index).powi(exponent))
+            .collect();
         let scale = 499e6 / weights.iter().sum::<f64>();
         weights
             .iter()
@@ -104,7 +118,8 @@ mod tests {
     /// Describes each chunk by the number, length and relative offset of its entries.
     fn chunks(seed: u64, lengths: &[u64]) -> Vec<Vec<(usize, u64, u64)>> {
         let mut chunks = Vec::new();
-        for (index, (start, &length)) in offsets(seed, lengths).into_iter().zip(lengths).enumerate() {
+        for (index, (start, &length)) in offsets(seed, lengths).into_iter().zip(lengths).enumerate()
+        {
             chunks.resize((start + length).div_ceil(CHUNK) as usize, Vec::new());
             for chunk in start / CHUNK..chunks.len() as u64 {
                 chunks[chunk as usize].push((index, length, start.wrapping_sub(chunk * CHUNK)));
@@ -133,7 +148,8 @@ mod tests {
             for growth in [1000, CHUNK + 1000] {
                 lengths[3] = 2000 + growth;
                 let new = chunks(seed, &lengths);
-                let sent = count_new(&old, &new, 1) + PARITY * count_new(&old, &new, STRIPE / CHUNK);
+                let sent =
+                    count_new(&old, &new, 1) + PARITY * count_new(&old, &new, STRIPE / CHUNK);
                 let all = new.len() + PARITY * new.len().div_ceil((STRIPE / CHUNK) as usize);
                 assert!(
                     sent * 10 <= all,

@@ -68,7 +68,9 @@ pub(super) async fn read(source: &impl Source) -> Result<Listing, DirectoryError
         let Some(record) = records.next_entry().map_err(|_| DirectoryError::Damaged)? else {
             break;
         };
-        window.lock().discard_before(record.central_directory_offset());
+        window
+            .lock()
+            .discard_before(record.central_directory_offset());
         let name = record.file_path();
         let path = path_of(name.as_ref());
         listing.push(path, row_of(&record).map_err(|defect| defect.at(path))?)?;
@@ -147,7 +149,15 @@ fn exact_time(record: &ZipFileHeaderRecord<'_>) -> Option<(i64, u32)> {
 fn standard_time(record: &ZipFileHeaderRecord<'_>) -> Option<(i64, u32)> {
     let time = record.last_modified();
     let (hour, minute, second) = (time.hour(), time.minute(), time.second());
-    let utc = UtcDateTime::from_components(time.year(), time.month(), time.day(), hour, minute, second, 0)?;
+    let utc = UtcDateTime::from_components(
+        time.year(),
+        time.month(),
+        time.day(),
+        hour,
+        minute,
+        second,
+        0,
+    )?;
     Some((utc.to_unix(), time.nanosecond()))
 }
 
@@ -157,7 +167,9 @@ fn separate_entries(listing: &mut Listing, mut end: u64) -> Result<(), Directory
     listing.rows.sort_unstable_by_key(|row| row.offset);
     for index in (0..listing.rows.len()).rev() {
         let row = listing.rows[index];
-        let space = end.saturating_sub(row.offset).saturating_sub(row.compressed_size);
+        let space = end
+            .saturating_sub(row.offset)
+            .saturating_sub(row.compressed_size);
         if space < LOCAL_HEADER {
             return Err(Defect::Overlap.at(listing.path(&row)));
         }
@@ -198,7 +210,9 @@ impl Window {
     }
 
     fn discard_before(&mut self, offset: u64) {
-        let length = offset.saturating_sub(self.start).min(self.bytes.len() as u64);
+        let length = offset
+            .saturating_sub(self.start)
+            .min(self.bytes.len() as u64);
         self.bytes.advance(length as usize);
         self.start += length;
     }
@@ -220,6 +234,9 @@ impl SharedWindow {
 
 impl ReaderAt for SharedWindow {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        io::Read::read(&mut self.lock().bytes_at(offset).unwrap_or_default(), buffer)
+        io::Read::read(
+            &mut self.lock().bytes_at(offset).unwrap_or_default(),
+            buffer,
+        )
     }
 }

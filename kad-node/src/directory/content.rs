@@ -58,7 +58,9 @@ impl Decoder {
             end: start + row.compressed_size,
             remaining: row.size,
             checksum: Crc32::new(),
-            inflater: row.is_deflated.then(|| InflateState::new_boxed(DataFormat::Raw)),
+            inflater: row
+                .is_deflated
+                .then(|| InflateState::new_boxed(DataFormat::Raw)),
             input: Bytes::new(),
         })
     }

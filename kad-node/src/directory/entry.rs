@@ -43,7 +43,10 @@ pub struct Entry {
 impl Entry {
     /// The last component of the path; empty for the root.
     pub fn name(&self) -> &[u8] {
-        self.path.rsplit(|&byte| byte == b'/').next().unwrap_or_default()
+        self.path
+            .rsplit(|&byte| byte == b'/')
+            .next()
+            .unwrap_or_default()
     }
 
     /// Streams a range of the content from the archive that listed this entry.

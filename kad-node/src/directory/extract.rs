@@ -47,7 +47,8 @@ impl Directory {
         let tree = Subtree::new(&self.listing, path)?;
         let (sender, receiver) = mpsc::channel(QUEUED_PIECES);
         let writer = pin!(spawn_blocking({
-            let (listing, path, target) = (Arc::clone(&self.listing), path.to_vec(), target.to_owned());
+            let (listing, path, target) =
+                (Arc::clone(&self.listing), path.to_vec(), target.to_owned());
             move || Subtree::new(&listing, &path)?.write(&target, receiver)
         }));
         let reader = pin!(tree.read(source, sender, progress));
@@ -75,7 +76,11 @@ struct Subtree<'a> {
 impl<'a> Subtree<'a> {
     fn new(listing: &'a Listing, path: &[u8]) -> Result<Self, ExtractError> {
         match listing.subtree(path) {
-            rows @ [root, ..] if root.kind == EntryKind::Directory => Ok(Self { listing, root, rows }),
+            rows @ [root, ..] if root.kind == EntryKind::Directory => Ok(Self {
+                listing,
+                root,
+                rows,
+            }),
             _ => Err(ExtractError::NotFound(path.to_vec())),
         }
     }
@@ -86,7 +91,9 @@ impl<'a> Subtree<'a> {
     }
 
     fn descendants(&self) -> impl DoubleEndedIterator<Item = (&'a Path, &'a Row)> {
-        self.rows[1..].iter().map(|row| (self.relative_path(row), row))
+        self.rows[1..]
+            .iter()
+            .map(|row| (self.relative_path(row), row))
     }
 
     /// Files and links in the order of the archive.
@@ -167,7 +174,9 @@ impl<'a> Subtree<'a> {
                 .finish_directory(path, row)
                 .map_err(unwritable(&target.join(path)))?;
         }
-        staging.commit(self.root, children()).map_err(unwritable(target))
+        staging
+            .commit(self.root, children())
+            .map_err(unwritable(target))
     }
 
     fn check_space(&self, target: &Path) -> Result<(), ExtractError> {
@@ -183,7 +192,11 @@ impl<'a> Subtree<'a> {
         if needed <= available || disk.f_blocks == 0 {
             return Ok(());
         }
-        let largest = self.rows.iter().max_by_key(|row| row.size).unwrap_or(self.root);
+        let largest = self
+            .rows
+            .iter()
+            .max_by_key(|row| row.size)
+            .unwrap_or(self.root);
         Err(ExtractError::NoSpace {
             largest: self.listing.path(largest).to_vec(),
             needed,

@@ -136,7 +136,11 @@ fn shared_fields(row: &Row, name: &[u8], extra: &[u8]) -> Vec<u8> {
         row.modified.clamp(FIRST_DOS_TIME, LAST_DOS_TIME),
     ));
     let mut fields = Vec::new();
-    fields.put_u16_le(if is_zip64 { VERSION_ZIP64 } else { VERSION_BASIC });
+    fields.put_u16_le(if is_zip64 {
+        VERSION_ZIP64
+    } else {
+        VERSION_BASIC
+    });
     fields.put_u16_le(descriptor | encoding);
     fields.put_u16_le(0); // no compression
     fields.put_u16_le(time.packed_time());

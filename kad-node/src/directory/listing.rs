@@ -113,8 +113,9 @@ impl Listing {
     }
 
     fn sort(&mut self) {
-        self.rows
-            .sort_unstable_by(|left, right| compare(left.path(&self.paths), right.path(&self.paths)));
+        self.rows.sort_unstable_by(|left, right| {
+            compare(left.path(&self.paths), right.path(&self.paths))
+        });
     }
 
     pub(super) fn memory(&self) -> usize {
@@ -139,7 +140,10 @@ impl Listing {
 
     /// The row at `path` and all rows below it; empty if the path does not exist.
     pub(super) fn subtree(&self, path: &[u8]) -> &[Row] {
-        match self.rows.binary_search_by(|row| compare(self.path(row), path)) {
+        match self
+            .rows
+            .binary_search_by(|row| compare(self.path(row), path))
+        {
             Ok(start) => self.split_after(&self.rows[start..], path).0,
             Err(_) => &[],
         }

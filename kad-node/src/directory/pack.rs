@@ -223,7 +223,8 @@ fn lay_out(listing: &mut Listing, options: PackOptions) -> Result<u64, PackError
         listing.rows[index].offset = end;
         let row = &listing.rows[index];
         let path = listing.path(row);
-        let length = row.size + (headers::local(path, row).len() + headers::descriptor(row).len()) as u64;
+        let length =
+            row.size + (headers::local(path, row).len() + headers::descriptor(row).len()) as u64;
         extents.push(Extent::new(path, end, length));
         end = end.saturating_add(length);
         if end > i64::MAX as u64 {
@@ -268,7 +269,8 @@ impl<W: Write> Output<W> {
     fn put_file(&mut self, path: &Path, row: &Row, buffer: &mut [u8]) -> Result<u32, PackError> {
         // A link or a named pipe may have replaced the file since the scan.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let mut file = File::from(rustix::fs::open(path, flags, Mode::empty()).map_err(unreadable(path))?);
+        let mut file =
+            File::from(rustix::fs::open(path, flags, Mode::empty()).map_err(unreadable(path))?);
         let end = self.position + row.size;
         let mut checksum = Crc32::new();
         loop {
@@ -293,7 +295,9 @@ impl<W: Write> Output<W> {
 
     /// Copies the target of a link, and returns its checksum.
     fn put_link(&mut self, path: &Path, row: &Row) -> Result<u32, PackError> {
-        let target = fs::read_link(path).map_err(unreadable(path))?.into_os_string();
+        let target = fs::read_link(path)
+            .map_err(unreadable(path))?
+            .into_os_string();
         if target.len() as u64 != row.size {
             return Err(PackError::Changed(path.to_owned()));
         }

@@ -59,7 +59,11 @@ impl Cursor {
         tokio::task::coop::consume_budget().await;
         let limit = end.saturating_sub(self.position).min(MAX_PIECE) as usize;
         while limit > 0 && self.buffered.is_empty() {
-            self.buffered = self.stream.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
+            self.buffered = self
+                .stream
+                .next()
+                .await
+                .ok_or(io::ErrorKind::UnexpectedEof)??;
         }
         let piece = self.buffered.split_to(limit.min(self.buffered.len()));
         self.position += piece.len() as u64;

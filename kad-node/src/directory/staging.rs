@@ -47,7 +47,8 @@ impl Staging {
         remove_tree(&path.join(&name)).map_err(unwritable(path))?;
         rustix::fs::mkdirat(&target.directory, &name, Mode::RWXU).map_err(unwritable(path))?;
         target.uncommitted.push(name.clone());
-        let directory = open(&target.directory, &name, OFlags::DIRECTORY).map_err(unwritable(path))?;
+        let directory =
+            open(&target.directory, &name, OFlags::DIRECTORY).map_err(unwritable(path))?;
         Ok(Self {
             directory,
             name,
@@ -84,7 +85,12 @@ impl Staging {
         open(&self.directory, path, OFlags::RDONLY)?.read_to_end(&mut target)?;
         rustix::fs::unlinkat(&self.directory, path, AtFlags::empty())?;
         rustix::fs::symlinkat(target, &self.directory, path)?;
-        rustix::fs::utimensat(&self.directory, path, &times(row), AtFlags::SYMLINK_NOFOLLOW)?;
+        rustix::fs::utimensat(
+            &self.directory,
+            path,
+            &times(row),
+            AtFlags::SYMLINK_NOFOLLOW,
+        )?;
         Ok(())
     }
 

@@ -84,7 +84,11 @@ fn list(source: &impl Source) -> Result<Directory, DirectoryError> {
     block_on(Directory::read(source))
 }
 
-fn content(entry: &Entry, source: &impl Source, range: Range<u64>) -> Result<Vec<u8>, DirectoryError> {
+fn content(
+    entry: &Entry,
+    source: &impl Source,
+    range: Range<u64>,
+) -> Result<Vec<u8>, DirectoryError> {
     block_on(entry.read(source, range).map_ok(Vec::from).try_concat())
 }
 

@@ -102,13 +102,21 @@ impl AddressFilter {
         if ignored.len() >= MAX_IGNORED {
             ignored.pop_front();
         }
-        ignored.push_back((IgnoredAddress { address, returned_by }, Instant::now()));
+        ignored.push_back((
+            IgnoredAddress {
+                address,
+                returned_by,
+            },
+            Instant::now(),
+        ));
     }
 
     /// The latest ignored addresses, oldest first.
     pub(crate) fn ignored(&self) -> Vec<IgnoredAddress> {
         let ignored = self.ignored.lock().unwrap_or_else(PoisonError::into_inner);
-        let recent = ignored.iter().filter(|(_, at)| at.elapsed() < REPORT_LIFETIME);
+        let recent = ignored
+            .iter()
+            .filter(|(_, at)| at.elapsed() < REPORT_LIFETIME);
         recent.map(|(ignored, _)| *ignored).collect()
     }
 }
@@ -129,7 +137,8 @@ mod tests {
     ];
 
     fn used(filter: &AddressFilter, peer: &str, returned: &[&str]) -> Vec<String> {
-        let contact = |text: &&str| Contact::new(NodeId::default(), text.parse::<QuicAddress>().unwrap());
+        let contact =
+            |text: &&str| Contact::new(NodeId::default(), text.parse::<QuicAddress>().unwrap());
         let mut contacts = returned.iter().map(contact).collect();
         filter.filter(&peer.parse().unwrap(), Some(&mut contacts));
         contacts
@@ -142,9 +151,15 @@ mod tests {
     fn only_private_peers_may_return_private_addresses() {
         let filter = AddressFilter::new(None);
         assert_eq!(used(&filter, "192.168.1.2:4000", &RETURNED), RETURNED);
-        assert_eq!((filter.record_scope(), filter.ignored().len()), (Scope::Any, 0));
+        assert_eq!(
+            (filter.record_scope(), filter.ignored().len()),
+            (Scope::Any, 0)
+        );
         for public in ["1.1.1.1:4000", "10.0.0.9:4000,[2001:db8::1]:4000"] {
-            assert_eq!(used(&filter, public, &RETURNED), ["8.8.8.8:4000", "9.9.9.9:4000"]);
+            assert_eq!(
+                used(&filter, public, &RETURNED),
+                ["8.8.8.8:4000", "9.9.9.9:4000"]
+            );
         }
         assert_eq!(
             (filter.record_scope(), filter.ignored().len()),
@@ -167,7 +182,11 @@ mod tests {
         for port in 4000..4100 {
             used(&filter, "1.1.1.1:4000", &[&format!("10.0.0.1:{port}")]);
         }
-        let ports: Vec<_> = filter.ignored().iter().map(|it| it.address.port()).collect();
+        let ports: Vec<_> = filter
+            .ignored()
+            .iter()
+            .map(|it| it.address.port())
+            .collect();
         assert_eq!(ports, Vec::from_iter(4092..4100));
         tokio::time::advance(REPORT_LIFETIME).await;
         assert_eq!(filter.ignored(), []);

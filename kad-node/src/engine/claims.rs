@@ -60,8 +60,10 @@ impl Claims {
         peer: NodeId,
         address: SocketAddr,
     ) -> bool {
-        let (Some(target), Some(claim)) = (T::Address::from_sockets(&[address]), self.claim(peer, address))
-        else {
+        let (Some(target), Some(claim)) = (
+            T::Address::from_sockets(&[address]),
+            self.claim(peer, address),
+        ) else {
             return false;
         };
         let handshake = async || {
@@ -74,11 +76,17 @@ impl Claims {
     /// The known claim, or a new one within the limits.
     fn claim(&self, peer: NodeId, address: SocketAddr) -> Option<Arc<Claim>> {
         let mut claims = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = claims.get(&(peer, address)).filter(|claim| !claim.is_expired()) {
+        if let Some(known) = claims
+            .get(&(peer, address))
+            .filter(|claim| !claim.is_expired())
+        {
             return Some(known.clone());
         }
         claims.retain(|_, claim| !claim.is_expired());
-        let unconfirmed = claims.values().filter(|claim| !claim.is_confirmed()).count();
+        let unconfirmed = claims
+            .values()
+            .filter(|claim| !claim.is_confirmed())
+            .count();
         if claims.len() >= MAX_CLAIMS || unconfirmed >= MAX_UNCONFIRMED {
             return None;
         }

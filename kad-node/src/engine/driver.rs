@@ -18,7 +18,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::raw::{Command, Event, Failure, Input, Kademlia, Outbox, ReplyId, Request, RequestId, StoreId};
+use kad_core::raw::{
+    Command, Event, Failure, Input, Kademlia, Outbox, ReplyId, Request, RequestId, StoreId,
+};
 use kad_core::{Contact, Keypair, QueryId, Record, UnixTime, Verdict};
 use kad_net::Transport;
 use kad_store::Reader;
@@ -189,7 +191,9 @@ impl<T: Transport> Driver<T> {
     fn complete(&mut self, completion: Completion<T::Address>) {
         let (id, result) = match completion {
             Completion::Request(id, result) => (id, result),
-            Completion::SlowRead(query, id, reading) => return self.on_slow_read(query, id, reading),
+            Completion::SlowRead(query, id, reading) => {
+                return self.on_slow_read(query, id, reading);
+            }
             Completion::Input(input) => return self.feed(input),
         };
         self.requests.remove(&id);
@@ -220,13 +224,23 @@ impl<T: Transport> Driver<T> {
             }
             DriverCommand::Input(input) => self.feed(input),
             DriverCommand::Inspect(inspect) => inspect(&self.parts.machine),
-            DriverCommand::Pin { record, due, answer } => self.pin(record, due, answer),
+            DriverCommand::Pin {
+                record,
+                due,
+                answer,
+            } => self.pin(record, due, answer),
             DriverCommand::Shutdown => return false,
         }
         true
     }
 
-    fn serve(&mut self, from: Contact<T::Address>, client_mode: bool, request: Request, reply: T::Reply) {
+    fn serve(
+        &mut self,
+        from: Contact<T::Address>,
+        client_mode: bool,
+        request: Request,
+        reply: T::Reply,
+    ) {
         // Two nodes must not answer under one id.
         if self.parts.storage.may_be_taken_over() {
             return;

@@ -79,7 +79,10 @@ impl<A: Clone> DriverHandle<A> {
     }
 
     /// Like [`query`](Self::query), without the id.
-    pub(crate) async fn ask<T: Outcome<A>>(&self, command: Command<A>) -> Result<(T, QueryStats), NodeError> {
+    pub(crate) async fn ask<T: Outcome<A>>(
+        &self,
+        command: Command<A>,
+    ) -> Result<(T, QueryStats), NodeError> {
         let (_, outcome, stats) = self.query(command).await?;
         Ok((outcome, stats))
     }
@@ -144,7 +147,8 @@ impl<A: Clone> DriverHandle<A> {
     }
 
     pub(crate) async fn bootstrap(&self, contacts: Vec<Contact<A>>) -> Result<usize, NodeError> {
-        let (outcome::Bootstrapped { contacts }, _) = self.ask(Command::Bootstrap { contacts }).await?;
+        let (outcome::Bootstrapped { contacts }, _) =
+            self.ask(Command::Bootstrap { contacts }).await?;
         Ok(contacts)
     }
 
@@ -168,7 +172,8 @@ impl<A: Clone> DriverHandle<A> {
     where
         A: Send + 'static,
     {
-        if let Err(TrySendError::Full(command)) = self.commands.try_send(DriverCommand::Input(input))
+        if let Err(TrySendError::Full(command)) =
+            self.commands.try_send(DriverCommand::Input(input))
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let commands = self.commands.clone();
@@ -190,7 +195,10 @@ impl<A: Clone> DriverHandle<A> {
     }
 
     pub(crate) async fn send(&self, command: DriverCommand<A>) -> Result<(), NodeError> {
-        self.commands.send(command).await.map_err(|_| NodeError::Stopped)
+        self.commands
+            .send(command)
+            .await
+            .map_err(|_| NodeError::Stopped)
     }
 }
 
@@ -205,7 +213,9 @@ fn inspection<A, T: Send + 'static>(
 }
 
 /// The outcome in the event that ended a query; a driver that has stopped sends none.
-fn outcome_of<A, T: Outcome<A>>(event: Option<Event<A>>) -> Result<(QueryId, T, QueryStats), NodeError> {
+fn outcome_of<A, T: Outcome<A>>(
+    event: Option<Event<A>>,
+) -> Result<(QueryId, T, QueryStats), NodeError> {
     let finished = event.and_then(Event::finished).ok_or(NodeError::Stopped)?;
     Ok((finished.query, finished.result?, finished.stats))
 }
@@ -224,7 +234,9 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
 
     /// Whether the node has stopped, or is about to.
     pub(crate) fn is_stopped(&self) -> bool {
-        self.commands.upgrade().is_none_or(|sender| sender.is_closed())
+        self.commands
+            .upgrade()
+            .is_none_or(|sender| sender.is_closed())
     }
 
     /// Runs a command, and returns its outcome. Dropping the future does not cancel the query at once: callers stop
@@ -255,7 +267,9 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
     pub(crate) async fn network_size(&self) -> Option<u64> {
         let estimate = |machine: &Kademlia<A>| {
             let known = machine.table().len() as u64 + 1;
-            machine.network_size().map_or(known, |size| size.nodes.max(known))
+            machine
+                .network_size()
+                .map_or(known, |size| size.nodes.max(known))
         };
         self.inspect(estimate).await
     }

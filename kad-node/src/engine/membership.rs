@@ -34,7 +34,10 @@ pub(crate) enum TableState {
 }
 
 /// Waits until a watched state meets a condition; false if the node stops first.
-pub(crate) async fn wait_until<T>(state: &watch::Receiver<T>, condition: impl FnMut(&T) -> bool) -> bool {
+pub(crate) async fn wait_until<T>(
+    state: &watch::Receiver<T>,
+    condition: impl FnMut(&T) -> bool,
+) -> bool {
     state.clone().wait_for(condition).await.is_ok()
 }
 

@@ -74,7 +74,10 @@ impl<T: Transport> Rpc<T> {
             Failure::Local
         })?;
         let sent_bytes = frame.len();
-        let answer = self.transport.request_with_progress(to, frame, progress).await;
+        let answer = self
+            .transport
+            .request_with_progress(to, frame, progress)
+            .await;
         let answer = answer.map_err(|error| {
             tracing::debug!(peer = %to.id, address = %to.address, %error, "a request failed");
             error.failure()
@@ -123,7 +126,8 @@ impl<T: Transport> Rpc<T> {
         let verifications = half_of_the_cores();
         while let Some(inbound) = self.transport.accept().await {
             if Codec::is_store(&inbound.frame) {
-                let (rpc, driver, verifications) = (self.clone(), driver.clone(), verifications.clone());
+                let (rpc, driver, verifications) =
+                    (self.clone(), driver.clone(), verifications.clone());
                 tokio::spawn(async move {
                     // The semaphore is never closed.
                     let _permit = verifications.acquire().await;
@@ -156,7 +160,8 @@ impl<T: Transport> Rpc<T> {
                     request: self.policy.filter_request(decoded.request),
                     reply,
                 };
-                self.deliver(incoming, decoded.external_address, driver).await;
+                self.deliver(incoming, decoded.external_address, driver)
+                    .await;
             }
             Err(error) => {
                 tracing::debug!(peer = %from.id, %error, "a request could not be decoded");
@@ -180,8 +185,12 @@ impl<T: Transport> Rpc<T> {
     ) {
         let source = &incoming.from.address;
         let scope = self.addresses.on_message(source);
-        let is_same_host =
-            |claimed: SocketAddr| source.sockets().iter().any(|socket| socket.ip() == claimed.ip());
+        let is_same_host = |claimed: SocketAddr| {
+            source
+                .sockets()
+                .iter()
+                .any(|socket| socket.ip() == claimed.ip())
+        };
         match claimed.filter(|claimed| !source.sockets().contains(claimed)) {
             None => {}
             Some(claimed) if !scope.admits(claimed) => self.addresses.report(claimed, source),

@@ -51,7 +51,13 @@ impl ChangeFeed {
     }
 
     /// Waits at most [`MAX_WAIT`] for records that match. `None` if the cursor is invalid, or the store fails.
-    pub(crate) async fn wait(&self, Watch { cursor, mut filters }: Watch) -> Option<Changes> {
+    pub(crate) async fn wait(
+        &self,
+        Watch {
+            cursor,
+            mut filters,
+        }: Watch,
+    ) -> Option<Changes> {
         let (mut log, deadline) = (self.storage.change_log.clone(), Instant::now() + MAX_WAIT);
         let mut changes = Changes {
             cursor: cursor.unwrap_or_else(|| log.borrow().end()),
@@ -59,7 +65,11 @@ impl ChangeFeed {
             records: Vec::new(),
         };
         filters.sort_unstable();
-        let is_watched = |slot: &Slot| filters.binary_search(&Filter::new(slot.kind, slot.key)).is_ok();
+        let is_watched = |slot: &Slot| {
+            filters
+                .binary_search(&Filter::new(slot.kind, slot.key))
+                .is_ok()
+        };
         while cursor.is_some() && Instant::now() < deadline {
             let slots: Vec<_> = {
                 let (log, mut seen) = (log.borrow_and_update(), HashSet::new());
@@ -73,14 +83,20 @@ impl ChangeFeed {
                 return self.read(slots, changes).await;
             }
             sleep(SCAN_PAUSE).await;
-            timeout_at(deadline, log.changed()).await.unwrap_or(Ok(())).ok()?;
+            timeout_at(deadline, log.changed())
+                .await
+                .unwrap_or(Ok(()))
+                .ok()?;
         }
         Some(changes)
     }
 
     /// Adds the records that fit, and moves the cursor back to the first slot that does not.
     async fn read(&self, slots: Vec<(u64, Slot)>, mut changes: Changes) -> Option<Changes> {
-        let (permit, reader) = (self.reads.clone().acquire_owned().await, self.reader.clone());
+        let (permit, reader) = (
+            self.reads.clone().acquire_owned().await,
+            self.reader.clone(),
+        );
         let read = storage::blocking(move || {
             let (_permit, mut bytes) = (permit, 0);
             for (index, (cursor, slot)) in slots.into_iter().enumerate() {
@@ -125,7 +141,10 @@ impl<A: WireAddress> Watchers<A> {
 
     /// A peer has one waiting request, and an address group has its share of all. A dropped reply answers *busy*.
     async fn run(self: Arc<Self>, mut requests: mpsc::Receiver<Inbound<A, impl Reply>>) {
-        let (mut tasks, mut waiting) = (JoinSet::new(), HashMap::<NodeId, (Source, AbortHandle)>::new());
+        let (mut tasks, mut waiting) = (
+            JoinSet::new(),
+            HashMap::<NodeId, (Source, AbortHandle)>::new(),
+        );
         let (limit, mut next_warning) = (self.connections.div_ceil(4), Instant::now());
         while let Some(Inbound {
             from,
@@ -165,7 +184,10 @@ impl<A: WireAddress> Watchers<A> {
     }
 
     async fn answer(&self, frame: Bytes) -> Result<Changes, Rejection> {
-        let (request, k) = (Watch::decode(&frame).map_err(|error| error.rejection())?, self.k);
+        let (request, k) = (
+            Watch::decode(&frame).map_err(|error| error.rejection())?,
+            self.k,
+        );
         drop(frame);
         self.check().await?;
         let changes = self.feed.wait(request).await.ok_or(Rejection::Busy)?;

@@ -69,7 +69,12 @@ pub(super) trait ChunkStore: Sync {
 }
 
 impl<A: WireAddress> Node<A> {
-    pub(super) fn chunk(&self, content: Content, value: &[u8], ttl: Duration) -> Result<Record, NodeError> {
+    pub(super) fn chunk(
+        &self,
+        content: Content,
+        value: &[u8],
+        ttl: Duration,
+    ) -> Result<Record, NodeError> {
         let now = UnixTime::system();
         Ok(Record::with_content(
             content,
@@ -131,7 +136,10 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         let (key, digest) = (record.key(), record.digest());
         let holders = self.holders(key, Kind::Immutable).await?;
         // A holder of another record under this key is not a holder of the value.
-        let held = holders.iter().filter(|holder| holder.digest == digest).count();
+        let held = holders
+            .iter()
+            .filter(|holder| holder.digest == digest)
+            .count();
         if held >= self.inner.config.scale_to(content.replicas(), min_replicas) {
             return Ok(false);
         }
@@ -159,7 +167,8 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         expires: UnixTime,
     ) -> Result<(), NodeError> {
         let now = UnixTime::system();
-        let record = Record::with_content(content, value, expires.max(now + ttl), self.rules(), now)?;
+        let record =
+            Record::with_content(content, value, expires.max(now + ttl), self.rules(), now)?;
         let half = Duration::from_secs(expires.secs_since(now)).min(ttl) / 2;
         self.pin_record(record, now + half).await
     }
@@ -173,9 +182,13 @@ pub(super) async fn put_with_retries<C: ChunkStore>(
     options: PutOptions,
     retry_delay: Duration,
 ) -> Result<Stored<C::Address>, NodeError> {
-    retry(retry_delay, || chunks.put(content, value, options), |_| false)
-        .instrument(tracing::debug_span!("put"))
-        .await
+    retry(
+        retry_delay,
+        || chunks.put(content, value, options),
+        |_| false,
+    )
+    .instrument(tracing::debug_span!("put"))
+    .await
 }
 
 /// [`ChunkStore::get`] with up to [`CHUNK_ATTEMPTS`] attempts, if the error is transient. If `must_exist`, as for a
@@ -200,7 +213,9 @@ async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
     for _ in 1..CHUNK_ATTEMPTS {
         match attempt().await {
             Ok(result) if is_missing(&result) => tracing::debug!("a chunk was not found; retrying"),
-            Err(error) if is_transient(&error) => tracing::debug!(%error, "a chunk failed; retrying"),
+            Err(error) if is_transient(&error) => {
+                tracing::debug!(%error, "a chunk failed; retrying")
+            }
             result => return result,
         }
         tokio::time::sleep(delay).await;
@@ -212,7 +227,9 @@ async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
 /// Whether the same operation may succeed a moment later.
 pub(super) fn is_transient(error: &NodeError) -> bool {
     match error {
-        NodeError::TooFewCopies { .. } | NodeError::NotPinned | NodeError::RateLimited { .. } => true,
+        NodeError::TooFewCopies { .. } | NodeError::NotPinned | NodeError::RateLimited { .. } => {
+            true
+        }
         NodeError::Query(query) => !matches!(query, QueryError::NoContacts),
         NodeError::Record(_)
         | NodeError::Denied(_)

@@ -13,7 +13,9 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use reed_solomon_simd::engine::DefaultEngine;
-use reed_solomon_simd::rate::{HighRateDecoder, HighRateEncoder, RateDecoder as _, RateEncoder as _};
+use reed_solomon_simd::rate::{
+    HighRateDecoder, HighRateEncoder, RateDecoder as _, RateEncoder as _,
+};
 
 /// The most data chunks of a stripe. A stripe with missing chunks is held in memory, 64 MiB for 256 chunks.
 pub const MAX_DATA: u8 = 128;
@@ -159,7 +161,9 @@ impl ErasureCode {
     /// The code for a file of this many chunks, from 1. A file that fits into one stripe gets no more parity chunks than
     /// data chunks.
     pub(super) fn for_file(self, chunks: u64) -> Self {
-        let chunks = u8::try_from(chunks).ok().filter(|chunks| *chunks <= self.data);
+        let chunks = u8::try_from(chunks)
+            .ok()
+            .filter(|chunks| *chunks <= self.data);
         let parity = chunks.map_or(self.parity, |chunks| chunks.clamp(1, self.parity));
         Self { parity, ..self }
     }
@@ -175,7 +179,8 @@ impl ErasureCode {
         let length = shard_length(data.iter().map(Bytes::len).max().unwrap_or_default());
         let engine = DefaultEngine::new();
         let encode = || {
-            let mut encoder = HighRateEncoder::new(data.len(), self.recovery_shards(), length, engine, None)?;
+            let mut encoder =
+                HighRateEncoder::new(data.len(), self.recovery_shards(), length, engine, None)?;
             for chunk in data {
                 encoder.add_original_shard(padded(chunk, length))?;
             }
@@ -264,8 +269,8 @@ mod tests {
 
     /// Bit i of a number represents the i-th of these elements.
     const BASIS: [u16; 16] = [
-        0x0001, 0xacca, 0x3c0e, 0x163e, 0xc582, 0xed2e, 0x914c, 0x4012, 0x6c98, 0x10d8, 0x6a72, 0xb900,
-        0xfdb8, 0xfb34, 0xff38, 0x991e,
+        0x0001, 0xacca, 0x3c0e, 0x163e, 0xc582, 0xed2e, 0x914c, 0x4012, 0x6c98, 0x10d8, 0x6a72,
+        0xb900, 0xfdb8, 0xfb34, 0xff38, 0x991e,
     ];
 
     impl Field {
@@ -328,7 +333,9 @@ mod tests {
                     .zip(high)
                     .map(|(low, high)| u16::from_le_bytes([*low, *high]))
             });
-            blocks.map(|number| self.element[usize::from(number)]).collect()
+            blocks
+                .map(|number| self.element[usize::from(number)])
+                .collect()
         }
     }
 
@@ -379,12 +386,17 @@ mod tests {
         let field = Field::new();
         for count in [1, 2, 6, 16, 100, 128] {
             for data in [0, 1, 9, 127] {
-                let mut coefficients: Vec<_> =
-                    (0..count).map(|j| field.coefficient(data, j, count)).collect();
+                let mut coefficients: Vec<_> = (0..count)
+                    .map(|j| field.coefficient(data, j, count))
+                    .collect();
                 coefficients.push(1);
                 coefficients.sort_unstable();
                 coefficients.dedup();
-                assert_eq!(coefficients.len(), usize::from(count) + 1, "{data} of {count}");
+                assert_eq!(
+                    coefficients.len(),
+                    usize::from(count) + 1,
+                    "{data} of {count}"
+                );
             }
         }
     }
@@ -431,8 +443,14 @@ mod tests {
             );
         }
         assert_eq!("0+6".parse::<ErasureCode>(), Err(ErasureCodeError::Data(0)));
-        assert_eq!("129+6".parse::<ErasureCode>(), Err(ErasureCodeError::Data(129)));
-        assert_eq!("10+0".parse::<ErasureCode>(), Err(ErasureCodeError::Parity(0)));
+        assert_eq!(
+            "129+6".parse::<ErasureCode>(),
+            Err(ErasureCodeError::Data(129))
+        );
+        assert_eq!(
+            "10+0".parse::<ErasureCode>(),
+            Err(ErasureCodeError::Parity(0))
+        );
         assert_eq!(
             "10+129".parse::<ErasureCode>(),
             Err(ErasureCodeError::Parity(129))

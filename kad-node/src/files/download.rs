@@ -22,11 +22,19 @@ pub(super) struct Root {
 }
 
 impl Root {
-    pub(super) async fn fetch(chunks: &impl ChunkStore, plan: Plan, key: Key) -> Result<Self, GetFileError> {
+    pub(super) async fn fetch(
+        chunks: &impl ChunkStore,
+        plan: Plan,
+        key: Key,
+    ) -> Result<Self, GetFileError> {
         let offset = 0;
         let value = get_with_retries(chunks, key, false, plan.retry_delay)
             .await
-            .map_err(|source| GetFileError::Lookup { offset, key, source })?
+            .map_err(|source| GetFileError::Lookup {
+                offset,
+                key,
+                source,
+            })?
             .ok_or(GetFileError::NotFound { key })?;
         let reader = match value.content {
             Content::Plain(_) => None,
@@ -112,12 +120,17 @@ impl<'a, C: ChunkStore> Download<'a, C> {
     }
 
     fn read_ahead(&mut self) {
-        let Some(reader) = &mut self.reader else { return };
+        let Some(reader) = &mut self.reader else {
+            return;
+        };
         let (fetcher, shape) = (self.fetcher, reader.shape);
         let width = shape.data as usize;
-        while self.index.is_none() && self.stripes.len() * width < fetcher.plan.parallel + width - 1 {
+        while self.index.is_none() && self.stripes.len() * width < fetcher.plan.parallel + width - 1
+        {
             match reader.step() {
-                Step::Stripe(stripe) => self.stripes.push_back(fetcher.stripe(shape, stripe).boxed()),
+                Step::Stripe(stripe) => self
+                    .stripes
+                    .push_back(fetcher.stripe(shape, stripe).boxed()),
                 Step::Index(position) => self.index = Some(fetcher.index(position).boxed()),
                 Step::Done => return,
             }

@@ -239,9 +239,10 @@ pub(super) mod tests {
         let cipher = Cipher::new(&secret(1));
         cipher.encrypt(7, false, 64, &mut unpadded);
         assert_eq!(cipher.decrypt(7, false, &unpadded), Some(vec![0; 64]));
-        let tag = cipher
-            .0
-            .encrypt_inout_detached(&nonce(7, true), b"", (&mut unpadded[..64]).into());
+        let tag =
+            cipher
+                .0
+                .encrypt_inout_detached(&nonce(7, true), b"", (&mut unpadded[..64]).into());
         unpadded.truncate(64);
         unpadded.extend_from_slice(&tag.unwrap());
         assert_eq!(

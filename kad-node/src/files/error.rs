@@ -53,7 +53,9 @@ pub enum PutFileError {
     },
     /// The network has too little space for a file of the [expected size](super::PutFileOptions::size). Nothing new
     /// was stored.
-    #[error("not enough space: the file takes {needed} bytes, and the nodes have space for {available}")]
+    #[error(
+        "not enough space: the file takes {needed} bytes, and the nodes have space for {available}"
+    )]
     NoSpace {
         /// Bytes that stores count for its chunks, parity chunks and index nodes.
         needed: u64,
@@ -144,7 +146,9 @@ pub enum GetFileError {
     },
     /// A chunk is missing, and the parity that the index names was not computed from the chunks of its stripe. The
     /// publisher made this mistake.
-    #[error("the file is malformed: the parity of the part at byte {offset} does not match its chunks")]
+    #[error(
+        "the file is malformed: the parity of the part at byte {offset} does not match its chunks"
+    )]
     BadParity {
         /// Number of the stripe, from 0.
         stripe: u64,

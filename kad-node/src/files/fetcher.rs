@@ -71,10 +71,17 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
     }
 
     /// Fetches an index node and maintains its replicas if requested.
-    pub(super) async fn index(&self, at: Position) -> Result<(Key, Bytes, FetchedFile), GetFileError> {
+    pub(super) async fn index(
+        &self,
+        at: Position,
+    ) -> Result<(Key, Bytes, FetchedFile), GetFileError> {
         let (key, offset, level) = (at.key, at.offset, at.level);
         let value = (self.get(key, true).await)
-            .map_err(|source| GetFileError::Lookup { offset, key, source })?
+            .map_err(|source| GetFileError::Lookup {
+                offset,
+                key,
+                source,
+            })?
             .ok_or(GetFileError::MissingIndex { level, offset, key })?;
         if value.content != Content::FileIndex {
             return Err(GetFileError::NoIndex { level, offset, key });
@@ -84,7 +91,11 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
     }
 
     /// Fetches the index node that a reader has requested, and passes it to the reader.
-    pub(super) async fn open_index(&self, tree: &mut TreeReader, at: Position) -> Result<(), GetFileError> {
+    pub(super) async fn open_index(
+        &self,
+        tree: &mut TreeReader,
+        at: Position,
+    ) -> Result<(), GetFileError> {
         let (key, bytes, _) = self.index(at).await?;
         tree.open(&bytes)
             .map_err(|source| GetFileError::BadIndex { key, source })
@@ -98,12 +109,18 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
             Content::Plain(_) => (totals.chunks, totals.bytes) = (1, value.bytes.len() as u64),
         }
         totals.add_lookup(value);
-        totals.repair = self.maintain(value.content, &value.bytes, value.expires).await;
+        totals.repair = self
+            .maintain(value.content, &value.bytes, value.expires)
+            .await;
         totals
     }
 
     /// Fetches the chunks of a stripe, restores missing ones, and maintains their replicas if requested.
-    pub(super) async fn stripe(&self, shape: Shape, stripe: Stripe) -> Result<FetchedStripe, GetFileError> {
+    pub(super) async fn stripe(
+        &self,
+        shape: Shape,
+        stripe: Stripe,
+    ) -> Result<FetchedStripe, GetFileError> {
         let mut totals = FetchedFile {
             bytes: stripe.data.iter().map(|position| position.length).sum(),
             chunks: stripe.data.len() as u64,
@@ -139,7 +156,8 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
             return Err(GetFileError::MissingChunk { index, offset, key });
         };
         if self.maintenance.is_some() {
-            let maintaining = self.maintain_stripe(shape.format, &stripe, data.clone(), totals.expires);
+            let maintaining =
+                self.maintain_stripe(shape.format, &stripe, data.clone(), totals.expires);
             totals.repair = maintaining.await;
         }
         let chunks = stripe.keys().into_iter().zip(data).collect();
@@ -148,7 +166,11 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
 
     /// Looks up the data chunks once, then as many parity chunks as are missing, then all missing shards with retries,
     /// until there are enough. Fetching existing parity is faster than retrying for a chunk that is lost.
-    async fn fetch_enough(&self, shards: &mut Shards<'_>, code: ErasureCode) -> Result<(), GetFileError> {
+    async fn fetch_enough(
+        &self,
+        shards: &mut Shards<'_>,
+        code: ErasureCode,
+    ) -> Result<(), GetFileError> {
         let stripe = shards.stripe;
         let data = stripe.data.len();
         self.fetch(shards, 0..data, false).await?;
@@ -167,7 +189,11 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
         }
         let offset = stripe.data[0].offset;
         Err(match shards.last_error.take() {
-            Some((key, source)) => GetFileError::Lookup { offset, key, source },
+            Some((key, source)) => GetFileError::Lookup {
+                offset,
+                key,
+                source,
+            },
             None => GetFileError::LostStripe {
                 stripe: stripe.number,
                 offset,
@@ -203,7 +229,12 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
         match retry {
             true => {
                 self.window
-                    .run(get_with_retries(self.chunks, key, true, self.plan.retry_delay))
+                    .run(get_with_retries(
+                        self.chunks,
+                        key,
+                        true,
+                        self.plan.retry_delay,
+                    ))
                     .await
             }
             false => self.window.run(self.chunks.get(key)).await,
@@ -229,7 +260,11 @@ impl Shards<'_> {
     }
 
     /// Takes the result of the lookup of a shard, and checks its type and length.
-    fn insert(&mut self, index: usize, result: Result<Option<Value>, NodeError>) -> Result<(), GetFileError> {
+    fn insert(
+        &mut self,
+        index: usize,
+        result: Result<Option<Value>, NodeError>,
+    ) -> Result<(), GetFileError> {
         let at = self.position(index);
         let (key, offset) = (at.key, at.offset);
         let value = match result {
@@ -244,7 +279,13 @@ impl Shards<'_> {
                 self.last_error = Some((key, error));
                 return Ok(());
             }
-            Err(source) => return Err(GetFileError::Lookup { offset, key, source }),
+            Err(source) => {
+                return Err(GetFileError::Lookup {
+                    offset,
+                    key,
+                    source,
+                });
+            }
         };
         let found = match value.content {
             Content::Plain(_) if value.bytes.len() as u64 == at.length => {

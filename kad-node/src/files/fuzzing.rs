@@ -76,7 +76,9 @@ pub async fn check_file(input: &[u8]) -> bool {
         keys.push(key);
         rest = tail;
     }
-    let Some(&key) = keys.last() else { return false };
+    let Some(&key) = keys.last() else {
+        return false;
+    };
     let secret = (encrypted & 1 == 1).then(|| secret().secret);
     let (plan, file) = (plan(max_value), Reference { key, secret });
     let (whole, restored) = (
@@ -136,7 +138,8 @@ pub async fn seeds() -> Vec<Vec<u8>> {
                 let mut seed = vec![MAX_VALUE, secret.is_some().into()];
                 let (map, options) = (
                     Map::default(),
-                    PutFileOptions::default().parity(code.map_or(super::Parity::None, super::Parity::Code)),
+                    PutFileOptions::default()
+                        .parity(code.map_or(super::Parity::None, super::Parity::Code)),
                 );
                 let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();
                 let stored = put::store(&map, plan(MAX_VALUE), options, secret, &bytes[..], |_| ());
@@ -152,7 +155,9 @@ pub async fn seeds() -> Vec<Vec<u8>> {
 fn describe(map: Map, loses_chunk: bool) -> Vec<u8> {
     let mut records = Vec::from_iter(map.values.into_inner().expect("no thread has panicked"));
     // Chunks come first, then index nodes by their level.
-    records.sort_by_key(|(key, (content, value))| ((*content == Content::FileIndex).then(|| value[1]), *key));
+    records.sort_by_key(|(key, (content, value))| {
+        ((*content == Content::FileIndex).then(|| value[1]), *key)
+    });
     let mut input = Vec::new();
     for (number, (_, (content, value))) in records.iter().enumerate() {
         let mut value = value.to_vec();

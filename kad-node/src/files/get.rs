@@ -59,7 +59,15 @@ impl<A: WireAddress> Files<'_, A> {
         progress: impl FnMut(Progress) + Send,
     ) -> Result<FetchedFile, GetFileError> {
         let plan = self.plan(options.parallel);
-        fetch_to(self.node, plan, options, &file.into(), path.as_ref(), progress).await
+        fetch_to(
+            self.node,
+            plan,
+            options,
+            &file.into(),
+            path.as_ref(),
+            progress,
+        )
+        .await
     }
 
     /// Checks that a reference has the secret of its file, or that neither has a secret. Fetches only the root.
@@ -81,7 +89,16 @@ pub(super) async fn fetch_to(
     let earlier = partial.earlier(file.secret.as_ref()).await?;
     let available = partial.max_size().await.unwrap_or(u64::MAX);
     let bounded = options.max_bytes(options.max_bytes.min(available));
-    let fetched = fetch(chunks, plan, bounded, file, earlier, partial.file(), progress).await;
+    let fetched = fetch(
+        chunks,
+        plan,
+        bounded,
+        file,
+        earlier,
+        partial.file(),
+        progress,
+    )
+    .await;
     let fetched = fetched.map_err(|error| match error {
         GetFileError::TooLarge { bytes, .. } if bytes <= options.max_bytes => {
             GetFileError::DiskFull { bytes, available }
@@ -117,7 +134,12 @@ pub(super) async fn fetch(
     };
     progress(done);
 
-    let fetcher = Fetcher::new(chunks, plan, options.repair.map(Maintenance::Repair), earlier);
+    let fetcher = Fetcher::new(
+        chunks,
+        plan,
+        options.repair.map(Maintenance::Repair),
+        earlier,
+    );
     let mut download = Download::start(&fetcher, root).await;
     while let Some(stripe) = download.next().await? {
         for (key, mut chunk) in stripe.chunks {
@@ -154,8 +176,9 @@ pub(super) fn cipher(
         (None, None) => Ok(None),
         (None, Some(_)) => Err(GetFileError::NotEncrypted),
         (Some(_), None) => Err(GetFileError::Encrypted),
-        (Some(commitment), Some(secret)) => {
-            commitment.open(secret).map(Some).ok_or(GetFileError::WrongSecret)
-        }
+        (Some(commitment), Some(secret)) => commitment
+            .open(secret)
+            .map(Some)
+            .ok_or(GetFileError::WrongSecret),
     }
 }

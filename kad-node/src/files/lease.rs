@@ -36,7 +36,9 @@ impl<'a, A: WireAddress> Lease<'a, A> {
 
     /// Returns a check that fails if the database has lost commits during this use. Records that were acknowledged may be
     /// missing then, so the update that declares the file complete must begin with this check.
-    pub(crate) fn loss_check(&self) -> impl Fn(&Meta<'_>) -> Result<(), StoreError> + Copy + use<A> {
+    pub(crate) fn loss_check(
+        &self,
+    ) -> impl Fn(&Meta<'_>) -> Result<(), StoreError> + Copy + use<A> {
         let rebuilds = self.rebuilds;
         move |meta| match meta.rebuilds() == rebuilds {
             true => Ok(()),
@@ -55,7 +57,9 @@ impl<'a, A: WireAddress> Lease<'a, A> {
                 return lease;
             }
             leases.send_if_modified(|used| {
-                let other = used.get_mut(&id).filter(|other| cancel && !other.is_cancelled);
+                let other = used
+                    .get_mut(&id)
+                    .filter(|other| cancel && !other.is_cancelled);
                 other.map(|other| other.is_cancelled = true).is_some()
             });
             // The node has the sender.
@@ -100,8 +104,8 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         // This passes through the driver, so the writes of a cancelled transfer reach the store before the release.
         let stats = node.stats().await?;
         // Repair would fetch the records again for a node that holds every chunk of its network.
-        let holds_all =
-            node.is_storing() && (1..node.inner.config.chunk_replicas).contains(&stats.core.contacts);
+        let holds_all = node.is_storing()
+            && (1..node.inner.config.chunk_replicas).contains(&stats.core.contacts);
         let keep = holds_all && !stats.storage.is_disk_full;
         let (mut freed, expiry) = (0, UnixTime::system() + node.shared().lifetime());
         while let Some(bytes) = node
@@ -203,7 +207,9 @@ impl<A: WireAddress> ChunkStore for Lease<'_, A> {
         value: &Bytes,
         min_replicas: usize,
     ) -> Result<bool, NodeError> {
-        self.node.is_under_replicated(content, value, min_replicas).await
+        self.node
+            .is_under_replicated(content, value, min_replicas)
+            .await
     }
 
     /// A record that is pinned for another file joins this lease.
@@ -215,7 +221,8 @@ impl<A: WireAddress> ChunkStore for Lease<'_, A> {
         let leased = node
             .read_meta(move |meta| leases::RECORDS.get(meta, [id, key]))
             .await;
-        let is_leased = matches!(leased, Ok(Some(()))) || self.add(key, async { Ok(()) }).await.is_ok();
+        let is_leased =
+            matches!(leased, Ok(Some(()))) || self.add(key, async { Ok(()) }).await.is_ok();
         // The other file may have been released meanwhile.
         is_leased && node.is_pinned(key).await
     }

@@ -16,7 +16,13 @@ use crate::NodeError;
 impl<C: ChunkStore> Fetcher<'_, C> {
     /// Whether all records of a stripe are already pinned.
     pub(super) async fn is_pinned(&self, stripe: &Stripe) -> bool {
-        let pinned = join_all(stripe.keys().into_iter().map(|key| self.chunks.is_pinned(key))).await;
+        let pinned = join_all(
+            stripe
+                .keys()
+                .into_iter()
+                .map(|key| self.chunks.is_pinned(key)),
+        )
+        .await;
         !pinned.contains(&false)
     }
 
@@ -40,14 +46,25 @@ impl<C: ChunkStore> Fetcher<'_, C> {
             }
             repaired.failed = (stripe.len() - chunks.len()) as u64;
         }
-        for one in join_all(chunks.iter().map(|bytes| self.maintain(content, bytes, expires))).await {
+        for one in join_all(
+            chunks
+                .iter()
+                .map(|bytes| self.maintain(content, bytes, expires)),
+        )
+        .await
+        {
             repaired.add(one);
         }
         repaired
     }
 
     /// Maintains the replicas of a record, if requested. `expires` is when the fetched copy expires.
-    pub(super) async fn maintain(&self, content: Content, value: &Bytes, expires: UnixTime) -> RepairStats {
+    pub(super) async fn maintain(
+        &self,
+        content: Content,
+        value: &Bytes,
+        expires: UnixTime,
+    ) -> RepairStats {
         let mut repaired = RepairStats::default();
         let (repair, pin) = match self.maintenance {
             None => return repaired,
@@ -69,7 +86,9 @@ impl<C: ChunkStore> Fetcher<'_, C> {
                 put_with_retries(self.chunks, content, value, put, self.plan.retry_delay).await?;
                 repaired.stored = 1;
             } else if pin {
-                self.chunks.pin(content, value, repair.put.ttl, expires).await?;
+                self.chunks
+                    .pin(content, value, repair.put.ttl, expires)
+                    .await?;
             }
             // A node that reaches no peer still pins the record, and counts its copies when it republishes it.
             if pin {

@@ -52,12 +52,18 @@ impl<A: WireAddress> Files<'_, A> {
     ///
     /// # Cancel safety
     /// Dropping the future cancels requests in flight.
-    pub async fn open(self, file: impl Into<Reference> + Send) -> Result<OpenFile<A>, GetFileError> {
+    pub async fn open(
+        self,
+        file: impl Into<Reference> + Send,
+    ) -> Result<OpenFile<A>, GetFileError> {
         let file = file.into();
         let turn = self.node.inner.transfers.reads.acquire().await;
         let root = Root::fetch(self.node, self.plan(DEFAULT_PARALLEL), file.key).await?;
         drop(turn);
-        let cipher = get::cipher(root.shape().and_then(|shape| shape.format.commitment), &file)?;
+        let cipher = get::cipher(
+            root.shape().and_then(|shape| shape.format.commitment),
+            &file,
+        )?;
         let (key, mut size) = (file.key, root.total());
         let Some(reader) = root.reader else {
             return Ok(OpenFile {
@@ -123,11 +129,22 @@ impl<A: WireAddress> OpenFile<A> {
             range,
             tail,
         );
-        let pieces = stream::try_unfold(start, move |(mut reading, offset, range, mut tail)| async move {
-            let piece = reading.next().await?.map(|chunk| part_of(&chunk, offset, &range));
-            let piece = piece.or_else(|| tail.take());
-            Ok(piece.map(|piece| (piece, (reading, offset.saturating_add(payload), range, tail))))
-        });
+        let pieces = stream::try_unfold(
+            start,
+            move |(mut reading, offset, range, mut tail)| async move {
+                let piece = reading
+                    .next()
+                    .await?
+                    .map(|chunk| part_of(&chunk, offset, &range));
+                let piece = piece.or_else(|| tail.take());
+                Ok(piece.map(|piece| {
+                    (
+                        piece,
+                        (reading, offset.saturating_add(payload), range, tail),
+                    )
+                }))
+            },
+        );
         pieces.boxed()
     }
 }
@@ -154,8 +171,8 @@ impl<A> fmt::Debug for OpenFile<A> {
 
 /// The bytes within a range of the file, of a chunk that begins at `offset`.
 fn part_of(chunk: &Bytes, offset: u64, range: &Range<u64>) -> Bytes {
-    let [start, end] =
-        [range.start, range.end].map(|at| at.saturating_sub(offset).min(chunk.len() as u64) as usize);
+    let [start, end] = [range.start, range.end]
+        .map(|at| at.saturating_sub(offset).min(chunk.len() as u64) as usize);
     chunk.slice(start.min(end)..end)
 }
 
@@ -174,7 +191,12 @@ type Restored = OnceCell<FetchedStripe>;
 
 impl<A: WireAddress> Chunks<A> {
     fn fetcher(&self) -> Fetcher<'_, Node<A>> {
-        Fetcher::new(&self.node, self.node.files().plan(DEFAULT_PARALLEL), None, None)
+        Fetcher::new(
+            &self.node,
+            self.node.files().plan(DEFAULT_PARALLEL),
+            None,
+            None,
+        )
     }
 
     async fn fetch(
@@ -183,21 +205,28 @@ impl<A: WireAddress> Chunks<A> {
         stripe: Arc<Stripe>,
         restored: Arc<Restored>,
     ) -> Result<Bytes, GetFileError> {
-        let (transfers, position) = (&self.node.inner.transfers, (index % self.shape.data) as usize);
+        let (transfers, position) = (
+            &self.node.inner.transfers,
+            (index % self.shape.data) as usize,
+        );
         let Position { key, length, .. } = stripe.data[position];
         let lookup = self.window.run(async {
             let _turn = transfers.reads.acquire().await;
             ChunkStore::get(&self.node, key).await
         });
         let chunk = match lookup.await {
-            Ok(Some(value)) if value.content != Content::FileIndex && value.bytes.len() as u64 == length => {
+            Ok(Some(value))
+                if value.content != Content::FileIndex && value.bytes.len() as u64 == length =>
+            {
                 value.bytes
             }
             // The fetcher retries, uses the parity, and explains a failure.
             _ => {
                 let restoring = restored.get_or_try_init(|| async {
                     let _turn = transfers.restores.acquire().await;
-                    self.fetcher().stripe(self.shape, Stripe::clone(&stripe)).await
+                    self.fetcher()
+                        .stripe(self.shape, Stripe::clone(&stripe))
+                        .await
                 });
                 restoring.await?.chunks[position].1.clone()
             }
@@ -288,7 +317,9 @@ impl<A: WireAddress> Reading<A> {
                 return Ok(stripe.clone());
             }
             match self.tree.step() {
-                Step::Stripe(stripe) => (self.stripe, self.restored) = (Some(Arc::new(stripe)), Weak::new()),
+                Step::Stripe(stripe) => {
+                    (self.stripe, self.restored) = (Some(Arc::new(stripe)), Weak::new())
+                }
                 Step::Index(at) if at.offset + at.length <= index * shape.chunk => self.tree.skip(),
                 Step::Index(at) => self.chunks.fetcher().open_index(&mut self.tree, at).await?,
                 Step::Done => {

@@ -201,7 +201,10 @@ impl RepairOptions {
     /// Sets the number of sufficient replicas.
     #[must_use]
     pub fn min_replicas(self, min_replicas: usize) -> Self {
-        Self { min_replicas, ..self }
+        Self {
+            min_replicas,
+            ..self
+        }
     }
 
     /// Sets how missing replicas are stored.

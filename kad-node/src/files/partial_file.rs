@@ -54,8 +54,8 @@ impl PartialFile {
             let mut partial = stem(name);
             partial.push(format!(".{}.part", &key.to_string()[..KEY_DIGITS]));
             let path = directory_of(&target).join(partial);
-            let file =
-                lock(&path, is_decrypted || target.exists()).map_err(|source| failed(&path, source))?;
+            let file = lock(&path, is_decrypted || target.exists())
+                .map_err(|source| failed(&path, source))?;
             Ok(Self {
                 file: File::from_std(file),
                 path,
@@ -97,7 +97,10 @@ impl PartialFile {
     /// new target, which has none: otherwise 100,000 files in one directory would cost 100,000 directory scans.
     pub(super) async fn finish(self, bytes: u64) -> Result<(), GetFileError> {
         // This also waits for pending writes.
-        self.file.set_len(bytes).await.map_err(GetFileError::Write)?;
+        self.file
+            .set_len(bytes)
+            .await
+            .map_err(GetFileError::Write)?;
         blocking(move || {
             let target = &self.target;
             let is_new = !target.exists();
@@ -105,7 +108,8 @@ impl PartialFile {
                 true => Existing::Replace,
                 false => Existing::ReplaceContent,
             };
-            atomic_file::commit(&self.path, target, existing).map_err(|source| failed(target, source))?;
+            atomic_file::commit(&self.path, target, existing)
+                .map_err(|source| failed(target, source))?;
             if !is_new {
                 remove_abandoned(target);
             }
@@ -182,7 +186,9 @@ fn stem(name: &OsStr) -> OsString {
 /// Whether this is the name of a partial file of the target.
 fn is_part_of(name: &OsStr, target: &Path) -> bool {
     let stem = stem(target.file_name().unwrap_or_default());
-    let rest = name.as_encoded_bytes().strip_prefix(stem.as_encoded_bytes());
+    let rest = name
+        .as_encoded_bytes()
+        .strip_prefix(stem.as_encoded_bytes());
     let key = rest.and_then(|rest| rest.strip_prefix(b".")?.strip_suffix(b".part"));
     key.is_some_and(|key| key.len() == KEY_DIGITS && key.iter().all(u8::is_ascii_hexdigit))
 }
@@ -300,7 +306,10 @@ mod tests {
         let mut partial = PartialFile::open(&target, &KEY.into()).await.unwrap();
         write(&mut partial, b"new").await;
         assert_eq!(fs::read(&target).unwrap(), b"old");
-        assert_eq!(names(directory.path()), ["film", "film.0707070707070707.part"]);
+        assert_eq!(
+            names(directory.path()),
+            ["film", "film.0707070707070707.part"]
+        );
         partial.finish(3).await.unwrap();
         assert_eq!(fs::read(&target).unwrap(), b"new");
         assert_eq!(names(directory.path()), ["film"]);

@@ -30,8 +30,8 @@ pub(crate) fn purge(
                 Err(StoreError::Corrupt { .. }) => None,
                 stored => stored?,
             };
-            let keys =
-                stored.and_then(|stored| tree::keys(&Bytes::copy_from_slice(stored.raw.value()), limits));
+            let keys = stored
+                .and_then(|stored| tree::keys(&Bytes::copy_from_slice(stored.raw.value()), limits));
             roots.extend(
                 keys.into_iter()
                     .flatten()
@@ -41,9 +41,12 @@ pub(crate) fn purge(
         Ok::<(), StoreError>(())
     };
 
-    let (denied, mut others): (Vec<Key>, Vec<Key>) = indexes.iter().partition(|key| policy.denies_key(**key));
+    let (denied, mut others): (Vec<Key>, Vec<Key>) =
+        indexes.iter().partition(|key| policy.denies_key(**key));
     let mut unwanted = BTreeSet::new();
-    descend(denied, &mut |key| reader.may_hold(key) && unwanted.insert(key))?;
+    descend(denied, &mut |key| {
+        reader.may_hold(key) && unwanted.insert(key)
+    })?;
     if !unwanted.is_empty() {
         others.retain(|key| !unwanted.contains(key));
         descend(others, &mut |key| unwanted.remove(&key))?;

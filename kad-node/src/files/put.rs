@@ -90,7 +90,8 @@ impl<'a, A: WireAddress> Files<'a, A> {
         options: PutFileOptions,
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<(StoredFile<A>, Lease<'a, A>), PutFileError> {
-        let id = leases::new_id().map_err(|error| PutFileError::Entropy(io::Error::other(error)))?;
+        let id =
+            leases::new_id().map_err(|error| PutFileError::Entropy(io::Error::other(error)))?;
         let lease = Lease::lock(self.node, id, false).await;
         let stored = self
             .put_into(&lease, &mut reader, options.pin(true), &mut progress)
@@ -148,7 +149,8 @@ pub(super) async fn store<C: ChunkStore>(
             && chunker.is_long()
         {
             let capacity = chunks.capacity(first.content.replicas(), options.put).await;
-            shortage = capacity.and_then(|available| Shortage::new(chunker.counted_bytes(size), available));
+            shortage = capacity
+                .and_then(|available| Shortage::new(chunker.counted_bytes(size), available));
         }
         let is_provisional = chunker.is_long() && upload.is_provisional();
         while in_flight.len() < window.size() {
@@ -176,7 +178,9 @@ pub(super) async fn store<C: ChunkStore>(
                 if let Some(shortage) = shortage {
                     shortage.check(chunks, job.key).await?;
                 }
-                window.run(job.store(chunks, plan, put, options.put.ttl)).await
+                window
+                    .run(job.store(chunks, plan, put, options.put.ttl))
+                    .await
             });
         }
         if at_end && in_flight.is_empty() {
@@ -190,7 +194,8 @@ pub(super) async fn store<C: ChunkStore>(
                 .await?;
             continue;
         }
-        let may_read = !at_end && !is_due && in_flight.len() < window.size() && chunker.queue.is_empty();
+        let may_read =
+            !at_end && !is_due && in_flight.len() < window.size() && chunker.queue.is_empty();
         let free_bytes = chunker.free_bytes();
         let mut buffer = (&mut chunker.buffer).limit(free_bytes);
         tokio::select! {
@@ -222,7 +227,9 @@ pub(super) async fn store<C: ChunkStore>(
     let (unindexed, mut last_indexes) = (chunker.unindexed(), Vec::new());
     // One index node per level remains, and all their children are stored.
     for node in chunker.builder.finish() {
-        let (job, stored) = Job::index(node).store(chunks, plan, put, options.put.ttl).await?;
+        let (job, stored) = Job::index(node)
+            .store(chunks, plan, put, options.put.ttl)
+            .await?;
         last_indexes.push(job.key);
         tally.add(stored.copies);
         progress(file.add(&job, stored));
@@ -260,10 +267,12 @@ impl Shortage {
     /// Fails if a record does not exist. If no peer answers, the put of the record decides.
     async fn check(self, chunks: &impl ChunkStore, key: Key) -> Result<(), PutFileError> {
         match chunks.get(key).await {
-            Ok(None) | Err(NodeError::Query(QueryError::NoContacts)) => Err(PutFileError::NoSpace {
-                needed: self.needed,
-                available: self.available,
-            }),
+            Ok(None) | Err(NodeError::Query(QueryError::NoContacts)) => {
+                Err(PutFileError::NoSpace {
+                    needed: self.needed,
+                    available: self.available,
+                })
+            }
             _ => Ok(()),
         }
     }
@@ -372,7 +381,9 @@ impl Job {
         file_ttl: Duration,
     ) -> Result<(Self, Stored<C::Address>), PutFileError> {
         let key = self.key;
-        let put = |options| put_with_retries(chunks, self.content, &self.bytes, options, plan.retry_delay);
+        let put = |options| {
+            put_with_retries(chunks, self.content, &self.bytes, options, plan.retry_delay)
+        };
         let stored = match put(options).await {
             Ok(stored) if stored.stats.met_sybil_cluster && options.ttl < file_ttl => {
                 put(options.ttl(file_ttl)).await
@@ -426,7 +437,10 @@ impl Chunker {
         options: &PutFileOptions,
         secret: Option<&SaltedSecret>,
     ) -> Result<Self, PutFileError> {
-        let (code, replicas) = (options.parity.unwrap_or_default().code(), ReplicaClass::Chunk);
+        let (code, replicas) = (
+            options.parity.unwrap_or_default().code(),
+            ReplicaClass::Chunk,
+        );
         let commitment = secret.map(SaltedSecret::commitment);
         let short_shape = limits.shape(Format {
             commitment,
@@ -514,7 +528,10 @@ impl Chunker {
         if self.stripe.len() as u64 == shape.data {
             self.end_stripe().await?;
         }
-        let mut bytes = std::mem::replace(&mut self.buffer, BytesMut::with_capacity(shape.chunk as usize));
+        let mut bytes = std::mem::replace(
+            &mut self.buffer,
+            BytesMut::with_capacity(shape.chunk as usize),
+        );
         let (offset, length) = (index * shape.payload(), bytes.len() as u64);
         if let Some(cipher) = &self.cipher {
             let padded = shape.padded(length + OVERHEAD_OF_LAST_CHUNK);
@@ -529,7 +546,8 @@ impl Chunker {
         self.stripe.push((job.key, job.bytes.clone()));
         self.chunks += 1;
         if self.is_long() {
-            self.queue.extend(self.held_back.take().into_iter().chain([job]));
+            self.queue
+                .extend(self.held_back.take().into_iter().chain([job]));
         } else {
             self.held_back = Some(job);
         }
@@ -546,7 +564,9 @@ impl Chunker {
         if let Some(code) = format.code {
             // This takes some milliseconds, which would block a thread of the runtime.
             let encoded = tokio::task::spawn_blocking(move || code.encode(&chunks)).await;
-            for (index, bytes) in (0..).zip(encoded.map_err(|error| PutFileError::Read(error.into()))?) {
+            for (index, bytes) in
+                (0..).zip(encoded.map_err(|error| PutFileError::Read(error.into()))?)
+            {
                 let job = Job::new(JobKind::Parity { stripe, index }, format.chunks(), bytes);
                 parity.push(job.key);
                 self.queue.push_back(job);

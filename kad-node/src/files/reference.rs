@@ -114,7 +114,10 @@ mod tests {
             let key = Key::from_bytes([0xab; 32]);
             let reference = Reference { key, secret };
             let text = reference.reveal();
-            assert_eq!(text.len(), if reference.secret.is_some() { 129 } else { 64 });
+            assert_eq!(
+                text.len(),
+                if reference.secret.is_some() { 129 } else { 64 }
+            );
             assert_eq!(text.parse(), Ok(reference));
         }
     }

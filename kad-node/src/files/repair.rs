@@ -83,12 +83,15 @@ impl<A: WireAddress> Lease<'_, A> {
         {
             return Ok(true);
         }
-        let (fetcher, mut missing, mut bytes) = (Fetcher::new(self, plan, None, None), HashSet::new(), 0);
+        let (fetcher, mut missing, mut bytes) =
+            (Fetcher::new(self, plan, None, None), HashSet::new(), 0);
         while bytes <= storage.free_bytes {
             match tree.step() {
                 Step::Stripe(stripe) => {
                     for (index, key) in stripe.keys().into_iter().enumerate() {
-                        if !self.node.inner.reader.may_hold(key) && missing.insert(key.to_limbs()[0]) {
+                        if !self.node.inner.reader.may_hold(key)
+                            && missing.insert(key.to_limbs()[0])
+                        {
                             bytes += stripe.data.get(index).unwrap_or(&stripe.data[0]).length;
                         }
                     }

@@ -59,10 +59,16 @@ impl<A: WireAddress> Lease<'_, A> {
             .map_err(|source| lookup_error(key, source))?
         {
             None => Ok(root.total()),
-            Some(_) if root.shape().is_some_and(|shape| shape.format.code.is_some()) => {
-                Ok(Box::pin(files.repair(key, GetFileOptions::default(), |_| ()))
-                    .await?
-                    .bytes)
+            Some(_)
+                if root
+                    .shape()
+                    .is_some_and(|shape| shape.format.code.is_some()) =>
+            {
+                Ok(
+                    Box::pin(files.repair(key, GetFileOptions::default(), |_| ()))
+                        .await?
+                        .bytes,
+                )
             }
             Some(key) => Err(GetFileError::NoHolder { key }),
         }
@@ -125,11 +131,18 @@ impl<A: WireAddress> Files<'_, A> {
     }
 
     /// The keys of the first `count` data chunks of a file, whose holders are a random choice.
-    pub(crate) async fn first_chunks(self, key: Key, count: usize) -> Result<Vec<Key>, GetFileError> {
+    pub(crate) async fn first_chunks(
+        self,
+        key: Key,
+        count: usize,
+    ) -> Result<Vec<Key>, GetFileError> {
         let Some(mut tree) = Root::fetch(self.node, self.plan(1), key).await?.reader else {
             return Ok(vec![key]);
         };
-        let (fetcher, mut keys) = (Fetcher::new(self.node, self.plan(1), None, None), Vec::new());
+        let (fetcher, mut keys) = (
+            Fetcher::new(self.node, self.plan(1), None, None),
+            Vec::new(),
+        );
         while keys.len() < count {
             match tree.step() {
                 Step::Stripe(stripe) => keys.extend(stripe.data.iter().map(|chunk| chunk.key)),

@@ -22,8 +22,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use self::faulty::Map;
 use super::tree::shape::tests::limits;
 use super::{
-    CHUNK_ATTEMPTS, FetchedFile, GetFileError, GetFileOptions, Parity, Plan, Progress, PutFileError,
-    PutFileOptions, Reference, StoredFile, get, put,
+    CHUNK_ATTEMPTS, FetchedFile, GetFileError, GetFileOptions, Parity, Plan, Progress,
+    PutFileError, PutFileOptions, Reference, StoredFile, get, put,
 };
 
 /// Bytes of a chunk. It is smaller than an index node with two keys, which should not matter.
@@ -97,7 +97,10 @@ async fn fetch(map: &Map, key: Key) -> (Result<FetchedFile, GetFileError>, Vec<u
 }
 
 fn chunk_key(bytes: &[u8], index: usize) -> Key {
-    immutable_key(Content::CHUNK, bytes.chunks(CHUNK as usize).nth(index).unwrap())
+    immutable_key(
+        Content::CHUNK,
+        bytes.chunks(CHUNK as usize).nth(index).unwrap(),
+    )
 }
 
 #[tokio::test]
@@ -134,7 +137,12 @@ async fn files_of_every_tree_depth_are_stored_and_fetched() {
         assert!(sink == bytes, "{length}");
         let fetched = fetched.unwrap();
         assert_eq!(
-            (fetched.bytes, fetched.chunks, fetched.indexes, fetched.requests),
+            (
+                fetched.bytes,
+                fetched.chunks,
+                fetched.indexes,
+                fetched.requests
+            ),
             (length, chunks, indexes, chunks + indexes)
         );
     }
@@ -273,14 +281,20 @@ async fn malformed_trees_are_refused_with_the_reason() {
         fetch(&map, root).await.0.unwrap_err().to_string()
     };
     let error = corrupt(Some(chunk), Content::PLAIN, b"short").await;
-    assert!(error.contains("should be 8 bytes, but is 5 bytes"), "{error}");
+    assert!(
+        error.contains("should be 8 bytes, but is 5 bytes"),
+        "{error}"
+    );
     let error = corrupt(Some(chunk), Content::FileIndex, b"12345678").await;
     assert!(
         error.contains("chunk 4 (at byte 32") && error.ends_with("is an index"),
         "{error}"
     );
     let error = corrupt(None, Content::FileIndex, b"12345678").await;
-    assert!(error.ends_with("an index node cannot have 8 bytes"), "{error}");
+    assert!(
+        error.ends_with("an index node cannot have 8 bytes"),
+        "{error}"
+    );
 
     // The first index node below the root of 20 chunks has level 2 and contains nine of them.
     let map = Map::default();
@@ -362,7 +376,11 @@ async fn read_errors_of_the_source_and_write_errors_of_the_sink_are_reported_as_
 fn broken_reader() -> impl AsyncRead + Unpin + Send {
     struct Broken;
     impl AsyncRead for Broken {
-        fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        fn poll_read(
+            self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            _: &mut ReadBuf<'_>,
+        ) -> Poll<io::Result<()>> {
             Poll::Ready(Err(io::Error::other("unplugged")))
         }
     }
@@ -395,7 +413,15 @@ async fn a_fetch_resumes_after_a_failed_or_interrupted_attempt() {
         let count = || std::fs::read_dir(directory.path()).unwrap().count();
 
         map.hidden.lock().unwrap().insert(late, CHUNK_ATTEMPTS);
-        let failed = get::fetch_to(&map, plan, GetFileOptions::default(), &file, &target, |_| ()).await;
+        let failed = get::fetch_to(
+            &map,
+            plan,
+            GetFileOptions::default(),
+            &file,
+            &target,
+            |_| (),
+        )
+        .await;
         assert!(
             matches!(failed, Err(GetFileError::MissingChunk { .. })),
             "{failed:?}"
@@ -403,14 +429,29 @@ async fn a_fetch_resumes_after_a_failed_or_interrupted_attempt() {
         assert_eq!((count(), target.exists()), (1, false), "the partial file");
 
         map.stuck.insert(late);
-        let interrupted = get::fetch_to(&map, plan, GetFileOptions::default(), &file, &target, |_| ());
+        let interrupted = get::fetch_to(
+            &map,
+            plan,
+            GetFileOptions::default(),
+            &file,
+            &target,
+            |_| (),
+        );
         let waited = tokio::time::timeout(Duration::from_secs(9), interrupted).await;
         assert!(waited.is_err(), "a chunk is stuck: {waited:?}");
         assert_eq!((count(), map.calls.lock().unwrap().in_flight), (1, 0));
 
         map.stuck.clear();
         map.calls.lock().unwrap().gets = 0;
-        let fetched = get::fetch_to(&map, plan, GetFileOptions::default(), &file, &target, |_| ()).await;
+        let fetched = get::fetch_to(
+            &map,
+            plan,
+            GetFileOptions::default(),
+            &file,
+            &target,
+            |_| (),
+        )
+        .await;
         assert_eq!(fetched.unwrap().bytes, 50 * CHUNK);
         // The index nodes, the missing chunk, the last chunk, and one whose write may have been in progress.
         let gets = map.calls.lock().unwrap().gets;

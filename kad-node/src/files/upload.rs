@@ -93,7 +93,11 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
     }
 
     /// Renews the stored index nodes, their chunks, and the chunks that no stored index node lists yet.
-    pub(super) async fn renew(&mut self, unindexed: Vec<Key>, ttl: Duration) -> Result<Tally, PutFileError> {
+    pub(super) async fn renew(
+        &mut self,
+        unindexed: Vec<Key>,
+        ttl: Duration,
+    ) -> Result<Tally, PutFileError> {
         let (expiry, replicas) = (UnixTime::system() + ttl, ReplicaClass::Chunk);
         self.due = Instant::now() + ttl / 2;
         let mut tally = Tally::default();
@@ -104,10 +108,14 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
         let lowest: Vec<Key> = lowest.map(|&(_, key)| key).collect();
         for indexes in lowest.chunks(INDEXES_PER_BATCH) {
             let keys = stream::iter(indexes.to_vec()).map(|index| self.read_keys(index));
-            let keys = keys.buffer_unordered(self.plan.parallel).try_concat().await?;
+            let keys = keys
+                .buffer_unordered(self.plan.parallel)
+                .try_concat()
+                .await?;
             self.renew_keys(keys, replicas, expiry, &mut tally).await?;
         }
-        self.renew_keys(unindexed, replicas, expiry, &mut tally).await?;
+        self.renew_keys(unindexed, replicas, expiry, &mut tally)
+            .await?;
         Ok(tally)
     }
 
@@ -146,9 +154,9 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
     ) -> Result<(), PutFileError> {
         let (mut attempt, mut delay) = (1, self.plan.retry_delay);
         while let Some(&key) = keys.first() {
-            let renewing = self
-                .chunks
-                .renew(std::mem::take(&mut keys), replicas, expiry, self.options);
+            let renewing =
+                self.chunks
+                    .renew(std::mem::take(&mut keys), replicas, expiry, self.options);
             let renewed = renewing
                 .await
                 .map_err(|source| PutFileError::Renewal { key, source })?;
@@ -156,11 +164,17 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
             for (key, outcome) in renewed.outcomes {
                 match outcome {
                     // A node that missed the value may have been too busy to fetch it.
-                    Ok(copies) if attempt < CHUNK_ATTEMPTS && !copies.is_complete() && copies.failing > 0 => {
+                    Ok(copies)
+                        if attempt < CHUNK_ATTEMPTS
+                            && !copies.is_complete()
+                            && copies.failing > 0 =>
+                    {
                         keys.push(key);
                     }
                     Ok(copies) => tally.add(copies),
-                    Err(error) if attempt < CHUNK_ATTEMPTS && is_transient(&error) => keys.push(key),
+                    Err(error) if attempt < CHUNK_ATTEMPTS && is_transient(&error) => {
+                        keys.push(key)
+                    }
                     Err(source) => return Err(PutFileError::Renewal { key, source }),
                 }
             }

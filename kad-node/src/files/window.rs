@@ -93,6 +93,9 @@ mod tests {
         let (used, _) = transfer(100, Duration::from_millis(400)).await;
         assert!(used > 0.85, "{used}");
         let (used, longest) = transfer(10, Duration::from_millis(40)).await;
-        assert!(used > 0.99 && longest < 2 * TARGET_DURATION, "{used} {longest:?}");
+        assert!(
+            used > 0.99 && longest < 2 * TARGET_DURATION,
+            "{used} {longest:?}"
+        );
     }
 }

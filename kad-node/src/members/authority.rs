@@ -138,7 +138,9 @@ impl Members<'_> {
     pub fn check_join(&self, file: &JoinFile) -> Result<(), MemberError> {
         match &self.node.inner.join_file {
             _ if self.is_revoked(file.certificate().id()) => Err(MemberError::RevokedFile),
-            Some(own) if !file.can_replace(own) => Err(MemberError::AlreadyAMember(own.network.clone())),
+            Some(own) if !file.can_replace(own) => {
+                Err(MemberError::AlreadyAMember(own.network.clone()))
+            }
             _ => Ok(()),
         }
     }
@@ -202,7 +204,11 @@ impl Members<'_> {
     ///
     /// # Cancel safety
     /// The member may have been revoked; the revocation then spreads in the background.
-    pub async fn revoke(&self, authority: &Keypair, member: &NameOrId) -> Result<Revoked, MemberError> {
+    pub async fn revoke(
+        &self,
+        authority: &Keypair,
+        member: &NameOrId,
+    ) -> Result<Revoked, MemberError> {
         let (node, (membership, _)) = (self.node, self.authorize(authority)?);
         node.shared().synchronize().await?;
         upkeep::load(node, membership).await?;
@@ -290,7 +296,10 @@ impl Members<'_> {
                 .map(SocketAddr::ip)
                 .filter(has_family);
             if requested.any(|ip| ip.is_unspecified()) && !interfaces.is_empty() {
-                let ips = interfaces.iter().map(if_addrs::Interface::ip).filter(has_family);
+                let ips = interfaces
+                    .iter()
+                    .map(if_addrs::Interface::ip)
+                    .filter(has_family);
                 addresses.extend(ips.map(|ip| SocketAddr::new(ip, bound.port())));
             } else {
                 addresses.push(*bound);

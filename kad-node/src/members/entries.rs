@@ -23,8 +23,11 @@ impl Entries {
     pub(crate) fn load(meta: &Meta<'_>, membership: &Membership) -> Result<Self, StoreError> {
         let mut entries = Self::default();
         for entry in shared::list(meta, Collection::Revocations)? {
-            let revocation = Revocation::parse(&entry).filter(|revocation| membership.revoke(*revocation));
-            entries.revoked.extend(revocation.as_ref().map(Revocation::id));
+            let revocation =
+                Revocation::parse(&entry).filter(|revocation| membership.revoke(*revocation));
+            entries
+                .revoked
+                .extend(revocation.as_ref().map(Revocation::id));
         }
         for entry in shared::list(meta, Collection::Certificates)? {
             if let Some((certificate, address)) = Certificate::parse(&entry)
@@ -41,13 +44,20 @@ impl Entries {
 
     /// The addresses of the members that are not revoked.
     pub(super) fn addresses(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
-        let current = self.certified.iter().filter(|(id, _)| !self.revoked.contains(id));
+        let current = self
+            .certified
+            .iter()
+            .filter(|(id, _)| !self.revoked.contains(id));
         current.filter_map(|(id, address)| Some((*id, address.as_ref()?)))
     }
 }
 
 /// A certificate, followed by the member's address if it has one. The address is only a hint, and is not signed.
 pub(super) fn certificate_entry(file: &JoinFile) -> Vec<u8> {
-    let address = file.address.as_ref().map(Peer::to_string).unwrap_or_default();
+    let address = file
+        .address
+        .as_ref()
+        .map(Peer::to_string)
+        .unwrap_or_default();
     [file.certificate().to_bytes(), address.into_bytes()].concat()
 }

@@ -138,7 +138,8 @@ impl JoinFile {
     /// Whether both files are for the same name in the same network, as after a member was revoked and added again.
     #[must_use]
     pub fn can_replace(&self, current: &Self) -> bool {
-        self.network_id() == current.network_id() && self.certificate.name() == current.certificate.name()
+        self.network_id() == current.network_id()
+            && self.certificate.name() == current.certificate.name()
     }
 
     /// A new membership for a transport.
@@ -213,7 +214,8 @@ impl TryFrom<Fields> for JoinFile {
 
     fn try_from(fields: Fields) -> Result<Self, String> {
         let authority = parse("authority", &fields.authority)?;
-        let keypair = Keypair::from_secret(&parse::<Key>("private_key", &fields.private_key)?.to_bytes());
+        let keypair =
+            Keypair::from_secret(&parse::<Key>("private_key", &fields.private_key)?.to_bytes());
         let certificate = from_hex(&fields.certificate)
             .and_then(|bytes| Some(Certificate::parse(&bytes)?.0))
             .filter(|certificate| certificate.is_signed_by(&authority))

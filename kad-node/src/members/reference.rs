@@ -26,7 +26,9 @@ pub struct ParseNameOrIdError;
 #[non_exhaustive]
 pub enum ResolveError {
     /// Only members have names.
-    #[error("'{0}' is not a node id of 64 hexadecimal digits, and only a network of members has names")]
+    #[error(
+        "'{0}' is not a node id of 64 hexadecimal digits, and only a network of members has names"
+    )]
     NoMembers(MemberName),
     /// This node knows no such member.
     #[error("no member is named {0}")]

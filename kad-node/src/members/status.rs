@@ -43,8 +43,16 @@ impl Members<'_> {
     /// # Errors
     /// [`MemberError::NotAMember`], or [`NodeError::Stopped`].
     pub async fn list(&self) -> Result<Vec<MemberStatus>, MemberError> {
-        let mut all = self.membership().ok_or(MemberError::NotAMember)?.certificates();
-        all.sort_by_cached_key(|certificate| (self.is_revoked(certificate.id()), certificate.name().clone()));
+        let mut all = self
+            .membership()
+            .ok_or(MemberError::NotAMember)?
+            .certificates();
+        all.sort_by_cached_key(|certificate| {
+            (
+                self.is_revoked(certificate.id()),
+                certificate.name().clone(),
+            )
+        });
         let answers = stream::iter(all).map(|certificate| self.ask(certificate));
         Ok(answers.buffered(MAX_REQUESTS).try_collect().await?)
     }
@@ -76,18 +84,26 @@ impl Members<'_> {
         };
         if id == node.id() {
             status.version = Some(env!("CARGO_PKG_VERSION").to_owned());
-            status.free_bytes = node.is_storing().then(|| node.inner.storage.stats().free_bytes);
+            status.free_bytes = node
+                .is_storing()
+                .then(|| node.inner.storage.stats().free_bytes);
         } else if !status.is_revoked {
             let mut contacts = node.peers().await?.into_iter().map(|peer| peer.contact);
             let contact = contacts.find(|contact| contact.id == id);
             let _ = timeout(ANSWER_TIMEOUT, self.measure(contact, &mut status)).await;
-            status.version = self.membership().and_then(|membership| membership.version(id));
+            status.version = self
+                .membership()
+                .and_then(|membership| membership.version(id));
         }
         Ok(status)
     }
 
     /// Fills in what the member answers.
-    async fn measure(&self, contact: Option<Contact<QuicAddress>>, status: &mut MemberStatus) -> Option<()> {
+    async fn measure(
+        &self,
+        contact: Option<Contact<QuicAddress>>,
+        status: &mut MemberStatus,
+    ) -> Option<()> {
         let (node, id) = (self.node, status.certificate.id());
         let contact = match contact {
             Some(contact) => contact,

@@ -65,7 +65,10 @@ async fn follow_changes<A: WireAddress>(
             return;
         }
         let before = std::mem::replace(&mut logged, membership.revocations());
-        for new in logged.iter().filter(|revocation| !before.contains(revocation)) {
+        for new in logged
+            .iter()
+            .filter(|revocation| !before.contains(revocation))
+        {
             tracing::info!(member = %node.members().name_or_id(new.id()), "a member was revoked");
         }
         tokio::select! {
@@ -105,7 +108,8 @@ pub(super) async fn load<A: WireAddress>(
     membership: &Membership,
 ) -> Result<Entries, NodeError> {
     let membership = membership.clone();
-    node.read_meta(move |meta| Entries::load(meta, &membership)).await
+    node.read_meta(move |meta| Entries::load(meta, &membership))
+        .await
 }
 
 /// Removes the revoked members from the storing nodes and from the routing table.
@@ -155,5 +159,7 @@ async fn dial<A: WireAddress>(node: &Node<A>, file: &JoinFile, entries: &watch::
             tracing::trace!(%error, "a member was not reached at its address");
         }
     };
-    stream::iter(targets).for_each_concurrent(MAX_DIALS, join).await;
+    stream::iter(targets)
+        .for_each_concurrent(MAX_DIALS, join)
+        .await;
 }

@@ -75,7 +75,11 @@ impl Announcer {
         key: Key,
         options: PutOptions,
     ) -> Result<Stored<A>, NodeError> {
-        let issued = self.issued_after_stored(node, vec![key]).await?.pop().flatten();
+        let issued = self
+            .issued_after_stored(node, vec![key])
+            .await?
+            .pop()
+            .flatten();
         let mut stored = node.store(self.record(key, issued)?, options).await;
         for _ in 1..MAX_ATTEMPTS {
             let Some(issued) = issued_for_retry(&stored) else {
@@ -113,7 +117,9 @@ impl Announcer {
                 });
                 let on_outcome = |mut one: KeyOutcome<Stored<A>>| {
                     one.position = batch[one.position as usize].0;
-                    if let Some(issued) = issued_for_retry(&one.outcome).filter(|_| attempt < MAX_ATTEMPTS) {
+                    if let Some(issued) =
+                        issued_for_retry(&one.outcome).filter(|_| attempt < MAX_ATTEMPTS)
+                    {
                         pending.push((one.position, one.key, Some(issued)));
                     } else {
                         report.keys += 1;
@@ -141,7 +147,14 @@ impl Announcer {
         let (kind, provider, now) = (Kind::Provider, self.provider.node_id(), UnixTime::system());
         let issued = move |key| {
             // If the store fails, the holders still report their versions.
-            let stored = reader.get(&Slot { key, kind, provider }).ok()??.raw;
+            let stored = reader
+                .get(&Slot {
+                    key,
+                    kind,
+                    provider,
+                })
+                .ok()??
+                .raw;
             let is_same = payload.as_deref() == (!stored.is_tombstone()).then(|| stored.value());
             // A repeated announcement needs no new version.
             next_issued(stored.seq().saturating_sub(is_same.into()), now)

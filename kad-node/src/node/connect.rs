@@ -14,7 +14,8 @@ use kad_core::{Contact, NodeId, outcome};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
-    self, AddressHints, Admission, Connection, Listener, PathReport, Protocol, QuicAddress, QuicTransport,
+    self, AddressHints, Admission, Connection, Listener, PathReport, Protocol, QuicAddress,
+    QuicTransport,
 };
 use kad_net::{Transport as _, WireAddress as _};
 use tokio::sync::{broadcast::error::RecvError, watch};
@@ -121,11 +122,15 @@ impl PeerConnector {
 
     fn peer_records(&self) -> MutexGuard<'_, PeerRecordCache> {
         // Nothing panics while it is locked.
-        self.peer_records.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peer_records
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn monitored(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.monitored.lock().unwrap_or_else(PoisonError::into_inner)
+        self.monitored
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn hints(&self, peer: &NodeId, found: &KnownAddresses) -> AddressHints {
@@ -168,7 +173,9 @@ impl KnownAddresses {
 
 /// The IP addresses of a contact.
 fn hosts(contact: Option<&Contact<QuicAddress>>) -> Vec<IpAddr> {
-    let sockets = contact.into_iter().flat_map(|contact| contact.address.sockets());
+    let sockets = contact
+        .into_iter()
+        .flat_map(|contact| contact.address.sockets());
     sockets.map(SocketAddr::ip).collect()
 }
 
@@ -224,8 +231,11 @@ impl Node<QuicAddress> {
             let contact = address
                 .map(|address| Contact::new(peer, address))
                 .or(known.await?);
-            let record =
-                with_known_addresses(PeerRecord::default(), contact, &(connector.mdns_addresses)(&peer));
+            let record = with_known_addresses(
+                PeerRecord::default(),
+                contact,
+                &(connector.mdns_addresses)(&peer),
+            );
             return Ok(connector.transport.connect(peer, &record, protocol).await?);
         }
         let cached = connector.peer_records().get(&peer, Instant::now());
@@ -283,10 +293,15 @@ impl Node<QuicAddress> {
         protocol: &Protocol,
     ) -> Result<Connection, quic::ConnectError> {
         let (transport, hints) = (&connector.transport, connector.hints(&peer, found));
-        let connecting = transport.connect_with_hints(peer, &found.peer_record, &hints, protocol.clone());
+        let connecting =
+            transport.connect_with_hints(peer, &found.peer_record, &hints, protocol.clone());
         let connection = connecting.await?;
         if connector.monitored().insert(peer) {
-            tokio::spawn(monitor(Arc::downgrade(&self.inner), peer, connection.path()));
+            tokio::spawn(monitor(
+                Arc::downgrade(&self.inner),
+                peer,
+                connection.path(),
+            ));
         }
         Ok(connection)
     }
@@ -376,7 +391,10 @@ impl Node<QuicAddress> {
         if let Some(known) = connector.peer_records().get(&peer, Instant::now()) {
             return Ok(known);
         }
-        let (found, ()) = tokio::join!(self.look_up(connector, peer), connector.dial_neighbour(&peer));
+        let (found, ()) = tokio::join!(
+            self.look_up(connector, peer),
+            connector.dial_neighbour(&peer)
+        );
         let found = found?;
         connector
             .peer_records()
@@ -385,13 +403,24 @@ impl Node<QuicAddress> {
     }
 
     /// Combines the peer record, the contact found by the lookup, and the mDNS addresses.
-    async fn look_up(&self, connector: &PeerConnector, id: NodeId) -> Result<KnownAddresses, ConnectError> {
+    async fn look_up(
+        &self,
+        connector: &PeerConnector,
+        id: NodeId,
+    ) -> Result<KnownAddresses, ConnectError> {
         let local = (connector.mdns_addresses)(&id);
         let located = self.inner.engine.ask(Command::Locate { id }).await;
         let (contact, record) = match located {
-            Ok((outcome::Located { closest, peer_record }, _)) => {
-                (closest.into_iter().find(|contact| contact.id == id), peer_record)
-            }
+            Ok((
+                outcome::Located {
+                    closest,
+                    peer_record,
+                },
+                _,
+            )) => (
+                closest.into_iter().find(|contact| contact.id == id),
+                peer_record,
+            ),
             // Without a route to the internet, mDNS may still find the peer.
             Err(_) if !local.is_empty() => (None, None),
             Err(error) => return Err(error.into()),
@@ -412,7 +441,11 @@ impl Node<QuicAddress> {
 
 /// Reads the peer record again whenever the path to the peer is lost, until the transport drops the peer: after being
 /// offline, a peer uses other relays.
-async fn monitor(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::Receiver<PathReport>) {
+async fn monitor(
+    node: Weak<Inner<QuicAddress>>,
+    peer: NodeId,
+    mut path: watch::Receiver<PathReport>,
+) {
     // `wait_for` also accepts the last value of a closed channel, so check for that.
     while path.wait_for(|path| path.kind.is_none()).await.is_ok() && path.has_changed().is_ok() {
         let Some(inner) = node.upgrade() else { return };
@@ -471,7 +504,10 @@ mod tests {
     #[tokio::test]
     async fn a_peer_that_answers_before_its_lookup_ends_is_monitored_too() {
         let builder = || Node::builder().listen(SocketAddr::from(([127, 0, 0, 1], 0)));
-        let (contact, peer) = (builder().spawn().await.unwrap(), builder().spawn().await.unwrap());
+        let (contact, peer) = (
+            builder().spawn().await.unwrap(),
+            builder().spawn().await.unwrap(),
+        );
         let node = builder().bootstrap(contact.local().address.sockets()[0]);
         let node = node.spawn().await.unwrap();
         node.joined().await.unwrap();
@@ -538,9 +574,15 @@ mod tests {
             ]
         );
         assert!(peer_record.is_server);
-        assert_eq!(with_known_addresses(published.clone(), None, &[]), published);
-        let only_contact =
-            with_known_addresses(PeerRecord::default(), Some(Contact::new(id(1), contact)), &[]);
+        assert_eq!(
+            with_known_addresses(published.clone(), None, &[]),
+            published
+        );
+        let only_contact = with_known_addresses(
+            PeerRecord::default(),
+            Some(Contact::new(id(1), contact)),
+            &[],
+        );
         assert_eq!(only_contact.candidates[0].kind, CandidateKind::Verified);
     }
 }

@@ -34,7 +34,11 @@ pub struct CopyCount {
 }
 
 impl CopyCount {
-    pub(super) fn new<A>(outcome: &outcome::Stored<A>, kind: NetworkKind, configured: usize) -> Self {
+    pub(super) fn new<A>(
+        outcome: &outcome::Stored<A>,
+        kind: NetworkKind,
+        configured: usize,
+    ) -> Self {
         let verdicts = || outcome.refused.iter().map(|(_, verdict)| *verdict);
         let count = |wanted| verdicts().filter(|verdict| *verdict == wanted).count();
         let refusals = verdicts().filter(|verdict| !verdict.declines_key()).count();
@@ -73,10 +77,12 @@ impl CopyCount {
             Some(min) => self.copies >= min,
             None => outcome::is_majority(self.counted(), self.wanted),
         };
-        is_enough.then_some(self).ok_or_else(|| NodeError::TooFewCopies {
-            copies: self,
-            needed: min_copies.unwrap_or(self.wanted / 2 + 1),
-        })
+        is_enough
+            .then_some(self)
+            .ok_or_else(|| NodeError::TooFewCopies {
+                copies: self,
+                needed: min_copies.unwrap_or(self.wanted / 2 + 1),
+            })
     }
 }
 
@@ -86,7 +92,11 @@ impl fmt::Display for CopyCount {
         let (copies, wanted) = (self.copies, self.wanted);
         match self.subnets {
             None if copies < wanted => {
-                write!(f, "{copies} of {wanted} {}", plural(wanted, "copy", "copies"))?;
+                write!(
+                    f,
+                    "{copies} of {wanted} {}",
+                    plural(wanted, "copy", "copies")
+                )?;
             }
             _ => write!(f, "{copies} {}", plural(copies, "copy", "copies"))?,
         }
@@ -120,7 +130,11 @@ impl CopyCount {
                 "nodes fail or are overloaded",
             ),
             (self.refusing, "node refuses it", "nodes refuse it"),
-            (self.unreachable, "node is unreachable", "nodes are unreachable"),
+            (
+                self.unreachable,
+                "node is unreachable",
+                "nodes are unreachable",
+            ),
         ];
         let reasons: Vec<String> = (reasons.into_iter())
             .filter(|(count, ..)| *count > 0)

@@ -12,13 +12,20 @@ pub(crate) trait DynTransport<A>: Send + Sync {
     fn identify_peer<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, Result<Contact<A>, String>>;
 
     /// Sends a frame that the state machine does not know, and waits for the answer without a time limit.
-    fn exchange<'a>(&'a self, to: &'a Contact<A>, frame: Bytes) -> BoxFuture<'a, Result<Bytes, String>>;
+    fn exchange<'a>(
+        &'a self,
+        to: &'a Contact<A>,
+        frame: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, String>>;
 
     fn transport_stats(&self) -> TransportStats;
 }
 
 impl<T: Transport> DynTransport<T::Address> for T {
-    fn identify_peer<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, Result<Contact<T::Address>, String>> {
+    fn identify_peer<'a>(
+        &'a self,
+        peer: &'a Peer,
+    ) -> BoxFuture<'a, Result<Contact<T::Address>, String>> {
         Box::pin(identify(self, peer))
     }
 

@@ -26,7 +26,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         // Choose them from the whole table, so that no single part of the id space decides.
         let step = contacts.len().div_ceil(OBSERVERS).max(1);
         let asked = contacts.into_iter().step_by(step);
-        let pongs = join_all(asked.map(|(_, contact)| timeout(PING_TIMEOUT, self.ping(contact)))).await;
+        let pongs =
+            join_all(asked.map(|(_, contact)| timeout(PING_TIMEOUT, self.ping(contact)))).await;
         let count = pongs.len();
         let answers: Vec<A> = pongs
             .into_iter()
@@ -36,7 +37,9 @@ impl<A: kad_net::WireAddress> Node<A> {
             .collect();
         let mut sockets = majority_addresses(&answers, count);
         let listening = self.inner.local.address.sockets().iter();
-        for socket in listening.filter(|socket| !socket.ip().is_loopback() && !socket.ip().is_unspecified()) {
+        for socket in
+            listening.filter(|socket| !socket.ip().is_loopback() && !socket.ip().is_unspecified())
+        {
             if !sockets.contains(socket) {
                 sockets.push(*socket);
             }
@@ -54,7 +57,8 @@ fn majority_addresses<A: kad_net::WireAddress>(answers: &[A], asked: usize) -> V
     for socket in answers.iter().flat_map(|address| address.sockets()) {
         *votes.entry(*socket).or_default() += 1;
     }
-    let has_majority = |&(_, count): &(SocketAddr, usize)| count >= quorum && 2 * count > answers.len();
+    let has_majority =
+        |&(_, count): &(SocketAddr, usize)| count >= quorum && 2 * count > answers.len();
     let majority = votes.into_iter().filter(has_majority);
     majority.map(|(socket, _)| socket).collect()
 }
@@ -70,7 +74,11 @@ mod tests {
     #[test]
     fn a_single_answer_decides_only_if_one_contact_was_asked() {
         let (truth, lie) = (address(1), address(2));
-        assert_eq!(majority_addresses(&[lie], 3), [], "the others did not answer");
+        assert_eq!(
+            majority_addresses(&[lie], 3),
+            [],
+            "the others did not answer"
+        );
         assert_eq!(majority_addresses(&[lie], 2), []);
         assert_eq!(majority_addresses(&[truth, lie], 3), []);
         assert_eq!(majority_addresses(&[truth, lie, truth], 3), [truth]);

@@ -92,7 +92,9 @@ impl<A> Health<A> {
     pub fn state(&self) -> HealthState {
         match self.problems.first() {
             None => HealthState::Healthy,
-            Some(Problem::StoreFails(_) | Problem::Revoked | Problem::NotJoined(_)) => HealthState::Unhealthy,
+            Some(Problem::StoreFails(_) | Problem::Revoked | Problem::NotJoined(_)) => {
+                HealthState::Unhealthy
+            }
             Some(_) => HealthState::Degraded,
         }
     }
@@ -113,7 +115,9 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
         match self {
             Self::StoreFails(error) => write!(f, "the store fails: {error}"),
             Self::NotJoined(error) => write!(f, "the node has no peers: {error}"),
-            Self::Revoked => f.write_str("this member was revoked, and the other members refuse it"),
+            Self::Revoked => {
+                f.write_str("this member was revoked, and the other members refuse it")
+            }
             Self::Leaving => f.write_str("the node is leaving"),
             Self::OneCopy(1) => f.write_str("1 chunk has no copy on another node"),
             Self::OneCopy(chunks) => write!(f, "{chunks} chunks have no copy on another node"),
@@ -122,16 +126,27 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
             Self::IncompletePins { files, error } => {
                 let noun = if *files == 1 { "file is" } else { "files are" };
                 write!(f, "{files} pinned {noun} incomplete")?;
-                error.as_ref().map_or(Ok(()), |error| write!(f, " ({error})"))
+                error
+                    .as_ref()
+                    .map_or(Ok(()), |error| write!(f, " ({error})"))
             }
-            Self::NotShared => f.write_str("no other member has confirmed the list of pins and members"),
+            Self::NotShared => {
+                f.write_str("no other member has confirmed the list of pins and members")
+            }
             Self::FileAtRisk(file) => {
-                write!(f, "a chunk of the pinned file {file} has fewer than two copies")
+                write!(
+                    f,
+                    "a chunk of the pinned file {file} has fewer than two copies"
+                )
             }
             Self::Fetching(1) => f.write_str("1 chunk is left to fetch"),
             Self::Fetching(chunks) => write!(f, "{chunks} chunks are left to fetch"),
             Self::Unreachable(StoringNode { contact, .. }) => {
-                write!(f, "node {} at {} does not answer", contact.id, contact.address)
+                write!(
+                    f,
+                    "node {} at {} does not answer",
+                    contact.id, contact.address
+                )
             }
             Self::Alone => f.write_str("the node has no peers"),
             Self::Incomplete => f.write_str("the comparison with the other nodes is not complete"),
@@ -199,7 +214,8 @@ impl<A: WireAddress> Node<A> {
             problems.push(Problem::NotJoined(error));
         }
         problems.extend(is_leaving.then_some(Problem::Leaving));
-        let unless_zero = |count: u64, problem: fn(u64) -> Problem<A>| (count > 0).then(|| problem(count));
+        let unless_zero =
+            |count: u64, problem: fn(u64) -> Problem<A>| (count > 0).then(|| problem(count));
         problems.extend(unless_zero(copies.only_here, Problem::OneCopy));
         problems.extend(unless_zero(
             copies.under_replicated - copies.only_here,
@@ -220,7 +236,12 @@ impl<A: WireAddress> Node<A> {
             problems.extend(of_member?);
         }
         if problems.is_empty() && self.is_member() {
-            problems.extend(self.pins().find_file_at_risk().await?.map(Problem::FileAtRisk));
+            problems.extend(
+                self.pins()
+                    .find_file_at_risk()
+                    .await?
+                    .map(Problem::FileAtRisk),
+            );
         }
         if problems.is_empty() && !(is_complete && has_joined) {
             problems.push(Problem::Incomplete);
@@ -259,20 +280,31 @@ impl<A: WireAddress> Node<A> {
     }
 
     pub(crate) async fn count(&self, pins_only: bool) -> Result<Copies, NodeError> {
-        Ok(self.inner.engine.ask(Command::CountCopies { pins_only }).await?.0)
+        Ok(self
+            .inner
+            .engine
+            .ask(Command::CountCopies { pins_only })
+            .await?
+            .0)
     }
 
     /// Runs a repair. Returns what is missing, and whether the repair has ended without a failure. The counts of a
     /// repair are exact, because it knows which peers refuse a record.
     async fn compare(&self) -> Result<(Copies, bool), NodeError> {
         // Without peers, every record has one copy, in any kind of network.
-        let is_open = self.network_kind() == NetworkKind::Open && self.stats().await?.core.contacts > 0;
+        let is_open =
+            self.network_kind() == NetworkKind::Open && self.stats().await?.core.contacts > 0;
         let mut repair = pin!(self.repair());
         let mut repaired = timeout(QUICK_REPAIR, &mut repair).await.ok().transpose()?;
-        let counted = match repaired.and_then(|repaired| repaired.copies).filter(|_| !is_open) {
+        let counted = match repaired
+            .and_then(|repaired| repaired.copies)
+            .filter(|_| !is_open)
+        {
             Some(copies) => copies,
             None => match self.count(is_open).await {
-                Err(NodeError::Query(QueryError::Incomplete)) => return Ok((Copies::default(), false)),
+                Err(NodeError::Query(QueryError::Incomplete)) => {
+                    return Ok((Copies::default(), false));
+                }
                 counted => counted?,
             },
         };
@@ -286,7 +318,9 @@ impl<A: WireAddress> Node<A> {
             };
             repaired = timeout(patience, repair).await.ok().transpose()?;
         }
-        let copies = repaired.and_then(|repaired| repaired.copies).filter(|_| !is_open);
+        let copies = repaired
+            .and_then(|repaired| repaired.copies)
+            .filter(|_| !is_open);
         Ok((
             copies.unwrap_or(counted),
             repaired.is_some_and(|repaired| repaired.is_complete),

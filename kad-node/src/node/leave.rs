@@ -112,7 +112,10 @@ impl<A: WireAddress> Node<A> {
     ///
     /// # Cancel safety
     /// Dropping the future makes the node store records again. Replicas that were sent stay.
-    pub async fn leave(&self, mut progress: impl FnMut(LeaveProgress) + Send) -> Result<Copies, LeaveError> {
+    pub async fn leave(
+        &self,
+        mut progress: impl FnMut(LeaveProgress) + Send,
+    ) -> Result<Copies, LeaveError> {
         // A node that is still joining does not know its peers yet. Without peers, the count below decides.
         let _ = self.joined().await;
         let pushed_before = self.stats().await?.core.records_pushed;
@@ -136,7 +139,9 @@ impl<A: WireAddress> Node<A> {
                 }
             };
             match repaired.copies {
-                Some(copies) if repaired.is_complete && copies.under_replicated == 0 => break copies,
+                Some(copies) if repaired.is_complete && copies.under_replicated == 0 => {
+                    break copies;
+                }
                 Some(copies) if copies.sent > 0 => idle_attempts = 0,
                 _ if idle_attempts < IDLE_ATTEMPTS => {
                     idle_attempts += 1;
@@ -169,8 +174,10 @@ impl<A: WireAddress> Node<A> {
             let (groups, next) = blocking(move || values_by_expiry(&reader, from)).await?;
             for ((replicas, expiry), keys) in groups {
                 let outcomes = self.renew(keys, replicas, expiry, options).await?.outcomes;
-                copies.under_replicated +=
-                    outcomes.iter().filter(|(_, outcome)| outcome.is_err()).count() as u64;
+                copies.under_replicated += outcomes
+                    .iter()
+                    .filter(|(_, outcome)| outcome.is_err())
+                    .count() as u64;
             }
             scan = next;
         }
@@ -232,8 +239,11 @@ impl<A: WireAddress> Node<A> {
 
     /// Notifies the other storing nodes that a node is gone, and returns the number that answered.
     async fn notify_gone(&self, id: NodeId) -> Result<usize, NodeError> {
-        let notify =
-            |StoringNode { contact, .. }| self.inner.engine.ask::<Space>(Command::Forget { contact, id });
+        let notify = |StoringNode { contact, .. }| {
+            self.inner
+                .engine
+                .ask::<Space>(Command::Forget { contact, id })
+        };
         let answers = join_all(self.storing_nodes().await?.into_iter().map(notify)).await;
         Ok(answers.iter().flatten().count())
     }
@@ -258,7 +268,12 @@ impl<A: WireAddress> Node<A> {
     /// [`NodeError::Query`]: with [`QueryError::Refused`] if the node stores nothing for others or its store fails,
     /// with `Unanswered` if it does not answer.
     pub async fn space(&self, contact: Contact<A>) -> Result<Space, NodeError> {
-        Ok(self.inner.engine.ask(Command::QuerySpace { contact }).await?.0)
+        Ok(self
+            .inner
+            .engine
+            .ask(Command::QuerySpace { contact })
+            .await?
+            .0)
     }
 }
 
@@ -266,7 +281,10 @@ impl<A: WireAddress> Node<A> {
 type ExpiryGroups = BTreeMap<(ReplicaClass, UnixTime), Vec<Key>>;
 
 /// Reads about [`MAX_RENEWED_KEYS`] values that are not about to expire, and returns the scan of the rest.
-fn values_by_expiry(reader: &Reader, mut scan: Scan) -> Result<(ExpiryGroups, Option<Scan>), StoreError> {
+fn values_by_expiry(
+    reader: &Reader,
+    mut scan: Scan,
+) -> Result<(ExpiryGroups, Option<Scan>), StoreError> {
     let (mut groups, mut keys) = (ExpiryGroups::new(), 0);
     let soon = UnixTime::system() + EXPIRING_LIFETIME;
     while keys < MAX_RENEWED_KEYS {
@@ -280,7 +298,10 @@ fn values_by_expiry(reader: &Reader, mut scan: Scan) -> Result<(ExpiryGroups, Op
                         .div_ceil(EXPIRY_STEP_SECS)
                         .saturating_mul(EXPIRY_STEP_SECS),
                 );
-                groups.entry((entry.replicas, expiry)).or_default().push(slot.key);
+                groups
+                    .entry((entry.replicas, expiry))
+                    .or_default()
+                    .push(slot.key);
                 keys += 1;
             }
         }

@@ -29,11 +29,17 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// As for [`closest`](Self::closest).
     pub async fn find_node(&self, id: NodeId) -> Result<Option<NodeAddresses<A>>, NodeError> {
-        let (outcome::Located { closest, peer_record }, stats) =
-            self.inner.engine.ask(Command::Locate { id }).await?;
+        let (
+            outcome::Located {
+                closest,
+                peer_record,
+            },
+            stats,
+        ) = self.inner.engine.ask(Command::Locate { id }).await?;
         let contact = closest.into_iter().find(|contact| contact.id == id);
         let scope = self.scope();
-        let read = peer_record.and_then(|record| Some((PeerRecord::of(&record, scope)?, record.expiry())));
+        let read =
+            peer_record.and_then(|record| Some((PeerRecord::of(&record, scope)?, record.expiry())));
         let (peer_record, expires) = read.unzip();
         Ok(
             (contact.is_some() || peer_record.is_some()).then_some(NodeAddresses {

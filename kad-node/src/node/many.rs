@@ -83,7 +83,12 @@ impl<F> Reporter<F> {
     }
 
     /// Fails if the node has stopped, which ends the whole call.
-    fn add<T>(&mut self, position: u64, key: Key, outcome: Result<T, NodeError>) -> Result<(), NodeError>
+    fn add<T>(
+        &mut self,
+        position: u64,
+        key: Key,
+        outcome: Result<T, NodeError>,
+    ) -> Result<(), NodeError>
     where
         F: FnMut(KeyOutcome<T>),
     {
@@ -127,7 +132,10 @@ impl<A: WireAddress> Node<A> {
         let records = values.into_iter().map(move |value| {
             let (value, now) = (value.as_ref(), UnixTime::system());
             let key = immutable_key(Content::PLAIN, value);
-            (key, Record::immutable(value, now + options.ttl, &rules, now))
+            (
+                key,
+                Record::immutable(value, now + options.ttl, &rules, now),
+            )
         });
         self.store_many(records, options, done).await
     }
@@ -164,7 +172,12 @@ impl<A: WireAddress> Node<A> {
         let announcer = Announcer::withdrawing(self, provider);
         // Pin the withdrawals, so that they replace pinned announcements.
         announcer
-            .announce_many(self, keys.into_iter(), PutOptions::default().pin(true), done)
+            .announce_many(
+                self,
+                keys.into_iter(),
+                PutOptions::default().pin(true),
+                done,
+            )
             .await
     }
 
@@ -183,7 +196,11 @@ impl<A: WireAddress> Node<A> {
     ) -> Result<BatchReport, NodeError> {
         let mut reads = stream::iter((0..).zip(keys))
             .map(|(position, key)| async move {
-                (position, key, self.find(key, Kind::Immutable, Read::First).await)
+                (
+                    position,
+                    key,
+                    self.find(key, Kind::Immutable, Read::First).await,
+                )
             })
             .buffer_unordered(PARALLEL_KEYS);
         let mut reporter = Reporter::new(done);
@@ -213,7 +230,9 @@ impl<A: WireAddress> Node<A> {
                 && let Some((position, (key, record))) = records.next()
             {
                 let record = record.map_err(NodeError::from);
-                match record.and_then(|record| Ok(self.inner.policy.admit(&record).map(|()| record)?)) {
+                match record
+                    .and_then(|record| Ok(self.inner.policy.admit(&record).map(|()| record)?))
+                {
                     Ok(record) => {
                         bytes += record.as_bytes().len();
                         buffered.push((position, record));
@@ -227,7 +246,9 @@ impl<A: WireAddress> Node<A> {
             if buffered.is_empty() {
                 return Ok(reporter.report);
             }
-            let rest = self.store_by_region(buffered, options, &mut reporter).await?;
+            let rest = self
+                .store_by_region(buffered, options, &mut reporter)
+                .await?;
             self.store_singly(rest, options, &mut reporter).await?;
         }
     }
@@ -253,7 +274,10 @@ impl<A: WireAddress> Node<A> {
                 let pin = options.pin;
                 (
                     batch,
-                    self.inner.engine.query(Command::StoreMany { records, pin }).await,
+                    self.inner
+                        .engine
+                        .query(Command::StoreMany { records, pin })
+                        .await,
                 )
             })
             .buffer_unordered(PARALLEL_REGIONS);
@@ -273,7 +297,8 @@ impl<A: WireAddress> Node<A> {
                 if placement.needs_lookup {
                     rest.push((position, record));
                 } else {
-                    let written = self.write_outcome(&record, options, placement.stored, query, stats);
+                    let written =
+                        self.write_outcome(&record, options, placement.stored, query, stats);
                     reporter.add(position, record.key(), written.check())?;
                 }
             }
@@ -288,12 +313,11 @@ impl<A: WireAddress> Node<A> {
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
     ) -> Result<(), NodeError> {
         let options = options.wait_for_all(true);
-        let mut writes =
-            stream::iter(records)
-                .map(|(position, record)| async move {
-                    (position, record.key(), self.store(record, options).await)
-                })
-                .buffer_unordered(PARALLEL_KEYS);
+        let mut writes = stream::iter(records)
+            .map(|(position, record)| async move {
+                (position, record.key(), self.store(record, options).await)
+            })
+            .buffer_unordered(PARALLEL_KEYS);
         while let Some((position, key, stored)) = writes.next().await {
             reporter.count_query(stored.as_ref().map_or(0, |stored| stored.stats.requests));
             reporter.add(position, key, stored)?;

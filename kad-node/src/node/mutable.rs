@@ -149,7 +149,9 @@ impl<A: kad_net::WireAddress> Node<A> {
             // Reported versions are not verified, and holders of a concurrent one may not have been asked.
             let after = self.newest_or_cached(key, usize::MAX).await?;
             if let Some(after) = after.filter(|after| is_older(&record, after)) {
-                return Err(NodeError::Conflict { current: after.seq() });
+                return Err(NodeError::Conflict {
+                    current: after.seq(),
+                });
             }
         }
         let quorum = options.expected.map_or(0, |_| written.votes.swap_quorum());

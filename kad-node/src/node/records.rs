@@ -22,7 +22,11 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Record`] if the value is too large or the lifetime too long, [`NodeError::Denied`] if the deny list
     /// or the validator of this node refuses it, [`NodeError::TooFewCopies`], [`NodeError::Query`].
-    pub async fn put(&self, value: impl AsRef<[u8]>, options: PutOptions) -> Result<Stored<A>, NodeError> {
+    pub async fn put(
+        &self,
+        value: impl AsRef<[u8]>,
+        options: PutOptions,
+    ) -> Result<Stored<A>, NodeError> {
         let now = UnixTime::system();
         let record = Record::immutable(value.as_ref(), now + options.ttl, &self.inner.rules, now)?;
         self.store(record, options).await
@@ -37,7 +41,11 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.read_value(key, Read::First).await
     }
 
-    pub(crate) async fn read_value(&self, key: Key, read: Read) -> Result<Option<Value>, NodeError> {
+    pub(crate) async fn read_value(
+        &self,
+        key: Key,
+        read: Read,
+    ) -> Result<Option<Value>, NodeError> {
         let (found, stats) = self.find(key, Kind::Immutable, read).await?;
         Ok(Value::of(&found.records, stats))
     }
@@ -65,7 +73,11 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// As for [`put`](Self::put).
-    pub async fn stop_providing(&self, provider: &Keypair, key: Key) -> Result<Stored<A>, NodeError> {
+    pub async fn stop_providing(
+        &self,
+        provider: &Keypair,
+        key: Key,
+    ) -> Result<Stored<A>, NodeError> {
         let announcer = Announcer::withdrawing(self, provider);
         // Pin the withdrawal, so that it replaces a pinned announcement, which would be renewed otherwise.
         announcer
@@ -79,7 +91,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
     pub async fn providers(&self, key: Key, count: usize) -> Result<Vec<Provider<A>>, NodeError> {
-        let (found, _) = self.find(key, Kind::Provider, Read::Providers(count)).await?;
+        let (found, _) = self
+            .find(key, Kind::Provider, Read::Providers(count))
+            .await?;
         Ok(found
             .records
             .iter()

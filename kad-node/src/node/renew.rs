@@ -63,15 +63,16 @@ impl<A: kad_net::WireAddress> Node<A> {
                 replicas,
                 expiry,
             };
-            let (outcome::StoredMany { placements }, stats) = match self.inner.engine.ask(command).await {
-                Ok(result) => result,
-                Err(error) => {
-                    renewed
-                        .outcomes
-                        .extend(asked.into_iter().map(|key| (key, Err(error.clone()))));
-                    break;
-                }
-            };
+            let (outcome::StoredMany { placements }, stats) =
+                match self.inner.engine.ask(command).await {
+                    Ok(result) => result,
+                    Err(error) => {
+                        renewed
+                            .outcomes
+                            .extend(asked.into_iter().map(|key| (key, Err(error.clone()))));
+                        break;
+                    }
+                };
             renewed.requests += u64::from(stats.requests);
             for (position, (key, placement)) in asked.into_iter().zip(placements).enumerate() {
                 let outcome = match placement.needs_lookup {

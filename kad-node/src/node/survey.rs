@@ -31,7 +31,11 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     /// The bytes of new records of a class that writes with these options can still store. `None` if that is unknown:
     /// the network has more than k nodes, or too few of them answer.
-    pub(crate) async fn capacity(&self, replicas: ReplicaClass, options: PutOptions) -> Option<u64> {
+    pub(crate) async fn capacity(
+        &self,
+        replicas: ReplicaClass,
+        options: PutOptions,
+    ) -> Option<u64> {
         let config = &self.inner.config;
         let _ = self.joined().await;
         if self.contacts().await.ok()?.len() >= config.k {
@@ -56,11 +60,13 @@ impl<A: kad_net::WireAddress> Node<A> {
             .max(free.len())
             .min(config.replicas(replicas))
             .min(config.replicas(options.wanted));
-        let needed = options.min_copies.unwrap_or_else(|| match self.network_kind() {
-            NetworkKind::Own => wanted / 2 + 1,
-            // Full nodes do not count as storing nodes.
-            NetworkKind::Open => 1,
-        });
+        let needed = options
+            .min_copies
+            .unwrap_or_else(|| match self.network_kind() {
+                NetworkKind::Own => wanted / 2 + 1,
+                // Full nodes do not count as storing nodes.
+                NetworkKind::Open => 1,
+            });
         (free.len() >= needed).then(|| capacity(free, config.replicas(replicas), needed))
     }
 }

@@ -79,7 +79,10 @@ impl Transfers {
     pub(super) async fn lock_record(&self, key: Key) -> OwnedMutexGuard<()> {
         let mut records = self.records.lock().await;
         records.retain(|_, lock| lock.strong_count() > 0);
-        let lock = records.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        let lock = records
+            .get(&key)
+            .and_then(Weak::upgrade)
+            .unwrap_or_default();
         records.insert(key, Arc::downgrade(&lock));
         drop(records);
         lock.lock_owned().await

@@ -138,14 +138,23 @@ mod tests {
         );
         let key = old.key();
         assert_eq!(seq(cache.newest(key, None, week(), NOW)), None);
-        assert_eq!(seq(cache.newest(key, Some(old.clone()), week(), NOW)), Some(1));
+        assert_eq!(
+            seq(cache.newest(key, Some(old.clone()), week(), NOW)),
+            Some(1)
+        );
         assert_eq!(seq(cache.newest(key, Some(new), week(), NOW)), Some(2));
         let last = NOW + week() - Duration::from_secs(1);
         for now in [NOW, NOW + 2 * HOUR, last] {
-            assert_eq!(seq(cache.newest(key, Some(old.clone()), week(), now)), Some(2));
+            assert_eq!(
+                seq(cache.newest(key, Some(old.clone()), week(), now)),
+                Some(2)
+            );
             assert_eq!(seq(cache.newest(key, None, week(), now)), Some(2));
         }
-        assert_eq!(seq(cache.newest(key, Some(old), week(), NOW + week())), Some(1));
+        assert_eq!(
+            seq(cache.newest(key, Some(old), week(), NOW + week())),
+            Some(1)
+        );
     }
 
     #[test]
@@ -189,7 +198,11 @@ mod tests {
             cache.newest(record.key(), Some(record), week(), NOW);
             assert!(cache.bytes <= MAX_CACHED_BYTES);
         }
-        let stored: usize = cache.records.values().map(|e| e.record.as_bytes().len()).sum();
+        let stored: usize = cache
+            .records
+            .values()
+            .map(|e| e.record.as_bytes().len())
+            .sum();
         assert_eq!(cache.bytes, stored);
         assert_eq!(
             cache.records.len(),

@@ -131,18 +131,23 @@ impl<A: kad_net::WireAddress> Node<A> {
     ) -> BoxStream<'static, Result<Vec<Provider<A>>, NodeError>> {
         let order = RandomState::new();
         let lists = self.observe(key, Kind::Provider, move |node, view, now| {
-            let live = view
-                .records()
-                .filter(|record| is_live(record, now) && !node.inner.policy.denied().has_record(record));
-            let mut providers: Vec<_> = live.filter_map(|record| node.provider_of(record)).collect();
+            let live = view.records().filter(|record| {
+                is_live(record, now) && !node.inner.policy.denied().has_record(record)
+            });
+            let mut providers: Vec<_> =
+                live.filter_map(|record| node.provider_of(record)).collect();
             providers.sort_by_cached_key(|provider| order.hash_one(provider.id));
             providers.truncate(count);
             Some(providers)
         });
         let mut last = None;
         let changes = lists.try_filter(move |providers| {
-            let announced =
-                |provider: &Provider<A>| (provider.id, (provider.address.clone(), provider.payload.clone()));
+            let announced = |provider: &Provider<A>| {
+                (
+                    provider.id,
+                    (provider.address.clone(), provider.payload.clone()),
+                )
+            };
             let now = Some(BTreeMap::from_iter(providers.iter().map(announced)));
             ready(std::mem::replace(&mut last, now) != last)
         });

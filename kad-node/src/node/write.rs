@@ -81,7 +81,10 @@ impl PutOptions {
     /// Sets `wait_for_all`.
     #[must_use]
     pub fn wait_for_all(self, wait_for_all: bool) -> Self {
-        Self { wait_for_all, ..self }
+        Self {
+            wait_for_all,
+            ..self
+        }
     }
 
     /// Sets `pin`.
@@ -129,7 +132,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         let (query, stored, stats) = match self.inner.engine.query(command).await {
             // A storing node needs no peer for a write while it has space.
             Err(NodeError::Query(QueryError::NoContacts))
-                if self.is_storing() && self.inner.storage.stats().free_bytes < MAX_RECORD as u64 =>
+                if self.is_storing()
+                    && self.inner.storage.stats().free_bytes < MAX_RECORD as u64 =>
             {
                 return Err(NodeError::StoreFull);
             }
@@ -160,7 +164,9 @@ impl<A: kad_net::WireAddress> Node<A> {
                 query,
             },
             // A removal must work when the network is in trouble, and repair spreads it.
-            min_copies: options.min_copies.or_else(|| record.is_tombstone().then_some(1)),
+            min_copies: options
+                .min_copies
+                .or_else(|| record.is_tombstone().then_some(1)),
             pinned: outcome.pinned,
         }
     }
@@ -172,10 +178,16 @@ impl<A: kad_net::WireAddress> Node<A> {
         options: PutOptions,
     ) -> CopyCount {
         let config = &self.inner.config;
-        let configured = config.replicas(replicas).min(config.replicas(options.wanted));
+        let configured = config
+            .replicas(replicas)
+            .min(config.replicas(options.wanted));
         let mut count = CopyCount::new(outcome, self.network_kind(), configured);
         // If copies are missing, all nodes were asked. The outcome has the refusals of the other nodes only.
-        if self.is_storing() && !outcome.local && count.subnets.is_none() && count.copies < count.wanted {
+        if self.is_storing()
+            && !outcome.local
+            && count.subnets.is_none()
+            && count.copies < count.wanted
+        {
             count.unreachable = count.unreachable.saturating_sub(1);
             match self.store_error() {
                 Some(_) => count.failing += 1,
@@ -188,7 +200,11 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Pins a record without publishing it before `due`.
     pub(crate) async fn pin_record(&self, record: Record, due: UnixTime) -> Result<(), NodeError> {
         let (answer, verdict) = oneshot::channel();
-        let command = DriverCommand::Pin { record, due, answer };
+        let command = DriverCommand::Pin {
+            record,
+            due,
+            answer,
+        };
         self.inner.engine.send(command).await?;
         check_pinned(verdict.await.unwrap_or(Verdict::Failed))
     }
@@ -222,7 +238,10 @@ impl<A> WriteOutcome<A> {
             });
         }
         self.pinned.map_or(Ok(()), check_pinned)?;
-        self.stored.copies.check(self.min_copies)?.check(Some(quorum))?;
+        self.stored
+            .copies
+            .check(self.min_copies)?
+            .check(Some(quorum))?;
         Ok(self.stored)
     }
 }
@@ -232,7 +251,9 @@ fn check_pinned(verdict: Verdict) -> Result<(), NodeError> {
     match verdict {
         Verdict::Stored | Verdict::Unchanged => Ok(()),
         Verdict::Full => Err(NodeError::StoreFull),
-        Verdict::Stale { current } | Verdict::Conflict { current } => Err(NodeError::Conflict { current }),
+        Verdict::Stale { current } | Verdict::Conflict { current } => {
+            Err(NodeError::Conflict { current })
+        }
         Verdict::Refused(reason) => Err(NodeError::Record(reason)),
         // The other verdicts occur only for records of other nodes, or if the disk fails.
         _ => Err(NodeError::NotPinned),

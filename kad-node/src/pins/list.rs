@@ -12,7 +12,8 @@ use kad_store::{Meta, StoreError};
 use super::{PinError, Pins};
 use crate::node::Transfers;
 use crate::storage::pins::{
-    FILES, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, leases, request_check,
+    FILES, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, leases,
+    request_check,
 };
 use crate::{Name, NodeError};
 
@@ -170,8 +171,12 @@ impl<A: WireAddress> Pins<'_, A> {
     /// census counts only the records of this node.
     pub(crate) async fn find_file_at_risk(self) -> Result<Option<Key>, NodeError> {
         let files = self.node.read_meta(|meta| {
-            let mut files =
-                BTreeMap::from_iter(FILES.list(meta, &[], Some([leases::new_id()?]), SAMPLE_SIZE)?);
+            let mut files = BTreeMap::from_iter(FILES.list(
+                meta,
+                &[],
+                Some([leases::new_id()?]),
+                SAMPLE_SIZE,
+            )?);
             if files.len() < SAMPLE_SIZE {
                 files.extend(FILES.list(meta, &[], None, SAMPLE_SIZE - files.len())?);
             }
@@ -281,7 +286,12 @@ pub(super) fn label_or_default(
         .unwrap_or(Reason::Label(String::new())))
 }
 
-fn describe(meta: &Meta<'_>, transfers: &Transfers, key: Key, row: PinRow) -> Result<Pin, StoreError> {
+fn describe(
+    meta: &Meta<'_>,
+    transfers: &Transfers,
+    key: Key,
+    row: PinRow,
+) -> Result<Pin, StoreError> {
     let (mut state, mut bytes) = (PinState::Pinned, None);
     if row.reason.signed_slot(key).is_none() {
         let (attempts, file) = (INCOMPLETE.get(meta, [key])?, FILES.get(meta, [key])?);
@@ -289,8 +299,12 @@ fn describe(meta: &Meta<'_>, transfers: &Transfers, key: Key, row: PinRow) -> Re
         bytes = file.and_then(|file| file.bytes);
         match (attempts, progress) {
             (None, _) => {}
-            (Some(_), Some((done, total))) => (state, bytes) = (PinState::Pinning(done), Some(total)),
-            (Some(attempts), None) => state = attempts.error.map_or(PinState::Queued, PinState::Failed),
+            (Some(_), Some((done, total))) => {
+                (state, bytes) = (PinState::Pinning(done), Some(total))
+            }
+            (Some(attempts), None) => {
+                state = attempts.error.map_or(PinState::Queued, PinState::Failed)
+            }
         }
     }
     let (kind, label) = match row.reason {

@@ -112,14 +112,20 @@ impl<'a, A: WireAddress> Names<'a, A> {
         self.check_publishing(name, keep).await?;
         check_secret(self.node, name, options.secret.as_ref()).await?;
         if let Some(pins) = self.shared() {
-            return Box::pin(pins.put_version(name, keep, &mut reader, options, &mut progress)).await;
+            return Box::pin(pins.put_version(name, keep, &mut reader, options, &mut progress))
+                .await;
         }
         let put = options.put;
-        let (stored, lease) = self.node.files().put_leased(reader, options, progress).await?;
+        let (stored, lease) = self
+            .node
+            .files()
+            .put_leased(reader, options, progress)
+            .await?;
         let (key, id, bytes) = (stored.key, lease.id, stored.bytes);
         let check = lease.loss_check();
-        let pin_upload =
-            move |meta: &mut Meta<'_>| check(meta).and_then(|()| attach(meta, key, id, Some(bytes)));
+        let pin_upload = move |meta: &mut Meta<'_>| {
+            check(meta).and_then(|()| attach(meta, key, id, Some(bytes)))
+        };
         let version = self
             .point(name, keep, stored.reference(), put, pin_upload)
             .await?;
@@ -131,7 +137,12 @@ impl<'a, A: WireAddress> Names<'a, A> {
     ///
     /// # Errors
     /// As for [`put`](Self::put), and [`PinError::NotPinned`].
-    pub async fn publish(self, name: &Name, keep: Option<u16>, file: Key) -> Result<Version, PinError> {
+    pub async fn publish(
+        self,
+        name: &Name,
+        keep: Option<u16>,
+        file: Key,
+    ) -> Result<Version, PinError> {
         self.check_publishing(name, keep).await?;
         if let Some(pins) = self.shared() {
             return pins.publish_version(name, keep, file).await;
@@ -168,7 +179,11 @@ impl<'a, A: WireAddress> Names<'a, A> {
     ) -> Result<Version, PinError> {
         let (node, key) = (self.node, name.key(self.node.id()));
         let _turn = node.inner.transfers.naming.lock().await;
-        if self.row(name).await?.is_some_and(|row| row.proposed.is_some()) {
+        if self
+            .row(name)
+            .await?
+            .is_some_and(|row| row.proposed.is_some())
+        {
             self.settle(name).await?;
         }
         let (value, ttl) = (format!("{PREFIX}{}", file.key), node.rules().max_lifetime);
@@ -220,7 +235,9 @@ impl<'a, A: WireAddress> Names<'a, A> {
         storage.update_meta(|_| Ok(())).await?;
         let found = match self.read(name).await {
             Ok(found) => found,
-            Err(PinError::Node(error)) if !matches!(error, NodeError::Query(QueryError::NoContacts)) => {
+            Err(PinError::Node(error))
+                if !matches!(error, NodeError::Query(QueryError::NoContacts)) =>
+            {
                 return Err(error);
             }
             Err(_) => return Ok(()),
@@ -293,7 +310,11 @@ impl<'a, A: WireAddress> Names<'a, A> {
     ///
     /// # Errors
     /// As for [`resolve`](Self::resolve); the name is not followed then.
-    pub async fn follow_in_background(self, name: &Name, keep: Option<u16>) -> Result<Version, PinError> {
+    pub async fn follow_in_background(
+        self,
+        name: &Name,
+        keep: Option<u16>,
+    ) -> Result<Version, PinError> {
         check_keep(keep)?;
         if let Some(pins) = self.shared() {
             return pins.follow_versions(name, keep).await;
@@ -322,7 +343,9 @@ impl<'a, A: WireAddress> Names<'a, A> {
             return pins.watch_versions(name);
         }
         let name = name.qualified(self.node.id());
-        let changes = self.node.watch(name.key(self.node.id()), WatchOptions::default());
+        let changes = self
+            .node
+            .watch(name.key(self.node.id()), WatchOptions::default());
         let version = move |change| match change {
             Change::Written(record) => Some(Version {
                 name: name.clone(),
@@ -364,7 +387,11 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let _turn = node.inner.transfers.naming.lock().await;
         node.pins().stop_renewing_record(name).await?;
         let unpinned = self.unpin(name).await?;
-        let deleted = node.delete_mutable(node.keypair(), name.salt().as_bytes(), MutableOptions::default());
+        let deleted = node.delete_mutable(
+            node.keypair(),
+            name.salt().as_bytes(),
+            MutableOptions::default(),
+        );
         if let Err(error) = deleted.await {
             tracing::warn!(%name, %error, "a removed name could not be deleted at other nodes, and will expire there");
         }
@@ -425,7 +452,9 @@ impl<'a, A: WireAddress> Names<'a, A> {
 
     /// Reads the record of a name from its holders.
     async fn read(self, name: &Name) -> Result<VersionRow, PinError> {
-        let Some(Change::Written(record)) = self.node.read_mutable(name.key(self.node.id())).await? else {
+        let Some(Change::Written(record)) =
+            self.node.read_mutable(name.key(self.node.id())).await?
+        else {
             return Err(PinError::UnknownName(name.clone()));
         };
         Ok(VersionRow {
@@ -437,7 +466,9 @@ impl<'a, A: WireAddress> Names<'a, A> {
 
     async fn row(self, name: &Name) -> Result<Option<NameRow>, NodeError> {
         let key = name.key(self.node.id());
-        self.node.read_meta(move |meta| NAMES.get(meta, [key])).await
+        self.node
+            .read_meta(move |meta| NAMES.get(meta, [key]))
+            .await
     }
 
     fn version(self, name: &Name, row: VersionRow) -> Version {
@@ -473,7 +504,12 @@ fn check_keep(keep: Option<u16>) -> Result<(), PinError> {
         .ok_or(PinError::Keep)
 }
 
-fn row_or_new(meta: &Meta<'_>, key: Key, name: Name, keep: Option<u16>) -> Result<NameRow, StoreError> {
+fn row_or_new(
+    meta: &Meta<'_>,
+    key: Key,
+    name: Name,
+    keep: Option<u16>,
+) -> Result<NameRow, StoreError> {
     let new = NameRow {
         name,
         keep: DEFAULT_KEEP,
@@ -490,5 +526,6 @@ fn row_or_new(meta: &Meta<'_>, key: Key, name: Name, keep: Option<u16>) -> Resul
 /// Whether a follower changes to a version that it has found. A holder cannot roll a name back, but an owner whose record
 /// has expired begins again at version 1.
 fn replaces(found: VersionRow, known: VersionRow) -> bool {
-    found.seq > known.seq || found.file != known.file && known.expires <= UnixTime::system().as_secs()
+    found.seq > known.seq
+        || found.file != known.file && known.expires <= UnixTime::system().as_secs()
 }

@@ -75,15 +75,25 @@ async fn complete_pins<A: WireAddress>(node: &Node<A>) -> Infallible {
         // The store reports its own failures.
         let is_working = release_leases(node).await.is_ok()
             && node.store_error().is_none()
-            && check_after_rebuild(node, &mut checked_rebuilds).await.is_ok()
+            && check_after_rebuild(node, &mut checked_rebuilds)
+                .await
+                .is_ok()
             && start_downloads(node, &mut downloads).await.is_ok();
-        sleep(if is_working { MIN_INTERVAL } else { RETRY_DELAY }).await;
+        sleep(if is_working {
+            MIN_INTERVAL
+        } else {
+            RETRY_DELAY
+        })
+        .await;
         let _ = timeout(RETRY_DELAY, node.inner.transfers.pinner.notified()).await;
     }
 }
 
 /// Lets the downloads check all pinned files if the database has lost commits since the last check.
-async fn check_after_rebuild<A: WireAddress>(node: &Node<A>, checked: &mut u64) -> Result<(), NodeError> {
+async fn check_after_rebuild<A: WireAddress>(
+    node: &Node<A>,
+    checked: &mut u64,
+) -> Result<(), NodeError> {
     let rebuilds = node.inner.storage.stats().rebuilds;
     if rebuilds > *checked {
         node.pins().check_all().await?;
@@ -128,15 +138,24 @@ async fn start_downloads<A: WireAddress>(
 
 /// A restart or a new contact may have removed the cause of a failure, and the clock may have been set back.
 fn is_due(attempts: &Attempts, retry_before: UnixTime) -> bool {
-    let delay = RETRY_DELAY.saturating_mul(2_u32.saturating_pow(attempts.failures.saturating_sub(1)));
+    let delay =
+        RETRY_DELAY.saturating_mul(2_u32.saturating_pow(attempts.failures.saturating_sub(1)));
     let (failed_at, now) = (UnixTime::from_secs(attempts.failed_at), UnixTime::system());
     failed_at < retry_before && retry_before <= now
         || !(failed_at..failed_at + delay.min(MAX_RETRY_DELAY)).contains(&now)
 }
 
-async fn download<A: WireAddress>(node: &Node<A>, key: Key, before: Attempts) -> Result<(), NodeError> {
+async fn download<A: WireAddress>(
+    node: &Node<A>,
+    key: Key,
+    before: Attempts,
+) -> Result<(), NodeError> {
     let pins = node.pins();
-    let Some(lease) = pins.lease_of(key).await?.and_then(|id| Lease::try_lock(node, id)) else {
+    let Some(lease) = pins
+        .lease_of(key)
+        .await?
+        .and_then(|id| Lease::try_lock(node, id))
+    else {
         return Ok(());
     };
     match pins.download(key, lease, None).await? {
@@ -196,7 +215,9 @@ async fn follow<A: WireAddress>(node: Node<A>, name: Name) {
         };
         let was_complete = is_complete().await;
         match node.names().update(&name).await {
-            Err(PinError::Node(error)) => tracing::debug!(%name, %error, "a name could not be read"),
+            Err(PinError::Node(error)) => {
+                tracing::debug!(%name, %error, "a name could not be read")
+            }
             _ if was_complete && is_complete().await => delay = Duration::MAX,
             _ => {}
         }
@@ -207,15 +228,16 @@ async fn follow<A: WireAddress>(node: Node<A>, name: Name) {
 async fn settle_names<A: WireAddress>(node: &Node<A>) -> Infallible {
     let mut round = 0;
     loop {
-        let updates = rows(node, &NAMES).try_for_each_concurrent(PARALLEL_NAMES, |(_, row)| async move {
-            if (round == 0 || row.proposed.is_some())
-                && row.name.belongs_to(node.id())
-                && let Err(error) = node.names().update(&row.name).await
-            {
-                tracing::debug!(name = %row.name, %error, "a name could not be read");
-            }
-            Ok(())
-        });
+        let updates =
+            rows(node, &NAMES).try_for_each_concurrent(PARALLEL_NAMES, |(_, row)| async move {
+                if (round == 0 || row.proposed.is_some())
+                    && row.name.belongs_to(node.id())
+                    && let Err(error) = node.names().update(&row.name).await
+                {
+                    tracing::debug!(name = %row.name, %error, "a name could not be read");
+                }
+                Ok(())
+            });
         // The store reports its own failures.
         let _ = updates.await;
         sleep(NAMES_INTERVAL).await;
@@ -229,7 +251,9 @@ async fn count_copies<A: WireAddress>(node: &Node<A>) -> Infallible {
     let mut pause = COUNT_INTERVAL_PER_CONTACT;
     loop {
         sleep(pause).await;
-        let Ok(stats) = node.stats().await else { continue };
+        let Ok(stats) = node.stats().await else {
+            continue;
+        };
         let began = Instant::now();
         let is_compared = node.is_storing() && node.network_kind() == NetworkKind::Own;
         let files = node.read_meta(|meta| FILES.list(meta, &[], None, 1));

@@ -34,7 +34,9 @@ pub(super) async fn check_secret<A: WireAddress>(
         .await
     {
         Ok(()) | Err(GetFileError::NotEncrypted) => Ok(()),
-        Err(GetFileError::Encrypted | GetFileError::WrongSecret) => Err(PinError::OtherSecret(name.clone())),
+        Err(GetFileError::Encrypted | GetFileError::WrongSecret) => {
+            Err(PinError::OtherSecret(name.clone()))
+        }
         Err(source) => Err(PinError::UnknownSecret {
             name: name.clone(),
             source: Box::new(source),

@@ -68,7 +68,9 @@ impl<'a, A: WireAddress> Pins<'a, A> {
             pins.push(self.get(file, &reason).await?);
         }
         availability?;
-        (!pins.is_empty()).then_some(pins).ok_or(PinError::NotPinned)
+        (!pins.is_empty())
+            .then_some(pins)
+            .ok_or(PinError::NotPinned)
     }
 
     /// Brings the list of a member up to date with those of the members that answer.
@@ -149,12 +151,15 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         self.refresh().await?;
         let selected = self.node.read_meta(move |meta| {
             let (mut pins, mut after) = (Vec::new(), None);
-            while let page @ [.., ([last, _], _)] = &list::rows_of_key(meta, file, after, PAGE_SIZE)?[..] {
+            while let page @ [.., ([last, _], _)] =
+                &list::rows_of_key(meta, file, after, PAGE_SIZE)?[..]
+            {
                 pins.extend(page.iter().map(|(_, pin)| (file, pin.clone())));
                 after = Some(*last);
             }
             pins.retain(|(_, pin)| {
-                pin.reason.signed_slot(file).is_none() && only.as_ref().is_none_or(|only| *only == pin.reason)
+                pin.reason.signed_slot(file).is_none()
+                    && only.as_ref().is_none_or(|only| *only == pin.reason)
             });
             for (_, pin) in &pins {
                 if let Reason::Name(name) = &pin.reason
@@ -199,9 +204,16 @@ impl<'a, A: WireAddress> Pins<'a, A> {
     ) -> Result<(StoredFile<A>, Option<Lease<'a, A>>), PinError> {
         options.put = options.put.pin(false).ttl(self.node.shared().lifetime());
         if !self.is_local {
-            return Ok((self.node.files().put(reader, options, progress).await?, None));
+            return Ok((
+                self.node.files().put(reader, options, progress).await?,
+                None,
+            ));
         }
-        let (stored, lease) = self.node.files().put_leased(reader, options, progress).await?;
+        let (stored, lease) = self
+            .node
+            .files()
+            .put_leased(reader, options, progress)
+            .await?;
         Ok((stored, Some(lease)))
     }
 
@@ -266,8 +278,12 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         self,
         plan: impl FnOnce(&Meta<'_>) -> Result<Edit, StoreError> + Send + 'static,
     ) -> Result<Vec<Record>, NodeError> {
-        let Edit { mut add, mut remove } = self.node.read_meta(plan).await?;
-        let most = (self.node.rules().max_value.saturating_sub(ADDITION_BYTES) / REMOVAL_BYTES).max(1);
+        let Edit {
+            mut add,
+            mut remove,
+        } = self.node.read_meta(plan).await?;
+        let most =
+            (self.node.rules().max_value.saturating_sub(ADDITION_BYTES) / REMOVAL_BYTES).max(1);
         let mut entries = Vec::new();
         while add.is_some() || !remove.is_empty() {
             let part = Edit {

@@ -60,7 +60,8 @@ impl ServiceName {
 
     /// Each service has a protocol of its own, so that the transport applies its admission.
     pub(super) fn protocol(&self) -> Protocol {
-        Protocol::new(&format!("nautilus-kad/service/1/{self}")).expect("a name has at most 40 bytes")
+        Protocol::new(&format!("nautilus-kad/service/1/{self}"))
+            .expect("a name has at most 40 bytes")
     }
 }
 
@@ -132,7 +133,8 @@ impl FromStr for Invitation {
         let mut parts = text.splitn(2, '#');
         let node = parse_node(parts.next().unwrap_or_default())?;
         let secret = parts.next().map(str::parse).transpose();
-        let incomplete = ParseError("the invitation is incomplete: 64 hexadecimal digits must follow the #");
+        let incomplete =
+            ParseError("the invitation is incomplete: 64 hexadecimal digits must follow the #");
         Ok(Self {
             node,
             secret: secret.map_err(|_| incomplete)?,
@@ -141,8 +143,9 @@ impl FromStr for Invitation {
 }
 
 fn parse_node(text: &str) -> Result<NameOrId, ParseError> {
-    text.parse()
-        .map_err(|_| ParseError("expected the name of a member, or a node id of 64 hexadecimal digits"))
+    text.parse().map_err(|_| {
+        ParseError("expected the name of a member, or a node id of 64 hexadecimal digits")
+    })
 }
 
 impl From<NodeId> for Allowed {
@@ -185,7 +188,9 @@ impl fmt::Display for Allowed {
 impl fmt::Display for Invitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.node)?;
-        self.secret.iter().try_for_each(|secret| write!(f, "#{secret}"))
+        self.secret
+            .iter()
+            .try_for_each(|secret| write!(f, "#{secret}"))
     }
 }
 

@@ -57,5 +57,9 @@ pub(super) async fn while_up(node: Node, mut service: watch::Receiver<Service>) 
 
 pub(super) async fn withdraw(node: &Node, name: &ServiceName) {
     // After a failure, the announcement expires.
-    let _ = timeout(WITHDRAW_TIMEOUT, node.stop_providing(node.keypair(), name.key())).await;
+    let _ = timeout(
+        WITHDRAW_TIMEOUT,
+        node.stop_providing(node.keypair(), name.key()),
+    )
+    .await;
 }

@@ -69,7 +69,8 @@ impl Claim {
             version: u64::from_be_bytes(*version),
             naming: *namings.get(usize::from(naming))?,
         };
-        key.verifies(&digest(network, signed), signature).then_some(claim)
+        key.verifies(&digest(network, signed), signature)
+            .then_some(claim)
     }
 }
 
@@ -103,10 +104,15 @@ pub(super) fn owners(claims: &[Claim]) -> Vec<NodeId> {
 
 impl Services<'_> {
     /// The claims in force, by name.
-    pub(super) async fn claims(self, wanted: impl Fn(&ServiceName) -> bool) -> Result<Vec<Claim>, NodeError> {
+    pub(super) async fn claims(
+        self,
+        wanted: impl Fn(&ServiceName) -> bool,
+    ) -> Result<Vec<Claim>, NodeError> {
         let (latest, members) = (self.latest_claims().await?, self.node.members());
         let is_member = |id| members.name_of(id).is_some() && !members.is_revoked(id);
-        let counts = |claim: &&Claim| wanted(&claim.name) && claim.naming.is_some() && is_member(claim.owner);
+        let counts = |claim: &&Claim| {
+            wanted(&claim.name) && claim.naming.is_some() && is_member(claim.owner)
+        };
         Ok(latest.values().filter(counts).cloned().collect())
     }
 
@@ -115,7 +121,11 @@ impl Services<'_> {
     }
 
     /// Sets the claim of this node, if it is a member. `None` frees the name.
-    pub(super) async fn claim(self, name: &ServiceName, naming: Option<Naming>) -> Result<(), ServiceError> {
+    pub(super) async fn claim(
+        self,
+        name: &ServiceName,
+        naming: Option<Naming>,
+    ) -> Result<(), ServiceError> {
         let node = self.node;
         let own = self
             .latest_claims()
@@ -180,7 +190,8 @@ mod tests {
 
     #[test]
     fn a_claim_that_is_changed_shortened_or_from_another_network_is_void() {
-        let [network, other] = ["one", "other"].map(|name| NetworkId::new(name, &Parameters::default()));
+        let [network, other] =
+            ["one", "other"].map(|name| NetworkId::new(name, &Parameters::default()));
         let (keypair, name) = (Keypair::from_secret(&[1; 32]), "web".parse().unwrap());
         let entry = Claim::sign(&keypair, network, &name, 7, Some(Naming::Shared));
         let expected = Claim {

@@ -101,7 +101,8 @@ impl Services<'_> {
                 peer.distance(own.to_key()),
             )
         });
-        let (mut waiting, mut attempts, mut failure) = (providers.into_iter(), FuturesUnordered::new(), None);
+        let (mut waiting, mut attempts, mut failure) =
+            (providers.into_iter(), FuturesUnordered::new(), None);
         loop {
             let mut delay = ATTEMPT_DELAY;
             if let Some(peer) = waiting.next() {
@@ -159,7 +160,12 @@ impl Services<'_> {
         }
     }
 
-    async fn ask(self, peer: NodeId, name: &ServiceName, request: u8) -> Result<Tunnel, TunnelError> {
+    async fn ask(
+        self,
+        peer: NodeId,
+        name: &ServiceName,
+        request: u8,
+    ) -> Result<Tunnel, TunnelError> {
         if peer == self.node.id() {
             return exchange(open_local(self.node, &name.protocol()).await?, request).await;
         }
@@ -167,7 +173,9 @@ impl Services<'_> {
         let was_open = shared().dialled.initialized();
         match self.ask_over(shared(), peer, name, request).await {
             // The peer may have restarted, or removed the service, since the last tunnel.
-            Err(TunnelError::NoAnswer) if was_open => self.ask_over(shared(), peer, name, request).await,
+            Err(TunnelError::NoAnswer) if was_open => {
+                self.ask_over(shared(), peer, name, request).await
+            }
             answered => answered,
         }
     }

@@ -56,7 +56,10 @@ pub(super) enum Caller {
 
 impl Connections {
     pub(super) fn get(&self, peer: NodeId, protocol: Protocol) -> Arc<SharedConnection> {
-        lock(&self.outbound).entry((peer, protocol)).or_default().clone()
+        lock(&self.outbound)
+            .entry((peer, protocol))
+            .or_default()
+            .clone()
     }
 
     /// Makes the next caller dial again. Open tunnels keep the connection.
@@ -77,7 +80,8 @@ impl Connections {
                     || shared
                         .connection()
                         .is_some_and(|connection| Arc::strong_count(connection) > 1)
-                    || lock(&shared.answered).is_some_and(|answered| answered.elapsed() < IDLE_TIMEOUT)
+                    || lock(&shared.answered)
+                        .is_some_and(|answered| answered.elapsed() < IDLE_TIMEOUT)
             });
         }
     }

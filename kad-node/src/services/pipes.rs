@@ -34,7 +34,11 @@ impl Services<'_> {
     /// # Errors
     /// [`ServiceError::Listen`] if the node has a listener with this secret, or a second listener without a secret;
     /// [`ServiceError::NoneAllowed`], [`ServiceError::Member`].
-    pub fn listen(self, secret: Option<Key>, mut allow: Vec<Allowed>) -> Result<PipeListener, ServiceError> {
+    pub fn listen(
+        self,
+        secret: Option<Key>,
+        mut allow: Vec<Allowed>,
+    ) -> Result<PipeListener, ServiceError> {
         if secret.is_some() && allow.is_empty() {
             allow.push(Allowed::Anyone);
         }
@@ -106,8 +110,11 @@ impl PipeListener {
 }
 
 fn protocol(secret: Option<Key>) -> Protocol {
-    let digits = secret
-        .map(|secret| Key::from_bytes(blake3::derive_key(SECRET_CONTEXT, &secret.to_bytes())).to_string());
-    let suffix = digits.map(|digits| format!("/{digits:.40}")).unwrap_or_default();
+    let digits = secret.map(|secret| {
+        Key::from_bytes(blake3::derive_key(SECRET_CONTEXT, &secret.to_bytes())).to_string()
+    });
+    let suffix = digits
+        .map(|digits| format!("/{digits:.40}"))
+        .unwrap_or_default();
     Protocol::new(&format!("nautilus-kad/pipe/3{suffix}")).expect("the name has at most 60 bytes")
 }

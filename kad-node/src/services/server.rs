@@ -100,7 +100,10 @@ impl RunningService {
 
     /// The open tunnels, and the tunnels that were refused at the limit.
     pub(super) fn counts(&self) -> (usize, u64) {
-        (self.server.open.load(Relaxed), self.server.refused.load(Relaxed))
+        (
+            self.server.open.load(Relaxed),
+            self.server.refused.load(Relaxed),
+        )
     }
 
     pub(super) fn replace(&self, service: Service) {
@@ -120,7 +123,10 @@ impl RunningService {
 fn log_definition(
     node: &Node,
     Service {
-        name, target, allow, ..
+        name,
+        target,
+        allow,
+        ..
     }: &Service,
 ) {
     if allow.contains(&Allowed::Anyone) && !node.is_member() {
@@ -148,7 +154,8 @@ impl Server {
 
     /// Serves the tunnels of a peer for as long as it is admitted.
     async fn serve_peer(self: Arc<Self>, guard: AbortOnDrop) {
-        let (connection, mut changes, mut tunnels) = (&guard.0, self.service.subscribe(), JoinSet::new());
+        let (connection, mut changes, mut tunnels) =
+            (&guard.0, self.service.subscribe(), JoinSet::new());
         let mut is_open = true;
         while let Some(source) = self.admit(connection) {
             loop {
@@ -180,7 +187,10 @@ impl Server {
             Admission::Refused => None,
             Admission::Public => {
                 let remote = connection.path().borrow().remote;
-                Some(remote.map_or_else(|| Source::of_id(peer), |remote| Source::of_host(remote.ip())))
+                Some(remote.map_or_else(
+                    || Source::of_id(peer),
+                    |remote| Source::of_host(remote.ip()),
+                ))
             }
             Admission::Named => {
                 connection.raise_unread_limit();
@@ -198,12 +208,19 @@ impl Server {
             Err(error) if error.kind() == io::ErrorKind::TimedOut && source.is_unknown() => {
                 tracing::info!(service = %service.name, %peer, %error, "a tunnel has timed out");
             }
-            Err(error) => tracing::debug!(service = %service.name, %peer, %error, "a tunnel has failed"),
+            Err(error) => {
+                tracing::debug!(service = %service.name, %peer, %error, "a tunnel has failed")
+            }
             Ok(()) => {}
         }
     }
 
-    async fn answer(&self, service: &Service, mut tunnel: Tunnel, source: Source) -> io::Result<()> {
+    async fn answer(
+        &self,
+        service: &Service,
+        mut tunnel: Tunnel,
+        source: Source,
+    ) -> io::Result<()> {
         let Service {
             name,
             target,
@@ -220,7 +237,10 @@ impl Server {
             OPEN => match target.connect().await {
                 Ok(socket) => {
                     timeout(REQUEST_TIMEOUT, tunnel.write_u8(READY)).await??;
-                    return socket.splice(tunnel, service.half_close_timeout).await.map(drop);
+                    return socket
+                        .splice(tunnel, service.half_close_timeout)
+                        .await
+                        .map(drop);
                 }
                 Err(error) => {
                     if let Some(failed) = count_for_log(&self.failed) {

@@ -74,9 +74,17 @@ impl Drop for ResetOnDrop {
 }
 
 impl Socket {
-    pub(super) async fn splice(self, tunnel: Tunnel, half_close: Duration) -> io::Result<Transferred> {
+    pub(super) async fn splice(
+        self,
+        tunnel: Tunnel,
+        half_close: Duration,
+    ) -> io::Result<Transferred> {
         match self {
-            Self::Tcp(socket) => ResetOnDrop::new(socket).splice(tunnel, Some(half_close)).await,
+            Self::Tcp(socket) => {
+                ResetOnDrop::new(socket)
+                    .splice(tunnel, Some(half_close))
+                    .await
+            }
             #[cfg(unix)]
             Self::Unix(socket) => tunnel.splice(socket, Some(half_close)).await,
         }
@@ -111,7 +119,8 @@ async fn splice(
     let ((from_peer, mut to_peer), (from_local, to_local)) = (split(tunnel), split(local));
     let inbound = async {
         let copied = copy(from_peer, to_local, &outbound_ended, half_close).await;
-        let received = copied.map_err(|(CopyError::Read(error) | CopyError::Write(error))| error)?;
+        let received =
+            copied.map_err(|(CopyError::Read(error) | CopyError::Write(error))| error)?;
         let _ = inbound_ended.set(());
         // Nothing is read any more, so only this notices that the peer is gone.
         acknowledged.await?;
@@ -161,7 +170,11 @@ async fn copy(
             error = silence => return Err(CopyError::Read(error)),
         };
         if length == 0 {
-            return to.shutdown().await.map(|()| total).map_err(CopyError::Write);
+            return to
+                .shutdown()
+                .await
+                .map(|()| total)
+                .map_err(CopyError::Write);
         }
         to.write_all(&buffer).await.map_err(CopyError::Write)?;
         to.flush().await.map_err(CopyError::Write)?;

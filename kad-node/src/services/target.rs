@@ -49,16 +49,22 @@ impl Target {
             match self {
                 Self::Port(port) => {
                     match TcpStream::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, *port))).await {
-                        Err(error) => TcpStream::connect(SocketAddr::from((Ipv6Addr::LOCALHOST, *port)))
-                            .await
-                            .or(Err(error)),
+                        Err(error) => {
+                            TcpStream::connect(SocketAddr::from((Ipv6Addr::LOCALHOST, *port)))
+                                .await
+                                .or(Err(error))
+                        }
                         connected => connected,
                     }
                     .map(Socket::Tcp)
                 }
-                Self::Host(host, port) => TcpStream::connect((host.as_str(), *port)).await.map(Socket::Tcp),
+                Self::Host(host, port) => TcpStream::connect((host.as_str(), *port))
+                    .await
+                    .map(Socket::Tcp),
                 #[cfg(unix)]
-                Self::Unix(path) => tokio::net::UnixStream::connect(path).await.map(Socket::Unix),
+                Self::Unix(path) => tokio::net::UnixStream::connect(path)
+                    .await
+                    .map(Socket::Unix),
                 #[cfg(not(unix))]
                 Self::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
             }
@@ -84,7 +90,10 @@ impl Target {
 fn is_listed(port: u16) -> bool {
     const LISTEN: &str = "0A";
     let word = u32::from_ne_bytes;
-    let tables = [("tcp", 8, word([127, 0, 0, 1])), ("tcp6", 32, word([0, 0, 0, 1]))];
+    let tables = [
+        ("tcp", 8, word([127, 0, 0, 1])),
+        ("tcp6", 32, word([0, 0, 0, 1])),
+    ];
     tables.into_iter().any(|(table, digits, loopback)| {
         let wanted = [0, loopback].map(|host| format!("{host:0digits$X}:{port:04X}"));
         File::open(format!("/proc/net/{table}")).is_ok_and(|file| {
@@ -131,8 +140,13 @@ impl FromStr for Target {
             && host
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
-        match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-            Some(address) if address.parse::<Ipv6Addr>().is_ok() => Ok(Self::Host(address.to_owned(), port)),
+        match host
+            .strip_prefix('[')
+            .and_then(|rest| rest.strip_suffix(']'))
+        {
+            Some(address) if address.parse::<Ipv6Addr>().is_ok() => {
+                Ok(Self::Host(address.to_owned(), port))
+            }
             None if is_name => Ok(Self::Host(host.to_owned(), port)),
             _ => Err(ParseError(
                 "the host must be a name, an IPv4 address, or an IPv6 address in brackets",

@@ -48,16 +48,22 @@ impl Tunnel {
 
     /// Both ends of a tunnel from a node to itself.
     pub(super) fn local(peer: NodeId) -> [Self; 2] {
-        let (buffers, one, other) = (duplex(LOCAL_BUFFER), watch::channel(false), watch::channel(false));
-        [(buffers.0, one.0, other.1), (buffers.1, other.0, one.1)].map(|(buffer, is_shut_down, other)| Self {
-            peer,
-            lookup_time: None,
-            end: End::Local {
-                buffer,
-                is_shut_down,
-                other,
+        let (buffers, one, other) = (
+            duplex(LOCAL_BUFFER),
+            watch::channel(false),
+            watch::channel(false),
+        );
+        [(buffers.0, one.0, other.1), (buffers.1, other.0, one.1)].map(
+            |(buffer, is_shut_down, other)| Self {
+                peer,
+                lookup_time: None,
+                end: End::Local {
+                    buffer,
+                    is_shut_down,
+                    other,
+                },
             },
-        })
+        )
     }
 
     /// The authenticated node at the other end.
@@ -86,7 +92,9 @@ impl Tunnel {
         let (mut own, mut other) = match &self.end {
             End::Remote(stream, _) => return stream.acknowledged().err_into().boxed(),
             End::Local {
-                is_shut_down, other, ..
+                is_shut_down,
+                other,
+                ..
             } => (is_shut_down.subscribe(), other.clone()),
         };
         Box::pin(async move {
@@ -110,17 +118,23 @@ impl AsyncRead for Tunnel {
             End::Local { buffer, other, .. } => {
                 let space = into.remaining();
                 ready!(Pin::new(buffer).poll_read(cx, into))?;
-                Poll::Ready(match space > 0 && into.remaining() == space && !*other.borrow() {
-                    true => Err(StreamError::Reset.into()),
-                    false => Ok(()),
-                })
+                Poll::Ready(
+                    match space > 0 && into.remaining() == space && !*other.borrow() {
+                        true => Err(StreamError::Reset.into()),
+                        false => Ok(()),
+                    },
+                )
             }
         }
     }
 }
 
 impl AsyncWrite for Tunnel {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match &mut self.end {
             End::Remote(stream, _) => Pin::new(stream).poll_write(cx, bytes),
             End::Local { buffer, .. } => Pin::new(buffer).poll_write(cx, bytes),
@@ -136,7 +150,9 @@ impl AsyncWrite for Tunnel {
         match &mut self.end {
             End::Remote(stream, _) => Pin::new(stream).poll_shutdown(cx),
             End::Local {
-                buffer, is_shut_down, ..
+                buffer,
+                is_shut_down,
+                ..
             } => {
                 is_shut_down.send_replace(true);
                 Pin::new(buffer).poll_shutdown(cx)

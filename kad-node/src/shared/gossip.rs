@@ -62,7 +62,8 @@ pub(crate) async fn run<A: WireAddress>(node: &Node<A>) {
 async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeError> {
     let (shared, mut events) = (node.shared(), node.events());
     let mut changes = Collection::EACH.map(|collection| shared.changes(collection));
-    let (mut partners, mut comparisons) = (HashMap::<NodeId, Partner>::new(), FuturesUnordered::new());
+    let (mut partners, mut comparisons) =
+        (HashMap::<NodeId, Partner>::new(), FuturesUnordered::new());
     loop {
         let own = node
             .inner
@@ -71,8 +72,9 @@ async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeErro
             .map_err(|_| NodeError::Stopped)?;
         let mut peers = node.peers().await?;
         peers.retain(|peer| peer.failures == 0);
-        partners
-            .retain(|id, partner| partner.is_comparing || peers.iter().any(|peer| peer.contact.id == *id));
+        partners.retain(|id, partner| {
+            partner.is_comparing || peers.iter().any(|peer| peer.contact.id == *id)
+        });
         if peers.is_empty() {
             shared.set_current(shared.is_only_member());
         }
@@ -80,12 +82,20 @@ async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeErro
             .store_error()
             .map_or(IDLE_INTERVAL, |_| FAILING_STORE_INTERVAL);
         for peer in peers {
-            let (id, partner) = (peer.contact.id, partners.entry(peer.contact.id).or_default());
+            let (id, partner) = (
+                peer.contact.id,
+                partners.entry(peer.contact.id).or_default(),
+            );
             if partner.is_due(own, interval) && comparisons.len() < MAX_COMPARISONS {
                 (partner.compared, partner.is_comparing) = (Some((Instant::now(), own)), true);
                 comparisons.push(async move {
                     let is_complete = shared.compare(peer.contact).await.is_ok();
-                    sleep(if is_complete { BATCH_DELAY } else { RETRY_DELAY }).await;
+                    sleep(if is_complete {
+                        BATCH_DELAY
+                    } else {
+                        RETRY_DELAY
+                    })
+                    .await;
                     (id, is_complete)
                 });
             }
@@ -124,7 +134,9 @@ async fn next_news<A: Clone>(
             }
             Ok(_) => {}
             Err(RecvError::Lagged(_)) => {
-                partners.values_mut().for_each(|partner| partner.compared = None);
+                partners
+                    .values_mut()
+                    .for_each(|partner| partner.compared = None);
                 return Ok(());
             }
             Err(RecvError::Closed) => return Err(NodeError::Stopped),

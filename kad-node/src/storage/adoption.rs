@@ -48,7 +48,9 @@ pub(crate) fn check(backend: &dyn Backend, file: &JoinFile) -> Result<(), SpawnE
 
 /// Fails if the store belongs to any member. Blocks.
 pub(crate) fn check_not_adopted(backend: &dyn Backend) -> Result<(), SpawnError> {
-    recorded_member(backend)?.map_or(Ok(()), |recorded| Err(SpawnError::NeedsMembership { recorded }))
+    recorded_member(backend)?.map_or(Ok(()), |recorded| {
+        Err(SpawnError::NeedsMembership { recorded })
+    })
 }
 
 /// Makes the store that of this member, unless it is already. Blocks.
@@ -62,7 +64,10 @@ pub(crate) fn adopt(store: &mut Store, file: &JoinFile, rules: &Rules) -> Result
     let mut scan = Some(Scan::all(PAGE_SIZE));
     while let Some(page) = scan {
         let (entries, next) = reader.entries(&page)?;
-        for (slot, _) in entries.iter().filter(|(slot, _)| slot.kind != Kind::Immutable) {
+        for (slot, _) in entries
+            .iter()
+            .filter(|(slot, _)| slot.kind != Kind::Immutable)
+        {
             convert(store, slot, old_id, file.keypair(), rules)?;
         }
         store.flush()?;
@@ -113,7 +118,10 @@ fn convert(
     store.remove(slot)?;
     // Members need neither peer records nor signed records for names.
     let is_obsolete = slot.kind == Kind::Mutable
-        && (raw.salt().is_empty() || store.reader().read_meta(|meta| NAMES.has_any(meta, slot.key))?);
+        && (raw.salt().is_empty()
+            || store
+                .reader()
+                .read_meta(|meta| NAMES.has_any(meta, slot.key))?);
     let Some(lifetime) = lifetime.filter(|_| is_own && !is_obsolete && !raw.is_tombstone()) else {
         return Ok(());
     };

@@ -192,9 +192,13 @@ mod tests {
         let id = NodeId::from_public_key(&public);
         let text = format!("# none\n\n{one}\r\n  key {two} # why\nnode {one}\npublisher {public}");
         let list: DenyList = text.parse().unwrap();
-        assert_eq!((list.keys.len(), list.publishers.len(), list.len()), (2, 2, 4));
+        assert_eq!(
+            (list.keys.len(), list.publishers.len(), list.len()),
+            (2, 2, 4)
+        );
         assert!(
-            list.contains_key(one.parse().unwrap()) && list.contains_key(two.to_lowercase().parse().unwrap())
+            list.contains_key(one.parse().unwrap())
+                && list.contains_key(two.to_lowercase().parse().unwrap())
         );
         assert!(list.publishers.contains(&id) && list.publishers.contains(&one.parse().unwrap()));
         assert!("".parse::<DenyList>().unwrap().is_empty());
@@ -228,7 +232,10 @@ mod tests {
     #[test]
     fn a_list_with_too_many_entries_is_refused() {
         let text: String = (0..=MAX_DENIED).map(|n| format!("{n:064x}\n")).collect();
-        assert!(matches!(text.parse::<DenyList>(), Err(DenyListError::TooMany)));
+        assert!(matches!(
+            text.parse::<DenyList>(),
+            Err(DenyListError::TooMany)
+        ));
         let most = &text[..text.len() - 65];
         assert_eq!(most.parse::<DenyList>().unwrap().len(), MAX_DENIED);
     }

@@ -108,7 +108,11 @@ impl Health {
 
     pub(super) fn error(&self) -> Option<String> {
         let error = self.lock().error.clone();
-        error.or_else(|| self.calls.is_overdue().then(|| StoreError::Timeout.to_string()))
+        error.or_else(|| {
+            self.calls
+                .is_overdue()
+                .then(|| StoreError::Timeout.to_string())
+        })
     }
 
     pub(super) fn has_timed_out(&self) -> bool {

@@ -133,7 +133,11 @@ impl Reason {
             Self::Record(_) => (Kind::Mutable, NodeId::default()),
             Self::Announcement(provider) => (Kind::Provider, provider),
         };
-        Some(Slot { key, kind, provider })
+        Some(Slot {
+            key,
+            kind,
+            provider,
+        })
     }
 
     /// A topic has the key of the file that contains its text, so one key can have announcements and a file.
@@ -167,12 +171,18 @@ pub(crate) fn add(
 }
 
 fn insert(meta: &mut Meta<'_>, key: Key, pin: &PinRow) {
-    pin.reason.index().insert(meta, [key, pin.reason.tag()], &());
+    pin.reason
+        .index()
+        .insert(meta, [key, pin.reason.tag()], &());
     PINS.insert(meta, [pin.reason.tag(), key], pin);
 }
 
 /// Removes a pin. Returns the lease of a file that has lost its last pin.
-pub(crate) fn remove(meta: &mut Meta<'_>, key: Key, reason: &Reason) -> Result<Option<LeaseId>, StoreError> {
+pub(crate) fn remove(
+    meta: &mut Meta<'_>,
+    key: Key,
+    reason: &Reason,
+) -> Result<Option<LeaseId>, StoreError> {
     PINS.remove(meta, [reason.tag(), key]);
     UNSHARED.remove(meta, [reason.tag(), key]);
     reason.index().remove(meta, [key, reason.tag()]);
@@ -183,7 +193,11 @@ pub(crate) fn remove(meta: &mut Meta<'_>, key: Key, reason: &Reason) -> Result<O
 }
 
 /// Stops the renewal of a signed record, which stays until it expires.
-pub(crate) fn remove_signed(store: &mut Store, key: Key, reason: &Reason) -> Result<(), StoreError> {
+pub(crate) fn remove_signed(
+    store: &mut Store,
+    key: Key,
+    reason: &Reason,
+) -> Result<(), StoreError> {
     if let Some(slot) = reason.signed_slot(key) {
         store.unpin(&slot, true)?;
         store.update_meta(|meta| remove(meta, key, reason))?;

@@ -136,7 +136,10 @@ impl Policy {
 
     /// The current deny list. It is replaced as a whole, so a poisoned lock is harmless.
     pub(crate) fn denied(&self) -> Arc<DenyList> {
-        self.denied.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.denied
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// Replaces the deny list. Records that were refused before may be fetched again.
@@ -203,7 +206,9 @@ impl Policy {
     pub(crate) fn filter_response<A>(&self, mut response: Response<A>) -> Response<A> {
         match &mut response {
             Response::Values { found, .. } => {
-                found.retain(|found| !matches!(found, Found::Record(record) if self.admit(record).is_err()));
+                found.retain(
+                    |found| !matches!(found, Found::Record(record) if self.admit(record).is_err()),
+                );
             }
             Response::Nodes { peer_record, .. } => {
                 peer_record.take_if(|record| self.admit(record).is_err());
@@ -225,9 +230,13 @@ impl Policy {
         let denied = self.denied();
         match &mut reply {
             StoreReply::Found { found, .. } => {
-                found.retain(|found| !matches!(found, Found::Record(record) if denied.has_record(record)));
+                found.retain(
+                    |found| !matches!(found, Found::Record(record) if denied.has_record(record)),
+                );
             }
-            StoreReply::Fetched { records, .. } => records.retain(|record| !denied.has_record(record)),
+            StoreReply::Fetched { records, .. } => {
+                records.retain(|record| !denied.has_record(record))
+            }
             StoreReply::Due(due) => due.retain(|due| match &due.record {
                 Pinned::Record(record) => !denied.has_record(record),
                 Pinned::Unread(value) => !denied.contains_key(value.key),
@@ -244,7 +253,8 @@ impl Policy {
 
     /// Prevents repair from fetching a record before `until`.
     pub(crate) fn mark_refused(&self, record: &Record, until: UnixTime) {
-        self.refused().insert(listed_mark(record.mark(), false), until);
+        self.refused()
+            .insert(listed_mark(record.mark(), false), until);
     }
 
     fn refused(&self) -> MutexGuard<'_, RefusedRecords> {

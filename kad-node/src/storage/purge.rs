@@ -19,7 +19,11 @@ const PAGE_SIZE: usize = 1024;
 ///
 /// # Errors
 /// If the store cannot be read or written, or is closed. Some records may have been removed.
-pub(crate) fn purge(reader: &Reader, storage: &Storage, policy: &Policy) -> Result<u64, StoreError> {
+pub(crate) fn purge(
+    reader: &Reader,
+    storage: &Storage,
+    policy: &Policy,
+) -> Result<u64, StoreError> {
     let denied = policy.denied();
     if denied.is_empty() {
         return Ok(0);

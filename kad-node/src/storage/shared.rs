@@ -30,7 +30,12 @@ pub(crate) enum Collection {
 }
 
 impl Collection {
-    pub(crate) const EACH: [Self; 4] = [Self::Certificates, Self::Revocations, Self::Services, Self::Pins];
+    pub(crate) const EACH: [Self; 4] = [
+        Self::Certificates,
+        Self::Revocations,
+        Self::Services,
+        Self::Pins,
+    ];
 
     /// The value of an entry.
     pub(crate) fn entry(self, payload: &[u8]) -> Vec<u8> {
@@ -104,7 +109,10 @@ pub(super) fn apply(store: &mut Store, entry: &Record) -> Result<Option<Applied>
     store.update_meta(|meta| {
         let applied = derive_rows(meta, entry.key(), &entry.value())?;
         if applied.is_none() {
-            meta.insert([UNREAD, &entry.key().to_bytes()].concat(), entry.value().to_vec());
+            meta.insert(
+                [UNREAD, &entry.key().to_bytes()].concat(),
+                entry.value().to_vec(),
+            );
         }
         Ok(applied)
     })
@@ -114,7 +122,8 @@ pub(super) fn apply(store: &mut Store, entry: &Record) -> Result<Option<Applied>
 pub(crate) fn apply_unread(store: &mut Store) -> Result<(), StoreError> {
     let mut after = None::<Bytes>;
     loop {
-        let page = store.update_meta(|meta| meta.list(UNREAD, after.as_deref(), UNREAD_PER_COMMIT))?;
+        let page =
+            store.update_meta(|meta| meta.list(UNREAD, after.as_deref(), UNREAD_PER_COMMIT))?;
         if page.is_empty() {
             return Ok(());
         }

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kad_core::raw::Content;
 use kad_core::{
-    Duration, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime, Verdict,
+    Duration, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime,
+    Verdict,
 };
 use kad_store::{Limits, MemoryBackend, Reader};
 
@@ -93,7 +94,10 @@ fn a_validator_chooses_between_versions_in_the_same_write() {
         [Verdict::Stale { current: 2 }, Verdict::Unchanged]
     );
     // The validator does not apply to own records.
-    assert_eq!(put(&storage, &[version(1, 5, b"own")], true), [Verdict::Stored]);
+    assert_eq!(
+        put(&storage, &[version(1, 5, b"own")], true),
+        [Verdict::Stored]
+    );
     storage.close();
 }
 
@@ -193,7 +197,10 @@ fn a_panic_of_the_validator_refuses_one_record_and_the_thread_continues() {
         put(&storage, &versions, false),
         [Verdict::Stored, DENIED, Verdict::Stored]
     );
-    assert_eq!(put(&storage, &[version(3, 1, b"y")], false), [Verdict::Stored]);
+    assert_eq!(
+        put(&storage, &[version(3, 1, b"y")], false),
+        [Verdict::Stored]
+    );
     storage.close();
 }
 
@@ -221,7 +228,11 @@ fn purge_removes_exactly_the_records_on_the_new_deny_list_and_they_are_refused_f
         .map(Result::unwrap)
         .collect();
     for some in records.chunks(100) {
-        assert!(put(&storage, some, true).iter().all(Verdict::is_acknowledgement));
+        assert!(
+            put(&storage, some, true)
+                .iter()
+                .all(Verdict::is_acknowledgement)
+        );
     }
     let signed = [version(1, 1, b"one"), version(2, 1, b"two")];
     assert_eq!(put(&storage, &signed, false), [Verdict::Stored; 2]);
@@ -294,7 +305,11 @@ fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_there_i
     };
     let backend = Arc::default();
     let store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
-    let policy = Arc::new(Policy::new(rules(), OptionalValidator(None), DenyList::default()));
+    let policy = Arc::new(Policy::new(
+        rules(),
+        OptionalValidator(None),
+        DenyList::default(),
+    ));
     let storage = Storage::start(store, CallMonitor::default(), None, policy).unwrap();
     let takes = |number: u8| {
         let (done, replies) = sync_channel(1);
@@ -314,7 +329,9 @@ fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_there_i
             .error()
             .is_some_and(|error| error.contains("cannot access the disk"))
     );
-    storage.remove(vec![version(1, 1, b"value").slot()]).unwrap();
+    storage
+        .remove(vec![version(1, 1, b"value").slot()])
+        .unwrap();
     assert_eq!(storage.stats().records, 0);
     is_full.store(false, Ordering::SeqCst);
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
@@ -336,7 +353,10 @@ fn the_queue_is_bounded_in_bytes() {
     let record = version(1, 1, &[0; 60_000]);
     let write = || vec![StoreEntry::from(record.clone()); 10];
     let queued = (0..MAX_WAITING).take_while(|_| storage.put(write(), UNPINNED, drop));
-    assert_eq!(queued.count(), MAX_WAITING_BYTES / (10 * record.as_bytes().len()));
+    assert_eq!(
+        queued.count(),
+        MAX_WAITING_BYTES / (10 * record.as_bytes().len())
+    );
     open.send(()).unwrap();
     storage.remove(Vec::new()).unwrap();
     assert!(
@@ -348,7 +368,14 @@ fn the_queue_is_bounded_in_bytes() {
 
 fn value(content: Content, value: &[u8]) -> Record {
     let now = UnixTime::system();
-    Record::with_content(content, value, now + Duration::from_secs(3600), &rules(), now).unwrap()
+    Record::with_content(
+        content,
+        value,
+        now + Duration::from_secs(3600),
+        &rules(),
+        now,
+    )
+    .unwrap()
 }
 
 fn storage_of_member(limits: Limits) -> (Storage, Reader) {
@@ -369,18 +396,27 @@ fn only_a_member_takes_shared_entries_and_also_when_it_is_full() {
         value(Content::SHARED, b"\x03not JSON"),
         value(Content::PLAIN, b"data"),
     ];
-    assert_eq!(put(&in_memory(), &records, false), [DENIED, Verdict::Stored]);
+    assert_eq!(
+        put(&in_memory(), &records, false),
+        [DENIED, Verdict::Stored]
+    );
     let (full, _) = storage_of_member(Limits {
         max_bytes: 1,
         ..Limits::default()
     });
-    assert_eq!(put(&full, &records, false), [Verdict::Stored, Verdict::Full]);
+    assert_eq!(
+        put(&full, &records, false),
+        [Verdict::Stored, Verdict::Full]
+    );
 }
 
 #[tokio::test]
 async fn a_member_deletes_nothing_before_it_has_compared_the_set_and_retained_its_pins() {
     let (storage, reader) = storage_of_member(Limits::default());
-    let (pinned, other) = (value(Content::PLAIN, b"pinned"), value(Content::PLAIN, b"other"));
+    let (pinned, other) = (
+        value(Content::PLAIN, b"pinned"),
+        value(Content::PLAIN, b"other"),
+    );
     let file = pinned.key();
     let edit = format!(
         r#"{{"add":{{"nonce":"{file}","file":"{file}","reason":{{"label":""}},"since":0}},"remove":[]}}"#
@@ -388,7 +424,10 @@ async fn a_member_deletes_nothing_before_it_has_compared_the_set_and_retained_it
     let records = [
         pinned,
         other,
-        value(Content::SHARED, &shared::Collection::Pins.entry(edit.as_bytes())),
+        value(
+            Content::SHARED,
+            &shared::Collection::Pins.entry(edit.as_bytes()),
+        ),
     ];
     let left_in_a_year = || {
         let ((done, replies), later) = (
@@ -397,7 +436,9 @@ async fn a_member_deletes_nothing_before_it_has_compared_the_set_and_retained_it
         );
         assert!(storage.expire(later, 10, move |reply| done.send(reply).unwrap()));
         replies.recv().unwrap();
-        records.each_ref().map(|record| reader.may_hold(record.key()))
+        records
+            .each_ref()
+            .map(|record| reader.may_hold(record.key()))
     };
 
     put(&storage, &records[..2], false);

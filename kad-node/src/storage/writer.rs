@@ -156,7 +156,11 @@ impl Writer {
                     done(self.apply_removal(change));
                 }
                 Write::Space(source, done) => {
-                    let space = if self.works() { self.store.space(source) } else { 0 };
+                    let space = if self.works() {
+                        self.store.space(source)
+                    } else {
+                        0
+                    };
                     done(StoreReply::Space(space));
                 }
                 Write::Discard(slot) => {
@@ -242,7 +246,10 @@ impl Writer {
                 continue;
             }
             let mut applied = Vec::new();
-            if self.write(&mut verdicts, |store| put_and_list(store, put, &mut applied)) == Verdict::Stored {
+            if self.write(&mut verdicts, |store| {
+                put_and_list(store, put, &mut applied)
+            }) == Verdict::Stored
+            {
                 self.track_change(record.slot(), record.as_raw());
             }
             self.unreported.extend(applied);
@@ -251,11 +258,15 @@ impl Writer {
     }
 
     pub(super) fn renew(&mut self, values: &[(Key, UnixTime)], source: Source) -> StoreReply {
-        self.extend(values, |store, key, expiry| store.renew(key, expiry, source))
+        self.extend(values, |store, key, expiry| {
+            store.renew(key, expiry, source)
+        })
     }
 
     pub(super) fn reschedule(&mut self, values: &[(Key, UnixTime)], due: UnixTime) -> StoreReply {
-        self.extend(values, |store, key, expiry| store.reschedule(key, expiry, due))
+        self.extend(values, |store, key, expiry| {
+            store.reschedule(key, expiry, due)
+        })
     }
 
     /// Extends the lifetimes of immutable values that are not denied.
@@ -312,11 +323,18 @@ impl Writer {
         let slot = put.record.slot();
         let stored = || match self.unflushed.get(&slot) {
             Some(unflushed) => Some(unflushed.clone()),
-            None => self.reader.get(&slot).ok().flatten().map(|stored| stored.raw),
+            None => self
+                .reader
+                .get(&slot)
+                .ok()
+                .flatten()
+                .map(|stored| stored.raw),
         };
         // The validator does not apply to the application's own records.
         if matches!(put.origin, Origin::Peer(_))
-            && let Err(until) = self.policy.may_replace(stored, put.record, UnixTime::system())
+            && let Err(until) = self
+                .policy
+                .may_replace(stored, put.record, UnixTime::system())
         {
             // Otherwise each comparison with a holder of this version would fetch it again. If the current record is
             // removed earlier, this version returns with a STORE request or a comparison after `until`.
@@ -342,7 +360,9 @@ impl Writer {
     pub(super) fn remove(&mut self, slots: &[Slot]) -> Result<StoreReply, StoreError> {
         for slot in slots {
             match self.store.remove(slot) {
-                Err(StoreError::BatchFull) => self.store.flush().and_then(|()| self.store.remove(slot))?,
+                Err(StoreError::BatchFull) => {
+                    self.store.flush().and_then(|()| self.store.remove(slot))?
+                }
                 removed => removed?,
             };
             self.store.update_meta(|meta| pins::on_lost(meta, slot))?;
@@ -352,7 +372,10 @@ impl Writer {
 
     /// Removes a damaged record. If this fails, it is not tried again.
     fn discard(&mut self, slot: Slot) {
-        if self.undeletable.contains(&slot) || self.undeletable.len() >= MAX_UNDELETABLE || !self.works() {
+        if self.undeletable.contains(&slot)
+            || self.undeletable.len() >= MAX_UNDELETABLE
+            || !self.works()
+        {
             return;
         }
         let discarded = self.store.remove_damaged(&slot);
@@ -364,7 +387,9 @@ impl Writer {
         });
         self.update_stats();
         match discarded {
-            Ok(discarded) => self.health.count(|stats| stats.discarded += u64::from(discarded)),
+            Ok(discarded) => self
+                .health
+                .count(|stats| stats.discarded += u64::from(discarded)),
             Err(error) => {
                 tracing::error!(key = %slot.key, %error, "a damaged record could not be removed; check the disk");
                 self.health.count(|stats| stats.failures += 1);
@@ -378,15 +403,23 @@ impl Writer {
     fn flush(&mut self) -> bool {
         let started = Instant::now();
         // If the store has failed, earlier writes of this batch must not be acknowledged either.
-        let flushed =
-            self.retry.is_none() && self.store.flush().map_err(|error| self.on_error(&error)).is_ok();
+        let flushed = self.retry.is_none()
+            && self
+                .store
+                .flush()
+                .map_err(|error| self.on_error(&error))
+                .is_ok();
         if !flushed {
             self.store.roll_back();
         }
         self.health.count(|stats| {
             stats.flushes += u64::from(!self.replies.is_empty());
             stats.flush_micros += started.elapsed().as_micros() as u64;
-            stats.failures += if flushed { 0 } else { self.replies.len() as u64 };
+            stats.failures += if flushed {
+                0
+            } else {
+                self.replies.len() as u64
+            };
         });
         self.update_stats();
         if flushed && !self.unflushed.is_empty() {
@@ -405,8 +438,15 @@ impl Writer {
 
     /// Copies the counters of the store, and warns when it begins to refuse records.
     fn update_stats(&mut self) {
-        let (usage, refusals, before) = (self.store.usage(), self.store.refusals(), self.health.stats());
-        let (max_bytes, free_bytes) = (self.store.limits().max_bytes, self.store.space(Source::UNKNOWN));
+        let (usage, refusals, before) = (
+            self.store.usage(),
+            self.store.refusals(),
+            self.health.stats(),
+        );
+        let (max_bytes, free_bytes) = (
+            self.store.limits().max_bytes,
+            self.store.space(Source::UNKNOWN),
+        );
         if refusals.full_store > before.full_store || refusals.full_disk > before.full_disk {
             let remedy = match refusals.full_disk > before.full_disk {
                 true => "its disk is nearly full; free some space",
@@ -448,7 +488,11 @@ impl Writer {
 }
 
 /// Stores a record, and updates the tables of pins and of the shared set for it.
-fn put_and_list(store: &mut Store, put: Put<'_>, applied: &mut Vec<Applied>) -> Result<Verdict, StoreError> {
+fn put_and_list(
+    store: &mut Store,
+    put: Put<'_>,
+    applied: &mut Vec<Applied>,
+) -> Result<Verdict, StoreError> {
     let (record, is_member) = (put.record, store.has_shared_set());
     // The rows come first, as a full batch may be flushed in between, and repair fetches only a missing entry.
     if is_member && record.content() == Content::SHARED {

@@ -26,7 +26,10 @@ pub(crate) fn of_read(table: Table, rows: usize) -> Duration {
 }
 
 pub(crate) fn of_commit(commit: Commit<'_>) -> Duration {
-    let values = commit.changes.iter().filter_map(|change| change.value.as_ref());
+    let values = commit
+        .changes
+        .iter()
+        .filter_map(|change| change.value.as_ref());
     let bytes = values.map(|value| value.len()).sum();
     BASE + times(PER_ROW, commit.changes.len()) + times(PER_BYTE_WRITTEN, bytes)
 }

@@ -28,7 +28,11 @@ pub(super) fn whole_values(backend: &Tested) {
         |latest| {
             let found = backend.get(Table::Bodies, &[&key(0)]).pop().flatten();
             let found = found.expect("readers find a value while it is replaced");
-            check(found[..] == value(found[0]), true, "a value is read as a whole");
+            check(
+                found[..] == value(found[0]),
+                true,
+                "a value is read as a whole",
+            );
             check(
                 u64::from(found[0]) >= *latest,
                 true,
@@ -36,7 +40,11 @@ pub(super) fn whole_values(backend: &Tested) {
             );
             *latest = found[0].into();
             let keys = backend.range(&key(0), &key(u64::MAX), 1000).len();
-            check(keys as u64 > *latest, true, "a range has all earlier commits");
+            check(
+                keys as u64 > *latest,
+                true,
+                "a range has all earlier commits",
+            );
         },
     );
 }
@@ -59,7 +67,11 @@ pub(super) fn racing(backend: &Tested) {
         let (expected, start) = (backend.version(), &Barrier::new(4));
         let contenders = [1, 2, 3, 4].map(|offset| expected + offset);
         let commit = move |next: u64| {
-            let changes = &[set(Table::Entries, &next.to_be_bytes(), &expected.to_be_bytes())];
+            let changes = &[set(
+                Table::Entries,
+                &next.to_be_bytes(),
+                &expected.to_be_bytes(),
+            )];
             start.wait();
             match backend.0.commit(Commit {
                 expected,
@@ -68,13 +80,22 @@ pub(super) fn racing(backend: &Tested) {
             }) {
                 Ok(()) => Some(next),
                 Err(StoreError::Conflict) => None,
-                Err(error) => panic!("a concurrent commit returned another error than a conflict: {error}"),
+                Err(error) => {
+                    panic!("a concurrent commit returned another error than a conflict: {error}")
+                }
             }
         };
-        let results =
-            thread::scope(|scope| contenders.map(|next| scope.spawn(move || commit(next))).map(join));
+        let results = thread::scope(|scope| {
+            contenders
+                .map(|next| scope.spawn(move || commit(next)))
+                .map(join)
+        });
         let winners = Vec::from_iter(results.into_iter().flatten());
-        check(&winners[..], [backend.version()], "exactly one commit succeeds");
+        check(
+            &winners[..],
+            [backend.version()],
+            "exactly one commit succeeds",
+        );
         let has_written = |next: &u64| {
             backend.get(Table::Entries, &[&next.to_be_bytes()]) == [some(&expected.to_be_bytes())]
         };

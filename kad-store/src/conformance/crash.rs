@@ -58,7 +58,8 @@ pub fn run<B: Backend>(writer: &mut Command, mut open: impl FnMut() -> B) {
         let lines = BufReader::new(child.stdout.take().expect("the output is piped"))
             .lines()
             .map_while(Result::ok);
-        let mut versions = lines.filter_map(|line| line.strip_prefix(ACKNOWLEDGED)?.parse::<u64>().ok());
+        let mut versions =
+            lines.filter_map(|line| line.strip_prefix(ACKNOWLEDGED)?.parse::<u64>().ok());
         versions.next();
         let (began, second) = (Instant::now(), versions.next());
         sleep(began.elapsed() * kill / KILLS);
@@ -72,7 +73,11 @@ pub fn run<B: Backend>(writer: &mut Command, mut open: impl FnMut() -> B) {
         let backend = Tested(Box::new(open()));
         // A server may still apply the last commit, so the stamps may grow between two reads.
         let stamps = [backend.stamps(), backend.stamps()].concat();
-        check(stamps.is_sorted(), true, "a crash leaves no part of a commit");
+        check(
+            stamps.is_sorted(),
+            true,
+            "a crash leaves no part of a commit",
+        );
         check(
             stamps[0] >= acknowledged,
             true,

@@ -9,8 +9,9 @@ pub(super) fn long_ranges(backend: &Tested) {
     let limit = MAX_PAGE_RECORDS + 1;
     // The longest keys, which differ only at their end.
     let long_key = |number: u64| Bytes::from([&key(0)[..], &number.to_be_bytes()].concat());
-    let pairs =
-        Vec::from_iter((0..=limit as u64).map(|number| (long_key(number), Bytes::from(number.to_string()))));
+    let pairs = Vec::from_iter(
+        (0..=limit as u64).map(|number| (long_key(number), Bytes::from(number.to_string()))),
+    );
     for table in Table::ALL {
         backend.commit(&Vec::from_iter(
             pairs.iter().map(|(key, value)| set(table, key, value)),
@@ -46,7 +47,11 @@ pub(super) fn many_changes(backend: &Tested) {
     backend.commit(&Vec::from_iter(
         keys.iter().map(|key| remove(Table::Entries, key)),
     ));
-    let left = backend.get(Table::Entries, &keys).into_iter().flatten().count();
+    let left = backend
+        .get(Table::Entries, &keys)
+        .into_iter()
+        .flatten()
+        .count();
     check(left, 0, "many keys are removed at once");
 }
 

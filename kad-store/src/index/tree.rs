@@ -63,7 +63,12 @@ impl Node {
     /// Calls `visit` with each position under a prefix, in ascending order, until it returns false.
     pub(super) fn visit(&self, prefix: Prefix, mut visit: impl FnMut(Position) -> bool) {
         if let Some(node) = self.subtree(prefix) {
-            node.each_leaf(&mut |positions| with_prefix(positions, prefix).iter().copied().all(&mut visit));
+            node.each_leaf(&mut |positions| {
+                with_prefix(positions, prefix)
+                    .iter()
+                    .copied()
+                    .all(&mut visit)
+            });
         }
     }
 
@@ -113,7 +118,8 @@ impl Node {
                     self.insert_sibling(position, bit);
                     true
                 } else {
-                    let is_new = inner.halves[usize::from(position.bit(inner.bit))].insert(position);
+                    let is_new =
+                        inner.halves[usize::from(position.bit(inner.bit))].insert(position);
                     inner.count += usize::from(is_new);
                     is_new
                 }
@@ -209,7 +215,8 @@ impl Node {
 fn split(positions: &[Position]) -> Records {
     let (position, last) = (positions[0], positions[positions.len() - 1]);
     let bit = position.common_bits(last);
-    let (zeros, ones) = positions.split_at(positions.partition_point(|position| !position.bit(bit)));
+    let (zeros, ones) =
+        positions.split_at(positions.partition_point(|position| !position.bit(bit)));
     Records::Inner(Box::new(Inner {
         count: positions.len(),
         bit,

@@ -37,7 +37,10 @@ impl RowCache {
         }
         match value {
             Some(value) if value.len() > MAX_VALUE_BYTES => rows.remove(key),
-            _ => rows.insert(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice)),
+            _ => rows.insert(
+                Bytes::copy_from_slice(key),
+                value.map(Bytes::copy_from_slice),
+            ),
         };
     }
 

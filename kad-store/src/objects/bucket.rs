@@ -81,7 +81,10 @@ impl Bucket {
             // Objects are deleted one by one, for which a plain DELETE is enough.
             .with_disable_bulk_delete(true);
         check_settings(&client).map_err(StoreError::backend)?;
-        Ok(Self::new(Arc::new(client.build().map_err(describe)?), prefix))
+        Ok(Self::new(
+            Arc::new(client.build().map_err(describe)?),
+            prefix,
+        ))
     }
 
     /// The objects under `prefix` in a client of [`object_store`] that the caller has configured.
@@ -174,7 +177,9 @@ impl Bucket {
             })
         };
         let objects = self.client.list(Some(&self.prefix));
-        objects.filter_map(move |object| future::ready(object.map(parse).map_err(describe).transpose()))
+        objects.filter_map(move |object| {
+            future::ready(object.map(parse).map_err(describe).transpose())
+        })
     }
 
     fn path(&self, name: impl fmt::Display) -> Path {
@@ -198,7 +203,10 @@ fn check_settings(client: &AmazonS3Builder) -> Result<(), String> {
         Setting::Region,
         Setting::Endpoint,
     ] {
-        let (name, Some(value)) = (setting.as_ref().to_uppercase(), client.get_config_value(&setting)) else {
+        let (name, Some(value)) = (
+            setting.as_ref().to_uppercase(),
+            client.get_config_value(&setting),
+        ) else {
             continue;
         };
         if !value.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -206,7 +214,10 @@ fn check_settings(client: &AmazonS3Builder) -> Result<(), String> {
                 "{name} contains a space, a line break or another invalid character"
             ));
         }
-        if setting == Setting::Endpoint && !value.starts_with("https://") && !value.starts_with("http://") {
+        if setting == Setting::Endpoint
+            && !value.starts_with("https://")
+            && !value.starts_with("http://")
+        {
             return Err(format!(
                 "{name} must begin with https://, or with http:// if AWS_ALLOW_HTTP is true"
             ));

@@ -65,7 +65,9 @@ impl<B: AsyncBackend> ObjectBackend<B> {
         while let Some(page) = pages.next().await {
             let mut objects = page.into_iter().collect::<Result<Vec<_>, _>>()?;
             swept.objects += objects.len() as u64;
-            objects.retain(|object| object.written < cutoff && known.binary_search(&object.name).is_err());
+            objects.retain(|object| {
+                object.written < cutoff && known.binary_search(&object.name).is_err()
+            });
             swept.orphans += objects.len() as u64;
             swept.orphan_bytes += objects.iter().map(|object| object.bytes).sum::<u64>();
             if action == Sweep::Delete {
@@ -110,7 +112,10 @@ impl<B: AsyncBackend> ObjectBackend<B> {
         if due.is_empty() {
             return Ok(());
         }
-        let names: Vec<_> = due.iter().filter_map(|(key, _)| queued_object(key)).collect();
+        let names: Vec<_> = due
+            .iter()
+            .filter_map(|(key, _)| queued_object(key))
+            .collect();
         try_join_all(names.into_iter().map(|name| self.bucket.delete(name))).await?;
         let changes: Vec<_> = due
             .into_iter()
@@ -138,5 +143,7 @@ impl<B: AsyncBackend> ObjectBackend<B> {
 }
 
 fn ago(duration: Duration) -> SystemTime {
-    SystemTime::now().checked_sub(duration).unwrap_or(UNIX_EPOCH)
+    SystemTime::now()
+        .checked_sub(duration)
+        .unwrap_or(UNIX_EPOCH)
 }

@@ -88,7 +88,10 @@ impl Body {
 
 /// prefix time:8 name:16, with the time at which the row of the object was removed.
 pub(super) fn queue_key(removed: SystemTime, name: Id) -> Bytes {
-    let seconds = removed.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let seconds = removed
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs();
     [QUEUE.start, &seconds.to_be_bytes(), &name.to_bytes()]
         .concat()
         .into()

@@ -36,7 +36,9 @@ pub struct PostgresConfig {
 #[non_exhaustive]
 pub enum ConfigError {
     /// The URL contains a password, which would be visible in process lists and logs.
-    #[error("the PostgreSQL URL contains a password; set PGPASSWORD, or add password_file=FILE to the URL")]
+    #[error(
+        "the PostgreSQL URL contains a password; set PGPASSWORD, or add password_file=FILE to the URL"
+    )]
     PasswordInUrl,
     /// The URL is malformed, or has an unknown parameter.
     #[error("the PostgreSQL URL is invalid: {0}")]
@@ -143,7 +145,10 @@ fn parse(url: &str) -> Result<(Config, Options), ConfigError> {
         return Err(invalid("it must begin with postgres://"));
     };
     // This check comes first, because a password with a `?` would be reported as an unknown parameter.
-    if rest.rsplit_once('@').is_some_and(|(user, _)| user.contains(':')) {
+    if rest
+        .rsplit_once('@')
+        .is_some_and(|(user, _)| user.contains(':'))
+    {
         return Err(ConfigError::PasswordInUrl);
     }
     let (base, query) = url.split_once('?').unwrap_or((url, ""));
@@ -168,11 +173,14 @@ fn parse(url: &str) -> Result<(Config, Options), ConfigError> {
 
 fn is_local(client: &Config) -> bool {
     let is_local = |host: &Host| match host {
-        Host::Tcp(name) => name == "localhost" || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()),
+        Host::Tcp(name) => {
+            name == "localhost" || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        }
         #[cfg(unix)]
         Host::Unix(_) => true,
     };
-    client.get_hosts().iter().all(is_local) && client.get_hostaddrs().iter().all(IpAddr::is_loopback)
+    client.get_hosts().iter().all(is_local)
+        && client.get_hostaddrs().iter().all(IpAddr::is_loopback)
 }
 
 /// The certificate authorities in a file, or else those of the system.
@@ -189,9 +197,10 @@ fn roots(path: Option<String>) -> io::Result<RootCertStore> {
 }
 
 fn connector(roots: RootCertStore) -> MakeRustlsConnect {
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions");
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions");
     MakeRustlsConnect::new(builder.with_root_certificates(roots).with_no_client_auth())
 }
 

@@ -54,7 +54,11 @@ impl Extent {
     pub(super) fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
         let mut next = || bytes.try_get_u64().ok();
         let (pack, offset, length) = (next()?, next()?, next()?);
-        let extent = Self { pack, offset, length };
+        let extent = Self {
+            pack,
+            offset,
+            length,
+        };
         (next()? == extent.checksum()).then_some(extent)
     }
 
@@ -155,7 +159,9 @@ impl Packs {
             // A file system may need a block to list the holes of a file.
             if usage.live == 0 || usage.allocated > usage.live + BLOCK_BYTES {
                 let first = live.partition_point(|extent| extent.pack < number);
-                let extents = live[first..].iter().take_while(|extent| extent.pack == number);
+                let extents = live[first..]
+                    .iter()
+                    .take_while(|extent| extent.pack == number);
                 let length = fs::metadata(packs.path(number)).map_or(0, |file| file.len());
                 packs.free(number, gaps(extents, length.next_multiple_of(BLOCK_BYTES)));
             }
@@ -171,8 +177,9 @@ impl Packs {
         }
         // Bodies in a pack that was deleted from outside would be acknowledged, and could never be read.
         let directory = &self.directory;
-        let is_usable =
-            |current: &Current| current.end < PACK_BYTES && path_of(directory, current.number).exists();
+        let is_usable = |current: &Current| {
+            current.end < PACK_BYTES && path_of(directory, current.number).exists()
+        };
         let mut current = match self.current.take().filter(is_usable) {
             Some(current) => current,
             None => self.create()?,
@@ -207,7 +214,11 @@ impl Packs {
         let path = self.path(number);
         let file = options.write(true).create_new(true).open(&path)?;
         sync_directory_of(&path).inspect_err(|_| self.delete(number))?;
-        Ok(Current { number, file, end: 0 })
+        Ok(Current {
+            number,
+            file,
+            end: 0,
+        })
     }
 
     /// Returns the space of bodies to which the database no longer refers.
@@ -247,14 +258,16 @@ impl Packs {
             }
             garbage.sort_unstable_by_key(|blocks| blocks.start);
             let adjacent = garbage.chunk_by(|one, next| one.end == next.start);
-            let mut holes = Vec::from_iter(adjacent.map(|run| run[0].start..run[run.len() - 1].end));
+            let mut holes =
+                Vec::from_iter(adjacent.map(|run| run[0].start..run[run.len() - 1].end));
             if holes.len() > limit {
                 self.garbage.insert(number, holes.split_off(limit));
             }
             limit -= holes.len();
             let path = self.path(number);
             let punched = punch_holes(&path, holes);
-            self.has_holes = !punched.is_err_and(|error| error.kind() == io::ErrorKind::Unsupported);
+            self.has_holes =
+                !punched.is_err_and(|error| error.kind() == io::ErrorKind::Unsupported);
             self.usage.entry(number).or_default().allocated = allocated_bytes(&path);
         }
     }
@@ -275,7 +288,10 @@ impl Packs {
         }
         let is_wasteful =
             |usage: &PackUsage| usage.allocated > usage.live + usage.live.max(MIN_GARBAGE_BYTES);
-        let wasteful = self.usage.iter_mut().filter(|(_, usage)| is_wasteful(usage));
+        let wasteful = self
+            .usage
+            .iter_mut()
+            .filter(|(_, usage)| is_wasteful(usage));
         let (&number, usage) = wasteful.min_by_key(|(_, usage)| usage.live)?;
         // Some file systems report freed blocks only after seconds.
         usage.allocated = allocated_bytes(&path_of(&self.directory, number));

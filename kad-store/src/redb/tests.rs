@@ -41,7 +41,9 @@ impl Disk {
         let disk = self.clone();
         let open = move || {
             // Without a cache, every read reaches the disk.
-            let database = Builder::new().set_cache_size(0).create_with_backend(disk.clone());
+            let database = Builder::new()
+                .set_cache_size(0)
+                .create_with_backend(disk.clone());
             let database = database.map_err(store_error)?;
             if format_of(&database).map_err(store_error)?.is_none() {
                 initialise(&database).map_err(store_error)?;
@@ -77,7 +79,12 @@ impl StorageBackend for Disk {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.check()?;
         let is_filled = |(file, bytes): &(PathBuf, u64)| allocated_bytes(file) >= *bytes;
-        let is_filled = self.filled_by.lock().unwrap().as_ref().is_some_and(is_filled);
+        let is_filled = self
+            .filled_by
+            .lock()
+            .unwrap()
+            .as_ref()
+            .is_some_and(is_filled);
         if (is_filled || self.is_full.load(Ordering::SeqCst)) && offset > 0 {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -108,7 +115,11 @@ fn put(store: &mut Store, number: u64) -> Result<Verdict, StoreError> {
 }
 
 fn holds(store: &Store, number: u64) -> bool {
-    store.reader().get(&record(number).slot()).unwrap().is_some()
+    store
+        .reader()
+        .get(&record(number).slot())
+        .unwrap()
+        .is_some()
 }
 
 #[test]
@@ -224,7 +235,10 @@ fn allocated_records(path: &Path) -> u64 {
 fn removed_bodies_return_their_space_at_once() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records");
-    let mut store = filled(RedbBackend::open(&path, &RedbConfig::default()).unwrap(), 40);
+    let mut store = filled(
+        RedbBackend::open(&path, &RedbConfig::default()).unwrap(),
+        40,
+    );
     let before = store.disk_bytes() - allocated_bytes(&path);
     assert_eq!((allocated_records(&path), before / LARGE_BYTES), (40, 40));
     remove_large(&mut store, (0..40).step_by(2)).unwrap();
@@ -233,7 +247,9 @@ fn removed_bodies_return_their_space_at_once() {
     assert_holds_large(&store, (1..40).step_by(2));
     remove_large(&mut store, (1..40).step_by(2)).unwrap();
     assert_eq!(
-        std::fs::read_dir(path.with_extension("bodies")).unwrap().count(),
+        std::fs::read_dir(path.with_extension("bodies"))
+            .unwrap()
+            .count(),
         0
     );
 }
@@ -318,7 +334,11 @@ fn opening_frees_the_garbage_of_a_crash() {
     backend.writer().packs.has_holes = false;
     let mut store = filled(backend.clone(), 20);
     remove_large(&mut store, 5..15).unwrap();
-    backend.writer().packs.append(&[large(99).as_bytes(); 3]).unwrap();
+    backend
+        .writer()
+        .packs
+        .append(&[large(99).as_bytes(); 3])
+        .unwrap();
     std::fs::write(
         path.with_extension("bodies").join("00000007"),
         large(99).as_bytes(),
@@ -372,7 +392,8 @@ fn the_database_file_shrinks_after_its_small_records_were_removed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records");
     let mut store = filled(RedbBackend::open(&path, &RedbConfig::default()).unwrap(), 1);
-    let records = Vec::from_iter((0..3000_u64).map(|number| record_of(&number.to_be_bytes().repeat(450))));
+    let records =
+        Vec::from_iter((0..3000_u64).map(|number| record_of(&number.to_be_bytes().repeat(450))));
     for record in &records {
         store.put(Put::new(record)).unwrap();
     }
@@ -388,6 +409,9 @@ fn the_database_file_shrinks_after_its_small_records_were_removed() {
         "{} of {full} bytes",
         store.disk_bytes()
     );
-    assert_eq!(store.reader().scan(&Scan::all(99)).unwrap().records.len(), 11);
+    assert_eq!(
+        store.reader().scan(&Scan::all(99)).unwrap().records.len(),
+        11
+    );
     remove_large(&mut store, 0..1).unwrap();
 }

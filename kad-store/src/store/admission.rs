@@ -64,28 +64,41 @@ impl Store {
         let admitted = match old {
             Some(old) if growth == 0 => {
                 let (source, bytes) = (self.share_of(new.source), new.counted_bytes());
-                let is_admitted =
-                    self.totals
-                        .shares()
-                        .admits_renewal(source, old.source, bytes, self.limits.max_bytes);
+                let is_admitted = self.totals.shares().admits_renewal(
+                    source,
+                    old.source,
+                    bytes,
+                    self.limits.max_bytes,
+                );
                 is_admitted.then_some(()).ok_or(Full::Share)
             }
             _ => self.admit_growth(slot.kind, new.source, new.counted_bytes(), growth),
         };
         self.totals.replace(None, old);
         match admitted {
-            Ok(()) if slot.kind == Kind::Provider && new.own.is_none() => self.admit_provider(slot, old, new),
+            Ok(()) if slot.kind == Kind::Provider && new.own.is_none() => {
+                self.admit_provider(slot, old, new)
+            }
             admitted => Ok(admitted.map(|()| Vec::new())),
         }
     }
 
     /// Decides about a record of `bytes`, which is `growth` larger than its previous version. The totals must not include that
     /// version.
-    fn admit_growth(&self, kind: Kind, source: Source, bytes: u64, growth: u64) -> Result<(), Full> {
+    fn admit_growth(
+        &self,
+        kind: Kind,
+        source: Source,
+        bytes: u64,
+        growth: u64,
+    ) -> Result<(), Full> {
         let (shares, source) = (self.totals.shares(), self.share_of(source));
         let (capacity, disk) = match kind != Kind::Immutable && bytes == MIN_COUNTED_BYTES {
             true => (self.limits.max_bytes, self.disk.small_signed),
-            false => (self.limits.max_bytes - self.limits.reserve(), self.disk.data),
+            false => (
+                self.limits.max_bytes - self.limits.reserve(),
+                self.disk.data,
+            ),
         };
         if !shares.admits(Source::UNKNOWN, bytes, capacity) {
             Err(Full::Store)

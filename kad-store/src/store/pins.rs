@@ -56,14 +56,26 @@ impl Store {
             ..old
         });
         self.change(*slot, Some(old), new, None);
-        Ok(if new.is_some() { 0 } else { old.counted_bytes() })
+        Ok(if new.is_some() {
+            0
+        } else {
+            old.counted_bytes()
+        })
     }
 
     /// Records that a write without a pin was acknowledged, because the store had the record already.
     pub(super) fn hold(&mut self, slot: Slot) -> Result<(), StoreError> {
         if let Some(old) = self.entry_of(&slot)?.filter(|old| !old.is_held) {
             self.check_batch([&slot], 0)?;
-            self.change(slot, Some(old), Some(Entry { is_held: true, ..old }), None);
+            self.change(
+                slot,
+                Some(old),
+                Some(Entry {
+                    is_held: true,
+                    ..old
+                }),
+                None,
+            );
         }
         Ok(())
     }

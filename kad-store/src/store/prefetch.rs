@@ -24,8 +24,12 @@ impl Prefetch {
             .iter()
             .filter_map(|put| Some(put.record.as_ref().ok()?.slot()));
         // A republished immutable value is only rescheduled.
-        let is_read =
-            |slot: &Slot| !matches!((slot.kind, origin), (Kind::Immutable, Origin::Republished { .. }));
+        let is_read = |slot: &Slot| {
+            !matches!(
+                (slot.kind, origin),
+                (Kind::Immutable, Origin::Republished { .. })
+            )
+        };
         Self {
             entries: slots.clone().collect(),
             records: slots.filter(is_read).collect(),
@@ -36,7 +40,14 @@ impl Prefetch {
     #[must_use]
     pub fn for_values(keys: impl IntoIterator<Item = Key>) -> Self {
         let (kind, provider) = (Kind::Immutable, NodeId::default());
-        let entries = keys.into_iter().map(|key| Slot { key, kind, provider }).collect();
+        let entries = keys
+            .into_iter()
+            .map(|key| Slot {
+                key,
+                kind,
+                provider,
+            })
+            .collect();
         Self {
             entries,
             records: BTreeSet::new(),
@@ -71,7 +82,11 @@ impl Store {
             .iter()
             .filter(|slot| self.shared.may_hold(slot.key));
         let slots: Vec<Slot> = held.copied().take(MAX_BATCH_SLOTS).collect();
-        let entries: BTreeMap<_, _> = slots.iter().copied().zip(self.tables.entries(&slots)?).collect();
+        let entries: BTreeMap<_, _> = slots
+            .iter()
+            .copied()
+            .zip(self.tables.entries(&slots)?)
+            .collect();
 
         let (mut stored, mut bytes) = (Vec::new(), 0);
         for slot in &wanted.records {

@@ -96,7 +96,8 @@ impl Store {
         let slots: Vec<Slot> = self.uncertain.keys().copied().collect();
         let entries = self.tables.entries(&slots)?;
         let mut index = self.shared.index_mut();
-        for ((slot, before), after) in std::mem::take(&mut self.uncertain).into_iter().zip(entries) {
+        for ((slot, before), after) in std::mem::take(&mut self.uncertain).into_iter().zip(entries)
+        {
             self.totals.replace(before, after);
             index.replace(&slot, before, after);
         }
@@ -122,7 +123,11 @@ impl Store {
     pub(super) fn load(&mut self) -> Result<(), StoreError> {
         let (mut index, mut totals) = (Index::default(), Totals::default());
         totals.set_time(self.totals.now());
-        for (number, item) in self.tables.entries_in(&Scan::all(0), usize::MAX).enumerate() {
+        for (number, item) in self
+            .tables
+            .entries_in(&Scan::all(0), usize::MAX)
+            .enumerate()
+        {
             let (slot, entry) = item?;
             index.replace(&slot, None, Some(entry));
             totals.replace(None, Some(entry));

@@ -58,7 +58,11 @@ impl Store {
     }
 
     /// Returns whether the store has the value.
-    fn update_value(&mut self, key: Key, update: impl FnOnce(Entry) -> Entry) -> Result<bool, StoreError> {
+    fn update_value(
+        &mut self,
+        key: Key,
+        update: impl FnOnce(Entry) -> Entry,
+    ) -> Result<bool, StoreError> {
         let slot = Slot {
             key,
             kind: Kind::Immutable,

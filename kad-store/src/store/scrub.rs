@@ -66,7 +66,10 @@ impl Scrub {
         let done_until = bytes.try_get_u64().ok().map(Duration::from_secs);
         let lost = tables.0.take_lost_bodies();
         Ok(Self {
-            lost: lost.iter().filter_map(|key| slot_from_bytes(key).ok()).collect(),
+            lost: lost
+                .iter()
+                .filter_map(|key| slot_from_bytes(key).ok())
+                .collect(),
             after: slot_from_bytes(&bytes).ok(),
             done_until,
             saved: done_until,

@@ -40,7 +40,11 @@ fn a_batch_of_too_many_bytes_asks_for_a_flush() {
     };
     assert!(matches!(full, StoreError::BatchFull));
     assert_eq!(accepted as usize, MAX_BATCH_BYTES / 65_002);
-    assert_eq!(store.usage().records, accepted, "what was refused is not counted");
+    assert_eq!(
+        store.usage().records,
+        accepted,
+        "what was refused is not counted"
+    );
     store.flush().unwrap();
     assert_eq!(
         store.put(put(&record(accepted, 65_000))).unwrap(),
@@ -101,7 +105,11 @@ fn unchanged_records_are_not_written() {
     assert!(store.to_commit().is_empty());
     let own = Put::pinned(&record, NOW);
     store.put(own).unwrap();
-    let tables: Vec<Table> = store.to_commit().iter().map(|change| change.table).collect();
+    let tables: Vec<Table> = store
+        .to_commit()
+        .iter()
+        .map(|change| change.table)
+        .collect();
     assert_eq!(
         tables,
         [Table::ByExpiry, Table::ByDue, Table::Entries],
@@ -237,7 +245,12 @@ fn renewal_rescheduling_expiry_and_removal_neither_read_nor_write_a_value() {
     assert_eq!(observed.put(republished).unwrap(), Verdict::Stored);
     observed.flush().unwrap();
     assert_eq!(
-        observed.reader().entry(&pinned.slot()).unwrap().unwrap().due,
+        observed
+            .reader()
+            .entry(&pinned.slot())
+            .unwrap()
+            .unwrap()
+            .due,
         later
     );
     for record in [&held, &pinned] {
@@ -273,7 +286,10 @@ fn a_damaged_entry_costs_only_its_own_record() {
         key: Bytes::copy_from_slice(key),
         value: Some("rot".into()),
     };
-    tamper(&backend, &[rot(&slot_to_bytes(&damaged.slot())), rot(b"no slot")]);
+    tamper(
+        &backend,
+        &[rot(&slot_to_bytes(&damaged.slot())), rot(b"no slot")],
+    );
     let mut store = Store::open(backend, Limits::default()).unwrap();
     assert_eq!(store.reader().scan(&Scan::all(9)).unwrap().records.len(), 1);
     let repaired = damaged.with_expiry(NOW + Duration::from_secs(600));
@@ -291,7 +307,8 @@ fn a_damaged_entry_costs_only_its_own_record() {
 #[test]
 fn a_second_writer_is_refused_from_its_first_commit_on() {
     let backend = Arc::new(MemoryBackend::default());
-    let [mut first, mut second] = [(); 2].map(|()| Store::open(backend.clone(), Limits::default()).unwrap());
+    let [mut first, mut second] =
+        [(); 2].map(|()| Store::open(backend.clone(), Limits::default()).unwrap());
     first.put(put(&record(1, 8))).unwrap();
     first.flush().unwrap();
     second.put(put(&record(2, 8))).unwrap();
@@ -299,7 +316,10 @@ fn a_second_writer_is_refused_from_its_first_commit_on() {
     assert!(matches!(second.check(), Err(StoreError::Fenced)));
     first.check().unwrap();
     assert_eq!(
-        Store::open(backend, Limits::default()).unwrap().usage().records,
+        Store::open(backend, Limits::default())
+            .unwrap()
+            .usage()
+            .records,
         1
     );
 }
@@ -332,7 +352,12 @@ fn the_scrub_reads_each_record_once_in_30_days_and_at_most_a_25th_a_day_despite_
             match call {
                 Call::Get(Table::Bodies, keys) => read.lock().unwrap().push(keys[0].to_vec()),
                 Call::Commit(commit) => {
-                    assert!(commit.changes.iter().all(|change| change.table == Table::Meta));
+                    assert!(
+                        commit
+                            .changes
+                            .iter()
+                            .all(|change| change.table == Table::Meta)
+                    );
                 }
                 _ => {}
             }
@@ -346,12 +371,22 @@ fn the_scrub_reads_each_record_once_in_30_days_and_at_most_a_25th_a_day_despite_
             store.scrub().unwrap().bytes
         };
         let bytes: u64 = (0..21 * 6).map(step).sum();
-        assert!(bytes <= store.stored_bytes() / 25, "{bytes} bytes on day {day}");
+        assert!(
+            bytes <= store.stored_bytes() / 25,
+            "{bytes} bytes on day {day}"
+        );
     }
-    let expected = slots.iter().cycle().map(|slot| slot_to_bytes(slot).to_vec());
+    let expected = slots
+        .iter()
+        .cycle()
+        .map(|slot| slot_to_bytes(slot).to_vec());
     let read = read.lock().unwrap();
     assert!(read.len() > slots.len(), "{} records were read", read.len());
-    assert!(expected.zip(&*read).all(|(expected, read)| expected == *read));
+    assert!(
+        expected
+            .zip(&*read)
+            .all(|(expected, read)| expected == *read)
+    );
 }
 
 #[test]

@@ -66,18 +66,28 @@ impl Totals {
     /// Subtracts the records that have expired since the previous time, or adds them again if the clock went back.
     pub(super) fn set_time(&mut self, now: UnixTime) {
         let previous = std::mem::replace(&mut self.now, now);
-        let sign = if now > previous { Sign::Minus } else { Sign::Plus };
+        let sign = if now > previous {
+            Sign::Minus
+        } else {
+            Sign::Plus
+        };
         let first = (previous.min(now) + Duration::from_secs(1), Source::UNKNOWN);
         let later = self.by_expiry.range(first..);
-        for (&(_, source), &amount) in later.take_while(|((expiry, _), _)| *expiry <= previous.max(now)) {
+        for (&(_, source), &amount) in
+            later.take_while(|((expiry, _), _)| *expiry <= previous.max(now))
+        {
             self.current.change(sign, source, amount);
         }
     }
 
     /// Counts a record in place of another record.
     pub(super) fn replace(&mut self, before: Option<Entry>, after: Option<Entry>) {
-        before.iter().for_each(|entry| self.change(Sign::Minus, entry));
-        after.iter().for_each(|entry| self.change(Sign::Plus, entry));
+        before
+            .iter()
+            .for_each(|entry| self.change(Sign::Minus, entry));
+        after
+            .iter()
+            .for_each(|entry| self.change(Sign::Plus, entry));
     }
 
     pub(super) const fn usage(&self) -> Usage {

@@ -30,7 +30,12 @@ where
         self.backend.get(table, keys)
     }
 
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         (self.before)(&self.backend, Call::Range(table))?;
         self.backend.range(table, range, limit)
     }

@@ -106,7 +106,12 @@ impl Backend for Remote {
         self.reach()?.database.get(table, keys)
     }
 
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         self.state().calls.push(Some(table));
         self.reach()?.database.range(table, range, limit)
     }
@@ -135,7 +140,9 @@ impl Backend for Remote {
 /// All rows of a database.
 pub(crate) fn rows(backend: &dyn Backend) -> Vec<Change> {
     let rows_of = |table| {
-        let pairs = backend.range(table, &[]..&[u8::MAX; 74], usize::MAX).unwrap();
+        let pairs = backend
+            .range(table, &[]..&[u8::MAX; 74], usize::MAX)
+            .unwrap();
         pairs.into_iter().map(move |(key, value)| Change {
             table,
             key,

@@ -21,7 +21,12 @@ impl Backend for WritesBehind {
         self.backend.get(table, keys)
     }
 
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         self.backend.range(table, range, limit)
     }
 
@@ -31,7 +36,8 @@ impl Backend for WritesBehind {
 
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
         let is_late = |change: &Change| self.late_tables.contains(&change.table);
-        let (late, mut changes): (Vec<_>, Vec<_>) = commit.changes.iter().cloned().partition(is_late);
+        let (late, mut changes): (Vec<_>, Vec<_>) =
+            commit.changes.iter().cloned().partition(is_late);
         changes.extend(std::mem::replace(&mut *self.pending.lock().unwrap(), late));
         self.backend.commit(Commit {
             changes: &changes,

@@ -9,7 +9,8 @@ use futures::TryStreamExt as _;
 use kad_store::conformance::Durability;
 use kad_store::objects::{Bucket, DEFAULT_RETENTION, MAX_INLINE_BYTES, ObjectBackend, Sweep};
 use kad_store::{
-    AsyncBackend, Backend as _, Change, Commit, Limits, MemoryBackend, Pair, Store, StoreError, Table,
+    AsyncBackend, Backend as _, Change, Commit, Limits, MemoryBackend, Pair, Store, StoreError,
+    Table,
 };
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -25,7 +26,12 @@ impl AsyncBackend for Database {
         self.0.get(table, keys)
     }
 
-    async fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    async fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         self.0.range(table, range, limit)
     }
 
@@ -46,7 +52,11 @@ struct Servers {
 
 impl Servers {
     async fn open(&self) -> Result<ObjectBackend<Database>, StoreError> {
-        ObjectBackend::open(self.database.clone(), Bucket::new(self.bucket.clone(), "kad")).await
+        ObjectBackend::open(
+            self.database.clone(),
+            Bucket::new(self.bucket.clone(), "kad"),
+        )
+        .await
     }
 
     /// All objects in the order of their names; the marker of a store is its last object.
@@ -107,7 +117,10 @@ async fn a_replaced_object_is_deleted_only_after_its_retention() -> Result<(), S
     let backend = servers.open().await?.retention(Duration::ZERO);
     backend.maintain().await?;
     assert_eq!(servers.objects().await.len(), 2);
-    assert_eq!((read(&backend).await?, backend.version().await?), (LARGE, 3));
+    assert_eq!(
+        (read(&backend).await?, backend.version().await?),
+        (LARGE, 3)
+    );
     assert_eq!(
         servers.database.range(Table::Meta, all, 9).await?.len(),
         1,
@@ -142,7 +155,10 @@ async fn a_sweep_deletes_only_old_orphans_of_its_own_store() -> Result<(), Store
         let swept = backend.sweep(action, min_age).await?;
         assert_eq!((swept.objects, swept.orphan_bytes), expected);
     }
-    assert_eq!((read(&backend).await?, read(&neighbour).await?), (LARGE, LARGE));
+    assert_eq!(
+        (read(&backend).await?, read(&neighbour).await?),
+        (LARGE, LARGE)
+    );
     Ok(())
 }
 
@@ -153,7 +169,10 @@ async fn a_missing_object_is_damage_but_a_missing_bucket_is_a_failure() -> Resul
     write(&backend, 0, LARGE).await?;
     let [object, marker] = servers.objects().await.try_into().unwrap();
     servers.bucket.delete(&object).await.unwrap();
-    assert!(matches!(read(&backend).await, Err(StoreError::Corrupt { .. })));
+    assert!(matches!(
+        read(&backend).await,
+        Err(StoreError::Corrupt { .. })
+    ));
     servers.bucket.delete(&marker).await.unwrap();
     assert!(matches!(read(&backend).await, Err(StoreError::Backend(_))));
     assert!(servers.open().await.is_err());
@@ -180,7 +199,10 @@ async fn an_object_that_was_missing_for_a_while_is_not_deleted() -> Result<(), S
     write(&backend, 0, LARGE).await?;
     let (object, away) = (servers.objects().await.remove(0), Path::from("away"));
     servers.bucket.rename(&object, &away).await.unwrap();
-    assert!(matches!(read(&backend).await, Err(StoreError::Corrupt { .. })));
+    assert!(matches!(
+        read(&backend).await,
+        Err(StoreError::Corrupt { .. })
+    ));
     write(&backend, 1, 0).await?;
 
     servers.bucket.rename(&away, &object).await.unwrap();

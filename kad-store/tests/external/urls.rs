@@ -24,8 +24,9 @@ fn a_password_in_a_url_is_refused_and_not_repeated() {
 
 #[test]
 fn unverified_tls_unsafe_schemas_and_unknown_parameters_are_refused() {
-    let parse =
-        |query: &str| PostgresConfig::from_url(&format!("postgres://kad@localhost:1,[::1]:2/kad?{query}"));
+    let parse = |query: &str| {
+        PostgresConfig::from_url(&format!("postgres://kad@localhost:1,[::1]:2/kad?{query}"))
+    };
     parse("schema=node_1&application_name=kad").unwrap();
     for query in [
         "sslmode=prefer",
@@ -34,6 +35,9 @@ fn unverified_tls_unsafe_schemas_and_unknown_parameters_are_refused() {
         &format!("schema={:064}", 0),
         "shema=a",
     ] {
-        assert!(matches!(parse(query), Err(ConfigError::Invalid(_))), "{query}");
+        assert!(
+            matches!(parse(query), Err(ConfigError::Invalid(_))),
+            "{query}"
+        );
     }
 }

@@ -36,7 +36,10 @@ fn a_copy_has_all_rows_and_leaves_both_stores_released() {
     let (from, to) = (source(), Remote::default());
     let before = rows(&from);
     let copied = copy(from.clone(), to.clone(), drop).unwrap();
-    assert_eq!((copied.records, copied.verified_bytes), (1100, copied.bytes));
+    assert_eq!(
+        (copied.records, copied.verified_bytes),
+        (1100, copied.bytes)
+    );
     for database in [from, to] {
         assert!(rows(&database) == before);
         Store::claim(database, Limits::default(), HOUR).unwrap();
@@ -50,7 +53,9 @@ fn a_store_in_use_and_a_target_with_rows_are_refused() {
         copy(from.clone(), source(), drop),
         Err(StoreError::NotEmpty)
     ));
-    let refused = while_in_use(&mut take_over(&from), || copy(from.connect(), to.clone(), drop));
+    let refused = while_in_use(&mut take_over(&from), || {
+        copy(from.connect(), to.clone(), drop)
+    });
     assert!(matches!(refused, Err(StoreError::InUse)));
     assert_eq!(to.version().unwrap(), 0);
 }

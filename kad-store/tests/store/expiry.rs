@@ -1,6 +1,8 @@
 //! An expired record is absent for every decision, before its bytes are deleted.
 
-use kad_core::raw::{Due, FindValue, Fingerprint, Found, Prefix, Source, StoreOp, StoreReply, Want};
+use kad_core::raw::{
+    Due, FindValue, Fingerprint, Found, Prefix, Source, StoreOp, StoreReply, Want,
+};
 use kad_core::summary::listed_mark;
 use kad_core::{Keypair, Record, UnixTime, Verdict};
 use kad_store::answer;
@@ -41,7 +43,10 @@ impl View<'_> {
 
     fn listed(&self, pinned_only: bool) -> Vec<u128> {
         let segment = Prefix::ALL.into();
-        let StoreReply::Listed(listed) = self.read(&StoreOp::List { segment, pinned_only }) else {
+        let StoreReply::Listed(listed) = self.read(&StoreOp::List {
+            segment,
+            pinned_only,
+        }) else {
             panic!("another reply");
         };
         if !pinned_only {
@@ -152,7 +157,11 @@ pub(super) fn absent(samples: &Samples, open: Open<'_>) {
             store.usage().records == 1,
             store.0.space(Source::UNKNOWN) == 0,
         ];
-        same(&seen, &[is_held; 6], "all decisions agree on what has expired");
+        same(
+            &seen,
+            &[is_held; 6],
+            "all decisions agree on what has expired",
+        );
     }
     let renewed = store.0.renew(value.key(), END + DAY * 2, Source::new(1));
     same(
@@ -161,13 +170,18 @@ pub(super) fn absent(samples: &Samples, open: Open<'_>) {
         "an expired value is not renewed",
     );
     store.keep(&samples.immutable(b"other", END + DAY * 2));
-    same(&store.expire(END, 9), &1, "the bytes wait for their deletion");
+    same(
+        &store.expire(END, 9),
+        &1,
+        "the bytes wait for their deletion",
+    );
 }
 
 pub(super) fn expiring(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let value = samples.immutable(b"value", at(4201));
-    let [lasting, expiring] = [false, true].map(|is_expiring| listed_mark(value.mark(), is_expiring));
+    let [lasting, expiring] =
+        [false, true].map(|is_expiring| listed_mark(value.mark(), is_expiring));
     store.keep(&value);
     store.flush();
     let early = view(&store, samples, NOW);
@@ -226,11 +240,18 @@ pub(super) fn expiring(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn pinned(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let (record, now) = (samples.mutable_until(b"a", 2, Some(b"pinned"), END), END + DAY);
+    let (record, now) = (
+        samples.mutable_until(b"a", 2, Some(b"pinned"), END),
+        END + DAY,
+    );
     store.put_with(Put::pinned(&record, at(1)));
     store.flush();
     store.0.set_time(now);
-    same(&store.expire(now, 9), &0, "a pinned signed record is not deleted");
+    same(
+        &store.expire(now, 9),
+        &0,
+        "a pinned signed record is not deleted",
+    );
     let stranger = view(&store, samples, now);
     same(
         &stranger.due_expiries(),

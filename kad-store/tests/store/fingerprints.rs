@@ -29,15 +29,22 @@ fn agree(store: &Tested) {
             )
         };
         let mut marks: Vec<_> = held.iter().map(mark).collect();
-        let found = reader.fingerprint(prefix.into()).expect("fingerprint failed");
+        let found = reader
+            .fingerprint(prefix.into())
+            .expect("fingerprint failed");
         same(
             &found,
             &Fingerprint::of(marks.iter().copied()),
             "a fingerprint is that of what a scan of the part gives",
         );
         let list = |limit| -> Vec<_> {
-            let listed = reader.list(prefix.into(), false, limit).expect("list failed");
-            listed.iter().map(|held| (held.key(), held.mark())).collect()
+            let listed = reader
+                .list(prefix.into(), false, limit)
+                .expect("list failed");
+            listed
+                .iter()
+                .map(|held| (held.key(), held.mark()))
+                .collect()
         };
         let mut found = list(usize::MAX);
         rule(
@@ -46,7 +53,11 @@ fn agree(store: &Tested) {
         );
         found.sort_unstable();
         marks.sort_unstable();
-        same(&found, &marks, "marks are those of what a scan of the part gives");
+        same(
+            &found,
+            &marks,
+            "marks are those of what a scan of the part gives",
+        );
         let some = list(3);
         rule(some.len() <= 3, "no more marks are returned than requested");
         rule(

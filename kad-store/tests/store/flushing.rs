@@ -16,7 +16,11 @@ pub(super) fn visibility(samples: &Samples, open: Open<'_>) {
         let both = [&reader, &clone].map(|reader| reader.get(&slot).expect("get failed"));
         same(&both[0], &both[1], "readers of one store see the same");
         let scanned = scan_pages(&reader, Scan::all(9), |_| {});
-        same(&scanned.first(), &both[0].as_ref(), "get and scan see the same");
+        same(
+            &scanned.first(),
+            &both[0].as_ref(),
+            "get and scan see the same",
+        );
         both[0].as_ref().map(|stored| stored.raw.seq())
     };
     store.flush();
@@ -30,7 +34,11 @@ pub(super) fn visibility(samples: &Samples, open: Open<'_>) {
     store.flush();
     same(&seen(), &Some(1), "a reader from before the flush sees it");
     store.keep(&second);
-    same(&seen(), &Some(1), "a new version is not seen before the flush");
+    same(
+        &seen(),
+        &Some(1),
+        "a new version is not seen before the flush",
+    );
     store.flush();
     same(&seen(), &Some(2), "a new version is seen after the flush");
     store.remove(&slot);
@@ -39,7 +47,11 @@ pub(super) fn visibility(samples: &Samples, open: Open<'_>) {
     same(&seen(), &None, "a removal is seen after the flush");
     store.keep(&first);
     store.flush();
-    same(&store.expire(END + samples.longest(), 9), &1, "a record expires");
+    same(
+        &store.expire(END + samples.longest(), 9),
+        &1,
+        "a record expires",
+    );
     same(&seen(), &Some(1), "an expiry is not seen before the flush");
     store.flush();
     same(&seen(), &None, "an expiry is seen after the flush");
@@ -47,19 +59,32 @@ pub(super) fn visibility(samples: &Samples, open: Open<'_>) {
     store.keep(&first);
     store.flush();
     let elsewhere = std::thread::spawn(move || clone.get(&slot).map(|stored| stored.is_some()));
-    let elsewhere = elsewhere.join().expect("a reader panicked on another thread");
-    same(&elsewhere.ok(), &Some(true), "a reader works on another thread");
+    let elsewhere = elsewhere
+        .join()
+        .expect("a reader panicked on another thread");
+    same(
+        &elsewhere.ok(),
+        &Some(true),
+        "a reader works on another thread",
+    );
 }
 
 pub(super) fn usage(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    same(&store.usage(), &Usage::default(), "an empty store holds nothing");
+    same(
+        &store.usage(),
+        &Usage::default(),
+        "an empty store holds nothing",
+    );
     let small = samples.mutable(b"counted", 1, Some(&[0; 10]));
     let large = samples.mutable(b"counted", 2, Some(&[0; 1000]));
     let other = samples.provider(1, key(1), 0, Some(b"here"));
     let of = |records: &[&kad_core::Record]| Usage {
         records: records.len() as u64,
-        bytes: records.iter().map(|record| record.as_bytes().len() as u64).sum(),
+        bytes: records
+            .iter()
+            .map(|record| record.as_bytes().len() as u64)
+            .sum(),
         counted_bytes: 2048 * records.len() as u64,
         pinned_bytes: 0,
     };
@@ -89,7 +114,12 @@ pub(super) fn usage(samples: &Samples, open: Open<'_>) {
         of(&[&large]),
     );
     check(
-        &|store| rule(store.put(&large) != Verdict::Stored, "the same is not stored"),
+        &|store| {
+            rule(
+                store.put(&large) != Verdict::Stored,
+                "the same is not stored",
+            )
+        },
         of(&[&large]),
     );
     check(&|store| store.keep(&other), of(&[&large, &other]));
@@ -123,7 +153,11 @@ pub(super) fn reopen(samples: &Samples, open: Open<'_>) {
         &before,
         "what was flushed is there after an unclean stop",
     );
-    same(&store.usage(), &usage, "usage is the same after an unclean stop");
+    same(
+        &store.usage(),
+        &usage,
+        "usage is the same after an unclean stop",
+    );
     store.keep(&samples.mutable(b"reopen", 2, Some(b"not flushed")));
     store.keep(&samples.numbered(1));
     drop(store);
@@ -137,7 +171,11 @@ pub(super) fn reopen(samples: &Samples, open: Open<'_>) {
         store.get(&samples.numbered(1).slot()).is_none(),
         "a record that was not flushed is not there",
     );
-    same(&store.usage(), &usage, "what was not flushed is not counted");
+    same(
+        &store.usage(),
+        &usage,
+        "what was not flushed is not counted",
+    );
     rule(store.remove(&flushed.slot()), "a record is removed");
     drop(store);
     let mut store = Tested(open(unlimited()));
@@ -154,7 +192,11 @@ pub(super) fn reopen(samples: &Samples, open: Open<'_>) {
         store.get(&flushed.slot()).is_none(),
         "a removal that was flushed happened",
     );
-    same(&store.usage(), &Usage::default(), "nothing is left to count");
+    same(
+        &store.usage(),
+        &Usage::default(),
+        "nothing is left to count",
+    );
 }
 
 pub(super) fn atomic_flush(samples: &Samples, open: Open<'_>) {
@@ -201,8 +243,9 @@ pub(super) fn indexes(samples: &Samples, open: Open<'_>) {
     let due = store.scan(Scan::all(4).due_by(at(9)));
     same(&due.len(), &5, "the due index comes back");
     rule(
-        due.iter()
-            .all(|record| record.own.is_some() == (record.due.as_secs() % 2 == at(0).as_secs() % 2)),
+        due.iter().all(|record| {
+            record.own.is_some() == (record.due.as_secs() % 2 == at(0).as_secs() % 2)
+        }),
         "own comes back",
     );
     same(
@@ -213,7 +256,11 @@ pub(super) fn indexes(samples: &Samples, open: Open<'_>) {
     store.flush();
     drop(store);
     let store = Tested(open(unlimited()));
-    same(&store.scan(Scan::all(100)).len(), &28, "what expired stays away");
+    same(
+        &store.scan(Scan::all(100)).len(),
+        &28,
+        "what expired stays away",
+    );
     same(
         &store.scan(Scan::all(100).due_by(at(9))).len(),
         &5,

@@ -44,7 +44,10 @@ pub(super) fn records(samples: &Samples, open: Open<'_>) {
         "a stale record is called stale when full",
     );
     store.flush();
-    rule(store.get(&late.slot()).is_none(), "a refused record is not there");
+    rule(
+        store.get(&late.slot()).is_none(),
+        "a refused record is not there",
+    );
     same(
         &store.usage().records,
         &3,
@@ -66,7 +69,8 @@ pub(super) fn records(samples: &Samples, open: Open<'_>) {
 }
 
 pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
-    let version = |salt: &[u8], seq, size: usize| samples.mutable(salt, seq, Some(&vec![0; size + 3000]));
+    let version =
+        |salt: &[u8], seq, size: usize| samples.mutable(salt, seq, Some(&vec![0; size + 3000]));
     let size = version(b"a", 1, 1000).as_bytes().len() as u64;
     let mut store = Tested(open(Limits {
         // A hundredth is the reserve.
@@ -75,7 +79,11 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
     }));
     store.keep(&version(b"a", 1, 1000));
     let over = store.put(&version(b"b", 1, 1001));
-    same(&over, &Verdict::Full, "a record of one byte too many is refused");
+    same(
+        &over,
+        &Verdict::Full,
+        "a record of one byte too many is refused",
+    );
     same(
         &store.put(&version(b"b", 1, 1000)),
         &Verdict::Stored,
@@ -191,7 +199,11 @@ pub(super) fn lowered(samples: &Samples, open: Open<'_>) {
         max_providers_per_key: 1,
         ..unlimited()
     }));
-    same(&store.usage().records, &10, "lowered limits throw nothing away");
+    same(
+        &store.usage().records,
+        &10,
+        "lowered limits throw nothing away",
+    );
     same(
         &store.put(&samples.numbered(99)),
         &Verdict::Full,
@@ -230,7 +242,10 @@ pub(super) fn reserve(samples: &Samples, open: Open<'_>) {
     store.keep(&signed(0, 1, 10));
     for number in 0..100 {
         store.put_with(Put::pinned(&samples.numbered(number), NOW));
-        store.put_with(Put::sent_by(&samples.numbered(100 + number), Source::new(1)));
+        store.put_with(Put::sent_by(
+            &samples.numbered(100 + number),
+            Source::new(1),
+        ));
     }
     let usage = store.usage();
     same(
@@ -239,7 +254,11 @@ pub(super) fn reserve(samples: &Samples, open: Open<'_>) {
         "pins count against the limit",
     );
     let is_full_but_for_one = |store: &mut Tested, round: u8| {
-        same(&store.0.space(Source::UNKNOWN), &0, "a full store has no space");
+        same(
+            &store.0.space(Source::UNKNOWN),
+            &0,
+            "a full store has no space",
+        );
         let pin = store.put_with(Put::pinned(&samples.numbered(999), NOW));
         same(
             &[pin, store.put(&signed(9, 1, 2048))],

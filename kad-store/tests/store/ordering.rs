@@ -80,7 +80,11 @@ pub(super) fn mutable(samples: &Samples, open: Open<'_>) {
         "a smaller sequence number is stale before the flush",
     );
     let kept = store.flushed(&new);
-    same(&kept.raw, new.as_raw(), "the greatest sequence number stays");
+    same(
+        &kept.raw,
+        new.as_raw(),
+        "the greatest sequence number stays",
+    );
     rule(
         kept.own.is_none() && kept.due != at(1),
         "a stale record changes neither due time nor own",
@@ -215,7 +219,11 @@ pub(super) fn expected(samples: &Samples, open: Open<'_>) {
         &Verdict::Conflict { current: 2 },
         "a later version than expected is a conflict",
     );
-    same(&swap(3, 2), &Verdict::Stored, "the expected version is replaced");
+    same(
+        &swap(3, 2),
+        &Verdict::Stored,
+        "the expected version is replaced",
+    );
     same(
         &store.flushed(&version(3)).raw,
         version(3).as_raw(),
@@ -226,7 +234,8 @@ pub(super) fn expected(samples: &Samples, open: Open<'_>) {
 pub(super) fn own(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     store.0.set_time(NOW);
-    let version = |seq, lifetime| samples.mutable_until(b"own", seq, Some(b"value"), NOW + lifetime);
+    let version =
+        |seq, lifetime| samples.mutable_until(b"own", seq, Some(b"value"), NOW + lifetime);
     let (first, second, third) = (version(1, DAY), version(2, DAY), version(3, DAY / 2));
     let state = |store: &mut Tested| {
         let stored = store.flushed(&first);
@@ -290,16 +299,25 @@ pub(super) fn own(samples: &Samples, open: Open<'_>) {
         "republishing does not undo the removal of a pin",
     );
     store.keep(&third);
-    rule(state(&mut store).0.is_none(), "own ends when the slot is removed");
+    rule(
+        state(&mut store).0.is_none(),
+        "own ends when the slot is removed",
+    );
 }
 
 pub(super) fn remove(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let record = samples.mutable(b"remove", 9, Some(b"value"));
     let slot = record.slot();
-    rule(!store.remove(&slot), "nothing is removed where nothing is held");
+    rule(
+        !store.remove(&slot),
+        "nothing is removed where nothing is held",
+    );
     store.keep(&record);
-    rule(store.remove(&slot), "a record is removed before it is flushed");
+    rule(
+        store.remove(&slot),
+        "a record is removed before it is flushed",
+    );
     rule(!store.remove(&slot), "what was removed is not there");
     store.flush();
     rule(
@@ -308,7 +326,10 @@ pub(super) fn remove(samples: &Samples, open: Open<'_>) {
     );
     store.keep(&record);
     store.flush();
-    rule(store.remove(&slot), "a record is removed after it was flushed");
+    rule(
+        store.remove(&slot),
+        "a record is removed after it was flushed",
+    );
     rule(!store.remove(&slot), "what was removed is not there");
     store.keep(&samples.mutable(b"remove", 1, Some(b"value")));
     rule(
@@ -336,7 +357,17 @@ pub(super) fn remove(samples: &Samples, open: Open<'_>) {
 pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let mut records = Vec::new();
-    for size in [0, 1, 3000, 4095, 4096, 4097, 61_440, MAX_VALUE - 1, MAX_VALUE] {
+    for size in [
+        0,
+        1,
+        3000,
+        4095,
+        4096,
+        4097,
+        61_440,
+        MAX_VALUE - 1,
+        MAX_VALUE,
+    ] {
         let value = vec![0xa5; size];
         records.push(samples.immutable(&value, END));
         records.push(samples.mutable(
@@ -372,7 +403,10 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
             "what is read is what was put, at every size",
         );
         let verified = raw.map(|raw| Record::verify(raw, samples.rules(), NOW));
-        rule(verified == Some(Ok(record.clone())), "what is read verifies");
+        rule(
+            verified == Some(Ok(record.clone())),
+            "what is read verifies",
+        );
     }
 }
 
@@ -383,14 +417,20 @@ pub(super) fn remove_damaged(samples: &Samples, open: Open<'_>) {
         let discarded = store.0.remove_damaged(&record.slot());
         discarded.expect("remove_damaged failed")
     };
-    rule(!remove_damaged(&mut store), "what is not there is not removed");
+    rule(
+        !remove_damaged(&mut store),
+        "what is not there is not removed",
+    );
     store.keep(&record);
     rule(
         !remove_damaged(&mut store),
         "what is not flushed is not removed, as it is whole",
     );
     store.flush();
-    rule(!remove_damaged(&mut store), "what can be read is not removed");
+    rule(
+        !remove_damaged(&mut store),
+        "what can be read is not removed",
+    );
     same(
         &store.flushed(&record).raw,
         record.as_raw(),

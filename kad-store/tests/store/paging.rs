@@ -44,7 +44,11 @@ pub(super) fn ranges(samples: &Samples, open: Open<'_>) {
         &keys[1..4].to_vec(),
         "both ends belong to a range",
     );
-    same(&found(key(2), key(2)), &vec![key(2)], "a range can be one key");
+    same(
+        &found(key(2), key(2)),
+        &vec![key(2)],
+        "a range can be one key",
+    );
     same(
         &found(LOWEST, LOWEST),
         &vec![LOWEST],
@@ -116,7 +120,11 @@ pub(super) fn slots_of(samples: &Samples, open: Open<'_>) {
                 .all(|r| r.slot.key == meeting && r.slot.kind == kind),
             "one key and kind only",
         );
-        let ids: Vec<_> = page.records.iter().map(|record| record.slot.provider).collect();
+        let ids: Vec<_> = page
+            .records
+            .iter()
+            .map(|record| record.slot.provider)
+            .collect();
         (ids, page.next.map(|slot| slot.provider))
     };
     let providers: Vec<_> = providers.into_iter().collect();
@@ -217,7 +225,11 @@ pub(super) fn page_bytes(samples: &Samples, open: Open<'_>) {
             "a page of large records ends early",
         );
     });
-    same(&found.len(), &count, "pages that end early join to the whole");
+    same(
+        &found.len(),
+        &count,
+        "pages that end early join to the whole",
+    );
 }
 
 pub(super) fn while_writing(samples: &Samples, open: Open<'_>) {

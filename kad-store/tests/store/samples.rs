@@ -1,7 +1,8 @@
 //! The records that the suite stores: signed by fixed keys, so that every run is the same.
 
 use kad_core::{
-    Announcement, Duration, Key, Keypair, MutableVersion, NetworkId, Parameters, Record, Rules, UnixTime,
+    Announcement, Duration, Key, Keypair, MutableVersion, NetworkId, Parameters, Record, Rules,
+    UnixTime,
 };
 
 /// The time at which the samples are made.
@@ -81,7 +82,13 @@ impl Samples {
 
     /// The announcement of a key by the provider with this number, the given number of seconds after [`NOW`]; `None`
     /// withdraws.
-    pub(super) fn provider(&self, number: u8, key: Key, issued: u64, payload: Option<&[u8]>) -> Record {
+    pub(super) fn provider(
+        &self,
+        number: u8,
+        key: Key,
+        issued: u64,
+        payload: Option<&[u8]>,
+    ) -> Record {
         let issued = at(issued);
         let announcement = Announcement {
             key,
@@ -90,6 +97,7 @@ impl Samples {
             payload,
         };
         let provider = Keypair::from_secret(&[number; 32]);
-        Record::provider(&provider, &announcement, &self.rules, NOW).expect("a sample keeps the rules")
+        Record::provider(&provider, &announcement, &self.rules, NOW)
+            .expect("a sample keeps the rules")
     }
 }

@@ -17,9 +17,21 @@ pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
         store.keep(record);
     }
     store.flush();
-    same(&store.expire(at(999), 100), &0, "nothing ends before its time");
-    same(&store.expire(at(1004), 0), &0, "a limit of none removes none");
-    same(&store.expire(at(1000), 100), &1, "a record expires at its expiry");
+    same(
+        &store.expire(at(999), 100),
+        &0,
+        "nothing ends before its time",
+    );
+    same(
+        &store.expire(at(1004), 0),
+        &0,
+        "a limit of none removes none",
+    );
+    same(
+        &store.expire(at(1000), 100),
+        &1,
+        "a record expires at its expiry",
+    );
     same(
         &store.expire(at(1019), 4),
         &4,
@@ -38,7 +50,11 @@ pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
     // A longer lifetime moves a record in the index; a removal takes it out.
     let renewed = &records[15]; // at(1005)
     let put = samples.immutable(&15u64.to_be_bytes(), at(5000));
-    same(&store.put(&put), &Verdict::Stored, "a longer lifetime is stored");
+    same(
+        &store.put(&put),
+        &Verdict::Stored,
+        "a longer lifetime is stored",
+    );
     rule(
         store.remove(&records[18].slot()),
         "a record can be removed before it ends",
@@ -60,7 +76,10 @@ pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
     );
     store.flush();
     same(&store.usage().records, &0, "in the end nothing is left");
-    rule(store.scan(Scan::all(10)).is_empty(), "what expired is in no scan");
+    rule(
+        store.scan(Scan::all(10)).is_empty(),
+        "what expired is in no scan",
+    );
 }
 
 pub(super) fn expiry_of_the_batch(samples: &Samples, open: Open<'_>) {
@@ -87,7 +106,11 @@ pub(super) fn expiry_of_the_batch(samples: &Samples, open: Open<'_>) {
     }
     store.keep(&a);
     same(&store.expire(at(10), 9), &1, "what is put again ends again");
-    same(&store.expire(at(10), 9), &0, "what has ended does not end twice");
+    same(
+        &store.expire(at(10), 9),
+        &0,
+        "what has ended does not end twice",
+    );
 }
 
 pub(super) fn expiry_of_own(samples: &Samples, open: Open<'_>) {
@@ -125,7 +148,11 @@ pub(super) fn expiry_of_own(samples: &Samples, open: Open<'_>) {
     let renewed = samples.immutable(b"kept", at(20));
     store.put_with(own(&renewed));
     store.flush();
-    same(&store.expire(late, 9), &0, "a renewed own value does not expire");
+    same(
+        &store.expire(late, 9),
+        &0,
+        "a renewed own value does not expire",
+    );
     store.remove(&kept.slot());
     store.put_with(Put::new(&of_others));
     store.put_with(Put::new(&kept));
@@ -172,7 +199,10 @@ pub(super) fn renewal(samples: &Samples, open: Open<'_>) {
             "an own value is renewed with the lifetime that it was published with",
         );
         store.0.set_time(now + Duration::from_secs(5));
-        store.put_with(Put::pinned(&value.with_expiry(due[0].record.expiry()), now + DAY));
+        store.put_with(Put::pinned(
+            &value.with_expiry(due[0].record.expiry()),
+            now + DAY,
+        ));
     }
 }
 
@@ -195,7 +225,11 @@ pub(super) fn due(samples: &Samples, open: Open<'_>) {
         "a record whose due time was set by a clock that was ahead is due as well",
     );
     let due = scan(&store, 19);
-    same(&due.len(), &20, "all that is due is found, and nothing else");
+    same(
+        &due.len(),
+        &20,
+        "all that is due is found, and nothing else",
+    );
     rule(
         due.iter().all(|record| record.due <= at(19)),
         "what is not due is not found",

@@ -21,7 +21,10 @@ fn a_bootstrap_name_works_like_its_address() {
     let dir = tempfile::tempdir().unwrap();
     let first = Daemon::start::<&str>(&[]);
     // The resolver turns this name into 127.0.0.1 without any configuration.
-    let bootstrap = format!("--bootstrap={}", first.address.replace("127.0.0.1", "127.1"));
+    let bootstrap = format!(
+        "--bootstrap={}",
+        first.address.replace("127.0.0.1", "127.1")
+    );
     let data = ["second", "third"].map(|name| dir.path().join(name));
     let [mut second, mut third] = [0, 1].map(|n| {
         let mut daemon = Daemon::start_at("0.0.0.0:0", &[&bootstrap, "--data", path(&data[n])]);
@@ -82,7 +85,10 @@ async fn peers_list_and_reach_a_node_at_its_external_address() {
     }
     let stored = run_with_input(&["put", "--json", &bootstrap, "-"], b"hello").json();
     assert_eq!(stored["copies"], 3);
-    assert_eq!(run(&["get", &text(&stored["key"]), &bootstrap]).stdout, b"hello");
+    assert_eq!(
+        run(&["get", &text(&stored["key"]), &bootstrap]).stdout,
+        b"hello"
+    );
 }
 
 #[test]
@@ -103,9 +109,17 @@ fn a_node_is_not_listed_under_the_address_of_another_host() {
 
 #[test]
 fn an_external_address_must_be_one_that_peers_can_dial() {
-    for address in ["0.0.0.0:4000", "192.0.2.7:0", "192.0.2.7", "example.org:4000"] {
+    for address in [
+        "0.0.0.0:4000",
+        "192.0.2.7:0",
+        "192.0.2.7",
+        "example.org:4000",
+    ] {
         let refused = run(&["run", "--external-address", address]);
         assert_eq!(refused.status.code(), Some(2), "{refused:?}");
-        assert!(refused.stderr.contains("such as 192.0.2.7:14000"), "{refused:?}");
+        assert!(
+            refused.stderr.contains("such as 192.0.2.7:14000"),
+            "{refused:?}"
+        );
     }
 }

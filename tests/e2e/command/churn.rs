@@ -128,7 +128,10 @@ impl Network {
 
     /// The addresses of running daemons.
     fn entry_points(&self) -> impl Iterator<Item = String> + '_ {
-        let running = self.members.iter().filter_map(|member| member.daemon.as_ref());
+        let running = self
+            .members
+            .iter()
+            .filter_map(|member| member.daemon.as_ref());
         running.map(|daemon| daemon.address.clone())
     }
 
@@ -182,7 +185,12 @@ impl Network {
     /// Repair traffic of all daemons in bytes.
     fn repair_bytes(&mut self) -> u64 {
         (0..self.members.len()).for_each(|number| self.note_repair(number));
-        self.repaired + self.members.iter().map(|member| member.reported).sum::<u64>()
+        self.repaired
+            + self
+                .members
+                .iter()
+                .map(|member| member.reported)
+                .sum::<u64>()
     }
 
     /// Bytes of records on running daemons.
@@ -205,7 +213,9 @@ async fn client(entry_points: Vec<String>) -> Node {
         k: K,
         ..Parameters::default()
     };
-    let mut builder = Node::builder().parameters(parameters).mode(ModePolicy::Client);
+    let mut builder = Node::builder()
+        .parameters(parameters)
+        .mode(ModePolicy::Client);
     for entry_point in entry_points {
         builder = builder.bootstrap(entry_point.parse::<Peer>().unwrap());
     }
@@ -235,7 +245,10 @@ fn content(number: u64) -> Vec<u8> {
 /// Stores a file. Returns its key if enough replicas were acknowledged.
 async fn put(node: &Node, number: u64) -> Option<Key> {
     let options = PutFileOptions::default();
-    let stored = node.files().put(&content(number)[..], options, |_| ()).await;
+    let stored = node
+        .files()
+        .put(&content(number)[..], options, |_| ())
+        .await;
     stored.ok().map(|stored| stored.key)
 }
 
@@ -299,8 +312,9 @@ impl MutableRecord {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the whole machine: .ci/long churn"]
 async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
-    let seconds =
-        std::env::var("KAD_CHURN").map_or(60, |seconds| seconds.parse().expect("KAD_CHURN is in seconds"));
+    let seconds = std::env::var("KAD_CHURN").map_or(60, |seconds| {
+        seconds.parse().expect("KAD_CHURN is in seconds")
+    });
     let directory = tempfile::tempdir().unwrap();
     let mut network = Network::new(directory.path());
     let (writer, reader) = (

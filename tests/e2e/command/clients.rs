@@ -10,13 +10,19 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::command::process::{DEADLINE, Daemon, finish, kad_node, outcome, path, run, run_with_input, text};
+use crate::command::process::{
+    DEADLINE, Daemon, finish, kad_node, outcome, path, run, run_with_input, text,
+};
 
 #[test]
 fn one_bootstrap_node_that_works_is_enough() {
     let daemon = Daemon::start::<&str>(&[]);
     let dead = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let both = format!("--bootstrap={},{}", dead.local_addr().unwrap(), daemon.address);
+    let both = format!(
+        "--bootstrap={},{}",
+        dead.local_addr().unwrap(),
+        daemon.address
+    );
     assert_eq!(
         run_with_input(&["put", &both, "--json", "-"], b"x").json()["copies"],
         1
@@ -29,10 +35,17 @@ fn a_client_reaches_a_daemon_over_ipv6() {
         return; // This machine has no IPv6.
     }
     let daemon = Daemon::start_at::<&str>("[::1]:0", &[]);
-    let put = run_with_input(&["put", "--bootstrap", &daemon.address, "--json", "-"], b"six").json();
+    let put = run_with_input(
+        &["put", "--bootstrap", &daemon.address, "--json", "-"],
+        b"six",
+    )
+    .json();
     assert_eq!(put["copies"], 1);
     let key = put["key"].as_str().unwrap().to_owned();
-    assert_eq!(run(&["get", &key, "--bootstrap", &daemon.address]).text(), "six");
+    assert_eq!(
+        run(&["get", &key, "--bootstrap", &daemon.address]).text(),
+        "six"
+    );
 }
 
 #[test]
@@ -46,13 +59,24 @@ fn flags_override_the_environment_which_overrides_the_config_file() {
         format!("network = \"mine\"\nbootstrap = [\"{}\"]\n", daemon.address),
     )
     .unwrap();
-    fs::write(&bad, "network = \"mine\"\nbootstrap = [\"nowhere.invalid:1\"]\n").unwrap();
+    fs::write(
+        &bad,
+        "network = \"mine\"\nbootstrap = [\"nowhere.invalid:1\"]\n",
+    )
+    .unwrap();
     let ask = |config: &Path, environment: &str, flags: &[&str]| {
         let mut command = kad_node();
-        command.args(&closest).arg("--config").arg(config).args(flags);
+        command
+            .args(&closest)
+            .arg("--config")
+            .arg(config)
+            .args(flags);
         finish(command.env("KAD_BOOTSTRAP", environment))
     };
-    assert_eq!(ask(&good, "", &[]).json()["closest"][0]["id"], daemon.id.as_str());
+    assert_eq!(
+        ask(&good, "", &[]).json()["closest"][0]["id"],
+        daemon.id.as_str()
+    );
     assert_eq!(
         ask(&bad, &daemon.address, &[]).json()["closest"][0]["id"],
         daemon.id.as_str()
@@ -97,7 +121,11 @@ fn the_environment_selects_the_network_for_all_commands() {
         ["lookup", &id, &format!("--bootstrap={address}")],
     ] {
         finish(&mut in_network("mine", &arguments)).text();
-        assert!(!finish(&mut in_network("other", &arguments)).status.success());
+        assert!(
+            !finish(&mut in_network("other", &arguments))
+                .status
+                .success()
+        );
     }
     daemon.kill().unwrap();
     daemon.wait().unwrap();
@@ -127,7 +155,10 @@ fn a_daemon_reads_its_config_file() {
     assert_eq!(put["copies"], 1);
     let wide = [&["put", "--parity", "32+8"], client.as_slice()].concat();
     let large = run_with_input(&wide, &[7; 1001]).failure(2);
-    assert!(large.contains("32+8; choose a code with fewer chunks"), "{large}");
+    assert!(
+        large.contains("32+8; choose a code with fewer chunks"),
+        "{large}"
+    );
     let plain = [&["put", "--parity", "none"], client.as_slice()].concat();
     assert_eq!(run_with_input(&plain, &[7; 1001]).json()["chunks"], 2);
     let key = dir.path().join("key");
@@ -156,7 +187,11 @@ fn signals_end_a_command_quietly() {
         kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), signal).unwrap();
         let ended = outcome(child);
         assert_eq!(
-            (ended.status.code(), ended.stdout.len(), ended.stderr.as_str()),
+            (
+                ended.status.code(),
+                ended.stdout.len(),
+                ended.stderr.as_str()
+            ),
             (Some(code), 0, "")
         );
     }

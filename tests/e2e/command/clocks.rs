@@ -8,7 +8,9 @@ use kad_net::quic::QuicTransport;
 use kad_net::{Reply as _, Transport as _};
 use nix::sys::signal::Signal;
 
-use crate::command::hostile::attackers::{answer_to, codec, frame, honest_answer, member, now, target};
+use crate::command::hostile::attackers::{
+    answer_to, codec, frame, honest_answer, member, now, target,
+};
 use crate::command::process::Daemon;
 
 /// Offset of the clocks of all other nodes.
@@ -19,7 +21,9 @@ fn answer_from_the_future(node: &Arc<QuicTransport>) {
     let serving = node.clone();
     tokio::spawn(async move {
         while let Some(inbound) = serving.accept().await {
-            let asked = codec().decode_request(now(), inbound.frame.clone()).unwrap();
+            let asked = codec()
+                .decode_request(now(), inbound.frame.clone())
+                .unwrap();
             let answer = match asked.request {
                 kad_core::raw::Request::Ping => {
                     let pong = Response::Pong {

@@ -8,7 +8,9 @@ use std::path::Path;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::command::process::{Daemon, expires, finish, kad_node, path, run, run_with_input, text, until};
+use crate::command::process::{
+    Daemon, expires, finish, kad_node, path, run, run_with_input, text, until,
+};
 
 /// Makes a key file, and returns its id and public key.
 fn new_key(file: &Path) -> (String, String) {
@@ -22,7 +24,10 @@ fn a_key_file_is_never_overwritten_and_its_secret_never_printed() {
     let file = dir.path().join("my.key");
     let made = run(&["key", "new", "--json", "--out", path(&file)]).json();
     assert_eq!(made["file"], path(&file));
-    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     let secret = fs::read_to_string(&file).unwrap();
 
     assert_eq!(run(&["key", "show", "--json", path(&file)]).json(), made);
@@ -38,9 +43,19 @@ fn a_key_file_is_never_overwritten_and_its_secret_never_printed() {
 #[test]
 fn the_default_key_file_is_kad_key() {
     let dir = tempfile::tempdir().unwrap();
-    let made = finish(kad_node().current_dir(dir.path()).args(["key", "new", "--json"])).json();
+    let made = finish(
+        kad_node()
+            .current_dir(dir.path())
+            .args(["key", "new", "--json"]),
+    )
+    .json();
     assert_eq!(made["file"], "kad.key");
-    let shown = finish(kad_node().current_dir(dir.path()).args(["key", "show", "--json"])).json();
+    let shown = finish(
+        kad_node()
+            .current_dir(dir.path())
+            .args(["key", "show", "--json"]),
+    )
+    .json();
     assert_eq!(shown, made);
 }
 
@@ -70,7 +85,12 @@ fn a_stored_value_is_fetched_by_its_key() {
     assert_eq!(put["copies"], 3);
     assert_eq!(put["chunks"], 1);
     let lookup = run(&["lookup", "--json", &text(&put["key"]), "--bootstrap", at]).json();
-    let mut ids: Vec<String> = lookup["holders"].as_array().unwrap().iter().map(text).collect();
+    let mut ids: Vec<String> = lookup["holders"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(text)
+        .collect();
     let mut wanted: Vec<String> = daemons.iter().map(|daemon| daemon.id.clone()).collect();
     ids.sort();
     wanted.sort();
@@ -83,7 +103,16 @@ fn a_stored_value_is_fetched_by_its_key() {
     assert_eq!(key.len(), 64);
 
     let from = daemons[2].address.as_str();
-    let got = run(&["get", &key, "--json", "--bootstrap", from, "-o", path(&output)]).json();
+    let got = run(&[
+        "get",
+        &key,
+        "--json",
+        "--bootstrap",
+        from,
+        "-o",
+        path(&output),
+    ])
+    .json();
     assert_eq!(got["bytes"], 60_000);
     assert_eq!(got["key"], key.as_str());
     assert_eq!(got["output"], path(&output));
@@ -91,7 +120,10 @@ fn a_stored_value_is_fetched_by_its_key() {
 
     for output in [&[][..], &["-o", "-"]] {
         let piped = run(&[&["get", &key, "--bootstrap", from], output].concat());
-        assert_eq!((piped.status.code(), piped.stdout == bytes), (Some(0), true));
+        assert_eq!(
+            (piped.status.code(), piped.stdout == bytes),
+            (Some(0), true)
+        );
     }
 }
 
@@ -102,7 +134,14 @@ fn a_file_larger_than_a_record_is_stored_in_chunks() {
     let bytes: Vec<u8> = (0..1_500_000u32).map(|n| (n ^ (n >> 8)) as u8).collect();
     fs::write(&input, &bytes).unwrap();
     let daemons = Daemon::network(3);
-    let put = run(&["put", path(&input), "--bootstrap", &daemons[0].address, "--json"]).json();
+    let put = run(&[
+        "put",
+        path(&input),
+        "--bootstrap",
+        &daemons[0].address,
+        "--json",
+    ])
+    .json();
     assert_eq!(
         (put["bytes"].as_u64(), put["copies"].as_u64()),
         (Some(1_500_000), Some(3))
@@ -113,7 +152,16 @@ fn a_file_larger_than_a_record_is_stored_in_chunks() {
     );
     let key = text(&put["key"]);
     let from = daemons[1].address.as_str();
-    let got = run(&["get", &key, "--bootstrap", from, "-o", path(&output), "--json"]).json();
+    let got = run(&[
+        "get",
+        &key,
+        "--bootstrap",
+        from,
+        "-o",
+        path(&output),
+        "--json",
+    ])
+    .json();
     assert_eq!(got["bytes"], 1_500_000);
     assert!(fs::read(&output).unwrap() == bytes);
     let piped = run(&["get", &key, "--bootstrap", from]);
@@ -123,11 +171,18 @@ fn a_file_larger_than_a_record_is_stored_in_chunks() {
 #[test]
 fn put_stores_standard_input_and_says_when_it_expires() {
     let daemon = Daemon::start::<&str>(&[]);
-    let report = run_with_input(&["put", "--bootstrap", &daemon.address, "-"], b"from a pipe").text();
+    let report = run_with_input(
+        &["put", "--bootstrap", &daemon.address, "-"],
+        b"from a pipe",
+    )
+    .text();
     for part in ["key", "size     11 B", "expires", "UTC (in ", "copies   1"] {
         assert!(report.contains(part), "{part} is missing in {report}");
     }
-    assert!(!report.contains('\u{1b}'), "colours without a terminal: {report}");
+    assert!(
+        !report.contains('\u{1b}'),
+        "colours without a terminal: {report}"
+    );
 }
 
 #[test]
@@ -228,7 +283,11 @@ fn watch_prints_each_version_up_to_the_given_count() {
     let at = format!("--bootstrap={}", daemons[1].address);
     let sign = ["--sign-with", path(&key_file), "news", &at, "--json"];
     let put = |value: &[u8]| {
-        run_with_input(&[&["record", "put"], sign.as_slice(), &["-"]].concat(), value).json();
+        run_with_input(
+            &[&["record", "put"], sign.as_slice(), &["-"]].concat(),
+            value,
+        )
+        .json();
     };
     put(b"one\x1b[31m");
     let mut watch = kad_node()
@@ -250,11 +309,17 @@ fn watch_prints_each_version_up_to_the_given_count() {
     );
     run(&[&["record", "rm"], sign.as_slice()].concat()).json();
     let third = next();
-    assert_eq!((&third["version"], &third["deleted"]), (&json!(3), &json!(true)));
+    assert_eq!(
+        (&third["version"], &third["deleted"]),
+        (&json!(3), &json!(true))
+    );
     assert_eq!(watch.wait().unwrap().code(), Some(0));
 
     put(b"four\x1b[31m");
-    let words = run(&["record", "watch", &name, "--after", "3", "--count", "1", &at]).text();
+    let words = run(&[
+        "record", "watch", &name, "--after", "3", "--count", "1", &at,
+    ])
+    .text();
     assert!(
         words.starts_with("version 4 \"four\\x1b[31m\", 9 bytes, expires 2"),
         "{words:?}"
@@ -273,9 +338,20 @@ fn providers_are_announced_and_withdrawn_and_their_payload_is_escaped() {
     let daemons = Daemon::network(2);
     let at = format!("--bootstrap={}", daemons[0].address);
     let what = "cd".repeat(32);
-    let provide = ["provide", &what, "--sign-with", path(&key_file), &at, "--json"];
+    let provide = [
+        "provide",
+        &what,
+        "--sign-with",
+        path(&key_file),
+        &at,
+        "--json",
+    ];
 
-    assert!(run(&["providers", &what, &at]).failure(1).contains("no provider"));
+    assert!(
+        run(&["providers", &what, &at])
+            .failure(1)
+            .contains("no provider")
+    );
     let payload = "here \u{1b}[31m";
     let provided = run(&[provide.as_slice(), &["--payload", payload]].concat()).json();
     assert_eq!(provided["owner"], id.as_str());
@@ -339,7 +415,11 @@ fn a_client_is_found_by_its_peer_record_until_it_stops() {
     let asking = |more: &[&str]| Daemon::start(&[&["--mode", "client", &at], more].concat());
     let hidden = asking(&["--no-peer-record"]);
     let client = asking(&[]);
-    assert!(run(&["ping", &client.address]).failure(1).contains("client mode"));
+    assert!(
+        run(&["ping", &client.address])
+            .failure(1)
+            .contains("client mode")
+    );
     let find = ["lookup", &client.id, &at, "--json"];
     until("the peer record has a relay", || {
         let found = run(&find);
@@ -350,7 +430,10 @@ fn a_client_is_found_by_its_peer_record_until_it_stops() {
     assert_eq!(found["addresses"], serde_json::json!([]));
     assert_eq!(found["candidates"][0]["address"], client.address.as_str());
     let table = run(&["lookup", &client.id, &at]).text();
-    assert!(table.contains("client") && table.contains("relay"), "{table}");
+    assert!(
+        table.contains("client") && table.contains("relay"),
+        "{table}"
+    );
     let is_missing = |id: &str| run(&["lookup", id, &at]).text().contains("no running node");
     assert!(is_missing(&hidden.id));
     let id = client.id.clone();
@@ -410,7 +493,11 @@ fn nodes_are_found_listed_and_pinged() {
     assert!(text(&pong["observed"][0]).starts_with("127.0.0.1:"));
     assert!(pong["round_trip_ms"].as_f64().unwrap() > 0.0);
     assert!(pong["clock_difference_s"].as_i64().unwrap().abs() <= 1);
-    assert!(run(&["ping", &daemons[1].address]).text().contains("round trip"));
+    assert!(
+        run(&["ping", &daemons[1].address])
+            .text()
+            .contains("round trip")
+    );
     let sentence = run(&["ping", &format!("{}@{}", daemons[0].id, daemons[1].address)]).failure(1);
     assert!(sentence.contains(&daemons[1].id), "{sentence}");
 }
@@ -423,7 +510,10 @@ fn help_and_completions_are_printed() {
             "{shell}"
         );
     }
-    assert_eq!(run(&["completions", "bash", "--json"]).json()["shell"], "bash");
+    assert_eq!(
+        run(&["completions", "bash", "--json"]).json()["shell"],
+        "bash"
+    );
     assert!(run(&["--help"]).text().contains("Exit status"));
     assert!(run(&["put", "--help"]).text().contains("Example"));
     assert!(run(&["--version"]).text().starts_with("kad-node "));

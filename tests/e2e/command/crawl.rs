@@ -18,7 +18,9 @@ use crate::command::process::{Daemon, kad_node, outcome, run};
 const VICTIMS: usize = 4;
 
 fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or_else(|| panic!("{value} is no number"))
+    value
+        .as_u64()
+        .unwrap_or_else(|| panic!("{value} is no number"))
 }
 
 #[test]
@@ -45,7 +47,10 @@ fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
             (1, 6),
             "{crawl}"
         );
-        assert_eq!((number(&crawl["unknown"]), number(&crawl["skipped"])), (0, 0));
+        assert_eq!(
+            (number(&crawl["unknown"]), number(&crawl["skipped"])),
+            (0, 0)
+        );
         assert_eq!(
             (&crawl["complete"], &crawl["stopped"]),
             (&true.into(), &false.into())
@@ -89,15 +94,29 @@ fn check_figures(crawl: &Value) {
     let quantiles = ["p10", "p50", "p90", "p99"].map(|name| latency[name].as_f64().unwrap());
     assert!(quantiles[0] > 0.0 && quantiles.is_sorted(), "{latency}");
     let histogram = crawl["latency_histogram"].as_array().unwrap();
-    assert_eq!(histogram.iter().map(|bar| number(&bar["nodes"])).sum::<u64>(), 5);
+    assert_eq!(
+        histogram
+            .iter()
+            .map(|bar| number(&bar["nodes"]))
+            .sum::<u64>(),
+        5
+    );
     assert_eq!(number(&crawl["groups"]["private"]), 5);
     assert_eq!(number(&crawl["groups"]["wide"]["distinct"]), 0);
 
     // Each of the five may know the four others and the dead one.
     let buckets = crawl["buckets"].as_array().unwrap();
-    let sum = |name: &str| buckets.iter().map(|bucket| number(&bucket[name])).sum::<u64>();
+    let sum = |name: &str| {
+        buckets
+            .iter()
+            .map(|bucket| number(&bucket[name]))
+            .sum::<u64>()
+    };
     let (known, dead) = (sum("known"), sum("dead"));
-    assert!((1..=5).contains(&dead) && (dead..=25).contains(&known), "{crawl}");
+    assert!(
+        (1..=5).contains(&dead) && (dead..=25).contains(&known),
+        "{crawl}"
+    );
     for bucket in buckets {
         let share = number(&bucket["dead"]) as f64 / number(&bucket["known"]) as f64;
         assert!(
@@ -218,5 +237,8 @@ fn an_interrupt_before_the_crawl_begins_prints_nothing() {
     send(Signal::SIGINT, &child);
     let ended = outcome(child);
     assert_eq!(ended.status.code(), Some(130), "{ended:?}");
-    assert!(ended.stdout.is_empty() && ended.stderr.is_empty(), "{ended:?}");
+    assert!(
+        ended.stdout.is_empty() && ended.stderr.is_empty(),
+        "{ended:?}"
+    );
 }

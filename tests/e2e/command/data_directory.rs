@@ -12,7 +12,9 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 use nix::unistd::Uid;
 
-use crate::command::process::{Daemon, finish, http, kad_node, noise, outcome, path, prepared, run, text};
+use crate::command::process::{
+    Daemon, finish, http, kad_node, noise, outcome, path, prepared, run, text,
+};
 
 /// A command whose default directory is below `home`.
 fn at_home(home: &Path, arguments: &[&str]) -> Command {
@@ -47,7 +49,10 @@ fn run_and_put_need_no_flag_and_a_stopped_node_is_not_replaced() {
         "not_running"
     );
     let again = Daemon::spawn(&mut command(&["run"]));
-    assert_eq!(again.run(&["status", "--json"]).last_json()["standalone"], true);
+    assert_eq!(
+        again.run(&["status", "--json"]).last_json()["standalone"],
+        true
+    );
     assert_eq!(again.pins().len(), 1);
 }
 
@@ -91,7 +96,11 @@ fn a_directory_remembers_its_network_and_refuses_another() {
         );
     }
     fs::remove_file(data.join("contacts.json")).unwrap();
-    assert_member(Daemon::spawn(kad_node().args(["run", "--data", path(&data)])));
+    assert_member(Daemon::spawn(kad_node().args([
+        "run",
+        "--data",
+        path(&data),
+    ])));
 }
 
 #[test]
@@ -110,15 +119,22 @@ fn a_directory_that_has_lost_its_key_keeps_its_files_once_its_store_is_reassigne
 #[test]
 fn the_config_file_selects_the_node_of_each_command_also_in_a_long_path() {
     let (dir, first) = (tempfile::tempdir().unwrap(), Daemon::start::<&str>(&[]));
-    let (data, config) = (dir.path().join("long".repeat(50)), dir.path().join("node.toml"));
+    let (data, config) = (
+        dir.path().join("long".repeat(50)),
+        dir.path().join("node.toml"),
+    );
     fs::write(
         &config,
         format!("data = {data:?}\nbootstrap = ['{}']", first.address),
     )
     .unwrap();
     let daemon = Daemon::start(&["--config", path(&config)]);
-    let ask = |command: &[&str]| run(&[command, &["--json", "--config", path(&config)]].concat()).json();
-    assert_eq!(ask(&["put", "-"])["key"], ask(&["pin", "ls"])["pins"][0]["key"]);
+    let ask =
+        |command: &[&str]| run(&[command, &["--json", "--config", path(&config)]].concat()).json();
+    assert_eq!(
+        ask(&["put", "-"])["key"],
+        ask(&["pin", "ls"])["pins"][0]["key"]
+    );
     assert_eq!(ask(&["status", "--alive"])["id"], daemon.id);
     assert_eq!(ask(&["peers"])["peers"][0]["id"], first.id);
 }
@@ -157,7 +173,11 @@ fn the_socket_of_another_user_is_refused() {
     );
     chown(&home, Some(OTHER), None).unwrap();
     let as_other = || prepared(Command::new(&program));
-    let daemon = Daemon::spawn(as_other().uid(OTHER).args(["run", "--data", path(&foreign)]));
+    let daemon = Daemon::spawn(
+        as_other()
+            .uid(OTHER)
+            .args(["run", "--data", path(&foreign)]),
+    );
     fs::create_dir(&own).unwrap();
     fs::set_permissions(&own, Permissions::from_mode(0o700)).unwrap();
     symlink(foreign.join("api.sock"), own.join("api.sock")).unwrap();
@@ -183,7 +203,10 @@ fn the_socket_of_another_user_is_refused() {
 fn silent_and_malformed_clients_delay_no_command_and_no_scrape() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start_in(dir.path(), &["--metrics=127.0.0.1:0"]);
-    let (socket, metrics) = (text(&daemon.started["socket"]), text(&daemon.started["metrics"]));
+    let (socket, metrics) = (
+        text(&daemon.started["socket"]),
+        text(&daemon.started["metrics"]),
+    );
     let mut silent = [(); 32].map(|()| {
         (
             UnixStream::connect(&socket).unwrap(),
@@ -211,7 +234,12 @@ fn tokens_are_private_and_outlast_a_restart_and_a_public_gateway_serves_only_pin
     for (gateway, serves_all) in [("127.0.0.1:0", true), ("0.0.0.0:0", false)] {
         let daemon = Daemon::start_in(
             dir.path(),
-            &["--api=127.0.0.1:0", "--http-host=node.test", "--gateway", gateway],
+            &[
+                "--api=127.0.0.1:0",
+                "--http-host=node.test",
+                "--gateway",
+                gateway,
+            ],
         );
         let [full, read] = tokens.get_or_insert_with(|| {
             [&["token"][..], &["token", "--read-only"]].map(|command| daemon.run(command).text())
@@ -231,7 +259,11 @@ fn tokens_are_private_and_outlast_a_restart_and_a_public_gateway_serves_only_pin
         );
         for name in ["token", "token.read", "api.sock"] {
             assert_eq!(
-                fs::metadata(dir.path().join(name)).unwrap().permissions().mode() & 0o777,
+                fs::metadata(dir.path().join(name))
+                    .unwrap()
+                    .permissions()
+                    .mode()
+                    & 0o777,
                 0o600
             );
         }

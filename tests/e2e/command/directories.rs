@@ -21,7 +21,11 @@ fn snapshot(root: &Path) -> BTreeMap<PathBuf, (u32, i64, Vec<u8>)> {
             Ok(target) => target.into_os_string().into_vec(),
             Err(_) if metadata.is_file() => fs::read(&path).unwrap(),
             Err(_) => {
-                pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+                pending.extend(
+                    fs::read_dir(&path)
+                        .unwrap()
+                        .map(|entry| entry.unwrap().path()),
+                );
                 Vec::new()
             }
         };
@@ -158,7 +162,11 @@ fn an_archive_that_leaves_its_directory_is_refused_by_name() {
         assert!(extract(&archive).failure(1).contains(name));
     }
     for file in ["", "plain"] {
-        assert!(extract(file.as_bytes()).failure(2).contains("not a directory"));
+        assert!(
+            extract(file.as_bytes())
+                .failure(2)
+                .contains("not a directory")
+        );
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
 }
@@ -180,7 +188,11 @@ fn a_name_keeps_its_last_versions_and_a_follower_serves_it_without_its_owner() {
     assert_eq!(versions, [4, 3, 2]);
     let (name, at) = (format!("docs@{}", owner.id), owner.bootstrap());
     assert_eq!(run(&["get", &name, &at]).bytes(), [4]);
-    assert!(run(&["get", "docs", &at]).failure(2).contains("docs@OWNER_ID"));
+    assert!(
+        run(&["get", "docs", &at])
+            .failure(2)
+            .contains("docs@OWNER_ID")
+    );
 
     let mirror = Daemon::start_in(&dir.path().join("mirror"), &["--mode=client", &at]);
     assert_eq!(
@@ -195,15 +207,31 @@ fn a_name_keeps_its_last_versions_and_a_follower_serves_it_without_its_owner() {
         b"hidden",
         &["--name=docs", "--secret-file", path(&file), "--keep=2"],
     );
-    assert!(!owner.run(&["record", "get", "docs"]).text().contains(&secret));
+    assert!(
+        !owner
+            .run(&["record", "get", "docs"])
+            .text()
+            .contains(&secret)
+    );
     until(
         "the mirror has only the new version",
         || matches!(&mirror.pins()[..], [pin] if pin["version"] == 5),
     );
-    assert_eq!(owner.run(&["pin", "rm", "--json", "docs"]).json()["pins"], 2);
+    assert_eq!(
+        owner.run(&["pin", "rm", "--json", "docs"]).json()["pins"],
+        2
+    );
     owner.stop(Signal::SIGTERM);
-    assert!(mirror.run(&["get", &name]).failure(2).contains("--secret-file"));
-    assert_eq!(mirror.run(&["get", &format!("{name}#{secret}")]).text(), "hidden");
+    assert!(
+        mirror
+            .run(&["get", &name])
+            .failure(2)
+            .contains("--secret-file")
+    );
+    assert_eq!(
+        mirror.run(&["get", &format!("{name}#{secret}")]).text(),
+        "hidden"
+    );
 }
 
 #[test]
@@ -213,7 +241,9 @@ fn the_data_directory_of_a_node_is_not_published_with_its_parent() {
     let daemon = Daemon::with_data(&data, None);
     let stored = daemon.run(&["put", path(home.path()), "--name=home"]);
     assert!(
-        stored.stderr.contains("is skipped: it is the data directory"),
+        stored
+            .stderr
+            .contains("is skipped: it is the data directory"),
         "{}",
         stored.stderr
     );
@@ -238,7 +268,9 @@ fn one_secret_file_reads_all_versions_of_a_name_and_no_version_is_stored_without
     let [folder, saved, other] = ["folder", "saved", "other"].map(|name| dir.path().join(name));
     std::fs::create_dir(&folder).unwrap();
     std::fs::write(folder.join("note"), "private").unwrap();
-    let put = |options: &[&str]| daemon.run(&[&["put", path(&folder), "--name=backup"], options].concat());
+    let put = |options: &[&str]| {
+        daemon.run(&[&["put", path(&folder), "--name=backup"], options].concat())
+    };
     let with_saved = format!("--secret-file={}", path(&saved));
 
     let versions = [(); 2].map(|()| put(&["--json", &with_saved]).last_json());
@@ -251,12 +283,21 @@ fn one_secret_file_reads_all_versions_of_a_name_and_no_version_is_stored_without
         assert!(!version.to_string().contains(secret.trim()));
         assert_eq!(
             daemon
-                .run(&["get", &format!("{}/note", text(&version["key"])), &with_saved])
+                .run(&[
+                    "get",
+                    &format!("{}/note", text(&version["key"])),
+                    &with_saved
+                ])
                 .text(),
             "private"
         );
     }
-    assert!(daemon.run(&["ls", "backup", &with_saved]).text().contains("note"));
+    assert!(
+        daemon
+            .run(&["ls", "backup", &with_saved])
+            .text()
+            .contains("note")
+    );
 
     assert!(put(&[]).failure(2).contains("needs the same secret"));
     assert!(

@@ -39,7 +39,14 @@ fn relay(data: &Path, cuts: bool) -> TempDir {
 /// Starts a download, and waits until its directory has `count` partial files with two complete blocks.
 fn stalled_get(relay: &TempDir, reference: &str, target: &Path, count: usize) -> Child {
     let child = kad_node()
-        .args(["get", reference, "-o", path(target), "--data", path(relay.path())])
+        .args([
+            "get",
+            reference,
+            "-o",
+            path(target),
+            "--data",
+            path(relay.path()),
+        ])
         .spawn()
         .unwrap();
     until("the partial file grows", || {
@@ -56,7 +63,10 @@ fn stalled_get(relay: &TempDir, reference: &str, target: &Path, count: usize) ->
 fn a_download_continues_whenever_the_node_cuts_its_response() {
     let (data, content) = (tempfile::tempdir().unwrap(), noise(1, 6_000_000));
     let daemon = Daemon::with_data(data.path(), None);
-    let (key, relay) = (text(&daemon.put(&content, &[])["key"]), relay(data.path(), true));
+    let (key, relay) = (
+        text(&daemon.put(&content, &[])["key"]),
+        relay(data.path(), true),
+    );
     assert!(run(&["get", &key, "--data", path(relay.path())]).bytes() == content);
 }
 
@@ -106,9 +116,14 @@ fn targets_with_long_names_and_equal_content_have_partial_files_of_their_own() {
         text(&daemon.put(&noise(1, 3_000_000), &[])["key"]),
         relay(data.path(), false),
     );
-    for mut get in
-        [1, 2].map(|count| stalled_get(&relay, &key, &dir.path().join(format!("{count:0250}")), count))
-    {
+    for mut get in [1, 2].map(|count| {
+        stalled_get(
+            &relay,
+            &key,
+            &dir.path().join(format!("{count:0250}")),
+            count,
+        )
+    }) {
         get.kill().unwrap();
         assert_eq!(outcome(get).stderr, "");
     }

@@ -14,7 +14,9 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use crate::command::hostile::attackers::{answer_honestly, honest_answer, member};
-use crate::command::process::{Daemon, kad_node, noise, outcome, path, run, run_with_input, text, until};
+use crate::command::process::{
+    Daemon, kad_node, noise, outcome, path, run, run_with_input, text, until,
+};
 
 /// Limits the size of the files of a process, which simulates a full disk.
 fn limit_files(daemon: &Daemon, bytes: &str) {
@@ -47,7 +49,11 @@ fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
         "{}",
         refused.stderr
     );
-    assert!(!refused.stderr.contains("--min-copies"), "{}", refused.stderr);
+    assert!(
+        !refused.stderr.contains("--min-copies"),
+        "{}",
+        refused.stderr
+    );
     assert_eq!(stores(), json!(false));
     let status = run(&["status", "--json", "--data", path(dir.path())]);
     assert_eq!(status.status.code(), Some(3));
@@ -60,7 +66,12 @@ fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
     until("it stores again", || put(b"after").status.success());
     assert_eq!(stores(), json!(true));
     daemon.wait_for_log("the store works again");
-    assert_eq!(daemon.logged("ERROR").len(), 1, "{:?}", daemon.logged("ERROR"));
+    assert_eq!(
+        daemon.logged("ERROR").len(),
+        1,
+        "{:?}",
+        daemon.logged("ERROR")
+    );
     assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
     let daemon = Daemon::with_data(dir.path(), None);
     let at = format!("--bootstrap={}", daemon.address);
@@ -121,7 +132,9 @@ fn the_log_has_colours_only_in_a_terminal_with_colours() {
         let terminal = openpty(None, None).unwrap();
         // It logs a line before it fails.
         let mut command = kad_node();
-        command.args(["run", "--listen", &address]).stderr(terminal.slave);
+        command
+            .args(["run", "--listen", &address])
+            .stderr(terminal.slave);
         command
             .env("TERM", "xterm")
             .env_remove("NO_COLOR")
@@ -157,7 +170,9 @@ async fn a_suspended_command_accepts_the_answer_that_arrived_meanwhile() {
     tokio::time::sleep(Duration::from_secs(3)).await;
     answer_honestly(&peer);
     kill(pid, Signal::SIGCONT).unwrap();
-    let ended = tokio::task::spawn_blocking(move || outcome(child)).await.unwrap();
+    let ended = tokio::task::spawn_blocking(move || outcome(child))
+        .await
+        .unwrap();
     ended.text();
 }
 

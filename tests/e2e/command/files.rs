@@ -31,12 +31,13 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
     let daemon = Daemon::with_data(&data, None);
     let at = format!("--bootstrap={}", daemon.address);
 
-    let put =
-        finish(
-            kad_node()
-                .env("RUST_LOG", "trace")
-                .args(["put", "--json", "--encrypt", &at, path(&input)]),
-        );
+    let put = finish(kad_node().env("RUST_LOG", "trace").args([
+        "put",
+        "--json",
+        "--encrypt",
+        &at,
+        path(&input),
+    ]));
     assert_eq!(put.status.code(), Some(0), "{put:?}");
     let report: Value = serde_json::from_slice(&put.stdout).unwrap();
     assert_eq!(
@@ -53,8 +54,16 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
     );
 
     let get = ["get", "--json", &at, "-o", path(&output)];
-    let got = finish(kad_node().env("RUST_LOG", "trace").args(get).arg(&reference));
-    assert!(got.status.success() && !got.stderr.contains(secret), "{got:?}");
+    let got = finish(
+        kad_node()
+            .env("RUST_LOG", "trace")
+            .args(get)
+            .arg(&reference),
+    );
+    assert!(
+        got.status.success() && !got.stderr.contains(secret),
+        "{got:?}"
+    );
     assert!(!String::from_utf8(got.stdout).unwrap().contains(secret));
     assert!(fs::read(&output).unwrap() == bytes);
     // Some editors begin a file with a byte order mark.
@@ -88,7 +97,11 @@ fn standard_input_can_be_encrypted_and_its_holder_stores_no_plaintext() {
     let mut daemon = Daemon::with_data(dir.path(), None);
     let at = format!("--bootstrap={}", daemon.address);
     let plaintext = b"a word that is nowhere else";
-    let report = run_with_input(&["put", "--data", path(dir.path()), "--encrypt", "-"], plaintext).text();
+    let report = run_with_input(
+        &["put", "--data", path(dir.path()), "--encrypt", "-"],
+        plaintext,
+    )
+    .text();
     let key = report
         .lines()
         .next()
@@ -169,7 +182,13 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
     };
     get(&at, &[]).json();
     assert!(fs::read(&output).unwrap() == bytes);
-    let are_stored = || [1, 2].map(|lost| run(&["get", &chunks[lost].to_string(), &at]).status.success());
+    let are_stored = || {
+        [1, 2].map(|lost| {
+            run(&["get", &chunks[lost].to_string(), &at])
+                .status
+                .success()
+        })
+    };
     assert_eq!(are_stored(), [false; 2]);
     daemon.run(&["pin", "add", &key]).text();
     assert_eq!(are_stored(), [true; 2], "pinning has restored the chunks");
@@ -181,7 +200,10 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
         sentence.contains("the part at byte 0 needs 4 chunks, and 3 were found"),
         "{sentence}"
     );
-    assert!(!sentence.contains("this is the key of a file"), "{sentence}");
+    assert!(
+        !sentence.contains("this is the key of a file"),
+        "{sentence}"
+    );
     assert_eq!(fs::read(&output).unwrap(), b"what was there before");
 }
 
@@ -232,7 +254,10 @@ fn an_interrupted_download_leaves_one_partial_file_and_the_next_attempt_complete
     let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id()).unwrap());
     nix::sys::signal::kill(pid, Signal::SIGTERM).unwrap();
     let ended = outcome(child);
-    assert_eq!((ended.status.code(), ended.stderr.as_str()), (Some(143), ""));
+    assert_eq!(
+        (ended.status.code(), ended.stderr.as_str()),
+        (Some(143), "")
+    );
     let left: Vec<_> = fs::read_dir(dir.path())
         .unwrap()
         .map(|entry| entry.unwrap().path())

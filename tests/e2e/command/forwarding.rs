@@ -11,7 +11,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::command::process::{Daemon, feed, http, noise, outcome, run, run_with_input, text, until};
+use crate::command::process::{
+    Daemon, feed, http, noise, outcome, run, run_with_input, text, until,
+};
 
 /// A service that reads all data and sends it back in reverse order.
 fn reversing_service() -> u16 {
@@ -46,10 +48,18 @@ fn ask(at: &str, question: &[u8]) -> Vec<u8> {
 
 /// The daemons `home` and `laptop` of an open network, and the address of a service that only `laptop` may use.
 fn with_service(dir: &Path, target: &str) -> (Daemon, Daemon, String) {
-    let laptop = Daemon::start_in(&dir.join("laptop"), &["--network-kind=open", "--api=127.0.0.1:0"]);
-    let home = Daemon::start_in(&dir.join("home"), &["--network-kind=open", &laptop.bootstrap()]);
+    let laptop = Daemon::start_in(
+        &dir.join("laptop"),
+        &["--network-kind=open", "--api=127.0.0.1:0"],
+    );
+    let home = Daemon::start_in(
+        &dir.join("home"),
+        &["--network-kind=open", &laptop.bootstrap()],
+    );
     let added = home
-        .run(&["service", "add", "web", target, "--allow", &laptop.id, "--json"])
+        .run(&[
+            "service", "add", "web", target, "--allow", &laptop.id, "--json",
+        ])
         .json();
     (home, laptop, text(&added["address"]))
 }
@@ -65,7 +75,9 @@ fn a_service_serves_its_allowed_peer_and_refuses_others_with_the_reason() {
             scope.spawn(move || {
                 let question = noise(n as u64, 100_000 * n);
                 let answer: Vec<_> = question.iter().rev().copied().collect();
-                assert!(ask(at, &question) == answer && feed(&mut connect, &question).bytes() == answer);
+                assert!(
+                    ask(at, &question) == answer && feed(&mut connect, &question).bytes() == answer
+                );
             });
         }
     });
@@ -80,7 +92,12 @@ fn a_service_serves_its_allowed_peer_and_refuses_others_with_the_reason() {
     );
     home.wait_for_log("a peer that is not admitted was refused");
     // An announcement alone leads nowhere, and a service needs a list of peers.
-    assert!(laptop.run(&["forward", "web", "0"]).failure(2).contains("web@ID"));
+    assert!(
+        laptop
+            .run(&["forward", "web", "0"])
+            .failure(2)
+            .contains("web@ID")
+    );
     assert!(
         home.run(&["service", "add", "ssh", "22"])
             .failure(2)
@@ -105,7 +122,12 @@ fn a_service_serves_its_allowed_peer_and_refuses_others_with_the_reason() {
         b"reward"
     );
     home.run(&["service", "rm", "web"]).text();
-    assert!(laptop.run(&["connect", &web]).failure(1).contains("service add"));
+    assert!(
+        laptop
+            .run(&["connect", &web])
+            .failure(1)
+            .contains("service add")
+    );
     assert!(home.pins().is_empty());
 }
 
@@ -139,7 +161,10 @@ fn an_upgrade_reaches_a_unix_socket_and_a_token_reaches_only_this_machine() {
     stream.shutdown(Shutdown::Write).unwrap();
     assert_eq!(std::io::read_to_string(stream).unwrap(), "half");
     for (request, status) in [
-        ("PUT /v1/services/db?allow=anyone&target=192.0.2.1:5432", "403"),
+        (
+            "PUT /v1/services/db?allow=anyone&target=192.0.2.1:5432",
+            "403",
+        ),
         ("PUT /v1/services/db?allow=anyone&target=127.0.0.1:1", "200"),
         ("POST /v1/services/db/forward?listen=0.0.0.0:0", "403"),
         ("POST /v1/services/db/tunnel", "400"),
@@ -210,7 +235,9 @@ fn reset(stream: TcpStream) {
 }
 
 fn is_reset(mut stream: TcpStream) {
-    let error = stream.read_to_end(&mut Vec::new()).expect_err("a regular end");
+    let error = stream
+        .read_to_end(&mut Vec::new())
+        .expect_err("a regular end");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
 }
 
@@ -247,7 +274,12 @@ fn a_connection_that_is_reset_at_one_end_is_reset_at_the_other() {
         .stdin(Stdio::piped())
         .spawn()
         .unwrap();
-    connecting.stdin.as_ref().unwrap().write_all(b"half").unwrap();
+    connecting
+        .stdin
+        .as_ref()
+        .unwrap()
+        .write_all(b"half")
+        .unwrap();
     reset(service.accept().unwrap().0);
     assert!(outcome(connecting).failure(1).contains("ended early"));
 

@@ -74,7 +74,10 @@ impl Machine {
     /// Stops it with a signal, and returns its last line.
     pub(crate) fn stop(&mut self, signal: Signal) -> Value {
         let (code, last) = self.daemon.take().unwrap().stop(signal);
-        assert!(code == Some(0) || signal == Signal::SIGKILL, "{code:?}: {last}");
+        assert!(
+            code == Some(0) || signal == Signal::SIGKILL,
+            "{code:?}: {last}"
+        );
         last
     }
 }
@@ -231,7 +234,8 @@ impl Machines {
     pub(crate) fn finish_put(&mut self, (child, file): (Child, PathBuf)) -> Outcome {
         let outcome = outcome(child);
         if outcome.status.success() {
-            self.acknowledged.push((text(&outcome.last_json()["key"]), file));
+            self.acknowledged
+                .push((text(&outcome.last_json()["key"]), file));
         }
         outcome
     }

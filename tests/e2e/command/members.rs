@@ -54,7 +54,9 @@ fn nodes_keep_their_data_when_they_create_or_join_a_network_and_names_replace_id
     for (key, name) in keys.iter().zip(["server", "home"]) {
         assert_eq!(laptop.run(&["get", key]).text(), name);
         assert_eq!(
-            laptop.run(&["record", "get", &format!("motd@{name}")]).stdout,
+            laptop
+                .run(&["record", "get", &format!("motd@{name}")])
+                .stdout,
             name.as_bytes()
         );
         for command in [
@@ -64,11 +66,16 @@ fn nodes_keep_their_data_when_they_create_or_join_a_network_and_names_replace_id
             &["peers"],
         ] {
             let output = laptop.run(command).text();
-            assert!(output.lines().any(|line| line.starts_with(name)), "{output}");
+            assert!(
+                output.lines().any(|line| line.starts_with(name)),
+                "{output}"
+            );
         }
     }
     let seen = member(&laptop, "home");
-    until("a path is shown", || member(&laptop, "home")["path"].is_string());
+    until("a path is shown", || {
+        member(&laptop, "home")["path"].is_string()
+    });
     assert_eq!(seen["version"], env!("CARGO_PKG_VERSION"));
     assert!(
         seen["round_trip_ms"].is_f64() && seen["storage_free_bytes"].as_u64() > Some(0),
@@ -107,7 +114,10 @@ fn a_revocation_reaches_a_member_that_was_off_after_the_authority_has_left() {
 
     let mut off = Daemon::start_in(&root.join("off"), &[&home.bootstrap()]);
     off.wait_for_log("a member was revoked");
-    let authority = format!("--authority={}", root.join("server/authority.key").display());
+    let authority = format!(
+        "--authority={}",
+        root.join("server/authority.key").display()
+    );
     home.run(&["member", "revoke", "server", &authority]).text();
     wait_until_healthy(&off);
     assert_eq!(off.put(b"two are left", &[])["wanted"], 2);
@@ -176,13 +186,22 @@ fn mistakes_are_refused_and_change_nothing() {
         (&["member", "revoke", "server"], "itself"),
         (&["member", "revoke", "new"], "no member is named new"),
         (&["crawl"], "member ls"),
-        (&["run", "--data", &file("home"), "--mode=client"], "client mode"),
+        (
+            &["run", "--data", &file("home"), "--mode=client"],
+            "client mode",
+        ),
         (
             &["run", "--data", &file("new"), "--join", &authority],
             "not a join file",
         ),
         (
-            &["run", "--data", &file("home"), "--join", &file("other.join")],
+            &[
+                "run",
+                "--data",
+                &file("home"),
+                "--join",
+                &file("other.join"),
+            ],
             "belongs to the member home",
         ),
     ] {
@@ -205,10 +224,18 @@ fn joining_fails_with_a_file_that_is_in_use_or_revoked() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
     let server = Daemon::first_member(root, "server");
-    let (old, new, data) = (root.join("old.join"), root.join("new.join"), root.join("home"));
-    server.run(&["member", "add", "home", "--out", path(&old)]).text();
+    let (old, new, data) = (
+        root.join("old.join"),
+        root.join("new.join"),
+        root.join("home"),
+    );
+    server
+        .run(&["member", "add", "home", "--out", path(&old)])
+        .text();
     server.run(&["member", "revoke", "home"]).text();
-    server.run(&["member", "add", "home", "--out", path(&new)]).text();
+    server
+        .run(&["member", "add", "home", "--out", path(&new)])
+        .text();
     let home = Daemon::start_in(&data, &["--join", path(&new)]);
     assert!(home.run(&["status", "--wait"]).status.success());
 

@@ -68,8 +68,13 @@ fn a_node_without_a_network_serves_only_its_own_commands_until_it_gets_one() {
         (&shown["standalone"], &shown["network_kind"]),
         (&true.into(), &"own".into())
     );
-    assert!(shown.to_string().contains("to add a second machine"), "{shown}");
-    let key = text(&run_with_input(&[&["put", "--json", "-"], &data[..]].concat(), b"hello").json()["key"]);
+    assert!(
+        shown.to_string().contains("to add a second machine"),
+        "{shown}"
+    );
+    let key = text(
+        &run_with_input(&[&["put", "--json", "-"], &data[..]].concat(), b"hello").json()["key"],
+    );
     let crawl = run(&[&["crawl", "--json"], &data[..]].concat());
     assert_eq!(
         crawl.status.code(),

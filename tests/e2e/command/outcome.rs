@@ -53,7 +53,11 @@ impl Outcome {
     /// The object on the last line, whatever the exit status.
     #[track_caller]
     pub(crate) fn last_json(&self) -> Value {
-        let last = self.stdout.trim_ascii_end().rsplit(|byte| *byte == b'\n').next();
+        let last = self
+            .stdout
+            .trim_ascii_end()
+            .rsplit(|byte| *byte == b'\n')
+            .next();
         serde_json::from_slice(last.unwrap()).unwrap_or_else(|_| panic!("no object: {self:?}"))
     }
 
@@ -81,7 +85,10 @@ impl Outcome {
         let &[message] = errors.as_slice() else {
             panic!("not one error: {self:?}");
         };
-        let hints = self.stderr.lines().filter_map(|line| line.strip_prefix("hint: "));
+        let hints = self
+            .stderr
+            .lines()
+            .filter_map(|line| line.strip_prefix("hint: "));
         let hint = hints
             .map(str::to_owned)
             .reduce(|hints, hint| format!("{hints}; {hint}"));

@@ -8,7 +8,9 @@ use kad_core::UnixTime;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::command::process::{Daemon, expires, noise, outcome, path, run, run_with_input, text, until};
+use crate::command::process::{
+    Daemon, expires, noise, outcome, path, run, run_with_input, text, until,
+};
 
 /// Stores data through a temporary node, and returns its key alone and with its secret.
 fn put(holder: &Daemon, bytes: &[u8], more: &[&str]) -> (String, String) {
@@ -113,7 +115,9 @@ fn an_unfinished_download_of_a_pinned_file_continues_after_a_restart() {
     let start = || Daemon::start_in(dir.path(), &["--mode=client", &holder.bootstrap()]);
     let mut first = start();
     first.run(&["pin", "add", "--background", &key]).text();
-    until("the download fails", || first.pins()[0]["state"] == "failed");
+    until("the download fails", || {
+        first.pins()[0]["state"] == "failed"
+    });
     assert!(first.run(&["pin", "ls"]).text().contains("was not found"));
     let status = first.run(&["status", "--json"]);
     assert_eq!(
@@ -123,7 +127,9 @@ fn an_unfinished_download_of_a_pinned_file_continues_after_a_restart() {
     first.kill();
     assert_eq!(put(&holder, &bytes, &[]).0, key);
     let second = start();
-    until("the file is pinned", || second.pins()[0]["state"] == "pinned");
+    until("the file is pinned", || {
+        second.pins()[0]["state"] == "pinned"
+    });
 }
 
 #[test]
@@ -132,25 +138,36 @@ fn pinned_files_are_listed_with_their_copies_and_can_be_unpinned() {
     let holders = Daemon::network(2);
     let laptop = Daemon::start_in(dir.path(), &["--mode=client", &holders[0].bootstrap()]);
     let [large, beside] = [400_000, 10].map(|size| [noise(1, 262_144), noise(2, size)].concat());
-    let [removed, kept] = [(&large, "large"), (&beside, "be\x1bside")]
-        .map(|(bytes, label)| text(&laptop.put(bytes, &["--parity=none", "--label", label])["key"]));
+    let [removed, kept] = [(&large, "large"), (&beside, "be\x1bside")].map(|(bytes, label)| {
+        text(&laptop.put(bytes, &["--parity=none", "--label", label])["key"])
+    });
     // The secret is accepted, but not saved.
     let (_, reference) = put(&holders[0], b"secret", &["--encrypt"]);
     laptop.run(&["pin", "add", &reference]).text();
     let table = laptop.run(&["pin", "ls"]).text();
     assert!(
-        table.lines().count() == 4 && table.contains("be\\x1bside") && !table.contains(&reference[65..]),
+        table.lines().count() == 4
+            && table.contains("be\\x1bside")
+            && !table.contains(&reference[65..]),
         "{table}"
     );
     let table = laptop.run(&["pin", "ls", "large"]).text();
-    let row: Vec<_> = table.lines().skip(1).flat_map(str::split_whitespace).collect();
-    assert_eq!(row, [&removed, "file", "662.14", "kB", "pinned", "3", "large"]);
+    let row: Vec<_> = table
+        .lines()
+        .skip(1)
+        .flat_map(str::split_whitespace)
+        .collect();
+    assert_eq!(
+        row,
+        [&removed, "file", "662.14", "kB", "pinned", "3", "large"]
+    );
 
     let report = laptop
         .run(&["pin", "rm", "--json", "large", &removed, &reference])
         .json();
     assert!(
-        report["pins"] == 2 && (400_000..500_000).contains(&report["freed_bytes"].as_u64().unwrap()),
+        report["pins"] == 2
+            && (400_000..500_000).contains(&report["freed_bytes"].as_u64().unwrap()),
         "{report}"
     );
     assert_eq!(
@@ -176,7 +193,12 @@ fn put_says_whether_it_pins_and_an_ambiguous_label_removes_nothing() {
         daemon.run(&[&["put", path(&file)], more].concat()).text()
     };
     assert!(put("brief", &["--ttl=3h"]).contains("UTC (in 3 hours)"));
-    assert!(daemon.run(&["pin", "ls"]).text().contains("nothing is pinned"));
+    assert!(
+        daemon
+            .run(&["pin", "ls"])
+            .text()
+            .contains("nothing is pinned")
+    );
     for content in ["monday", "tuesday", "tuesday"] {
         let report = put(content, &[]);
         assert!(
@@ -236,9 +258,16 @@ fn a_slow_pin_delays_no_other_and_its_removal_ends_the_download() {
     let [(large, _), (small, _)] = [8_000_000, 10].map(|size| put(&holder, &noise(8, size), &[]));
     let laptop = Daemon::start_in(
         dir.path(),
-        &["--mode=client", "--max-download=200kB/s", &holder.bootstrap()],
+        &[
+            "--mode=client",
+            "--max-download=200kB/s",
+            &holder.bootstrap(),
+        ],
     );
-    let slow = laptop.command(&["pin", "add", "--json", &large]).spawn().unwrap();
+    let slow = laptop
+        .command(&["pin", "add", "--json", &large])
+        .spawn()
+        .unwrap();
     until("the download runs", || {
         laptop.pins().iter().any(|pin| pin["state"] == "pinning")
     });
@@ -291,9 +320,17 @@ fn kill_9_of_the_command_or_of_the_node_during_a_put_pins_nothing() {
 fn wrong_use_of_pin_is_explained_and_creates_nothing() {
     let (dir, key) = (tempfile::tempdir().unwrap(), "ab".repeat(32));
     let in_directory = |command: &[&str]| run(&[command, &["--data", path(dir.path())]].concat());
-    for command in [&["pin", "ls"][..], &["pin", "rm", &key], &["pin", "add", &key]] {
+    for command in [
+        &["pin", "ls"][..],
+        &["pin", "rm", &key],
+        &["pin", "add", &key],
+    ] {
         assert!(run(command).failure(2).contains("--data"));
-        assert!(in_directory(command).failure(1).contains("no node is running in"));
+        assert!(
+            in_directory(command)
+                .failure(1)
+                .contains("no node is running in")
+        );
     }
     for (arguments, reason) in [
         (&["not a key"][..], "64 hexadecimal digits"),

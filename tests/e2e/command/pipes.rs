@@ -17,7 +17,8 @@ use serde_json::Value;
 
 use crate::command::outcome::Outcome;
 use crate::command::process::{
-    Daemon, feed, finish, kad_node, kad_node_under_nohup, noise, outcome, path, run, run_with_input, text,
+    Daemon, feed, finish, kad_node, kad_node_under_nohup, noise, outcome, path, run,
+    run_with_input, text,
 };
 
 /// Limit on the run time of a listener. It is killed then, so that tests that wait for its output fail.
@@ -39,7 +40,13 @@ struct Listening {
 impl Listening {
     /// The arguments of the command that connects to it.
     fn connect_arguments<'a>(&'a self, daemon: &'a Daemon) -> [&'a str; 5] {
-        ["connect", &self.peer, "--json", "--bootstrap", &daemon.address]
+        [
+            "connect",
+            &self.peer,
+            "--json",
+            "--bootstrap",
+            &daemon.address,
+        ]
     }
 
     fn start(daemon: &Daemon, arguments: &[&str]) -> Self {
@@ -94,7 +101,10 @@ impl Listening {
         let mut line = String::new();
         loop {
             line.clear();
-            assert!(self.stderr.read_line(&mut line).unwrap() > 0, "it has ended");
+            assert!(
+                self.stderr.read_line(&mut line).unwrap() > 0,
+                "it has ended"
+            );
             if let Ok(value @ Value::Object(_)) = serde_json::from_str(&line) {
                 return value;
             }
@@ -107,7 +117,11 @@ impl Listening {
 
     fn reads(&mut self, length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length];
-        self.stdout.as_mut().unwrap().read_exact(&mut bytes).unwrap();
+        self.stdout
+            .as_mut()
+            .unwrap()
+            .read_exact(&mut bytes)
+            .unwrap();
         bytes
     }
 
@@ -135,7 +149,8 @@ impl Drop for Listening {
 
 /// The last object that `listen` or `connect` has printed to standard error.
 fn object(stderr: &str) -> Value {
-    serde_json::from_str(stderr.lines().last().unwrap_or_default()).unwrap_or_else(|_| panic!("{stderr}"))
+    serde_json::from_str(stderr.lines().last().unwrap_or_default())
+        .unwrap_or_else(|_| panic!("{stderr}"))
 }
 
 #[test]
@@ -264,7 +279,10 @@ fn a_full_output_fails_both_ends_of_a_pipe_with_the_reason() {
         let full = File::options().write(true).open("/dev/full").unwrap();
         let listening = Listening::between(&daemon, &[], Stdio::null(), full.into());
         let (there, here) = (sends(&listening), listening.fails());
-        assert!(there.starts_with("the peer cannot write its output"), "{there}");
+        assert!(
+            there.starts_with("the peer cannot write its output"),
+            "{there}"
+        );
         assert!(
             there.contains("No space left") && here.contains("No space left"),
             "{here}"
@@ -295,8 +313,16 @@ fn an_interrupted_pipe_fails_at_both_ends() {
         let mut input = child.stdin.take().unwrap();
         input.write_all(&noise(1, 100_000)).unwrap();
         listening.reads(100_000);
-        let cut = if is_sender_cut { &child } else { &listening.child };
-        kill(Pid::from_raw(i32::try_from(cut.id()).unwrap()), Signal::SIGTERM).unwrap();
+        let cut = if is_sender_cut {
+            &child
+        } else {
+            &listening.child
+        };
+        kill(
+            Pid::from_raw(i32::try_from(cut.id()).unwrap()),
+            Signal::SIGTERM,
+        )
+        .unwrap();
         let connected = outcome(child);
         drop(input);
         let codes = (connected.status.code(), listening.ends());
@@ -341,7 +367,10 @@ fn pipes_go_through_running_nodes_also_within_one_node() {
     let mut listening = Listening::of(&mut home.command(&["listen", "--json", "--keep"]));
     assert_eq!(listening.id, home.id);
     for caller in [&laptop, &home] {
-        let connected = feed(&mut caller.command(&["connect", &listening.peer]), b"drawer");
+        let connected = feed(
+            &mut caller.command(&["connect", &listening.peer]),
+            b"drawer",
+        );
         assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
         assert_eq!(listening.reads(6), b"drawer");
         assert_eq!(listening.next_json()["peer"], caller.id.as_str());
@@ -350,7 +379,11 @@ fn pipes_go_through_running_nodes_also_within_one_node() {
 
 /// Runs a command to its end, with input that it may leave unread.
 fn piped(arguments: &[&str], input: Vec<u8>) -> Outcome {
-    let mut child = kad_node().args(arguments).stdin(Stdio::piped()).spawn().unwrap();
+    let mut child = kad_node()
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     thread::spawn(move || {
         // This fails if the command ends first.
@@ -375,7 +408,9 @@ async fn a_peer_that_opens_no_stream_does_not_block_a_listener() {
     // A node publishes its addresses some time after it has printed its id.
     let silent = loop {
         match stranger.connect(id, protocol.clone()).await {
-            Err(ConnectError::NotFound { .. }) => tokio::time::sleep(Duration::from_millis(100)).await,
+            Err(ConnectError::NotFound { .. }) => {
+                tokio::time::sleep(Duration::from_millis(100)).await
+            }
             connected => break connected.unwrap(),
         }
     };
@@ -413,7 +448,10 @@ fn failed_connections_are_explained_with_a_remedy() {
         not_listening.stderr
     );
     for (arguments, why) in [
-        (vec!["run", "--config", path(&config)], "kad-node service add"),
+        (
+            vec!["run", "--config", path(&config)],
+            "kad-node service add",
+        ),
         (vec!["service", "add", "22", "ssh"], "begins with a letter"),
         (vec!["service", "add", "ssh", "0"], "1 to 65535"),
         (vec!["service", "add", "ssh", "::1:22"], "in brackets"),
@@ -428,7 +466,11 @@ fn failed_connections_are_explained_with_a_remedy() {
     let spec = taken.local_addr().unwrap().port().to_string();
     let busy = run(&["forward", &format!("web@{}", daemon.id), &spec, &at]);
     assert_eq!(busy.status.code(), Some(2));
-    assert!(busy.stderr.contains("another local port"), "{}", busy.stderr);
+    assert!(
+        busy.stderr.contains("another local port"),
+        "{}",
+        busy.stderr
+    );
 }
 
 #[test]

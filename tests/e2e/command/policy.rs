@@ -8,7 +8,11 @@ use crate::command::process::{Daemon, feed, path, run, run_with_input};
 
 /// Stores a value through a daemon, and returns its key.
 fn put(daemon: &Daemon, value: &[u8]) -> String {
-    let put = run_with_input(&["put", "--bootstrap", &daemon.address, "--json", "-"], value).json();
+    let put = run_with_input(
+        &["put", "--bootstrap", &daemon.address, "--json", "-"],
+        value,
+    )
+    .json();
     put["key"].as_str().unwrap().to_owned()
 }
 
@@ -77,11 +81,18 @@ fn denied_records_are_removed_refused_and_not_served() {
     daemon.wait_for_log("the previous list stays in effect");
     assert!(is_served(&daemon, &unwanted));
 
-    fs::write(&list, format!("{unwanted} # by order\npublisher {publisher}\n")).unwrap();
+    fs::write(
+        &list,
+        format!("{unwanted} # by order\npublisher {publisher}\n"),
+    )
+    .unwrap();
     daemon.signal(Signal::SIGHUP);
     daemon.wait_for_log("the deny list was reloaded entries=2 removed=2");
     assert!(!is_served(&daemon, &unwanted) && !read(&bootstrap) && is_served(&daemon, &wanted));
-    let refused = run_with_input(&["put", "--bootstrap", &bootstrap, "--json", "-"], b"unwanted");
+    let refused = run_with_input(
+        &["put", "--bootstrap", &bootstrap, "--json", "-"],
+        b"unwanted",
+    );
     assert!(
         refused
             .failure(1)
@@ -125,7 +136,10 @@ fn a_daemon_without_storage_routes_to_those_that_store() {
     assert!(is_served(&idle, key), "lookups through it find the value");
     let last = idle.stop(Signal::SIGTERM).1;
     assert_eq!(last["records"], 0);
-    assert!(last["refused"]["stores_nothing"].as_u64() > Some(0), "{last}");
+    assert!(
+        last["refused"]["stores_nothing"].as_u64() > Some(0),
+        "{last}"
+    );
 }
 
 #[test]

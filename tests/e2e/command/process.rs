@@ -86,7 +86,8 @@ pub(crate) fn finish(command: &mut Command) -> Outcome {
 pub(crate) fn outcome(mut child: Child) -> Outcome {
     let stdout = read_all(child.stdout.take().unwrap());
     let stderr = read_all(child.stderr.take().unwrap());
-    let (Ok(stdout), Ok(stderr)) = (stdout.recv_timeout(DEADLINE), stderr.recv_timeout(DEADLINE)) else {
+    let (Ok(stdout), Ok(stderr)) = (stdout.recv_timeout(DEADLINE), stderr.recv_timeout(DEADLINE))
+    else {
         child.kill().unwrap();
         panic!("the command did not end in {DEADLINE:?}");
     };
@@ -368,7 +369,9 @@ impl Daemon {
             match self.stdout.recv_timeout(DEADLINE) {
                 Ok(line) => last = Some(line),
                 Err(RecvTimeoutError::Disconnected) => break,
-                Err(RecvTimeoutError::Timeout) => panic!("it does not stop:\n{}", self.log.join("\n")),
+                Err(RecvTimeoutError::Timeout) => {
+                    panic!("it does not stop:\n{}", self.log.join("\n"))
+                }
             }
         }
         let status = self.child.wait().unwrap();

@@ -16,7 +16,10 @@ fn refused(arguments: &[&str], expected_text: &[&str]) {
     assert!(!outcome.stdout.is_empty(), "no JSON: {outcome:?}");
     let sentence = outcome.failure(2);
     for part in expected_text {
-        assert!(sentence.contains(part), "{part:?} is missing in {sentence:?}");
+        assert!(
+            sentence.contains(part),
+            "{part:?} is missing in {sentence:?}"
+        );
     }
 }
 
@@ -29,17 +32,34 @@ fn files_that_cannot_be_read_or_written() {
         &[path(&none), "cannot be read"],
     );
     refused(
-        &["get", KEY, "-o", path(dir.path()), "--bootstrap", "127.0.0.1:9"],
+        &[
+            "get",
+            KEY,
+            "-o",
+            path(dir.path()),
+            "--bootstrap",
+            "127.0.0.1:9",
+        ],
         &["is a directory", "-o"],
     );
     let beyond = dir.path().join("none/out");
     refused(
-        &["get", KEY, "-o", path(&beyond), "--bootstrap", "127.0.0.1:9"],
+        &[
+            "get",
+            KEY,
+            "-o",
+            path(&beyond),
+            "--bootstrap",
+            "127.0.0.1:9",
+        ],
         &["cannot be written"],
     );
     refused(&["get", KEY, "--bootstrap", "127.0.0.1:9"], &["-o FILE"]);
     refused(&["key", "show", path(&none)], &[path(&none), "key new"]);
-    refused(&["key", "new", "--out", path(&beyond)], &["cannot be written"]);
+    refused(
+        &["key", "new", "--out", path(&beyond)],
+        &["cannot be written"],
+    );
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
@@ -52,9 +72,18 @@ fn invalid_arguments() {
         &["a secret has 64", "64 hexadecimal digits"],
     );
     refused(&["put", "-", "--parity", "10"], &["DATA+PARITY", "10+6"]);
-    refused(&["put", "-", "--parity", "10+129"], &["1 to 128 parity chunks"]);
-    refused(&["service", "add", "dns", "53/udp"], &["UDP is not supported"]);
-    refused(&["run", "--api", "127.0.0.1:0"], &["needs a data directory"]);
+    refused(
+        &["put", "-", "--parity", "10+129"],
+        &["1 to 128 parity chunks"],
+    );
+    refused(
+        &["service", "add", "dns", "53/udp"],
+        &["UDP is not supported"],
+    );
+    refused(
+        &["run", "--api", "127.0.0.1:0"],
+        &["needs a data directory"],
+    );
     refused(&["put", "a", "b"], &["unexpected argument"]);
     refused(&["lookup", "no"], &["64 hexadecimal digits"]);
     refused(&["record", "get", "a@no"], &["64 hexadecimal digits"]);
@@ -86,7 +115,10 @@ fn invalid_arguments() {
     refused(&["record", "put", "a"], &["must be signed", "key new"]);
     refused(&["record", "rm", "a"], &["must be signed"]);
     refused(&["provide", KEY], &["must be signed"]);
-    refused(&["run", "--listen", "localhost"], &["an address and a port"]);
+    refused(
+        &["run", "--listen", "localhost"],
+        &["an address and a port"],
+    );
     refused(&["dance"], &["dance"]);
 }
 
@@ -148,7 +180,15 @@ fn values_and_lifetimes_above_the_limits_of_the_network() {
     let long = run_with_input(&["put", "-", "--ttl", "8d", &at, "--json"], b"x").failure(2);
     assert!(long.contains("--ttl"), "{long}");
     let large = vec![0; 65_537];
-    let own = ["record", "put", "--sign-with", path(&key), "a", &at, "--json"];
+    let own = [
+        "record",
+        "put",
+        "--sign-with",
+        path(&key),
+        "a",
+        &at,
+        "--json",
+    ];
     let sentence = run_with_input(&own, &large).failure(2);
     assert!(sentence.contains("65536"), "{sentence}");
 }
@@ -206,7 +246,10 @@ fn a_data_directory_in_use() {
 fn an_unknown_mode() {
     let refused = run(&["run", "--mode", "king"]);
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
-    assert!(refused.stderr.contains("auto, server, client"), "{refused:?}");
+    assert!(
+        refused.stderr.contains("auto, server, client"),
+        "{refused:?}"
+    );
 }
 
 #[test]
@@ -217,7 +260,10 @@ fn a_config_file_with_mistakes() {
         ("relay = true\nport = 4000\n", ["line 2", "listen"]),
         ("[intervals]\nrefresh = \"soon\"\n", ["line 2", "24h"]),
         ("[parameters]\nk = 0\n", ["parameters.k", "1 to 32"]),
-        ("mode = \"king\"\n", ["line 1", "`auto`, `server`, `client`"]),
+        (
+            "mode = \"king\"\n",
+            ["line 1", "`auto`, `server`, `client`"],
+        ),
         ("listen = [\n", ["line", "node.toml"]),
     ] {
         fs::write(&config, text).unwrap();

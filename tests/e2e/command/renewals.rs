@@ -4,7 +4,9 @@ use kad_core::UnixTime;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::command::process::{DEADLINE, Daemon, expires, feed, path, read_lines, run, text, until};
+use crate::command::process::{
+    DEADLINE, Daemon, expires, feed, path, read_lines, run, text, until,
+};
 
 #[test]
 fn a_running_node_renews_only_its_own_records_and_announcements() {
@@ -17,7 +19,11 @@ fn a_running_node_renews_only_its_own_records_and_announcements() {
         daemon.run(&["record", "put", "--json", "default"]).json()["renewed"],
         true
     );
-    let write = |command: &[&str]| daemon.run(&[command, &["--json", "--ttl=10s"]].concat()).json();
+    let write = |command: &[&str]| {
+        daemon
+            .run(&[command, &["--json", "--ttl=10s"]].concat())
+            .json()
+    };
     let records = [
         &["kept", "--renew"][..],
         &["brief"],
@@ -25,7 +31,10 @@ fn a_running_node_renews_only_its_own_records_and_announcements() {
     ]
     .map(|arguments| write(&[&["record", "put"], arguments].concat()));
     let announced = write(&["provide", "my service/1", "--renew"]);
-    assert_eq!(announced["key"], kad_node::topic_key("my service/1").to_string());
+    assert_eq!(
+        announced["key"],
+        kad_node::topic_key("my service/1").to_string()
+    );
     until("the first lifetime has ended", || {
         UnixTime::system() > expires(&announced)
     });
@@ -40,7 +49,8 @@ fn a_running_node_renews_only_its_own_records_and_announcements() {
             "{record}"
         );
     }
-    let found = &run(&["providers", "--json", "my service/1", &peer.bootstrap()]).json()["providers"][0];
+    let found =
+        &run(&["providers", "--json", "my service/1", &peer.bootstrap()]).json()["providers"][0];
     assert_eq!(
         (&found["id"], &found["addresses"]),
         (&json!(daemon.id), &json!([daemon.address]))
@@ -59,13 +69,22 @@ fn a_running_node_renews_only_its_own_records_and_announcements() {
 fn watches_continue_after_a_restart_of_the_node() {
     let dir = tempfile::tempdir().unwrap();
     let write = |daemon: &Daemon, value: &str| {
-        feed(&mut daemon.command(&["record", "put", "news"]), value.as_bytes()).text();
+        feed(
+            &mut daemon.command(&["record", "put", "news"]),
+            value.as_bytes(),
+        )
+        .text();
         daemon.run(&["provide", "news", "--payload", value]).text();
     };
     let daemon = Daemon::with_data(dir.path(), None);
     write(&daemon, "one");
-    let mut watches = [["record", "watch"], ["providers", "--watch"]]
-        .map(|command| daemon.command(&command).args(["news", "--json"]).spawn().unwrap());
+    let mut watches = [["record", "watch"], ["providers", "--watch"]].map(|command| {
+        daemon
+            .command(&command)
+            .args(["news", "--json"])
+            .spawn()
+            .unwrap()
+    });
     let [records, providers] = watches.each_mut().map(|watch| {
         let lines = read_lines(watch.stdout.take().unwrap());
         move || -> Value { serde_json::from_str(&lines.recv_timeout(DEADLINE).unwrap()).unwrap() }

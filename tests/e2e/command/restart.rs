@@ -88,7 +88,14 @@ fn a_daemon_retries_until_its_bootstrap_node_runs() {
 fn the_log_can_be_json_and_never_goes_to_standard_output() {
     let dir = tempfile::tempdir().unwrap();
     let mut child = kad_node()
-        .args(["run", "--listen", "127.0.0.1:0", "--log-format", "json", "--data"])
+        .args([
+            "run",
+            "--listen",
+            "127.0.0.1:0",
+            "--log-format",
+            "json",
+            "--data",
+        ])
         .arg(dir.path())
         .spawn()
         .unwrap();
@@ -105,7 +112,8 @@ fn the_log_can_be_json_and_never_goes_to_standard_output() {
         "{lines:?}"
     );
     assert!(
-        lines[2] == lines[1].replace("address", "listens") && lines[3].starts_with("network  nautilus ("),
+        lines[2] == lines[1].replace("address", "listens")
+            && lines[3].starts_with("network  nautilus ("),
         "{lines:?}"
     );
     let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id()).unwrap());

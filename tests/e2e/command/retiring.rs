@@ -17,7 +17,9 @@ fn no_file_is_lost_when_three_nodes_are_replaced_one_by_one() {
     }
     for index in 0..3 {
         machines.wipe(index);
-        let status = machines.all[index].run(&["status", "--wait", "--json"]).json();
+        let status = machines.all[index]
+            .run(&["status", "--wait", "--json"])
+            .json();
         assert_eq!(status["health"], "healthy");
     }
     machines.all[0].stop(Signal::SIGTERM);
@@ -46,7 +48,17 @@ fn a_wiped_first_node_without_bootstrap_nodes_is_healthy_only_when_it_has_its_da
 fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
     let mut machines = Machines::start(&[LARGE; 2]);
     let file = machines.file(600_000);
-    let put = |ttl| ["put", "--json", "--min-copies", "1", "--ttl", ttl, path(&file)];
+    let put = |ttl| {
+        [
+            "put",
+            "--json",
+            "--min-copies",
+            "1",
+            "--ttl",
+            ttl,
+            path(&file),
+        ]
+    };
     machines.all[0].run(&put("3h")).json();
     machines.all[1].stop(Signal::SIGTERM);
     let renewed = machines.all[0].run(&put("7d")).json_with_warning();
@@ -112,7 +124,9 @@ fn a_single_node_with_data_is_degraded_and_cannot_leave_until_a_second_one_has_j
 fn leaving_fails_without_space_and_two_nodes_can_leave_at_once() {
     let mut machines = Machines::start(&[LARGE, LARGE, Some(1_000_000)]);
     machines.put(0, 3_000_000).json_with_warning();
-    let left = machines.all[1].run(&["leave", "--json"]).json_with_warning();
+    let left = machines.all[1]
+        .run(&["leave", "--json"])
+        .json_with_warning();
     assert!(text(&left["warning"]).contains("nodes are full"), "{left}");
     let error = machines.all[0].run(&["leave", "--json"]).failure(1);
     assert!(
@@ -142,9 +156,12 @@ fn a_node_that_leaves_says_that_its_pins_are_no_longer_renewed() {
     let key = text(&machines.put(0, 1000).json()["key"]);
     machines.all[0].run(&["pin", "add", "--json", &key]).json();
     machines.wait_until_healthy();
-    let left = machines.all[0].run(&["leave", "--json"]).json_with_warning();
+    let left = machines.all[0]
+        .run(&["leave", "--json"])
+        .json_with_warning();
     assert!(
-        text(&left["warning"]).contains("no longer renews its pins") && left["pins"][0]["key"] == key,
+        text(&left["warning"]).contains("no longer renews its pins")
+            && left["pins"][0]["key"] == key,
         "{left}"
     );
 
@@ -155,13 +172,20 @@ fn a_node_that_leaves_says_that_its_pins_are_no_longer_renewed() {
         .run(&["pin", "add", "--json", "--background", &"ab".repeat(32)])
         .json();
     let problems = machines.all[1].status()["problems"].to_string();
-    assert!(problems.contains("1 pinned file is incomplete"), "{problems}");
+    assert!(
+        problems.contains("1 pinned file is incomplete"),
+        "{problems}"
+    );
 }
 
 #[test]
 fn machines_that_are_down_count_until_they_are_forgotten() {
     let mut machines = Machines::start(&[LARGE; 4]);
-    let ids: Vec<String> = machines.all.iter().map(|machine| machine.id.clone()).collect();
+    let ids: Vec<String> = machines
+        .all
+        .iter()
+        .map(|machine| machine.id.clone())
+        .collect();
     let error = machines.all[0].run(&["forget", &ids[3]]).failure(1);
     assert!(
         error.contains("still answers") && error.contains("kad-node leave"),
@@ -172,7 +196,8 @@ fn machines_that_are_down_count_until_they_are_forgotten() {
 
     let error = machines.put(0, 1000).failure(1);
     assert!(
-        error.contains("2 of 4 copies (2 nodes are unreachable)") && error.contains("kad-node forget ID"),
+        error.contains("2 of 4 copies (2 nodes are unreachable)")
+            && error.contains("kad-node forget ID"),
         "{error}"
     );
     let status = machines.all[0].status();

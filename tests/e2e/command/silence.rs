@@ -53,7 +53,11 @@ impl Proxy {
                 socket.send_to(&datagram[..size], to).await.unwrap();
             }
         });
-        Self { address, sent, marks }
+        Self {
+            address,
+            sent,
+            marks,
+        }
     }
 
     /// The number of datagrams so far. A marker datagram shows that all earlier ones were counted.
@@ -66,7 +70,9 @@ impl Proxy {
 }
 
 async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(DEADLINE, future).await.expect("it hangs")
+    tokio::time::timeout(DEADLINE, future)
+        .await
+        .expect("it hangs")
 }
 
 async fn node(listen: SocketAddr) -> Node {
@@ -80,7 +86,9 @@ async fn datagrams_after(silenced: bool, end: End) -> u64 {
     let mut proxy = Proxy::between(port, other.local().address.sockets()[0]).await;
     let entry_point = Contact::new(other.id(), proxy.address.into());
     let there = Contact::new(killed.id(), proxy.address.into());
-    soon(killed.bootstrap(&[proxy.address.into()])).await.unwrap();
+    soon(killed.bootstrap(&[proxy.address.into()]))
+        .await
+        .unwrap();
     soon(killed.put("something", PutOptions::default()))
         .await
         .unwrap();

@@ -37,14 +37,20 @@ fn nightly_backups_that_do_not_fit_fail_before_they_upload_and_destroy_no_earlie
         );
     }
     let status = machines.all[2].status();
-    assert!(text(&status["warnings"][0]).contains("--max-storage"), "{status}");
+    assert!(
+        text(&status["warnings"][0]).contains("--max-storage"),
+        "{status}"
+    );
     assert_eq!(status["storage_limit_bytes"], 24_000_000);
 
     let (key, first) = &machines.acknowledged[0];
     let again = machines.all[0]
         .run(&["put", "--json", "--ttl=7d", path(first)])
         .json();
-    assert_eq!((&text(&again["key"]), again["copies"].as_u64()), (key, Some(3)));
+    assert_eq!(
+        (&text(&again["key"]), again["copies"].as_u64()),
+        (key, Some(3))
+    );
     machines.assert_readable(2);
 }
 
@@ -89,7 +95,11 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
 
     let stored = machines.put(0, 1_000_000).json_with_warning();
     assert_eq!(
-        [&stored["copies"], &stored["wanted"], &stored["missing"]["full"]],
+        [
+            &stored["copies"],
+            &stored["wanted"],
+            &stored["missing"]["full"]
+        ],
         [2, 3, 1]
     );
     assert!(

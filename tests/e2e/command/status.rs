@@ -25,13 +25,20 @@ fn a_running_node_reports_its_health_and_its_peers() {
     let alone = status(&["--json"]);
     assert_eq!(alone.status.code(), Some(1));
     let alone = alone.last_json();
-    assert!(text(&alone["problems"][0]).contains("--bootstrap"), "{alone}");
+    assert!(
+        text(&alone["problems"][0]).contains("--bootstrap"),
+        "{alone}"
+    );
 
     let second = Daemon::start(&["--bootstrap", first.address.as_str()]);
     first.wait_for_contact(&second.id);
     let healthy = status(&["--json"]).json();
     assert_eq!(
-        (&healthy["health"], &healthy["problems"], &healthy["contacts"]),
+        (
+            &healthy["health"],
+            &healthy["problems"],
+            &healthy["contacts"]
+        ),
         (&json!("healthy"), &json!([]), &json!(1))
     );
     assert_eq!(
@@ -56,7 +63,10 @@ fn a_running_node_reports_its_health_and_its_peers() {
 
 #[test]
 fn a_node_that_cannot_join_is_unhealthy_but_alive() {
-    let (dir, other) = (tempfile::tempdir().unwrap(), Daemon::start(&["--network=other"]));
+    let (dir, other) = (
+        tempfile::tempdir().unwrap(),
+        Daemon::start(&["--network=other"]),
+    );
     let _lost = Daemon::with_data(dir.path(), Some(&other));
     let status = run(&["status", "--wait", "--alive", "--data", path(dir.path())]);
     assert_eq!(status.status.code(), Some(2));
@@ -81,17 +91,29 @@ fn commands_use_a_running_node_in_either_mode() {
     // The server comes last: once it is killed, it counts as an unreachable holder.
     for mode in ["client", "server"] {
         let data = dir.path().join(mode);
-        let mut node = Daemon::start(&["--network", "mine", "--mode", mode, "--data", path(&data), &at]);
+        let mut node = Daemon::start(&[
+            "--network",
+            "mine",
+            "--mode",
+            mode,
+            "--data",
+            path(&data),
+            &at,
+        ]);
         node.wait_for_log("joined the network");
-        let put = run_with_input(&["put", "--json", "--data", path(&data), "-"], mode.as_bytes());
+        let put = run_with_input(
+            &["put", "--json", "--data", path(&data), "-"],
+            mode.as_bytes(),
+        );
         let key = text(&put.json()["key"]);
         let got = finish(kad_node().env("KAD_DATA", &data).args(["get", &key]));
         assert_eq!(got.stdout, mode.as_bytes());
-        let elsewhere = finish(
-            kad_node()
-                .env("KAD_DATA", &data)
-                .args(["get", &key, "--network", "other"]),
-        );
+        let elsewhere =
+            finish(
+                kad_node()
+                    .env("KAD_DATA", &data)
+                    .args(["get", &key, "--network", "other"]),
+            );
         assert!(elsewhere.failure(2).contains("belongs to the network mine"));
     }
     let alone = dir.path().join("alone");
@@ -130,7 +152,11 @@ fn a_running_node_sends_the_requests_of_commands_and_stays_a_server() {
     let sent = through_node(&["status", "--json"], b"").json()["bytes_sent"].as_u64();
     assert!(sent > Some(file.len() as u64), "{sent:?}");
     assert_eq!(ask_peer("peers")["peers"][0]["id"], node.id.as_str());
-    assert_eq!(peer.logged(&format!("contact removed id={}", node.id)).len(), 0);
+    assert_eq!(
+        peer.logged(&format!("contact removed id={}", node.id))
+            .len(),
+        0
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -207,11 +233,15 @@ fn a_command_opens_no_port_and_fails_when_its_running_node_is_killed() {
 
 /// Counts the UDP sockets of a process, by the inodes in proc_net(5).
 fn udp_sockets(pid: u32) -> usize {
-    let listed =
-        ["udp", "udp6"].map(|name| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default());
+    let listed = ["udp", "udp6"]
+        .map(|name| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default());
     let listed = listed.concat();
-    let inodes = listed.lines().filter_map(|line| line.split_whitespace().nth(9));
-    let sockets: Vec<PathBuf> = inodes.map(|inode| format!("socket:[{inode}]").into()).collect();
+    let inodes = listed
+        .lines()
+        .filter_map(|line| line.split_whitespace().nth(9));
+    let sockets: Vec<PathBuf> = inodes
+        .map(|inode| format!("socket:[{inode}]").into())
+        .collect();
     let files = fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
     let targets = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
     targets.filter(|target| sockets.contains(target)).count()
@@ -256,7 +286,8 @@ fn prometheus_finds_every_metric_of_the_alerts_and_of_the_dashboard() {
         "{answer}"
     );
     for file in ["prometheus-alerts.yml", "grafana-dashboard.json"] {
-        let used = fs::read_to_string(format!("{}/../docs/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        let used =
+            fs::read_to_string(format!("{}/../docs/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
         // Estimates need more nodes than this test has.
         let missing: Vec<_> = metrics(&used)
             .difference(&metrics(&answer))

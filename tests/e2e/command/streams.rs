@@ -13,7 +13,11 @@ use nix::unistd::Pid;
 use crate::command::process::{Daemon, finish, kad_node, noise, outcome, path, run, text, until};
 
 fn full() -> Stdio {
-    File::options().write(true).open("/dev/full").unwrap().into()
+    File::options()
+        .write(true)
+        .open("/dev/full")
+        .unwrap()
+        .into()
 }
 
 fn closed() -> Stdio {
@@ -25,7 +29,10 @@ fn closed() -> Stdio {
 /// The exit status and standard error of a command with this standard output.
 fn print_to(stdout: Stdio, command: &mut Command) -> (Option<i32>, String) {
     let output = command.stdout(stdout).output().unwrap();
-    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    (
+        output.status.code(),
+        String::from_utf8(output.stderr).unwrap(),
+    )
 }
 
 #[test]
@@ -41,7 +48,10 @@ fn a_result_that_cannot_be_written_is_a_failure_and_a_lost_secret_leaves_no_pin(
         assert!(daemon.pins().is_empty());
     }
     daemon.put(b"content", &["--name=docs"]);
-    let (status, _) = print_to(Stdio::null(), &mut daemon.command(&["put", "--encrypt", "-"]));
+    let (status, _) = print_to(
+        Stdio::null(),
+        &mut daemon.command(&["put", "--encrypt", "-"]),
+    );
     assert_eq!((status, daemon.pins().len()), (Some(2), 1));
     for command in [
         "put -",
@@ -74,7 +84,11 @@ fn blocked_standard_output_stops_neither_a_daemon_nor_its_sigterm() {
         .spawn()
         .unwrap();
     until("it stores", || run(&["put", "-", &data]).status.success());
-    kill(Pid::from_raw(daemon.id().try_into().unwrap()), Signal::SIGTERM).unwrap();
+    kill(
+        Pid::from_raw(daemon.id().try_into().unwrap()),
+        Signal::SIGTERM,
+    )
+    .unwrap();
     until("it stops", || daemon.try_wait().unwrap().is_some());
     assert!(daemon.wait().unwrap().success());
 }
@@ -110,7 +124,9 @@ fn growing_files_and_files_without_a_size_are_stored_completely() {
     let (daemon, content) = (Daemon::with_data(&data, None), "x".repeat(100_000));
     let put = |file: &str| daemon.command(&["put", "--json", file]);
     let get = |stored: serde_json::Value| daemon.run(&["get", &text(&stored["key"])]).text();
-    assert!(get(finish(put("/proc/self/environ").env("FILLING", &content)).json()).contains(&content));
+    assert!(
+        get(finish(put("/proc/self/environ").env("FILLING", &content)).json()).contains(&content)
+    );
 
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
     thread::scope(|scope| {

@@ -21,13 +21,19 @@ fn a_small_test_network_reads_its_file_back() {
     let mut command = kad_node();
     command.args(["testnet", "--nodes", "8", "--json", "--file"]);
     let report = finish(command.arg(file.path()).env("TMPDIR", temporary.path())).json();
-    assert_eq!((&report["nodes"], &report["killed"]), (&json!(8), &json!(2)));
+    assert_eq!(
+        (&report["nodes"], &report["killed"]),
+        (&json!(8), &json!(2))
+    );
     assert_eq!(
         (&report["bytes"], &report["chunks"]),
         (&json!(1_200_000), &json!(5))
     );
     // Five nodes hold each chunk, and perhaps the node that uploaded it.
-    assert!((5..=6).contains(&report["copies"].as_u64().unwrap()), "{report}");
+    assert!(
+        (5..=6).contains(&report["copies"].as_u64().unwrap()),
+        "{report}"
+    );
     assert_eq!(count_entries(temporary.path()), 0);
 }
 
@@ -43,7 +49,11 @@ fn a_test_network_with_keep_serves_other_commands() {
         .map(Result::unwrap);
     let get = usage.find(|line| line.contains("kad-node get")).unwrap();
     let (_, arguments) = get.rsplit_once("kad-node ").unwrap();
-    let arguments: Vec<&str> = arguments.strip_suffix(" -o copy").unwrap().split(' ').collect();
+    let arguments: Vec<&str> = arguments
+        .strip_suffix(" -o copy")
+        .unwrap()
+        .split(' ')
+        .collect();
     let found = run(&arguments);
     assert_eq!(found.status.code(), Some(0), "{}", found.stderr);
     assert_eq!(found.stdout.len(), 5_000_000);
@@ -65,7 +75,12 @@ fn an_interrupted_test_network_removes_its_stores() {
     });
     interrupt(&child);
     let interrupted = outcome(child);
-    assert_eq!(interrupted.status.code(), Some(130), "{}", interrupted.stderr);
+    assert_eq!(
+        interrupted.status.code(),
+        Some(130),
+        "{}",
+        interrupted.stderr
+    );
     assert_eq!(count_entries(temporary.path()), 0);
 }
 
@@ -84,7 +99,11 @@ fn invalid_arguments_are_refused() {
 }
 
 fn interrupt(child: &Child) {
-    kill(Pid::from_raw(child.id().try_into().unwrap()), Signal::SIGINT).unwrap();
+    kill(
+        Pid::from_raw(child.id().try_into().unwrap()),
+        Signal::SIGINT,
+    )
+    .unwrap();
 }
 
 fn count_entries(directory: &Path) -> usize {

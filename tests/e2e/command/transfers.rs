@@ -23,7 +23,10 @@ fn a_file_is_received_once_and_not_at_all_by_a_machine_that_holds_it() {
     let stored = machines.put(0, SIZE).json();
     let sent = figure(path(&machines.all[0].data), "bytes_sent") - before;
     let records = stored["stored_bytes"].as_u64().unwrap() as usize / 3;
-    assert!(sent < records * 16 / 10, "{sent} bytes were sent for {records}");
+    assert!(
+        sent < records * 16 / 10,
+        "{sent} bytes were sent for {records}"
+    );
 
     let directory = machines.directory().join("laptop");
     let bootstrap = format!("--bootstrap={}", machines.all[0].address);
@@ -45,7 +48,11 @@ fn a_file_is_received_once_and_not_at_all_by_a_machine_that_holds_it() {
 /// The duration of a put and a get of 1 MB with these arguments.
 fn put_and_get(through: &[&str], seed: u64) -> (Duration, Duration) {
     let (content, began) = (noise(seed, 1_000_000), Instant::now());
-    let put = [&["put", "--json", "--parity=none", "--ttl=1h", "-"], through].concat();
+    let put = [
+        &["put", "--json", "--parity=none", "--ttl=1h", "-"],
+        through,
+    ]
+    .concat();
     let key = text(&run_with_input(&put, &content).json()["key"]);
     let stored = Instant::now();
     let got = run(&[&["get", &key], through].concat());
@@ -86,9 +93,13 @@ fn copies_and_parity_are_settings_of_the_network_and_only_parity_changes_a_key()
         let directory = tempfile::tempdir().unwrap();
         let data = ["--data", path(directory.path())];
         let mut first = Daemon::start(&[settings, &data].concat());
-        let others = [(); 3].map(|()| Daemon::start(&[settings, &["--bootstrap", &first.address]].concat()));
-        others.iter().for_each(|other| first.wait_for_contact(&other.id));
-        let conflict = run_with_input(&[&["put", "--copies=7", "-"], &data[..]].concat(), b"").failure(2);
+        let others =
+            [(); 3].map(|()| Daemon::start(&[settings, &["--bootstrap", &first.address]].concat()));
+        others
+            .iter()
+            .for_each(|other| first.wait_for_contact(&other.id));
+        let conflict =
+            run_with_input(&[&["put", "--copies=7", "-"], &data[..]].concat(), b"").failure(2);
         assert!(conflict.contains("leave out --copies"), "{conflict}");
         run_with_input(
             &[&["put", "--json", "--ttl=24h", "-"], &data[..], options].concat(),
@@ -96,8 +107,9 @@ fn copies_and_parity_are_settings_of_the_network_and_only_parity_changes_a_key()
         )
         .json()
     };
-    let figures =
-        |stored: &Value| [&stored["wanted"], &stored["parity"]].map(|figure| figure.as_u64().unwrap());
+    let figures = |stored: &Value| {
+        [&stored["wanted"], &stored["parity"]].map(|figure| figure.as_u64().unwrap())
+    };
     let two = put(&["--copies=2", "--parity=none"], &[]);
     let (default, without_parity) = (put(&[], &[]), put(&[], &["--parity=none"]));
     assert_eq!(

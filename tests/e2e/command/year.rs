@@ -57,7 +57,9 @@ struct Year {
 
 impl Year {
     fn run(seed: u64) {
-        let random = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
+        let random = blake3::Hasher::new()
+            .update(&seed.to_le_bytes())
+            .finalize_xof();
         let mut year = Self {
             machines: Machines::start(&[LARGE]),
             random,
@@ -245,7 +247,10 @@ impl Year {
         self.settle();
         let index = self.any();
         let last = self.machines.all[index].stop(signal);
-        assert!(signal == Signal::SIGKILL || last["only_here"] == 0, "{last}");
+        assert!(
+            signal == Signal::SIGKILL || last["only_here"] == 0,
+            "{last}"
+        );
         self.put();
         if self.below(3) > 0 {
             return self.machines.boot(index);
@@ -281,7 +286,10 @@ fn put_large(machines: &Machines, bytes: u64) -> (Value, blake3::Hash) {
         .unwrap();
     assert!(put.status.success() && put.stderr.is_empty(), "{put:?}");
     fs::remove_file(file).unwrap();
-    let hash = blake3::Hasher::new().update_reader(content()).unwrap().finalize();
+    let hash = blake3::Hasher::new()
+        .update_reader(content())
+        .unwrap()
+        .finalize();
     (serde_json::from_slice(&put.stdout).unwrap(), hash)
 }
 
@@ -316,7 +324,8 @@ fn a_file_of_one_gigabyte_is_stored_with_the_default_limits() {
 #[test]
 #[ignore = "slow: .ci/long year"]
 fn a_replacement_node_fetches_gigabytes_in_one_repair_and_is_healthy_only_then() {
-    let bytes: u64 = std::env::var("KAD_YEAR_BYTES").map_or(3_000_000_000, |bytes| bytes.parse().unwrap());
+    let bytes: u64 =
+        std::env::var("KAD_YEAR_BYTES").map_or(3_000_000_000, |bytes| bytes.parse().unwrap());
     let mut machines = Machines::start(&[Some(2 * bytes); 2]);
     // Parity adds a quarter.
     let (stored, hash) = put_large(&machines, bytes / 5 * 4);

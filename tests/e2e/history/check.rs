@@ -114,7 +114,10 @@ pub(crate) enum Violation {
     /// A client read an older version than it had observed before.
     NonMonotonic { observed: Version, then: Operation },
     /// A read did not find what was acknowledged before it began.
-    Stale { acknowledged: Version, then: Operation },
+    Stale {
+        acknowledged: Version,
+        then: Operation,
+    },
     /// Two writers that expected the same version both succeeded.
     TwoWinners(Operation, Operation),
     /// A conflict was reported without a conflicting write.
@@ -126,7 +129,11 @@ pub(crate) enum Violation {
 }
 
 /// All violations in a history. Reads that began at `quiescent_from` or later must agree.
-pub(crate) fn check(operations: &[Operation], guarantee: Guarantee, quiescent_from: u64) -> Vec<Violation> {
+pub(crate) fn check(
+    operations: &[Operation],
+    guarantee: Guarantee,
+    quiescent_from: u64,
+) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (index, operation) in operations.iter().enumerate() {
         match &operation.action {
@@ -145,7 +152,8 @@ pub(crate) fn check(operations: &[Operation], guarantee: Guarantee, quiescent_fr
                     && *result == WriteResult::Acknowledged
                     && expected.is_some()
                 {
-                    let two = |other: &Operation| Violation::TwoWinners(operation.clone(), other.clone());
+                    let two =
+                        |other: &Operation| Violation::TwoWinners(operation.clone(), other.clone());
                     violations.extend(rivals.map(two));
                 }
                 let is_cause = |other: &Operation| {
@@ -202,7 +210,11 @@ fn check_read(
             then: read.clone(),
         });
     }
-    let acknowledged = operations.iter().filter(before).filter_map(acknowledges).max();
+    let acknowledged = operations
+        .iter()
+        .filter(before)
+        .filter_map(acknowledges)
+        .max();
     if let Some(acknowledged) =
         acknowledged.filter(|version| guarantee == Guarantee::Unchanged && seen < Some(version))
     {
@@ -254,7 +266,9 @@ fn writes(operation: &Operation) -> Option<&Version> {
 
 fn acknowledges(operation: &Operation) -> Option<&Version> {
     match &operation.action {
-        Action::Write { version, result, .. } if *result == WriteResult::Acknowledged => Some(version),
+        Action::Write {
+            version, result, ..
+        } if *result == WriteResult::Acknowledged => Some(version),
         _ => None,
     }
 }
@@ -383,7 +397,10 @@ mod tests {
         let faults: [(&str, Done, u64); 10] = [
             (
                 "NeverWritten",
-                vec![(0, read(1, "a")), (1, wrote(1, "a", WriteResult::Acknowledged))],
+                vec![
+                    (0, read(1, "a")),
+                    (1, wrote(1, "a", WriteResult::Acknowledged)),
+                ],
                 u64::MAX,
             ),
             (
@@ -398,12 +415,18 @@ mod tests {
             ),
             (
                 "NonMonotonic",
-                vec![(0, wrote(1, "a", WriteResult::Acknowledged)), (0, read(0, ""))],
+                vec![
+                    (0, wrote(1, "a", WriteResult::Acknowledged)),
+                    (0, read(0, "")),
+                ],
                 u64::MAX,
             ),
             (
                 "Stale",
-                vec![(0, wrote(1, "a", WriteResult::Acknowledged)), (1, read(0, ""))],
+                vec![
+                    (0, wrote(1, "a", WriteResult::Acknowledged)),
+                    (1, read(0, "")),
+                ],
                 u64::MAX,
             ),
             (
@@ -450,12 +473,19 @@ mod tests {
             ),
             (
                 "Lost",
-                vec![(0, wrote(1, "a", WriteResult::Acknowledged)), (1, read(0, ""))],
+                vec![
+                    (0, wrote(1, "a", WriteResult::Acknowledged)),
+                    (1, read(0, "")),
+                ],
                 2,
             ),
         ];
         for (name, done, quiescent_from) in faults {
-            let found = check(&one_after_another(done), Guarantee::Unchanged, quiescent_from);
+            let found = check(
+                &one_after_another(done),
+                Guarantee::Unchanged,
+                quiescent_from,
+            );
             assert!(
                 found
                     .iter()

@@ -28,7 +28,12 @@ pub(crate) struct Client<A> {
 
 impl<A: WireAddress> Client<A> {
     /// The history distinguishes clients by their numbers.
-    pub(crate) fn new(number: usize, node: &Node<A>, owner: &Keypair, history: &Arc<History>) -> Self {
+    pub(crate) fn new(
+        number: usize,
+        node: &Node<A>,
+        owner: &Keypair,
+        history: &Arc<History>,
+    ) -> Self {
         Self {
             number,
             node: node.clone(),
@@ -42,7 +47,9 @@ impl<A: WireAddress> Client<A> {
         let began = self.history.now();
         let found = self.node.get_mutable(&self.owner.public(), SALT).await?;
         let found = found.map(|found| Version::new(found.seq, found.value.to_vec()));
-        let action = Action::Read { found: found.clone() };
+        let action = Action::Read {
+            found: found.clone(),
+        };
         self.history.ended(self.number, began, action);
         Ok(found)
     }
@@ -68,7 +75,10 @@ impl<A: WireAddress> Client<A> {
     async fn put(&self, seq: u64, value: &str, expected: Option<u64>) -> WriteResult {
         let began = self.history.now();
         let options = options(seq, expected);
-        let outcome = self.node.put_mutable(&self.owner, SALT, value, options).await;
+        let outcome = self
+            .node
+            .put_mutable(&self.owner, SALT, value, options)
+            .await;
         self.ended(began, Version::new(seq, value), expected, &outcome)
     }
 

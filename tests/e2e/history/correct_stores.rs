@@ -25,7 +25,12 @@ async fn readers_of_one_writer_meet_what_was_acknowledged_and_never_go_back() {
         };
         let readers = [3, 9, 14, 20].map(|node| world.client(node));
         let reading = join_all(readers.iter().map(|reader| async {
-            while reader.read().await.unwrap().is_none_or(|found| found.seq < 20) {}
+            while reader
+                .read()
+                .await
+                .unwrap()
+                .is_none_or(|found| found.seq < 20)
+            {}
         }));
         join(writing, reading).await;
         let quiescent_from = world.converge([2, 7, 23].into_iter()).await;
@@ -44,13 +49,20 @@ async fn at_most_one_concurrent_compare_and_swap_wins_each_time() {
     for seed in 11..=13 {
         let world = World::new(seed, NODES, || None).await;
         let writers = [2, 8, 15, 21].map(|node| world.client(node));
-        join_all(writers.iter().enumerate().map(|(number, writer)| async move {
-            for round in 0..8 {
-                let found = writer.read().await.unwrap();
-                let seq = found.map_or(1, |found| found.seq + 1);
-                writer.swap(seq, &format!("{number} in round {round}")).await;
-            }
-        }))
+        join_all(
+            writers
+                .iter()
+                .enumerate()
+                .map(|(number, writer)| async move {
+                    for round in 0..8 {
+                        let found = writer.read().await.unwrap();
+                        let seq = found.map_or(1, |found| found.seq + 1);
+                        writer
+                            .swap(seq, &format!("{number} in round {round}"))
+                            .await;
+                    }
+                }),
+        )
         .await;
         let quiescent_from = world.converge([2, 8, 15, 21, 5, 11].into_iter()).await;
         let history = world.history.operations();
@@ -133,9 +145,19 @@ async fn a_client_that_moves_to_nodes_with_an_older_version_keeps_and_spreads_th
     let world = World::new(51, NODES, || None).await;
     let (here, there) = (0..NODES / 2, NODES / 2..NODES);
     // The reader is no holder, and has nothing but its memory.
-    let moving = here.clone().max_by_key(|&node| world.distance(node)).unwrap();
-    let (writer, reader, far) = (world.client(1), world.client(moving), world.client(NODES - 1));
-    assert_eq!(writer.write(1, "known to all").await, WriteResult::Acknowledged);
+    let moving = here
+        .clone()
+        .max_by_key(|&node| world.distance(node))
+        .unwrap();
+    let (writer, reader, far) = (
+        world.client(1),
+        world.client(moving),
+        world.client(NODES - 1),
+    );
+    assert_eq!(
+        writer.write(1, "known to all").await,
+        WriteResult::Acknowledged
+    );
     world.network.partition(there.clone().map(address));
     writer.write(2, "known here").await;
     let seq = |found: Option<Version>| found.map(|found| found.seq);
@@ -148,7 +170,10 @@ async fn a_client_that_moves_to_nodes_with_an_older_version_keeps_and_spreads_th
     // Read repair stores the newer version in the background.
     let brought = async { while seq(far.read().await.unwrap()) < Some(2) {} };
     let brought = tokio::time::timeout(Duration::from_secs(30), brought).await;
-    assert!(brought.is_ok(), "read repair did not store the newer version");
+    assert!(
+        brought.is_ok(),
+        "read repair did not store the newer version"
+    );
     let history = world.history.operations();
     assert_eq!(check(&history, Guarantee::Always, u64::MAX), []);
 }

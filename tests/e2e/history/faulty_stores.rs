@@ -44,9 +44,9 @@ async fn violations_with(fault: Fault) -> Vec<Violation> {
     let writers = [2, 8].map(|node| world.client(node));
     for round in 1..=MAX_ROUNDS {
         let racing = writers.iter().enumerate();
-        join_all(
-            racing.map(|(number, writer)| async move { writer.swap(round, &format!("of {number}")).await }),
-        )
+        join_all(racing.map(|(number, writer)| async move {
+            writer.swap(round, &format!("of {number}")).await
+        }))
         .await;
         world.client(12).read().await.unwrap();
         let found = check(&world.history.operations(), Guarantee::Unchanged, u64::MAX);
@@ -55,7 +55,11 @@ async fn violations_with(fault: Fault) -> Vec<Violation> {
         }
     }
     let quiescent_from = world.converge([5, 11, 14].into_iter()).await;
-    check(&world.history.operations(), Guarantee::Unchanged, quiescent_from)
+    check(
+        &world.history.operations(),
+        Guarantee::Unchanged,
+        quiescent_from,
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,8 +72,12 @@ async fn a_store_that_keeps_the_first_version_is_detected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_keeps_the_last_write_is_detected() {
     let found = violations_with(Fault::KeepsLast).await;
-    let two =
-        |violation: &Violation| matches!(violation, Violation::TwoWinners(..) | Violation::Stale { .. });
+    let two = |violation: &Violation| {
+        matches!(
+            violation,
+            Violation::TwoWinners(..) | Violation::Stale { .. }
+        )
+    };
     assert!(found.iter().any(two), "{found:?}");
 }
 
@@ -87,7 +95,11 @@ async fn a_store_that_ignores_deletions_is_detected() {
     writer.write(1, "to be deleted").await;
     writer.delete(2).await;
     let quiescent_from = world.converge([5, 11, 14].into_iter()).await;
-    let found = check(&world.history.operations(), Guarantee::Unchanged, quiescent_from);
+    let found = check(
+        &world.history.operations(),
+        Guarantee::Unchanged,
+        quiescent_from,
+    );
     let lost = |violation: &Violation| matches!(violation, Violation::Lost(_));
     assert!(found.iter().any(lost), "{found:?}");
 }

@@ -33,7 +33,11 @@ pub(crate) fn address(number: usize) -> SocketAddr {
 
 impl World {
     /// The given number of nodes. A node that breaks the rules has its own put rule.
-    pub(crate) async fn new(seed: u8, count: usize, put_rule: impl Fn() -> Option<PutRule>) -> Self {
+    pub(crate) async fn new(
+        seed: u8,
+        count: usize,
+        put_rule: impl Fn() -> Option<PutRule>,
+    ) -> Self {
         let mut world = Self {
             network: Network::new(seed.into(), Conditions::default()),
             nodes: Vec::new(),

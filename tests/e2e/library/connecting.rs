@@ -77,15 +77,23 @@ async fn a_client_is_reached_by_its_id_and_announces_when_it_stops() {
         connection.peer()
     });
     let connection = connect(&dialler, &target, "echo/1").await;
-    assert_eq!((connection.peer(), connection.is_dialled()), (target.id(), true));
+    assert_eq!(
+        (connection.peer(), connection.is_dialled()),
+        (target.id(), true)
+    );
     let mut stream = connection.open().await.unwrap();
     stream.write_all(b"hello").await.unwrap();
     stream.shutdown().await.unwrap();
     let mut echo = String::new();
-    with_timeout(stream.read_to_string(&mut echo)).await.unwrap();
+    with_timeout(stream.read_to_string(&mut echo))
+        .await
+        .unwrap();
     assert_eq!(echo, "hello");
     connection.send_datagram(b"ping").unwrap();
-    assert_eq!(with_timeout(connection.read_datagram()).await.unwrap(), "ping");
+    assert_eq!(
+        with_timeout(connection.read_datagram()).await.unwrap(),
+        "ping"
+    );
     assert!(connection.path().borrow().kind.is_some());
     connection.close().await;
     assert_eq!(with_timeout(serving).await.unwrap(), dialler.id());
@@ -104,7 +112,10 @@ async fn a_client_is_reached_by_its_id_and_announces_when_it_stops() {
     );
     target.shutdown().await.unwrap();
     let other = joined(&peer, true).await;
-    let stopped = other.connect(target.id(), protocol("echo/1")).await.unwrap_err();
+    let stopped = other
+        .connect(target.id(), protocol("echo/1"))
+        .await
+        .unwrap_err();
     assert!(matches!(stopped, ConnectError::Stopped { .. }), "{stopped}");
     for node in [dialler, other, first] {
         node.shutdown().await.unwrap();
@@ -185,7 +196,10 @@ async fn impossible_connections_are_explained_in_a_sentence() {
         "{error}"
     );
     let listener = node.listen(name.clone()).unwrap();
-    assert!(matches!(node.listen(name.clone()), Err(ConnectError::Listen(_))));
+    assert!(matches!(
+        node.listen(name.clone()),
+        Err(ConnectError::Listen(_))
+    ));
     drop(listener);
     node.listen(name).unwrap();
     node.shutdown().await.unwrap();

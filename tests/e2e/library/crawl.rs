@@ -53,12 +53,23 @@ async fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
     for n in 31..=40 {
         assert!(network.disconnect(address(n)));
     }
-    let after = nodes[0].crawl(CrawlOptions::default().parallel(4)).await.unwrap();
+    let after = nodes[0]
+        .crawl(CrawlOptions::default().parallel(4))
+        .await
+        .unwrap();
     assert_eq!((after.size, after.reachable), (30, 29), "{after:?}");
-    assert!((1..=10).contains(&after.dead) && after.unknown == 0, "{after:?}");
+    assert!(
+        (1..=10).contains(&after.dead) && after.unknown == 0,
+        "{after:?}"
+    );
     let dead: u64 = after.buckets.iter().map(|bucket| bucket.dead).sum();
     assert!(dead >= after.dead as u64, "{after:?}");
-    assert!(after.buckets.iter().all(|bucket| bucket.dead <= bucket.known));
+    assert!(
+        after
+            .buckets
+            .iter()
+            .all(|bucket| bucket.dead <= bucket.known)
+    );
 }
 
 #[tokio::test]
@@ -111,7 +122,10 @@ async fn a_dropped_or_stopped_crawl_cancels_its_requests() {
     // The driver handles the cancellations before this command. A refresh and the end of the join may still run.
     let stats = crawler.stats().await.unwrap();
     assert!(stats.core.queries <= 2, "{stats:?}");
-    assert_eq!(crawler.crawl(CrawlOptions::default()).await.unwrap().size, 20);
+    assert_eq!(
+        crawler.crawl(CrawlOptions::default()).await.unwrap().size,
+        20
+    );
 }
 
 #[tokio::test]

@@ -40,11 +40,19 @@ fn keypair(n: u8) -> Keypair {
 }
 
 const fn address(n: u8) -> SocketAddr {
-    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, n)), 4000)
+    SocketAddr::new(
+        std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, n)),
+        4000,
+    )
 }
 
 /// The nth node, with a database.
-async fn node(network: &Network, n: u8, backend: impl Backend, repair: Duration) -> Node<SocketAddr> {
+async fn node(
+    network: &Network,
+    n: u8,
+    backend: impl Backend,
+    repair: Duration,
+) -> Node<SocketAddr> {
     republishing_node(network, n, backend, repair, LONG_INTERVAL).await
 }
 
@@ -145,7 +153,10 @@ async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
     flip(&file, value);
 
     let last = node(&network, 4, open(), LONG_INTERVAL).await;
-    assert!(!holds(&nodes[0], &last, key).await, "the record is not served");
+    assert!(
+        !holds(&nodes[0], &last, key).await,
+        "the record is not served"
+    );
     until_discarded(&last, 1).await;
     let storage = last.stats().await.unwrap().storage;
     assert_eq!((storage.records, storage.failures), (0, 0), "{storage:?}");
@@ -169,7 +180,10 @@ async fn a_record_damaged_while_the_node_runs_is_discarded_when_requested() {
     let last = node(&network, 4, backend.clone(), SHORT_INTERVAL).await;
     let key = put(&nodes, &last, b"as it was put").await;
     observed::damage(&backend, key);
-    assert!(!holds(&nodes[0], &last, key).await, "the record is not served");
+    assert!(
+        !holds(&nodes[0], &last, key).await,
+        "the record is not served"
+    );
     until_discarded(&last, 1).await;
     until_held(&nodes[0], &last, key).await;
 }
@@ -179,7 +193,8 @@ async fn the_scrub_finds_a_damaged_chunk_that_is_never_requested_and_repair_rest
     let network = Network::new(9, Conditions::default());
     let nodes = healthy(&network).await;
     let folder = tempfile::tempdir().unwrap();
-    let open = || RedbBackend::open(folder.path().join("records.redb"), &RedbConfig::default()).unwrap();
+    let open =
+        || RedbBackend::open(folder.path().join("records.redb"), &RedbConfig::default()).unwrap();
     let last = node(&network, 4, open(), LONG_INTERVAL).await;
     let value = [&b"as it was written"[..], &[0; 20_000]].concat();
     let key = put(&nodes, &last, &value).await;
@@ -187,7 +202,11 @@ async fn the_scrub_finds_a_damaged_chunk_that_is_never_requested_and_repair_rest
     flip(&folder.path().join("records.redb.bodies/00000000"), &value);
     let mut store = Store::open(open(), Limits::default()).unwrap();
     store.set_time(UnixTime::system() - SCRUB_PERIOD);
-    assert_eq!(store.scrub().unwrap().bytes, 0, "the scrub began a month ago");
+    assert_eq!(
+        store.scrub().unwrap().bytes,
+        0,
+        "the scrub began a month ago"
+    );
     drop(store);
 
     let last = node(&network, 4, open(), SHORT_INTERVAL).await;
@@ -205,7 +224,11 @@ async fn republishing_repairing_checking_listing_and_removing_a_pin_touch_no_chu
     let before = move |backend: &MemoryBackend, call: Call<'_>| {
         let bodies = match call {
             Call::Get(Table::Bodies, keys) => backend.get(Table::Bodies, keys)?,
-            Call::Commit(commit) => commit.changes.iter().map(|change| change.value.clone()).collect(),
+            Call::Commit(commit) => commit
+                .changes
+                .iter()
+                .map(|change| change.value.clone())
+                .collect(),
             _ => Vec::new(),
         };
         let chunks = bodies.iter().flatten().filter(|body| body.len() > 10_000);
@@ -272,7 +295,10 @@ async fn a_read_that_panics_fails_by_itself_and_not_the_node() {
     for _ in 0..2 * MAX_PENDING {
         assert!(!holds(&nodes[0], &last, key).await, "it cannot be read");
     }
-    assert!(holds(&nodes[0], &last, other).await, "the others are served");
+    assert!(
+        holds(&nodes[0], &last, other).await,
+        "the others are served"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -281,7 +307,10 @@ async fn a_node_stops_when_its_store_panics() {
     let nodes = healthy(&network).await;
     let before = |_: &MemoryBackend, call: Call<'_>| {
         if let Call::Commit(commit) = call {
-            let has_record = commit.changes.iter().any(|change| change.table == Table::Bodies);
+            let has_record = commit
+                .changes
+                .iter()
+                .any(|change| change.table == Table::Bodies);
             assert!(!has_record, "a database of others panics");
         }
         Ok(())
@@ -308,7 +337,10 @@ async fn a_node_starts_without_reading_a_record() {
     let reads = Arc::new(AtomicUsize::new(0));
     let counter = reads.clone();
     let before = move |_: &MemoryBackend, call: Call<'_>| {
-        if matches!(call, Call::Get(Table::Bodies, _) | Call::Range(Table::Bodies)) {
+        if matches!(
+            call,
+            Call::Get(Table::Bodies, _) | Call::Range(Table::Bodies)
+        ) {
             counter.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
@@ -338,7 +370,11 @@ async fn the_database_is_never_called_on_a_thread_of_the_runtime() {
     let key = put(&nodes, &last, b"value").await;
     assert!(holds(&nodes[0], &last, key).await);
     let (options, content) = (PutFileOptions::default(), vec![7; 400_000]);
-    let file = last.files().put(&content[..], options, |_| ()).await.unwrap();
+    let file = last
+        .files()
+        .put(&content[..], options, |_| ())
+        .await
+        .unwrap();
     last.pins().add(file.key, None, |_| ()).await.unwrap();
     last.pins().remove(file.key, None).await.unwrap();
     last.shutdown().await.unwrap();

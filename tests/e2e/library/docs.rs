@@ -31,7 +31,11 @@ fn every_default_has_the_value_that_the_table_says() {
     flatten(&mut settings, &RelayConfig::default(), &[]);
     flatten(&mut settings, &Limits::default(), &[]);
     flatten(&mut settings, &RedbConfig::default(), &[]);
-    flatten(&mut settings, &Node::builder(), &["parameters", "limits", "quic"]);
+    flatten(
+        &mut settings,
+        &Node::builder(),
+        &["parameters", "limits", "quic"],
+    );
     // Only for tests.
     settings.remove("Builder.put_rule");
     flatten(&mut settings, &PutOptions::default(), &[]);
@@ -111,7 +115,10 @@ fn every_attack_on_reaching_is_shown_by_a_test() {
         .split_once("## Attacks on NAT traversal")
         .expect("the heading");
     let section = section.split("\n## ").next().unwrap_or(section);
-    let rows = section.lines().filter(|line| line.starts_with("| ")).skip(1);
+    let rows = section
+        .lines()
+        .filter(|line| line.starts_with("| "))
+        .skip(1);
     let shown = rows.filter_map(|line| line.trim_end_matches(" |").rsplit(" | ").next());
     let shown = shown.inspect(|shown| is_shown(shown)).count();
     assert!(shown >= 35, "the table could not be read");
@@ -174,7 +181,10 @@ fn is_shown(cell: &str) {
     let shown = cell.replace('`', "");
     let (file, test) = shown.split_once(", ").expect("a file and a test");
     let text = fs::read_to_string(root().join(file)).expect(file);
-    assert!(text.contains(&format!("fn {test}(")), "{file} has no {test}");
+    assert!(
+        text.contains(&format!("fn {test}(")),
+        "{file} has no {test}"
+    );
 }
 
 fn root() -> PathBuf {

@@ -62,7 +62,9 @@ fn a_backend_on_sqlite_passes_the_conformance_tests_and_serves_two_nodes() {
 async fn eight_nodes_on_sqlite_have_their_records_after_a_restart() {
     const NODES: usize = 8;
     let folder = tempfile::tempdir().unwrap();
-    let open = |number: usize| SqliteBackend::open(folder.path().join(format!("{number}.sqlite"))).unwrap();
+    let open = |number: usize| {
+        SqliteBackend::open(folder.path().join(format!("{number}.sqlite"))).unwrap()
+    };
     let held = |number| -> Vec<Key> {
         let store = Store::open(open(number), Limits::default()).unwrap();
         let (entries, _) = store.reader().entries(&Scan::all(1000)).unwrap();

@@ -76,7 +76,10 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
         .unwrap();
     let storing = began.elapsed();
     assert_eq!(reported, 4_000_000);
-    assert_eq!((stored.bytes, stored.chunks, stored.indexes), (4_000_000, 16, 1));
+    assert_eq!(
+        (stored.bytes, stored.chunks, stored.indexes),
+        (4_000_000, 16, 1)
+    );
     assert!(
         stored.min_replicas >= 3 && stored.mean_replicas >= 3.0,
         "{stored:?}"
@@ -110,7 +113,11 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
         .map(|contact| (contact.id, contact))
         .collect();
     let held = holders.iter().filter_map(|holder| holder.contact.as_ref());
-    assert!(held.filter(|contact| named.contains_key(&contact.id)).count() >= 2);
+    assert!(
+        held.filter(|contact| named.contains_key(&contact.id))
+            .count()
+            >= 2
+    );
 
     for node in &nodes {
         node.shutdown().await.unwrap();
@@ -132,7 +139,11 @@ async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
         .mode(ModePolicy::Client);
     let client = client.spawn().await.unwrap();
     client.joined().await.unwrap();
-    let stored = client.files().put(&bytes[..], options, |_| ()).await.unwrap();
+    let stored = client
+        .files()
+        .put(&bytes[..], options, |_| ())
+        .await
+        .unwrap();
     assert_eq!((stored.chunks, stored.parity, stored.indexes), (5, 5, 1));
     // A STORE may be on its way when a closer node is found, so a record may get more replicas than its class has.
     assert_eq!(stored.min_replicas, 2);
@@ -196,7 +207,10 @@ async fn small_values_are_files_and_what_is_not_there_is_not_found() {
     assert!(matches!(error, Err(GetFileError::NotFound { key }) if key == unknown));
 
     let demanding = PutFileOptions::default().min_copies(4);
-    let error = nodes[0].files().put(&b"four copies"[..], demanding, |_| ()).await;
+    let error = nodes[0]
+        .files()
+        .put(&b"four copies"[..], demanding, |_| ())
+        .await;
     assert!(matches!(error, Err(PutFileError::Chunk { index: 0, .. })));
     for node in &nodes {
         node.shutdown().await.unwrap();
@@ -226,8 +240,15 @@ async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_i
         .encrypt(true)
         .parity(ErasureCode::new(8, 3).unwrap());
     let options = options.put(PutOptions::default().wait_for_all(true));
-    let stored = nodes[0].files().put(&bytes[..], options, |_| ()).await.unwrap();
-    assert_eq!((stored.bytes, stored.chunks, stored.parity), (2_200_000, 9, 6));
+    let stored = nodes[0]
+        .files()
+        .put(&bytes[..], options, |_| ())
+        .await
+        .unwrap();
+    assert_eq!(
+        (stored.bytes, stored.chunks, stored.parity),
+        (2_200_000, 9, 6)
+    );
     assert_eq!((stored.indexes, stored.min_replicas), (1, 4));
 
     is_refusing.store(false, Ordering::Relaxed);
@@ -243,7 +264,10 @@ async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_i
         .unwrap();
     assert!(copy == bytes);
     let repaired = fetched.repair;
-    assert_eq!((repaired.checked, repaired.stored, repaired.failed), (16, 16, 0));
+    assert_eq!(
+        (repaired.checked, repaired.stored, repaired.failed),
+        (16, 16, 0)
+    );
     let again = nodes[4]
         .files()
         .get(&stored.reference(), tokio::io::sink(), options, |_| ())

@@ -36,10 +36,16 @@ fn messages_of_the_libraries_name_no_flag_or_command() {
             BTreeMap::new(),
         );
         find_files(&source, &source, &mut files);
-        files.retain(|module, _| module.first().is_none_or(|name| name != "api" && name != "bin"));
+        files.retain(|module, _| {
+            module
+                .first()
+                .is_none_or(|name| name != "api" && name != "bin")
+        });
         for path in files.values() {
             let text = fs::read_to_string(path).expect("sources are text");
-            let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+            let mut code = text
+                .lines()
+                .filter(|line| !line.trim_start().starts_with("//"));
             assert_eq!(
                 code.find(|line| line.contains(" --") || line.contains("'kad-node ")),
                 None,
@@ -74,7 +80,9 @@ fn in_cycles(source: &Path) -> Vec<Module> {
         let targets = imports(&code)
             .into_iter()
             .map(|path| resolve(module, path, &files));
-        let targets: BTreeSet<Module> = targets.filter(|target| !module.starts_with(target)).collect();
+        let targets: BTreeSet<Module> = targets
+            .filter(|target| !module.starts_with(target))
+            .collect();
         (module.clone(), targets)
     };
     let graph: BTreeMap<Module, BTreeSet<Module>> = files.iter().map(targets).collect();
@@ -92,7 +100,10 @@ fn in_cycles(source: &Path) -> Vec<Module> {
 fn find_files(root: &Path, folder: &Path, files: &mut BTreeMap<Module, PathBuf>) {
     for entry in fs::read_dir(folder).expect("the crates are beside each other") {
         let path = entry.expect("the sources can be listed").path();
-        let name = path.file_stem().and_then(|name| name.to_str()).expect("a name");
+        let name = path
+            .file_stem()
+            .and_then(|name| name.to_str())
+            .expect("a name");
         // Like `lib.rs`, `raw.rs` only re-exports items.
         if name == "raw" || name == "tests" || name == "bin" {
             continue;
@@ -102,8 +113,12 @@ fn find_files(root: &Path, folder: &Path, files: &mut BTreeMap<Module, PathBuf>)
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let module = path.with_extension("");
             let module = module.strip_prefix(root).expect("it is below the root");
-            let names = module.iter().map(|name| name.to_string_lossy().into_owned());
-            let module = names.filter(|name| name != "lib" && name != "main").collect();
+            let names = module
+                .iter()
+                .map(|name| name.to_string_lossy().into_owned());
+            let module = names
+                .filter(|name| name != "lib" && name != "main")
+                .collect();
             files.insert(module, path);
         }
     }
@@ -128,7 +143,10 @@ fn resolve(from: &Module, path: Vec<String>, files: &BTreeMap<Module, PathBuf>) 
 
 /// All paths that begin with `crate`, `super` or `self`, up to the tests at the end of a file.
 fn imports(code: &str) -> Vec<Vec<String>> {
-    let code = code.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let code = code
+        .split("#[cfg(test)]\nmod tests {")
+        .next()
+        .unwrap_or_default();
     let code: String = code
         .lines()
         .flat_map(|line| [line.split("//").next().unwrap_or(line), "\n"])
@@ -137,7 +155,9 @@ fn imports(code: &str) -> Vec<Vec<String>> {
     let mut rest = code.as_str();
     while let Some(at) = rest.find("::") {
         let is_name = |c: char| c.is_alphanumeric() || c == '_';
-        let start = rest[..at].rfind(|c| !is_name(c)).map_or(0, |before| before + 1);
+        let start = rest[..at]
+            .rfind(|c| !is_name(c))
+            .map_or(0, |before| before + 1);
         rest = match &rest[start..at] {
             "crate" | "super" | "self" => read_tree(&rest[start..], &[], &mut found),
             _ => &rest[at + 2..],

@@ -137,7 +137,8 @@ async fn retry_until_answered<T>(ask: impl AsyncFn() -> Result<T, NodeError>) ->
 async fn queries_right_after_the_start_wait_for_the_first_contact() {
     let network = network();
     let nodes = servers(&network, 3).await;
-    let stored = retry_until_answered(async || nodes[0].put("a value", PutOptions::default()).await).await;
+    let stored =
+        retry_until_answered(async || nodes[0].put("a value", PutOptions::default()).await).await;
     let client = node_at(&network, 20, 20, ModePolicy::Client).await;
     assert_eq!(client.join_state(), JoinState::Joining);
     let found = retry_until_answered(async || client.get(stored.key).await).await;
@@ -169,7 +170,9 @@ async fn a_node_is_found_again_after_a_copy_with_its_key_has_stopped_and_after_i
     sleep(60 * MINUTE).await;
     for node in others {
         let contacts = node.contacts().await.unwrap();
-        let known = contacts.iter().find(|(_, contact)| contact.id == original.id());
+        let known = contacts
+            .iter()
+            .find(|(_, contact)| contact.id == original.id());
         assert_eq!(known.map(|(_, contact)| contact.address), Some(address(6)));
     }
     // A node whose address changes is found at the new one at once.
@@ -179,7 +182,9 @@ async fn a_node_is_found_again_after_a_copy_with_its_key_has_stopped_and_after_i
     sleep(Duration::from_secs(10)).await;
     for node in others {
         let contacts = node.contacts().await.unwrap();
-        let known = contacts.iter().find(|(_, contact)| contact.id == moved.id());
+        let known = contacts
+            .iter()
+            .find(|(_, contact)| contact.id == moved.id());
         assert_eq!(known.map(|(_, contact)| contact.address), Some(address(61)));
     }
 }

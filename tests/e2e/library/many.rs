@@ -38,23 +38,33 @@ async fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() 
     let mut keys = BTreeMap::new();
     let mut refused = Vec::new();
     let report = nodes[1]
-        .put_many(&values, PutOptions::default().min_copies(5), |one| {
-            match one.outcome {
+        .put_many(
+            &values,
+            PutOptions::default().min_copies(5),
+            |one| match one.outcome {
                 Ok(stored) => {
                     assert_eq!((stored.replicas(), stored.key), (5, one.key));
                     assert!(keys.insert(one.position, one.key).is_none());
                 }
                 Err(error) => refused.push((one.position, error)),
-            }
-        })
+            },
+        )
         .await
         .unwrap();
-    assert_eq!((report.keys, report.failed), (700, 1), "{:?}", refused.last());
+    assert_eq!(
+        (report.keys, report.failed),
+        (700, 1),
+        "{:?}",
+        refused.last()
+    );
     assert!(
         matches!(refused[..], [(300, NodeError::Record(_))]),
         "{refused:?}"
     );
-    assert!(report.requests < 700, "{report:?}: four holders each, one by one");
+    assert!(
+        report.requests < 700,
+        "{report:?}: four holders each, one by one"
+    );
 
     let order: Vec<(u64, Key)> = keys.into_iter().collect();
     let missing = Key::default();
@@ -85,9 +95,10 @@ async fn many_announcements_are_made_and_withdrawn_and_too_few_copies_are_report
     let providers = async |key| nodes[2].providers(key, 10).await.unwrap();
 
     let options = PutOptions::default().min_copies(3);
-    let provided = nodes[0].provide_many(&provider, keys.iter().copied(), b"here", options, |one| {
-        assert_eq!(one.outcome.unwrap().replicas(), 3);
-    });
+    let provided =
+        nodes[0].provide_many(&provider, keys.iter().copied(), b"here", options, |one| {
+            assert_eq!(one.outcome.unwrap().replicas(), 3);
+        });
     assert_eq!(provided.await.unwrap().failed, 0);
     let found = providers(keys[77]).await;
     assert_eq!(found.len(), 1);
@@ -139,6 +150,8 @@ async fn a_bulk_put_stores_locally_without_contacts_and_fails_after_shutdown() {
         0
     );
     isolated.shutdown().await.unwrap();
-    let stopped = isolated.put_many(["a"], PutOptions::default(), |_| ()).await;
+    let stopped = isolated
+        .put_many(["a"], PutOptions::default(), |_| ())
+        .await;
     assert!(matches!(stopped, Err(NodeError::Stopped)), "{stopped:?}");
 }

@@ -29,7 +29,13 @@ async fn a_revocation_ends_the_connections_of_applications_at_other_members() {
 async fn of_two_concurrent_additions_of_a_name_one_is_refused() {
     let ([server], authority) = (network(["server"]).await, authority());
     let members = server.members();
-    let add = || members.add(&authority, "home".parse().unwrap(), MemberOptions::default());
+    let add = || {
+        members.add(
+            &authority,
+            "home".parse().unwrap(),
+            MemberOptions::default(),
+        )
+    };
     let results = tokio::join!(add(), add());
     assert!(
         matches!(

@@ -99,7 +99,9 @@ async fn one_lying_holder_blocks_no_writes() {
 async fn with_a_third_of_the_holders_lying_a_conditional_write_fails_and_a_plain_one_succeeds() {
     let nodes = nodes(9, 3).await;
     let owner = Keypair::from_secret(&[98; 32]);
-    let result = nodes[2].put_mutable(&owner, b"a", "a value", expecting(0)).await;
+    let result = nodes[2]
+        .put_mutable(&owner, b"a", "a value", expecting(0))
+        .await;
     assert!(
         matches!(result, Err(NodeError::Conflict { current: u64::MAX })),
         "{result:?}"
@@ -113,10 +115,13 @@ async fn with_a_third_of_the_holders_lying_a_conditional_write_fails_and_a_plain
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holders_that_have_missed_a_version_cause_no_conflict() {
-    let misses_the_second: PutRule = Arc::new(|held, record, expected| match (record.kind(), record.seq()) {
-        (Kind::Mutable, 2) => Verdict::Failed,
-        _ => put_status(held, record, expected),
-    });
+    let misses_the_second: PutRule =
+        Arc::new(
+            |held, record, expected| match (record.kind(), record.seq()) {
+                (Kind::Mutable, 2) => Verdict::Failed,
+                _ => put_status(held, record, expected),
+            },
+        );
     let nodes = nodes_with(9, 4, &misses_the_second).await;
     let owner = Keypair::from_secret(&[92; 32]);
     for value in ["first", "second"] {
@@ -125,7 +130,9 @@ async fn holders_that_have_missed_a_version_cause_no_conflict() {
             .await
             .unwrap();
     }
-    let third = nodes[2].put_mutable(&owner, b"a", "third", expecting(2)).await;
+    let third = nodes[2]
+        .put_mutable(&owner, b"a", "third", expecting(2))
+        .await;
     let third = third.unwrap();
     assert_eq!((third.seq, third.refused), (3, 0), "{third:?}");
 }
@@ -135,8 +142,11 @@ async fn a_write_that_expects_a_version_that_was_never_written_is_a_conflict() {
     let nodes = nodes(9, 0).await;
     let owner = Keypair::from_secret(&[91; 32]);
     for version in 0..2 {
-        let early = nodes[1].put_mutable(&owner, b"a", "early", expecting(5)).await;
-        let is_conflict = matches!(early, Err(NodeError::Conflict { current }) if current == version);
+        let early = nodes[1]
+            .put_mutable(&owner, b"a", "early", expecting(5))
+            .await;
+        let is_conflict =
+            matches!(early, Err(NodeError::Conflict { current }) if current == version);
         assert!(is_conflict, "{early:?}");
         let next = nodes[2]
             .put_mutable(&owner, b"a", "next", expecting(version))
@@ -169,7 +179,9 @@ async fn a_write_that_expects_an_expired_version_is_a_conflict() {
     tokio::time::timeout(Duration::from_secs(30), expired)
         .await
         .unwrap();
-    let late = nodes[1].put_mutable(&owner, b"a", "late", expecting(5)).await;
+    let late = nodes[1]
+        .put_mutable(&owner, b"a", "late", expecting(5))
+        .await;
     assert!(
         matches!(late, Err(NodeError::Conflict { current: 0 })),
         "{late:?}"
@@ -184,7 +196,9 @@ async fn a_write_that_expects_an_expired_version_is_a_conflict() {
 #[tokio::test]
 async fn a_node_without_contacts_does_not_claim_that_a_record_is_missing() {
     let (nodes, owner) = (nodes(1, 0).await, Keypair::from_secret(&[89; 32]));
-    let alone = nodes[0].put_mutable(&owner, b"a", "a value", expecting(3)).await;
+    let alone = nodes[0]
+        .put_mutable(&owner, b"a", "a value", expecting(3))
+        .await;
     assert!(matches!(alone, Err(NodeError::Query(_))), "{alone:?}");
 }
 
@@ -211,7 +225,10 @@ async fn a_version_lives_at_least_as_long_as_the_one_that_it_replaces() {
         .delete_mutable(&owner, b"a", MutableOptions::default())
         .await
         .unwrap();
-    assert_eq!(nodes[5].get_mutable(&owner.public(), b"a").await.unwrap(), None);
+    assert_eq!(
+        nodes[5].get_mutable(&owner.public(), b"a").await.unwrap(),
+        None
+    );
     let rewritten = nodes[6]
         .put_mutable(&owner, b"a", "anew", with_ttl(hours(1)))
         .await
@@ -234,7 +251,9 @@ async fn the_first_node_of_a_network_writes_and_reads_versions_alone() {
             .unwrap();
         assert_eq!((stored.seq, stored.replicas()), (version + 1, 1));
     }
-    let conflict = nodes[0].put_mutable(&owner, b"a", "late", expecting(1)).await;
+    let conflict = nodes[0]
+        .put_mutable(&owner, b"a", "late", expecting(1))
+        .await;
     assert!(
         matches!(conflict, Err(NodeError::Conflict { current: 3 })),
         "{conflict:?}"
@@ -276,7 +295,8 @@ async fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
     let owner = Keypair::from_secret(&[96; 32]);
     let key = mutable_key(owner.node_id(), b"a");
     let mut watch = nodes[7].watch(key, WatchOptions::default());
-    let put = |value: &'static str| nodes[1].put_mutable(&owner, b"a", value, MutableOptions::default());
+    let put =
+        |value: &'static str| nodes[1].put_mutable(&owner, b"a", value, MutableOptions::default());
     put("one").await.unwrap();
     assert_eq!(written(watch.next().await), (1, b"one".to_vec()));
     put("two").await.unwrap();
@@ -285,7 +305,10 @@ async fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
         .delete_mutable(&owner, b"a", MutableOptions::default())
         .await
         .unwrap();
-    assert_eq!(watch.next().await.unwrap().unwrap(), Change::Deleted { seq: 3 });
+    assert_eq!(
+        watch.next().await.unwrap().unwrap(),
+        Change::Deleted { seq: 3 }
+    );
     put("four").await.unwrap();
     assert_eq!(written(watch.next().await), (4, b"four".to_vec()));
 

@@ -100,7 +100,12 @@ async fn a_follower_skips_a_version_that_it_cannot_complete_and_outlasts_the_pub
 
     let absent = format!("kad:{}", Key::default());
     publisher
-        .put_mutable(publisher.keypair(), b"docs", absent, MutableOptions::default())
+        .put_mutable(
+            publisher.keypair(),
+            b"docs",
+            absent,
+            MutableOptions::default(),
+        )
         .await
         .unwrap();
     let has_failed = async || {
@@ -113,7 +118,10 @@ async fn a_follower_skips_a_version_that_it_cannot_complete_and_outlasts_the_pub
     assert_eq!(current().await, first);
 
     let third = publish(&publisher, None, 3).await.unwrap();
-    eventually("the third version arrives", async || current().await == third).await;
+    eventually("the third version arrives", async || {
+        current().await == third
+    })
+    .await;
     publisher.shutdown().await.unwrap();
     assert_eq!(versions(&follower).await, [3]);
     assert!(read(&follower, current().await.key).await.unwrap() == noise(3, 3 * CHUNK));
@@ -128,7 +136,10 @@ async fn an_owner_whose_store_lacks_the_latest_version_pins_it_after_a_start() {
     );
     for (seed, store) in [(1, backup.clone()), (2, Arc::default())] {
         let node = client_of(&server, owner.clone().store(store)).await;
-        assert_eq!(publish(&node, None, seed).await.unwrap().seq, u64::from(seed));
+        assert_eq!(
+            publish(&node, None, seed).await.unwrap().seq,
+            u64::from(seed)
+        );
         node.shutdown().await.unwrap();
     }
     let node = client_of(&server, owner.store(backup)).await;
@@ -137,7 +148,11 @@ async fn an_owner_whose_store_lacks_the_latest_version_pins_it_after_a_start() {
     })
     .await;
     assert_eq!(
-        node.names().resolve(&"docs".parse().unwrap()).await.unwrap().seq,
+        node.names()
+            .resolve(&"docs".parse().unwrap())
+            .await
+            .unwrap()
+            .seq,
         2
     );
 }

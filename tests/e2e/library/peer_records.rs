@@ -78,7 +78,12 @@ async fn a_client_is_found_with_its_relays_and_a_server_directly() {
         "{lan:?}"
     );
     let servers = [first.id(), second.id(), third.id()];
-    assert!(peer_record.relays.iter().all(|relay| servers.contains(&relay.id)));
+    assert!(
+        peer_record
+            .relays
+            .iter()
+            .all(|relay| servers.contains(&relay.id))
+    );
 
     let other = client.clone();
     client.shutdown().await.unwrap();

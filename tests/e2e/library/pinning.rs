@@ -55,14 +55,19 @@ async fn a_put_fails_if_its_pin_exceeds_the_limit_even_though_others_stored_it()
     version.put = PIN();
     let written = node.put_mutable(&owner, b"a", "one", version).await;
     full(written.map(|stored| stored.key));
-    let deleted = node.delete_mutable(&owner, b"b", MutableOptions::default()).await;
+    let deleted = node
+        .delete_mutable(&owner, b"b", MutableOptions::default())
+        .await;
     full(deleted.map(|stored| stored.key));
     let withdrawn = node.stop_providing(&owner, first.key).await;
     full(withdrawn.map(|stored| stored.key));
     // The other nodes still store it, and a put without a local replica succeeds.
     let second = node.put("second", PutOptions::default()).await.unwrap();
     assert_eq!(second.holders.len(), 1);
-    assert_eq!(other.get(second.key).await.unwrap().unwrap().bytes, "second");
+    assert_eq!(
+        other.get(second.key).await.unwrap().unwrap().bytes,
+        "second"
+    );
 }
 
 #[tokio::test]
@@ -136,7 +141,8 @@ async fn pinned_records_are_republished_after_a_long_outage_or_a_wrong_clock() {
     );
     pinner.shutdown().await.unwrap();
     for value in values {
-        let key = kad_core::record::immutable_key(kad_core::record::Content::PLAIN, value.as_bytes());
+        let key =
+            kad_core::record::immutable_key(kad_core::record::Content::PLAIN, value.as_bytes());
         assert_eq!(other.get(key).await.unwrap().unwrap().bytes, value);
     }
 }

@@ -157,7 +157,12 @@ impl Backend for Counting {
         self.backend.get(table, keys)
     }
 
-    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
         self.backend
             .range(table, range, limit)
             .inspect(|pairs| self.count(table, pairs.len()))
@@ -221,7 +226,11 @@ async fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_
                 expected.remove(&old);
                 expected.insert((label, key, length));
             }
-            _ => drop(expected.insert((label, put_pinned(&node, label, &bytes[..length]).await, length))),
+            _ => drop(expected.insert((
+                label,
+                put_pinned(&node, label, &bytes[..length]).await,
+                length,
+            ))),
         }
         let listed = pins(&node).await;
         let listed = listed
@@ -304,7 +313,10 @@ async fn an_upload_that_is_cancelled_or_cut_off_by_a_stop_leaves_nothing_pinned(
         if stops {
             node = start().await;
         }
-        eventually("the chunks are released", async || pinned_bytes(&node).await == 0).await;
+        eventually("the chunks are released", async || {
+            pinned_bytes(&node).await == 0
+        })
+        .await;
         assert_eq!(pins(&node).await, []);
         node.shutdown().await.unwrap();
     }
@@ -327,7 +339,10 @@ async fn a_pin_that_cannot_be_completed_fails_or_in_the_background_degrades_the_
         matches!(error, PinError::Get(GetFileError::NotFound { .. })),
         "{error}"
     );
-    assert_eq!((pins(&node).await, pinned_bytes(&node).await), (Vec::new(), 0));
+    assert_eq!(
+        (pins(&node).await, pinned_bytes(&node).await),
+        (Vec::new(), 0)
+    );
 
     node.pins().add_in_background(large, None).await.unwrap();
     eventually("it is refused", async || {
@@ -364,7 +379,8 @@ async fn a_pin_that_cannot_be_completed_fails_or_in_the_background_degrades_the_
 }
 
 #[tokio::test]
-async fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_read_without_peers() {
+async fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_read_without_peers()
+ {
     let (disks, bytes) = (
         [(); 2].map(|()| Arc::new(Counting::default())),
         noise(0, 5 * CHUNK),
@@ -395,9 +411,17 @@ async fn pinned_values_records_and_announcements_are_listed_until_they_are_remov
     options.put = PutOptions::default().pin(true);
     let value = node.put("value", options.put).await.unwrap().key;
     node.provide(owner, value, b"", options.put).await.unwrap();
-    let record = node.put_mutable(owner, b"kept", "", options).await.unwrap().key;
-    node.put_mutable(owner, b"deleted", "", options).await.unwrap();
-    node.delete_mutable(owner, b"deleted", options).await.unwrap();
+    let record = node
+        .put_mutable(owner, b"kept", "", options)
+        .await
+        .unwrap()
+        .key;
+    node.put_mutable(owner, b"deleted", "", options)
+        .await
+        .unwrap();
+    node.delete_mutable(owner, b"deleted", options)
+        .await
+        .unwrap();
 
     let listed = Vec::from_iter(pins(&node).await.into_iter().map(|pin| (pin.kind, pin.key)));
     assert_eq!(
@@ -432,8 +456,9 @@ async fn adding_listing_and_removing_cost_the_same_among_5000_pins_as_among_100_
         .unwrap();
     let mut costs = Vec::new();
     for numbers in [0..100_u32, 100..5000] {
-        let put =
-            |number: u32| async move { put_pinned(node, &number.to_string(), &number.to_be_bytes()).await };
+        let put = |number: u32| async move {
+            put_pinned(node, &number.to_string(), &number.to_be_bytes()).await
+        };
         futures::stream::iter(numbers)
             .map(put)
             .buffer_unordered(32)

@@ -54,7 +54,10 @@ async fn a_node_that_provides_says_where_it_can_be_reached_and_other_signers_do_
     ];
     for (n, payload, _) in announced {
         let through = &nodes[usize::from(n.min(4)) - 1];
-        through.provide(&keypair(n), KEY, payload, options).await.unwrap();
+        through
+            .provide(&keypair(n), KEY, payload, options)
+            .await
+            .unwrap();
     }
     let mut found = nodes[0].providers(KEY, 10).await.unwrap();
     found.sort_by_key(|provider| {
@@ -92,7 +95,10 @@ async fn many_announcements_are_made_and_withdrawn_like_single_ones() {
         });
         assert_eq!(result.await.unwrap().keys, 8);
         // All keys of one call get the same announcement.
-        through.provide(&provider, KEY, payload, options).await.unwrap();
+        through
+            .provide(&provider, KEY, payload, options)
+            .await
+            .unwrap();
         for key in keys.iter().copied().chain([KEY]) {
             let found = nodes[0].providers(key, 10).await.unwrap();
             let [found] = &found[..] else {
@@ -113,7 +119,8 @@ async fn many_announcements_are_made_and_withdrawn_like_single_ones() {
 }
 
 #[tokio::test]
-async fn a_provider_that_withdraws_and_returns_within_a_second_wins_also_from_another_node_and_in_bulk() {
+async fn a_provider_that_withdraws_and_returns_within_a_second_wins_also_from_another_node_and_in_bulk()
+ {
     let network = Network::new(4, Conditions::default());
     let nodes = nodes(&network).await;
     let (provider, options) = (keypair(70), PutOptions::default());
@@ -134,7 +141,10 @@ async fn a_provider_that_withdraws_and_returns_within_a_second_wins_also_from_an
             assert_eq!(payloads(KEY).await, [payload]);
         }
     }
-    let withdrawn = nodes[1].stop_providing_many(&provider, keys, drop).await.unwrap();
+    let withdrawn = nodes[1]
+        .stop_providing_many(&provider, keys, drop)
+        .await
+        .unwrap();
     assert_eq!((withdrawn.keys, withdrawn.failed), (2, 0));
     assert!(payloads(KEY).await.is_empty());
     let mut outcomes = Vec::new();
@@ -182,7 +192,12 @@ async fn over_quic_a_node_announces_the_address_at_which_others_see_it() {
             builder = builder.bootstrap(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         }
         let own = Keypair::from_secret(&[60 + nodes.len() as u8; 32]);
-        let node = builder.keypair(own).scope(Scope::Any).spawn().await.unwrap();
+        let node = builder
+            .keypair(own)
+            .scope(Scope::Any)
+            .spawn()
+            .await
+            .unwrap();
         if !nodes.is_empty() {
             node.joined().await.unwrap();
         }

@@ -75,7 +75,10 @@ async fn a_full_store_retains_what_it_has_acknowledged_and_counts_its_refusals()
     earliest.sort_unstable();
     let records = held(&backend);
     assert_eq!(
-        records.iter().map(|record| record.slot.key).collect::<Vec<_>>(),
+        records
+            .iter()
+            .map(|record| record.slot.key)
+            .collect::<Vec<_>>(),
         earliest
     );
     let sender = Source::of(first.local());
@@ -86,7 +89,11 @@ async fn a_full_store_retains_what_it_has_acknowledged_and_counts_its_refusals()
     );
     let storage = second.stats().await.unwrap().storage;
     assert_eq!(storage.records, 5);
-    assert_eq!((storage.full_store, storage.free_bytes), (15, 0), "{storage:?}");
+    assert_eq!(
+        (storage.full_store, storage.free_bytes),
+        (15, 0),
+        "{storage:?}"
+    );
 
     // Pins count against the limit, but pinning a stored record takes no space.
     let pin = PutOptions::default().pin(true);
@@ -94,7 +101,10 @@ async fn a_full_store_retains_what_it_has_acknowledged_and_counts_its_refusals()
     assert!(matches!(refused, Err(NodeError::StoreFull)), "{refused:?}");
     second.put("value 0", pin).await.unwrap();
     let storage = second.stats().await.unwrap().storage;
-    assert_eq!((storage.records, storage.pinned_bytes), (5, MIN_COUNTED_BYTES));
+    assert_eq!(
+        (storage.records, storage.pinned_bytes),
+        (5, MIN_COUNTED_BYTES)
+    );
 }
 
 #[tokio::test]
@@ -141,7 +151,11 @@ async fn fetched_records_count_towards_the_share_of_the_peer_that_served_them() 
         .await
         .expect("it never fetches them");
     let peers = [&first, &second].map(|node| Source::of(node.local()));
-    assert!(held(&backend).iter().all(|record| peers.contains(&record.source)));
+    assert!(
+        held(&backend)
+            .iter()
+            .all(|record| peers.contains(&record.source))
+    );
 }
 
 #[tokio::test]
@@ -152,7 +166,9 @@ async fn the_writer_takes_the_copy_of_a_chunk_that_a_full_holder_refuses() {
             .network_kind(kad_node::NetworkKind::Own)
             .copies(2)
             .max_storage(max_storage);
-        let builder = (1..n).map(address).fold(builder, kad_node::Builder::bootstrap);
+        let builder = (1..n)
+            .map(address)
+            .fold(builder, kad_node::Builder::bootstrap);
         let node = builder
             .spawn_with(keypair(n), network.join(keypair(n).node_id(), address(n)))
             .await

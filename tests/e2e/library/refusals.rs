@@ -78,7 +78,11 @@ async fn a_node_neither_stores_nor_reads_nor_publishes_what_its_application_refu
 
     // It does not read such a record from other holders, but a less strict node does.
     let permissive = node(&network, 3, Node::builder()).await;
-    let bad = permissive.put("bad", PutOptions::default()).await.unwrap().key;
+    let bad = permissive
+        .put("bad", PutOptions::default())
+        .await
+        .unwrap()
+        .key;
     assert_eq!(strict.get(bad).await.unwrap(), None);
     assert_eq!(client.get(bad).await.unwrap().unwrap().bytes, "bad");
     for node in [strict, client, permissive] {
@@ -94,14 +98,21 @@ async fn a_version_that_the_validator_refuses_does_not_replace_the_stored_one() 
     let owner = client.keypair();
     let options = MutableOptions::default();
     for value in ["draft", "final"] {
-        client.put_mutable(owner, b"", value, options).await.unwrap();
+        client
+            .put_mutable(owner, b"", value, options)
+            .await
+            .unwrap();
     }
     let newer = client.put_mutable(owner, b"", "more", options).await;
     assert!(
         matches!(newer, Err(NodeError::TooFewCopies { copies, .. }) if copies.copies == 0),
         "{newer:?}"
     );
-    let read = client.get_mutable(&owner.public(), b"").await.unwrap().unwrap();
+    let read = client
+        .get_mutable(&owner.public(), b"")
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!((read.seq, &read.value[..]), (2, &b"final"[..]));
     strict.shutdown().await.unwrap();
 }
@@ -112,12 +123,23 @@ async fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
     let permissive = node(&network, 1, with_fast_repair()).await;
     let mut keys: Vec<Key> = Vec::new();
     for value in ["bad", "listed", "good"] {
-        keys.push(permissive.put(value, PutOptions::default()).await.unwrap().key);
+        keys.push(
+            permissive
+                .put(value, PutOptions::default())
+                .await
+                .unwrap()
+                .key,
+        );
     }
     let mut list = DenyList::default();
     list.deny_key(keys[1]);
     list.deny_publisher(permissive.id());
-    let strict = node(&network, 2, with_fast_repair().validator(Strict).deny_list(list)).await;
+    let strict = node(
+        &network,
+        2,
+        with_fast_repair().validator(Strict).deny_list(list),
+    )
+    .await;
     let rounds = async |more| {
         let begun = strict.stats().await.unwrap().core.repairs;
         until(async || strict.stats().await.unwrap().core.repairs > begun + more).await;
@@ -130,15 +152,27 @@ async fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
     let sent = stats.core.requests_sent;
     rounds(10).await;
     let stats = (strict.stats().await.unwrap().core, stats.core);
-    let (rounds, requests) = (stats.0.repairs - stats.1.repairs, stats.0.requests_sent - sent);
+    let (rounds, requests) = (
+        stats.0.repairs - stats.1.repairs,
+        stats.0.requests_sent - sent,
+    );
     assert!(
         requests <= 3 * rounds / 2 + 2,
         "{requests} requests in {rounds} rounds"
     );
-    assert!(permissive.holders(keys[0], Kind::Immutable).await.unwrap().len() == 1);
+    assert!(
+        permissive
+            .holders(keys[0], Kind::Immutable)
+            .await
+            .unwrap()
+            .len()
+            == 1
+    );
     let denied = strict.get(keys[1]).await;
     assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
-    let denied = strict.get_mutable(&permissive.keypair().public(), b"").await;
+    let denied = strict
+        .get_mutable(&permissive.keypair().public(), b"")
+        .await;
     assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
     // A new deny list allows it.
     assert_eq!(strict.set_deny_list(DenyList::default()).await.unwrap(), 0);

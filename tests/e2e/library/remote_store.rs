@@ -68,7 +68,10 @@ async fn put_many(node: &Node, values: usize, ttl: Duration) {
 fn bodies(database: &Remote) -> Vec<Change> {
     let is_record =
         |row: &Change| row.table == Table::Bodies && row.value.as_ref().unwrap().len() < 2 * CHUNK;
-    rows(&database.connect()).into_iter().filter(is_record).collect()
+    rows(&database.connect())
+        .into_iter()
+        .filter(is_record)
+        .collect()
 }
 
 async fn within<T>(limit: Duration, what: &str, work: impl Future<Output = T>) -> T {
@@ -85,9 +88,14 @@ async fn a_node_with_a_hanging_database_reads_from_peers_is_unhealthy_and_stops(
     let key = put(&node, "value").await;
     database.set_fault(Some(Fault::Hangs));
     assert_eq!(node.get(key).await.unwrap().unwrap().bytes, "value");
-    eventually("the hang is reported", async || node.store_error().is_some()).await;
+    eventually("the hang is reported", async || {
+        node.store_error().is_some()
+    })
+    .await;
     assert_eq!(node.health().await.unwrap().state(), HealthState::Unhealthy);
-    within(60 * SECOND, "shutdown", node.shutdown()).await.unwrap();
+    within(60 * SECOND, "shutdown", node.shutdown())
+        .await
+        .unwrap();
     database.set_fault(None);
 }
 
@@ -114,8 +122,13 @@ async fn a_hang_of_a_minute_and_its_end_are_noticed_within_5_s() {
     .await;
     peer.ping(node.local().clone()).await.unwrap();
     database.set_fault(Some(Fault::Hangs));
-    within(SECOND, "first get", node.get(key)).await.unwrap().unwrap();
-    within(10 * SECOND, "shutdown", node.shutdown()).await.unwrap();
+    within(SECOND, "first get", node.get(key))
+        .await
+        .unwrap()
+        .unwrap();
+    within(10 * SECOND, "shutdown", node.shutdown())
+        .await
+        .unwrap();
     database.set_fault(None);
 }
 
@@ -153,7 +166,8 @@ async fn a_second_node_is_refused_and_a_node_that_has_lost_its_store_stops() {
         matches!(second, Err(SpawnError::Store(StoreError::InUse))),
         "{second:?}"
     );
-    let take_over = async || Store::claim(database.connect(), Limits::default(), Duration::ZERO).is_ok();
+    let take_over =
+        async || Store::claim(database.connect(), Limits::default(), Duration::ZERO).is_ok();
     eventually("the store is taken over", take_over).await;
     within(60 * SECOND, "stopped", node.stopped()).await;
     assert_eq!(node.store_error(), Some(StoreError::Fenced.to_string()));
@@ -186,13 +200,19 @@ async fn repair_restores_200_records_that_a_failover_has_lost() {
     let (node, _peer) = pair(&database).await;
     let standby = database.standby();
     put_many(&node, 200, 3600 * SECOND).await;
-    eventually("the records are stored", async || bodies(&database).len() == 200).await;
+    eventually("the records are stored", async || {
+        bodies(&database).len() == 200
+    })
+    .await;
     database.state().database = standby;
     let rebuilt = eventually("rebuilt", async || {
         node.stats().await.unwrap().storage.rebuilds == 1
     });
     within(60 * SECOND, "rebuilt", rebuilt).await;
-    eventually("the records are back", async || bodies(&database).len() == 200).await;
+    eventually("the records are back", async || {
+        bodies(&database).len() == 200
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -224,8 +244,9 @@ async fn pinned_files_are_checked_and_completed_after_lost_commits() {
     })
     .await;
     database.state().database = standby;
-    let is_complete =
-        async || bodies(&database) == before && matches!(pins(&node).await[0].state, PinState::Pinned);
+    let is_complete = async || {
+        bodies(&database) == before && matches!(pins(&node).await[0].state, PinState::Pinned)
+    };
     eventually("the chunk is back", is_complete).await;
 }
 
@@ -240,8 +261,9 @@ async fn an_upload_fails_if_the_database_has_lost_its_first_chunks() {
         // A heartbeat should notice the loss, and not a write of the upload.
         sleep(SECOND).await;
         database.state().database = standby;
-        let has_recovered =
-            async || node.stats().await.unwrap().storage.rebuilds == 1 && node.store_error().is_none();
+        let has_recovered = async || {
+            node.stats().await.unwrap().storage.rebuilds == 1 && node.store_error().is_none()
+        };
         eventually("the store recovers", has_recovered).await;
         drop(input);
     };
@@ -276,12 +298,19 @@ async fn a_pinned_put_reads_no_chunk_few_rows_and_its_entries_in_batches() {
     database.take_calls();
     let file = node
         .pins()
-        .put("", &noise(0, 400 * CHUNK)[..], PutFileOptions::default(), drop)
+        .put(
+            "",
+            &noise(0, 400 * CHUNK)[..],
+            PutFileOptions::default(),
+            drop,
+        )
         .await
         .unwrap();
     let calls = database.take_calls();
     let count = |kind| calls.iter().filter(|call| **call == kind).count();
-    let [bodies, rows, entries] = [Table::Bodies, Table::Meta, Table::Entries].map(Some).map(count);
+    let [bodies, rows, entries] = [Table::Bodies, Table::Meta, Table::Entries]
+        .map(Some)
+        .map(count);
     eprintln!(
         "400 chunks: {} commits; reads: {bodies} of bodies, {rows} of rows, {entries} of entries",
         count(None)
@@ -331,9 +360,14 @@ async fn a_store_belongs_to_its_first_node_and_network_until_it_is_reassigned() 
         Node::builder().data(folder.path()),
     ] {
         let node = |key| base.clone().keypair(Keypair::from_secret(&[key; 32]));
-        let member = |key, network| node(key).network(network).listen("127.0.0.1:0".parse().unwrap());
-        let run =
-            async |builder: Builder| Ok::<_, SpawnError>(builder.spawn().await?.shutdown().await.unwrap());
+        let member = |key, network| {
+            node(key)
+                .network(network)
+                .listen("127.0.0.1:0".parse().unwrap())
+        };
+        let run = async |builder: Builder| {
+            Ok::<_, SpawnError>(builder.spawn().await?.shutdown().await.unwrap())
+        };
         run(node(1).standalone_by_default(Keypair::from_secret(&[9; 32])))
             .await
             .unwrap();
@@ -353,7 +387,8 @@ async fn a_store_belongs_to_its_first_node_and_network_until_it_is_reassigned() 
 
 #[tokio::test]
 async fn a_member_without_a_data_directory_starts_with_the_members_and_revocations_of_its_store() {
-    let builder = members::builder(members::join_file("server", true), &[]).store(Remote::default());
+    let builder =
+        members::builder(members::join_file("server", true), &[]).store(Remote::default());
     let (node, authority) = (builder.clone().spawn().await.unwrap(), members::authority());
     let mut ids = Vec::new();
     for name in ["home", "stolen"] {
@@ -364,7 +399,10 @@ async fn a_member_without_a_data_directory_starts_with_the_members_and_revocatio
             .unwrap();
         ids.push(file.certificate().id());
     }
-    node.members().revoke(&authority, &ids[1].into()).await.unwrap();
+    node.members()
+        .revoke(&authority, &ids[1].into())
+        .await
+        .unwrap();
     node.shutdown().await.unwrap();
     let node = builder.spawn().await.unwrap();
     assert_eq!(node.members().id_of(&"home".parse().unwrap()), Some(ids[0]));
@@ -373,7 +411,10 @@ async fn a_member_without_a_data_directory_starts_with_the_members_and_revocatio
 
 #[tokio::test]
 async fn a_member_whose_store_fails_applies_a_revocation() {
-    let (database, others) = (Remote::default(), members::network(["server", "stolen"]).await);
+    let (database, others) = (
+        Remote::default(),
+        members::network(["server", "stolen"]).await,
+    );
     let home = members::builder(members::join_file("home", true), &others).store(database.clone());
     let (home, [server, stolen]) = (home.spawn().await.unwrap(), others);
     eventually("home counts", async || {

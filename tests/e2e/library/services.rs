@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use kad_node::services::{Naming, Service, ServiceError, ServiceState, Target, Tunnel, TunnelError};
+use kad_node::services::{
+    Naming, Service, ServiceError, ServiceState, Target, Tunnel, TunnelError,
+};
 use kad_node::{Node, topic_key};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -12,7 +14,9 @@ use tokio::time::{sleep, timeout};
 use crate::members::{authority, builder, join_file, network};
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
-    timeout(Duration::from_secs(50), future).await.expect("it hangs")
+    timeout(Duration::from_secs(50), future)
+        .await
+        .expect("it hangs")
 }
 
 async fn until(mut holds: impl AsyncFnMut() -> bool) {
@@ -67,7 +71,10 @@ async fn is_cut(tunnel: &mut Tunnel) -> bool {
 
 #[tokio::test]
 async fn a_name_stays_with_its_owner_until_that_member_is_revoked() {
-    let ([server, home, laptop], web) = (network(["server", "home", "laptop"]).await, echoing_web().await);
+    let ([server, home, laptop], web) = (
+        network(["server", "home", "laptop"]).await,
+        echoing_web().await,
+    );
     home.services().add(web.clone()).await.unwrap();
     server
         .services()
@@ -76,7 +83,10 @@ async fn a_name_stays_with_its_owner_until_that_member_is_revoked() {
         .unwrap();
     for (address, provider) in [("web", &home), ("web@home", &home), ("web@server", &server)] {
         for caller in [&server, &laptop] {
-            assert_eq!(connect(caller, address).await.unwrap().peer(), provider.id());
+            assert_eq!(
+                connect(caller, address).await.unwrap().peer(),
+                provider.id()
+            );
         }
     }
     home.shutdown().await.unwrap();
@@ -112,8 +122,17 @@ async fn a_name_that_separated_members_have_both_claimed_leads_to_neither() {
     for node in &both {
         node.services().add(web.clone()).await.unwrap();
     }
-    let laptop = builder(join_file("laptop", true), &both).spawn().await.unwrap();
-    until(async || matches!(connect(&laptop, "web").await, Err(ServiceError::Ambiguous { .. }))).await;
+    let laptop = builder(join_file("laptop", true), &both)
+        .spawn()
+        .await
+        .unwrap();
+    until(async || {
+        matches!(
+            connect(&laptop, "web").await,
+            Err(ServiceError::Ambiguous { .. })
+        )
+    })
+    .await;
     both[1].services().remove(&web.name).await.unwrap();
     until(async || {
         connect(&laptop, "web")
@@ -125,14 +144,21 @@ async fn a_name_that_separated_members_have_both_claimed_leads_to_neither() {
 
 #[tokio::test]
 async fn removing_an_admission_or_a_service_ends_its_tunnels_and_no_others() {
-    let ([home, laptop, phone], web) = (network(["home", "laptop", "phone"]).await, echoing_web().await);
+    let ([home, laptop, phone], web) = (
+        network(["home", "laptop", "phone"]).await,
+        echoing_web().await,
+    );
     home.services().add(web.clone()).await.unwrap();
     let mut tunnels =
-        join_all([&home, &laptop, &phone].map(async |node| connect(node, "web").await.unwrap())).await;
+        join_all([&home, &laptop, &phone].map(async |node| connect(node, "web").await.unwrap()))
+            .await;
     let name = home.members().name_of(laptop.id()).unwrap();
     home.services().add(web.clone().allow(name)).await.unwrap();
     assert!(is_cut(&mut tunnels[2]).await);
-    assert!(matches!(refusal(&phone, "web").await, TunnelError::NotAdmitted));
+    assert!(matches!(
+        refusal(&phone, "web").await,
+        TunnelError::NotAdmitted
+    ));
     assert!(echoes(&mut tunnels[0]).await && echoes(&mut tunnels[1]).await);
     home.services().remove(&web.name).await.unwrap();
     assert!(is_cut(&mut tunnels[0]).await && is_cut(&mut tunnels[1]).await);
@@ -210,8 +236,16 @@ async fn a_half_closed_tunnel_ends_at_both_nodes() {
         assert!(is_cut(&mut tunnel).await);
 
         // The service closes, and the client stays silent. It still gets the answer.
-        let (tunnel, (mut client, local)) = (connect(caller, "web").await.unwrap(), tokio::io::duplex(64));
-        listener.accept().await.unwrap().0.write_u8(7).await.unwrap();
+        let (tunnel, (mut client, local)) =
+            (connect(caller, "web").await.unwrap(), tokio::io::duplex(64));
+        listener
+            .accept()
+            .await
+            .unwrap()
+            .0
+            .write_u8(7)
+            .await
+            .unwrap();
         soon(tunnel.splice(local, None)).await.unwrap_err();
         assert_eq!(client.read_u8().await.unwrap(), 7);
     }
@@ -248,7 +282,10 @@ async fn a_second_process_with_a_key_is_refused_unless_the_first_has_died() {
     assert!(nodes[1].blackhole());
     let restarted = again().await;
     restarted.joined().await.unwrap();
-    assert!(echoes(&mut connect(&restarted, "web").await.unwrap()).await && !restarted.has_duplicate_key());
+    assert!(
+        echoes(&mut connect(&restarted, "web").await.unwrap()).await
+            && !restarted.has_duplicate_key()
+    );
 }
 
 #[tokio::test]

@@ -7,7 +7,9 @@ use futures::StreamExt as _;
 use kad_node::files::{GetFileOptions, PutFileOptions};
 use kad_node::members::JoinFile;
 use kad_node::pins::{PinError, PinFilter, PinState};
-use kad_node::{Builder, HealthState, Key, Keypair, Name, Node, Problem, SpawnError, WireAddress as _};
+use kad_node::{
+    Builder, HealthState, Key, Keypair, Name, Node, Problem, SpawnError, WireAddress as _,
+};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -139,7 +141,10 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
         .into_iter()
         .sum();
     // A late member is replaced, so a busy machine makes more than 3 copies of some chunks.
-    assert!(copies < 5 * 76, "{copies} copies of 76 chunks and 5 index nodes");
+    assert!(
+        copies < 5 * 76,
+        "{copies} copies of 76 chunks and 5 index nodes"
+    );
     stop(nodes).await;
     sleep(LIFETIME).await;
 
@@ -171,7 +176,10 @@ async fn separated_members_end_with_the_same_pins_and_an_addition_wins() {
 
     stop([a]).await;
     b.pins().add(contested, None, |_| ()).await.unwrap();
-    let (of_b, version_of_b) = (put(&b, "of b", &content(3)).await, put_version(&b, None, 4).await);
+    let (of_b, version_of_b) = (
+        put(&b, "of b", &content(3)).await,
+        put_version(&b, None, 4).await,
+    );
     stop([b]).await;
 
     let [a] = machines.start(["a"], &[]).await;
@@ -198,7 +206,12 @@ async fn separated_members_end_with_the_same_pins_and_an_addition_wins() {
     }
     let [a, b, c] = nodes;
     stop([b, c]).await;
-    for (key, seed) in [(contested, 1), (of_b, 3), (version_of_b, 4), (version_of_a, 5)] {
+    for (key, seed) in [
+        (contested, 1),
+        (of_b, 3),
+        (version_of_b, 4),
+        (version_of_a, 5),
+    ] {
         assert_eq!(read(&a, key).await, Some(content(seed)));
     }
 }
@@ -283,7 +296,10 @@ async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() 
         .spawn()
         .await
         .unwrap();
-    eventually("b counts", async || a.storing_nodes().await.unwrap().len() == 1).await;
+    eventually("b counts", async || {
+        a.storing_nodes().await.unwrap().len() == 1
+    })
+    .await;
     let (file, gone) = (put(&a, "large", &noise(0, 40 * CHUNK)).await, b.id());
     stop([b]).await;
     a.forget(gone).await.unwrap();
@@ -332,14 +348,23 @@ async fn a_joining_node_brings_its_pins_and_replaces_no_name_of_the_network() {
     .await;
     wait_until_healthy(&[a.clone(), b.clone()]).await;
     assert_eq!(
-        b.pins().list(PinFilter::All, None, 100).await.unwrap().pins.len(),
+        b.pins()
+            .list(PinFilter::All, None, 100)
+            .await
+            .unwrap()
+            .pins
+            .len(),
         4
     );
     stop([b]).await;
 
     assert_eq!(a.names().resolve(&docs()).await.unwrap().key, of_network);
     assert_eq!(
-        a.names().resolve(&"docs.2".parse().unwrap()).await.unwrap().key,
+        a.names()
+            .resolve(&"docs.2".parse().unwrap())
+            .await
+            .unwrap()
+            .key,
         newer
     );
     assert_eq!(read(&a, newer).await, Some(content(2)));
@@ -365,7 +390,12 @@ async fn a_new_member_that_has_reached_no_member_acknowledges_nothing() {
 async fn a_member_that_begins_to_store_retains_the_pins_from_before() {
     let machines = Machines::new(LIFETIME);
     let a = machines.start(["a"], &[]).await;
-    let b = machines.builder("b", &a).stores(false).spawn().await.unwrap();
+    let b = machines
+        .builder("b", &a)
+        .stores(false)
+        .spawn()
+        .await
+        .unwrap();
     let file = put(&a[0], "early", &content(0)).await;
     eventually("b has handled the pin", async || {
         let page = b.pins().list(PinFilter::All, None, 1).await.unwrap();
@@ -385,7 +415,10 @@ async fn a_member_that_begins_to_store_retains_the_pins_from_before() {
 async fn undoing_a_removal_pins_no_file_that_has_expired() {
     let machines = Machines::new(LIFETIME);
     let [a] = machines.start(["a"], &[]).await;
-    let (expired, kept) = (put_version(&a, None, 0).await, put_version(&a, None, 1).await);
+    let (expired, kept) = (
+        put_version(&a, None, 0).await,
+        put_version(&a, None, 1).await,
+    );
     a.pins().add(kept, Some("other"), |_| ()).await.unwrap();
     a.names().remove(&docs()).await.unwrap();
     eventually("the file expires", async || {
@@ -431,7 +464,11 @@ async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows()
                 .unwrap();
         }
         let followed = name.qualified(other.id());
-        before.names().follow(&followed, None, |_| ()).await.unwrap();
+        before
+            .names()
+            .follow(&followed, None, |_| ())
+            .await
+            .unwrap();
         own.push(name);
     }
     stop([before, other]).await;
@@ -471,7 +508,10 @@ async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
         )
     });
     let new = [members::builder(first, &[]).spawn().await.unwrap()];
-    let a = [reassign(members::builder(second, &new)).spawn().await.unwrap()];
+    let a = [reassign(members::builder(second, &new))
+        .spawn()
+        .await
+        .unwrap()];
     wait_until_healthy(&a).await;
     assert_eq!(new[0].names().resolve(&docs()).await.unwrap().key, version);
     stop(a).await;

@@ -47,9 +47,16 @@ async fn a_file_reaches_all_holders_over_a_slow_uplink_and_none_of_them_is_blame
         .put(PutOptions::default().wait_for_all(true))
         .parity(kad_node::files::Parity::None);
     let began = Instant::now();
-    let stored = client.files().put(&file[..], options, |_| ()).await.unwrap();
+    let stored = client
+        .files()
+        .put(&file[..], options, |_| ())
+        .await
+        .unwrap();
     assert_eq!(stored.min_replicas, usize::from(HOLDERS));
-    assert!(began.elapsed() > Duration::from_secs(4), "the line is not slow");
+    assert!(
+        began.elapsed() > Duration::from_secs(4),
+        "the line is not slow"
+    );
 
     let after = client.stats().await.unwrap().core;
     assert_eq!(after.contacts_removed, before.contacts_removed);

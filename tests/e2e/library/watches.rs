@@ -12,8 +12,8 @@ use kad_net::quic::QuicLimits;
 use kad_net::wire::watch::{Changes, MAX_WAIT, Watch};
 use kad_net::{Answer, Inbound, Reply as _, Transport, TransportStats, WireAddress};
 use kad_node::{
-    Builder, Mdns, ModePolicy, MutableOptions, Node, NodeError, PutOptions, WatchOptions, mutable_key,
-    topic_key,
+    Builder, Mdns, ModePolicy, MutableOptions, Node, NodeError, PutOptions, WatchOptions,
+    mutable_key, topic_key,
 };
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -54,8 +54,13 @@ async fn start_on(
     number: u8,
     builder: Builder,
 ) -> Node<SocketAddr> {
-    let builder = (1..number.min(4)).map(address).fold(builder, Builder::bootstrap);
-    let node = builder.spawn_with(keypair(number), transport).await.unwrap();
+    let builder = (1..number.min(4))
+        .map(address)
+        .fold(builder, Builder::bootstrap);
+    let node = builder
+        .spawn_with(keypair(number), transport)
+        .await
+        .unwrap();
     assert_eq!(node.joined().await.is_ok(), number != 1);
     node
 }
@@ -72,14 +77,22 @@ async fn write<A: WireAddress>(node: &Node<A>, salt: u16) {
 }
 
 async fn next<T>(watch: &mut (impl Stream<Item = Result<T, NodeError>> + Unpin)) -> T {
-    timeout(PATIENCE, watch.next()).await.unwrap().unwrap().unwrap()
+    timeout(PATIENCE, watch.next())
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap()
 }
 
 #[tokio::test]
 async fn a_node_alone_watches_a_record_that_does_not_exist_yet() {
     let node = start(&Network::new(1, Conditions::default()), 1, server()).await;
     let mut watch = node.watch(key(0), WatchOptions::default());
-    assert!(timeout(Duration::from_millis(200), watch.next()).await.is_err());
+    assert!(
+        timeout(Duration::from_millis(200), watch.next())
+            .await
+            .is_err()
+    );
     write(&node, 0).await;
     assert_eq!(next(&mut watch).await.seq(), 1);
 }
@@ -105,7 +118,10 @@ async fn a_change_arrives_without_a_read_and_while_two_of_three_holders_are_dead
 
 #[tokio::test]
 async fn providers_are_reported_when_they_appear_withdraw_and_expire() {
-    let (network, topic) = (Network::new(1, Conditions::default()), topic_key("printers"));
+    let (network, topic) = (
+        Network::new(1, Conditions::default()),
+        topic_key("printers"),
+    );
     let (node, watcher) = (
         start(&network, 1, server()).await,
         start(&network, 2, client()).await,
@@ -185,7 +201,10 @@ impl Transport for Liar {
 
 #[tokio::test]
 async fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_dropped() {
-    let (network, topic) = (Network::new(1, Conditions::default()), topic_key("printers"));
+    let (network, topic) = (
+        Network::new(1, Conditions::default()),
+        topic_key("printers"),
+    );
     let (node, now) = (start(&network, 1, server()).await, UnixTime::system());
     let signed = |number, key| {
         let announcement = Announcement {
@@ -199,12 +218,20 @@ async fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_d
             .as_bytes()
             .to_vec()
     };
-    let (mut forged, same_prefix) = (signed(6, topic), Key::from_limbs([topic.to_limbs()[0], 0, 0, 0]));
+    let (mut forged, same_prefix) = (
+        signed(6, topic),
+        Key::from_limbs([topic.to_limbs()[0], 0, 0, 0]),
+    );
     *forged.last_mut().unwrap() ^= 1;
     let lies = [signed(7, topic), signed(5, same_prefix), forged, Vec::new()].map(Bytes::from);
     node.stop_providing(&keypair(7), topic).await.unwrap();
     let (counter, mut sessions) = watch::channel(0);
-    let _liar = start_on(Liar(transport(&network, 2), lies.into(), counter), 2, server()).await;
+    let _liar = start_on(
+        Liar(transport(&network, 2), lies.into(), counter),
+        2,
+        server(),
+    )
+    .await;
 
     let watcher = start(&network, 3, client()).await;
     let mut lists = watcher.watch_providers(topic, 10);
@@ -225,10 +252,16 @@ async fn one_subnet_cannot_take_all_waiting_requests_and_a_refused_watch_still_g
     let node = start(&network, 1, server().quic_limits(QuicLimits::default())).await;
     let wait_from = async |number: u8, subnet: u8| {
         let (peer, to) = (
-            network.join(keypair(number).node_id(), ([11, subnet, 0, number], 4000).into()),
+            network.join(
+                keypair(number).node_id(),
+                ([11, subnet, 0, number], 4000).into(),
+            ),
             *node.local(),
         );
-        let first = peer.request(&to, Watch::default().encode().unwrap()).await.ok()?;
+        let first = peer
+            .request(&to, Watch::default().encode().unwrap())
+            .await
+            .ok()?;
         let waiting = Watch {
             cursor: Some(Changes::decode(&first.frame).unwrap().cursor),
             filters: Vec::new(),
@@ -257,7 +290,12 @@ async fn one_subnet_cannot_take_all_waiting_requests_and_a_refused_watch_still_g
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hundreds_of_watches_share_one_connection_with_ordinary_requests() {
-    let on_loopback = |builder: Builder| builder.listen(([127, 0, 0, 1], 0).into()).mdns(Mdns::Off).spawn();
+    let on_loopback = |builder: Builder| {
+        builder
+            .listen(([127, 0, 0, 1], 0).into())
+            .mdns(Mdns::Off)
+            .spawn()
+    };
     let node = on_loopback(server()).await.unwrap();
     let watcher = on_loopback(client().bootstrap(node.local().address.sockets()[0]))
         .await

@@ -54,7 +54,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
     select(|seed| {
         let (request, response) = sample(&exchange, seed);
         let request = codec().encode_request(NOW, seed % 2 == 0, &request);
-        (request.unwrap(), codec().encode_response(NOW, &response).unwrap())
+        (
+            request.unwrap(),
+            codec().encode_response(NOW, &response).unwrap(),
+        )
     })
 }
 
@@ -70,7 +73,10 @@ pub fn nat_seeds() -> Vec<Vec<u8>> {
     let exchange = nat_messages::exchange();
     select(|seed| {
         let (request, response) = sample(&exchange, seed);
-        (request.encode().unwrap(), response.encode(&request).unwrap())
+        (
+            request.encode().unwrap(),
+            response.encode(&request).unwrap(),
+        )
     })
 }
 
@@ -83,7 +89,10 @@ pub fn nat_check(input: &[u8]) -> bool {
 
 fn frames(input: &[u8]) -> (Bytes, Bytes) {
     let (request, response) = split(input);
-    (Bytes::copy_from_slice(request), Bytes::copy_from_slice(response))
+    (
+        Bytes::copy_from_slice(request),
+        Bytes::copy_from_slice(response),
+    )
 }
 
 /// The small samples, and the smallest sample of each pair of kinds in any case.
@@ -96,7 +105,9 @@ fn select(exchange: impl Fn(u64) -> (Bytes, Bytes)) -> Vec<Vec<u8>> {
     let small = |mut samples: Vec<Vec<u8>>| {
         samples.sort_by_key(Vec::len);
         let limit = samples[0].len().max(MAX_SEED_BYTES);
-        samples.into_iter().filter(move |sample| sample.len() <= limit)
+        samples
+            .into_iter()
+            .filter(move |sample| sample.len() <= limit)
     };
     by_kinds.into_values().flat_map(small).collect()
 }

@@ -33,7 +33,10 @@ macro_rules! target {
 /// # Panics
 /// If a seed is invalid, because the target would then not reach the code behind the first checks.
 pub fn write_seeds(seeds: fn() -> Vec<Vec<u8>>, check: fn(&[u8]) -> bool) {
-    let Some(corpus) = env::args().skip(1).find(|argument| Path::new(argument).is_dir()) else {
+    let Some(corpus) = env::args()
+        .skip(1)
+        .find(|argument| Path::new(argument).is_dir())
+    else {
         return;
     };
     for (number, seed) in seeds().iter().enumerate() {

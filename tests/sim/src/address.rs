@@ -118,6 +118,11 @@ impl Address for SimAddress {
     fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
         let has_decoy = self.0 >> NUMBER_BITS == WITH_DECOY;
         let real = has_decoy.then_some(Self(ONE_HOST << NUMBER_BITS));
-        [self.groups(), real.and_then(|real| real.groups()), None, None]
+        [
+            self.groups(),
+            real.and_then(|real| real.groups()),
+            None,
+            None,
+        ]
     }
 }

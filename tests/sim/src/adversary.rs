@@ -125,7 +125,9 @@ impl Adversary for Lying {
             Request::Compare { parts } => Response::Compared {
                 differences: vec![Difference::Same; parts.len()],
             },
-            Request::Fetch { .. } => Response::Fetched { records: Vec::new() },
+            Request::Fetch { .. } => Response::Fetched {
+                records: Vec::new(),
+            },
             Request::Space | Request::Forget { .. } => Response::Space(kad_core::raw::Space {
                 free: u64::MAX,
                 storing_nodes: 1,
@@ -232,7 +234,9 @@ impl Adversary for Flooding {
     fn act(&mut self, _: &mut View<'_>, out: &mut Vec<Act>) -> Option<Duration> {
         for victim in &self.victims {
             for _ in 0..self.rate {
-                let from = *self.sybil_nodes.get(self.next % self.sybil_nodes.len().max(1))?;
+                let from = *self
+                    .sybil_nodes
+                    .get(self.next % self.sybil_nodes.len().max(1))?;
                 self.next += 1;
                 out.push(Act {
                     from,

@@ -82,7 +82,9 @@ pub enum BatchError {
 impl fmt::Display for BatchError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Panicked { seed, message } => write!(f, "the run with seed {seed} panicked: {message}"),
+            Self::Panicked { seed, message } => {
+                write!(f, "the run with seed {seed} panicked: {message}")
+            }
             Self::NoThread(error) => write!(f, "the operating system gives no thread: {error}"),
         }
     }
@@ -263,7 +265,10 @@ mod tests {
         let BatchError::Panicked { seed, message } = error else {
             panic!("{error}")
         };
-        assert!(seed == 13 && message.contains("unlucky"), "{seed} {message}");
+        assert!(
+            seed == 13 && message.contains("unlucky"),
+            "{seed} {message}"
+        );
     }
 
     #[test]

@@ -37,7 +37,8 @@ pub fn check(seeds: impl IntoIterator<Item = u64>, check: impl Fn(u64)) {
 
 /// The command that repeats a test with one seed.
 fn replay(test: &str, seed: u64) -> String {
-    let package = env::var("CARGO_PKG_NAME").map_or_else(|_| String::new(), |name| format!(" -p {name}"));
+    let package =
+        env::var("CARGO_PKG_NAME").map_or_else(|_| String::new(), |name| format!(" -p {name}"));
     match test {
         "" | "main" => format!("{SEED_VARIABLE}={seed} cargo test{package}"),
         test => format!("{SEED_VARIABLE}={seed} cargo test{package} {test}"),

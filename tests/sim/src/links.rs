@@ -156,7 +156,11 @@ pub(crate) struct Position {
 
 /// Weight, centre, in milliseconds: found by a random search for the quantiles that [`Delay::Internet`] names, which
 /// they meet within 8 % (see the test).
-const CLUSTERS: [(f64, f32, f32); 3] = [(0.651, 8.0, 166.0), (0.277, 92.0, 134.0), (0.072, 162.0, 23.0)];
+const CLUSTERS: [(f64, f32, f32); 3] = [
+    (0.651, 8.0, 166.0),
+    (0.277, 92.0, 134.0),
+    (0.072, 162.0, 23.0),
+];
 /// The deviation of nodes from the centre of their cluster on each axis, in milliseconds.
 const CLUSTER_DEVIATION: f32 = 4.3;
 /// The mean delay of an access line in milliseconds.
@@ -218,7 +222,9 @@ impl Links {
                 let width = longest.saturating_sub(shortest);
                 shortest + width.mul_f64(rng.share())
             }
-            Delay::Internet { scale } => Duration::from_secs_f64(from.distance(to) * scale / 1000.0),
+            Delay::Internet { scale } => {
+                Duration::from_secs_f64(from.distance(to) * scale / 1000.0)
+            }
         }
     }
 

@@ -41,7 +41,8 @@ pub(crate) fn random_put(
     enough: usize,
 ) -> (usize, Command<SimAddress>, Slot) {
     let value = world.rng().key().to_bytes();
-    let record = Record::immutable(&value, expiry, world.rules(), world.now().unix).expect("a small value");
+    let record =
+        Record::immutable(&value, expiry, world.rules(), world.now().unix).expect("a small value");
     let slot = record.slot();
     let command = Command::Store {
         record,
@@ -70,8 +71,8 @@ pub(crate) fn publish(
         per_second,
         |world| {
             let value = world.rng().key().to_bytes();
-            let record =
-                Record::immutable(&value, expiry, world.rules(), world.now().unix).expect("a small value");
+            let record = Record::immutable(&value, expiry, world.rules(), world.now().unix)
+                .expect("a small value");
             slots.push(record.slot());
             let (expected, enough) = (None, usize::MAX);
             let command = Command::Store {

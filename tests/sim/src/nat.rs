@@ -106,8 +106,9 @@ impl Mix {
 #[must_use]
 pub fn meets_directly(one: Front, other: Front) -> bool {
     let open = |front: Front| front.admits_unsolicited();
-    let strict =
-        |front: Front| !open(front) && matches!(front.kind, Kind::Sym | Kind::Cone | Kind::Leaky | Kind::Fw);
+    let strict = |front: Front| {
+        !open(front) && matches!(front.kind, Kind::Sym | Kind::Cone | Kind::Leaky | Kind::Fw)
+    };
     let hidden = |front: Front| !open(front) && front.kind == Kind::Sym;
     let blocked = [one, other].iter().any(|front| front.kind == Kind::Block);
     !(blocked || hidden(one) && strict(other) || hidden(other) && strict(one))
@@ -200,11 +201,16 @@ mod tests {
     fn the_mix_lets_as_many_punches_succeed_as_were_measured() {
         let (mix, mut rng) = (Mix::default(), SimRng::new(5));
         let hidden = |front: &Front| !front.admits_unsolicited() && front.kind != Kind::Block;
-        let fronts: Vec<_> = (0..40_000).map(|_| mix.sample(&mut rng)).filter(hidden).collect();
+        let fronts: Vec<_> = (0..40_000)
+            .map(|_| mix.sample(&mut rng))
+            .filter(hidden)
+            .collect();
         let pairs = fronts.chunks_exact(2);
         let (all, met) = (
             pairs.len(),
-            pairs.filter(|pair| meets_directly(pair[0], pair[1])).count(),
+            pairs
+                .filter(|pair| meets_directly(pair[0], pair[1]))
+                .count(),
         );
         let share = met as f64 / all as f64;
         assert!((0.67..0.71).contains(&share), "{share}");

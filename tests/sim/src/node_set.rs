@@ -42,7 +42,9 @@ impl NodeSet {
 
     /// All of them, in the order of their ids.
     pub fn iter(&self) -> impl Iterator<Item = Contact<SimAddress>> + '_ {
-        self.0.iter().map(|(&id, &address)| Contact::new(id, address))
+        self.0
+            .iter()
+            .map(|(&id, &address)| Contact::new(id, address))
     }
 
     /// The `n` closest to a point, closest first; all if there are fewer.
@@ -60,7 +62,8 @@ impl NodeSet {
             };
             let high = low | u64::MAX.checked_shr(bits).unwrap_or(0);
             self.0.range(
-                NodeId::from_limbs([low, 0, 0, 0])..=NodeId::from_limbs([high, u64::MAX, u64::MAX, u64::MAX]),
+                NodeId::from_limbs([low, 0, 0, 0])
+                    ..=NodeId::from_limbs([high, u64::MAX, u64::MAX, u64::MAX]),
             )
         };
         let enough = |bits: u32| sharing(bits).take(n).count() == n;

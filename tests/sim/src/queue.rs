@@ -107,7 +107,8 @@ impl<T> Queue<T> {
             // Where the slot begins: the digits above are those of the time reached, those below are zero.
             let shift = DIGIT_BITS * level as u32;
             let above = self.elapsed.checked_shr(shift + DIGIT_BITS).unwrap_or(0);
-            let begins = above.checked_shl(shift + DIGIT_BITS).unwrap_or(0) | u64::from(slot) << shift;
+            let begins =
+                above.checked_shl(shift + DIGIT_BITS).unwrap_or(0) | u64::from(slot) << shift;
             if begins > until.as_micros() {
                 return None;
             }
@@ -237,7 +238,11 @@ mod tests {
         assert_eq!(next(&mut queue), Some((Instant::from_micros(1), 'a')));
         assert_eq!(next(&mut queue), Some((Instant::MAX, 'z')));
         queue.push(Instant::from_micros(7), 'b');
-        assert_eq!(next(&mut queue), Some((Instant::MAX, 'b')), "the past comes next");
+        assert_eq!(
+            next(&mut queue),
+            Some((Instant::MAX, 'b')),
+            "the past comes next"
+        );
         assert_eq!(next(&mut queue), None);
     }
 }

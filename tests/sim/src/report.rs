@@ -149,7 +149,8 @@ impl Report {
     /// Adds the event count and hash of a finished world.
     pub fn close(&mut self, world: &crate::World) {
         self.events += world.events();
-        self.trace = (self.trace.rotate_left(17) ^ world.trace().hash()).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.trace =
+            (self.trace.rotate_left(17) ^ world.trace().hash()).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
     /// Adds a figure.
@@ -202,7 +203,12 @@ impl Samples {
     /// Their distribution as a curve of about a hundred points: value, share in percent.
     pub fn distribution(&mut self) -> Vec<(f64, f64)> {
         (0..=100)
-            .map(|percent| (self.quantile(f64::from(percent) / 100.0), f64::from(percent)))
+            .map(|percent| {
+                (
+                    self.quantile(f64::from(percent) / 100.0),
+                    f64::from(percent),
+                )
+            })
             .collect()
     }
 }
@@ -224,7 +230,11 @@ mod tests {
 
     #[test]
     fn what_could_not_be_measured_meets_no_target() {
-        for target in [Target::AtMost(1.0), Target::AtLeast(0.0), Target::near(1.0, 5.0)] {
+        for target in [
+            Target::AtMost(1.0),
+            Target::AtLeast(0.0),
+            Target::near(1.0, 5.0),
+        ] {
             assert!(!target.is_met_by(f64::NAN));
         }
         assert!(Target::near(2.0, 0.5).is_met_by(2.5));
@@ -232,7 +242,9 @@ mod tests {
 
     #[test]
     fn numbers_for_people_are_short() {
-        let shown: Vec<_> = [0.0, 0.123_45, 2.0, 3.456, 123.456, 12_345.6].map(short).into();
+        let shown: Vec<_> = [0.0, 0.123_45, 2.0, 3.456, 123.456, 12_345.6]
+            .map(short)
+            .into();
         assert_eq!(shown, ["0", "0.1235", "2", "3.46", "123.5", "12346"]);
     }
 }

@@ -44,7 +44,12 @@ impl SimRng {
 
     /// A random key.
     pub fn key(&mut self) -> Key {
-        Key::from_limbs([self.next_u64(), self.next_u64(), self.next_u64(), self.next_u64()])
+        Key::from_limbs([
+            self.next_u64(),
+            self.next_u64(),
+            self.next_u64(),
+            self.next_u64(),
+        ])
     }
 
     /// Samples a distribution.

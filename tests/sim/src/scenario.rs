@@ -134,7 +134,8 @@ impl Scenario {
     /// # Errors
     /// [`ScenarioError`] says what is wrong, with the line and the field where it can.
     pub fn read(path: &Path) -> Result<Self, ScenarioError> {
-        let unreadable = |error: io::Error| ScenarioError::new(path, format!("it cannot be read: {error}"));
+        let unreadable =
+            |error: io::Error| ScenarioError::new(path, format!("it cannot be read: {error}"));
         let size = fs::metadata(path).map_err(unreadable)?.len();
         if size > MAX_FILE_BYTES {
             let what = format!("it has {size} bytes, more than {MAX_FILE_BYTES}");

@@ -83,9 +83,8 @@ impl DurationModel {
             Self::Exponential { mean } => {
                 Exp::new(1.0 / mean.as_secs_f64()).map_or(0.0, |exp| rng.sample(&exp))
             }
-            Self::Weibull { shape, scale } => {
-                Weibull::new(scale.as_secs_f64(), *shape).map_or(0.0, |weibull| rng.sample(&weibull))
-            }
+            Self::Weibull { shape, scale } => Weibull::new(scale.as_secs_f64(), *shape)
+                .map_or(0.0, |weibull| rng.sample(&weibull)),
             Self::Fixed(duration) => duration.as_secs_f64(),
         };
         /// About 100 years, in seconds.

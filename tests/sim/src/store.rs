@@ -56,7 +56,12 @@ mod tests {
     /// `pinned_for`.
     fn copies_left(lifetime: u64, pinned_for: u64, after: u64) -> usize {
         let mut world = World::new(7, Links::quick());
-        world.grow(12, Site::Private, &Arc::new(Config::default()), Growth::default());
+        world.grow(
+            12,
+            Site::Private,
+            &Arc::new(Config::default()),
+            Growth::default(),
+        );
         let now = world.now().unix;
         let expiry = now + Duration::from_secs(lifetime);
         let record = Record::immutable(b"kept", expiry, world.rules(), now).expect("a small value");

@@ -81,7 +81,11 @@ fn figure(row: &Row, runs: &[Run]) -> Figure {
     Figure {
         row: Row {
             // Rounding must not move the mean outside of the range of its samples.
-            result: if low < high || mean.is_nan() { mean } else { low },
+            result: if low < high || mean.is_nan() {
+                mean
+            } else {
+                low
+            },
             ..row.clone()
         },
         low,
@@ -122,7 +126,10 @@ mod tests {
         let [figure] = summary.figures.as_slice() else {
             panic!("{summary:?}")
         };
-        assert_eq!((figure.row.result, figure.low, figure.high), (4.0, 2.0, 7.0));
+        assert_eq!(
+            (figure.row.result, figure.low, figure.high),
+            (4.0, 2.0, 7.0)
+        );
         assert_eq!(summary.notes, ["the same"]);
         assert_eq!((summary.events, summary.events_per_second), (1500, 500.0));
     }

@@ -33,7 +33,10 @@ impl Trace {
     pub(crate) fn request(&mut self, request: &Request) {
         match request {
             Request::Ping => self.fold(1),
-            Request::FindNode { target, peer_record } => {
+            Request::FindNode {
+                target,
+                peer_record,
+            } => {
                 self.fold(2 ^ u64::from(*peer_record) << 32 ^ target.to_limbs()[0]);
             }
             Request::FindValue(ask) => self.fold(3 ^ ask.key.to_limbs()[0] ^ ask.min_seq),
@@ -78,7 +81,9 @@ impl Trace {
                 for difference in differences {
                     self.fold(match difference {
                         Difference::Same => 0,
-                        Difference::Parts(parts) => parts.iter().map(|part| u64::from(part.count)).sum(),
+                        Difference::Parts(parts) => {
+                            parts.iter().map(|part| u64::from(part.count)).sum()
+                        }
                         Difference::Listed(marks) => marks.len() as u64,
                     });
                 }
@@ -91,7 +96,10 @@ impl Trace {
                     .iter()
                     .for_each(|record| self.fold(record.key().to_limbs()[0] ^ record.seq()));
             }
-            Response::Nodes { closer, peer_record } => {
+            Response::Nodes {
+                closer,
+                peer_record,
+            } => {
                 if let Some(peer_record) = peer_record {
                     self.fold(16 ^ peer_record.seq());
                 }
@@ -107,7 +115,9 @@ impl Trace {
                 (8, closer)
             }
             Response::Stored { verdicts, closer } => {
-                let stored = verdicts.iter().filter(|verdict| verdict.is_acknowledgement());
+                let stored = verdicts
+                    .iter()
+                    .filter(|verdict| verdict.is_acknowledgement());
                 self.fold(stored.count() as u64);
                 (9, closer)
             }
@@ -129,7 +139,11 @@ impl Trace {
                 }
             }
             Event::Located(Finished {
-                result: Ok(outcome::Located { closest, peer_record }),
+                result:
+                    Ok(outcome::Located {
+                        closest,
+                        peer_record,
+                    }),
                 ..
             }) => {
                 self.fold(17 ^ peer_record.as_ref().map_or(0, |record| record.seq()));
@@ -138,11 +152,17 @@ impl Trace {
                 }
             }
             Event::Found(Finished {
-                result: Ok(outcome::Found { records, holders, .. }),
+                result:
+                    Ok(outcome::Found {
+                        records, holders, ..
+                    }),
                 ..
             }) => self.fold((records.len() << 16 | holders.len()) as u64),
             Event::Stored(Finished {
-                result: Ok(outcome::Stored { holders, refused, .. }),
+                result:
+                    Ok(outcome::Stored {
+                        holders, refused, ..
+                    }),
                 ..
             }) => {
                 self.fold((refused.len() << 16 | holders.len()) as u64);

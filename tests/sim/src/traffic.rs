@@ -76,7 +76,10 @@ impl Traffic {
                 self.store_bytes += bytes;
                 self.li_bytes += 4 * entries.len() as u64;
             }
-            Request::Compare { .. } | Request::Fetch { .. } | Request::Space | Request::Forget { .. } => {
+            Request::Compare { .. }
+            | Request::Fetch { .. }
+            | Request::Space
+            | Request::Forget { .. } => {
                 self.repairs += 1;
                 self.repair_bytes += bytes;
             }
@@ -221,14 +224,21 @@ pub fn response_bytes(response: &Response<SimAddress>) -> u64 {
     FRAME
         + match response {
             Response::Pong { unix, .. } => number(unix.as_secs()) + ADDRESS,
-            Response::Nodes { closer, peer_record } => {
+            Response::Nodes {
+                closer,
+                peer_record,
+            } => {
                 let peer_record = peer_record.as_ref().map_or(0, |peer_record| {
                     let bytes = peer_record.as_bytes().len() as u64;
                     1 + number(bytes) + bytes
                 });
                 contacts(closer) + peer_record
             }
-            Response::Values { found, next, closer } => {
+            Response::Values {
+                found,
+                next,
+                closer,
+            } => {
                 let one = |found: &Found| {
                     1 + match found {
                         Found::Record(found) => record(found),
@@ -247,7 +257,9 @@ pub fn response_bytes(response: &Response<SimAddress>) -> u64 {
             Response::Compared { differences } => {
                 let one = |difference: &Difference| match difference {
                     Difference::Same => 1,
-                    Difference::Parts(parts) => 1 + parts.iter().map(|&part| fingerprint(part)).sum::<u64>(),
+                    Difference::Parts(parts) => {
+                        1 + parts.iter().map(|&part| fingerprint(part)).sum::<u64>()
+                    }
                     Difference::Listed(marks) => 1 + list(marks),
                 };
                 number(differences.len() as u64) + differences.iter().map(one).sum::<u64>()
@@ -286,7 +298,9 @@ mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
 
     use kad_core::raw::{FindValue, Prefix, Rejection, StoreEntry, Want};
-    use kad_core::{Duration, Kind, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict};
+    use kad_core::{
+        Duration, Kind, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict,
+    };
     use kad_net::wire::{Codec, Scope};
 
     use super::*;
@@ -323,8 +337,9 @@ mod tests {
 
     /// The response with socket addresses, which the codec can encode.
     fn on_the_internet(response: Response<SimAddress>) -> Response<SocketAddr> {
-        let socket =
-            |address: SimAddress| SocketAddr::from((Ipv4Addr::from_bits(address.number() as u32), 4001));
+        let socket = |address: SimAddress| {
+            SocketAddr::from((Ipv4Addr::from_bits(address.number() as u32), 4001))
+        };
         let all = |closer: Vec<Contact<SimAddress>>| {
             closer
                 .into_iter()
@@ -337,11 +352,18 @@ mod tests {
                 observed: socket(observed),
                 version: None,
             },
-            Response::Nodes { closer, peer_record } => Response::Nodes {
+            Response::Nodes {
+                closer,
+                peer_record,
+            } => Response::Nodes {
                 closer: all(closer),
                 peer_record,
             },
-            Response::Values { found, next, closer } => Response::Values {
+            Response::Values {
+                found,
+                next,
+                closer,
+            } => Response::Values {
                 found,
                 next,
                 closer: all(closer),
@@ -370,7 +392,10 @@ mod tests {
             record: Ok(value(bytes)),
             expected,
         };
-        let sum = |count| Fingerprint { count, hash: [5; 32] };
+        let sum = |count| Fingerprint {
+            count,
+            hash: [5; 32],
+        };
         let page = FindValue {
             kind: Kind::Provider,
             after: Some(NodeId::default()),
@@ -410,7 +435,9 @@ mod tests {
                 marks: vec![1; 7],
             },
         ] {
-            let frame = codec().encode_request(NOW, false, &request).expect("encodes");
+            let frame = codec()
+                .encode_request(NOW, false, &request)
+                .expect("encodes");
             assert_eq!(request_bytes(&request), frame.len() as u64, "{request:?}");
         }
     }

@@ -23,11 +23,12 @@ mod nodes;
 use std::sync::Arc;
 
 use kad_core::raw::{
-    Command, Config, Event, Failure, Input, Kademlia, Outbox, Outcome, QueryStats, Request, RequestId,
-    Response, StoreId, StoreOp, StoreReply,
+    Command, Config, Event, Failure, Input, Kademlia, Outbox, Outcome, QueryStats, Request,
+    RequestId, Response, StoreId, StoreOp, StoreReply,
 };
 use kad_core::{
-    Contact, Duration, Instant, NetworkId, NodeId, Now, Parameters, QueryError, QueryId, Rules, UnixTime,
+    Contact, Duration, Instant, NetworkId, NodeId, Now, Parameters, QueryError, QueryId, Rules,
+    UnixTime,
 };
 
 use self::access::{Access, InTransit};
@@ -267,7 +268,10 @@ impl World {
     pub fn command(&mut self, node: usize, command: Command<SimAddress>) -> QueryId {
         let query = QueryId(self.next_query);
         self.next_query += 1;
-        assert!(self.kademlia(node).is_some(), "node {node} takes no commands");
+        assert!(
+            self.kademlia(node).is_some(),
+            "node {node} takes no commands"
+        );
         self.start_query(node as u32, query, command);
         query
     }
@@ -374,7 +378,13 @@ impl World {
                 if let Some(call) = self.calls.close(call)
                     && self.nodes[call.by as usize].epoch == call.epoch
                 {
-                    self.feed(call.by, Input::Failure { id: call.id, failure });
+                    self.feed(
+                        call.by,
+                        Input::Failure {
+                            id: call.id,
+                            failure,
+                        },
+                    );
                 }
             }
             SimEvent::Stored {

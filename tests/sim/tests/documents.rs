@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use kad_sim::Scenario;
 
 fn checkout(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .join(path)
 }
 
 fn read(path: &str) -> String {
@@ -26,11 +28,18 @@ fn blocks(text: &str, mark: &str) -> Vec<String> {
 fn the_example_is_the_one_that_the_library_proves() {
     let library = read("tests/sim/src/lib.rs");
     let lines = library.lines().filter_map(|line| line.strip_prefix("//!"));
-    let text: Vec<_> = lines.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
+    let text: Vec<_> = lines
+        .map(|line| line.strip_prefix(' ').unwrap_or(line))
+        .collect();
     let proven = text.join("\n");
-    let (_, rest) = proven.split_once("\n```\n").expect("the library has an example");
+    let (_, rest) = proven
+        .split_once("\n```\n")
+        .expect("the library has an example");
     let (example, _) = rest.split_once("\n```").expect("it ends");
-    assert_eq!(blocks(&read("docs/simulation.md"), "rust"), [example.to_owned()]);
+    assert_eq!(
+        blocks(&read("docs/simulation.md"), "rust"),
+        [example.to_owned()]
+    );
     let lines = example.lines().count();
     assert!(lines <= 42, "about thirty lines were promised, not {lines}");
 }
@@ -38,13 +47,17 @@ fn the_example_is_the_one_that_the_library_proves() {
 #[test]
 fn the_scenario_with_every_field_is_one_and_has_every_field() {
     let document = read("docs/simulation.md");
-    let [scenario] = blocks(&document, "toml").try_into().expect("one block of TOML");
+    let [scenario] = blocks(&document, "toml")
+        .try_into()
+        .expect("one block of TOML");
     Scenario::parse(Path::new("docs/simulation.md"), &scenario).expect("it can be used");
     // Fields that exclude those of the example stand in its comments.
     let source = read("tests/sim/src/scenario/file.rs");
     let mut fields = 0;
     for line in source.lines() {
-        let line = line.trim_start_matches("    ").trim_start_matches("pub(super) ");
+        let line = line
+            .trim_start_matches("    ")
+            .trim_start_matches("pub(super) ");
         let Some((field, _)) = line.split_once(": ") else {
             continue;
         };
@@ -87,8 +100,9 @@ fn every_knob_of_the_core_can_be_turned_in_a_scenario() {
         .lines()
         .filter_map(|line| Some(line.trim().split_once(": ")?.0));
     for knob in knobs.filter(|knob| !OTHERS.contains(knob)) {
-        let is_told =
-            |line: &str| line.starts_with(&format!("{knob} = ")) || line == format!("[config.{knob}]");
+        let is_told = |line: &str| {
+            line.starts_with(&format!("{knob} = ")) || line == format!("[config.{knob}]")
+        };
         assert!(
             scenario.lines().any(is_told),
             "scenarios lack the knob {knob}: add it to scenario/file.rs, scenario/parser.rs and docs/simulation.md"

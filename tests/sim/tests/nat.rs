@@ -96,7 +96,10 @@ fn each_pair_of_nats_connects_as_in_the_laboratory() {
         for other in sides[1] {
             let meeting = world.connect(one, other);
             world.run_for(A_WHILE);
-            let (fronts, met) = ((world.front(one), world.front(other)), &world.meetings()[meeting]);
+            let (fronts, met) = (
+                (world.front(one), world.front(other)),
+                &world.meetings()[meeting],
+            );
             let is_blocked = [fronts.0, fronts.1].contains(&behind(Kind::Block));
             assert_eq!(met.first_byte.is_none(), is_blocked, "{fronts:?}: {met:?}");
             assert_eq!(
@@ -152,7 +155,9 @@ fn a_server_whose_router_lets_nobody_in_any_more_finds_out_and_is_in_no_table() 
         let id = world.contact(node).id;
         let known = |world: &World| {
             let tables = (0..40).filter_map(|number| world.kademlia(number));
-            tables.filter(|machine| machine.table().get(id).is_some()).count()
+            tables
+                .filter(|machine| machine.table().get(id).is_some())
+                .count()
         };
         assert!(known(&world) >= 10);
         world.move_behind(node, behind(Kind::Cone), is_notified);

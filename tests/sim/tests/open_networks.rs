@@ -73,7 +73,9 @@ impl Adversary for Swarm {
         from: &Contact<SimAddress>,
         request: &Request,
     ) -> Option<Response<SimAddress>> {
-        if self.writes == Writes::Rejected && !matches!(request, Request::Ping | Request::FindNode { .. }) {
+        if self.writes == Writes::Rejected
+            && !matches!(request, Request::Ping | Request::FindNode { .. })
+        {
             return Some(Response::Rejected(Rejection::Busy));
         }
         let contacts_per_response = MAX_CLOSER;
@@ -164,7 +166,14 @@ fn records(world: &mut World, count: usize, replicas: ReplicaClass) -> Vec<Recor
     let now = world.now().unix;
     let record = |_| {
         let bytes = world.rng().key().to_bytes().repeat(128);
-        Record::with_content(Content::Plain(replicas), &bytes, now + HOUR, world.rules(), now).unwrap()
+        Record::with_content(
+            Content::Plain(replicas),
+            &bytes,
+            now + HOUR,
+            world.rules(),
+            now,
+        )
+        .unwrap()
     };
     (0..count).map(record).collect()
 }
@@ -216,10 +225,17 @@ impl Attack {
 
     /// Checks that a write has succeeded, and has counted no more than one replica that does not exist.
     fn assert_stored(self, world: &World, chunk: &Record, stored: &outcome::Stored<SimAddress>) {
-        let has_decoy = |holder: &Contact<SimAddress>| holder.address == holder.address.with_decoy();
-        assert!(!stored.holders.iter().any(has_decoy), "{self:?}: {stored:?}");
+        let has_decoy =
+            |holder: &Contact<SimAddress>| holder.address == holder.address.with_decoy();
+        assert!(
+            !stored.holders.iter().any(has_decoy),
+            "{self:?}: {stored:?}"
+        );
         let false_replicas = usize::from(self.writes == Writes::Acknowledged);
-        assert!(stored.counted >= 5 && stored.is_success(), "{self:?}: {stored:?}");
+        assert!(
+            stored.counted >= 5 && stored.is_success(),
+            "{self:?}: {stored:?}"
+        );
         assert!(
             stored.counted <= honest_holders(world, chunk) + false_replicas,
             "{self:?}: {stored:?}"
@@ -366,13 +382,22 @@ fn liars_at_one_address_that_find_no_difference_do_not_keep_records_from_a_new_n
         store_in_bulk(&mut world, 0, &stored, false);
         let id = world.rng().key().to_node_id();
         let liars = [(); 6].map(|()| (next_to(&mut world, id.to_key()), Site::OneHost));
-        add_swarm(&mut world, &liars, Writes::Acknowledged, Contacts::EachOther);
+        add_swarm(
+            &mut world,
+            &liars,
+            Writes::Acknowledged,
+            Contacts::EachOther,
+        );
         let newcomer = world.add(id, Site::Scattered, &Arc::new(Config::default()));
         world.join(newcomer);
         world.run_for(MINUTE);
 
         let belongs_here = |record: &&Record| {
-            let mut nodes: Vec<_> = world.serving().iter().chain(world.colluders().iter()).collect();
+            let mut nodes: Vec<_> = world
+                .serving()
+                .iter()
+                .chain(world.colluders().iter())
+                .collect();
             sort_holders(&mut nodes, record.key(), NetworkKind::Open);
             nodes
                 .iter()
@@ -400,7 +425,12 @@ fn sybil_clusters_at_the_lowest_pinned_keys_do_not_stop_republishing() {
         let attacked = [0, 4, 8].map(|number| pinned[number].key());
         let member = |nth: usize| (next_to(&mut world, attacked[nth % 3]), Site::Scattered);
         let members: Vec<_> = (0..3 * 45).map(member).collect();
-        add_swarm(&mut world, &members, Writes::Acknowledged, Contacts::EachOther);
+        add_swarm(
+            &mut world,
+            &members,
+            Writes::Acknowledged,
+            Contacts::EachOther,
+        );
 
         world.run_for(HOUR + 20 * MINUTE);
         world.kill(publisher);

@@ -13,7 +13,9 @@ const PLANTED: &str = "KAD_SIM_PLANTED";
 #[test]
 fn planted() {
     let planted = env::var_os(PLANTED).is_some();
-    check(1..=5, |seed| assert!(!planted || seed != 3, "the planted fault"));
+    check(1..=5, |seed| {
+        assert!(!planted || seed != 3, "the planted fault")
+    });
 }
 
 /// Runs the test above in a process of its own: whether it passed, and what it printed.

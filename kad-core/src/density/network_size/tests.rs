@@ -42,7 +42,13 @@ impl Network {
         if Samples::is_sample(own, target) {
             let found = self.closest(target.to_limbs()[0], K, requester);
             let farthest = found.last().map_or(Distance::ZERO, |&last| distance(last));
-            samples.take(Instant::ZERO, found.len(), K, farthest, self.0.len().min(K) - 1);
+            samples.take(
+                Instant::ZERO,
+                found.len(),
+                K,
+                farthest,
+                self.0.len().min(K) - 1,
+            );
         }
     }
 
@@ -137,7 +143,11 @@ fn estimates_are_near_the_truth_and_their_intervals_hold_it() {
                 "half of all estimates of {nodes} are off by {middle} of 1000"
             );
             // In a network of a hundred half of it is looked at, whose number is off by a tenth.
-            let most = if nodes > 100 && lookups == 32 { 120 } else { most };
+            let most = if nodes > 100 && lookups == 32 {
+                120
+            } else {
+                most
+            };
             assert!(
                 -most <= low && high <= most,
                 "{nodes} nodes, {lookups} samples: {low} to {high}"
@@ -250,8 +260,14 @@ fn made_up_nodes_around_one_point_move_next_to_nothing() {
                     .nodes,
             );
             // As many made-up nodes as there are real ones, in one of 4,096 parts of the space.
-            let centre = if around_self { requester } else { rng.next_u64() };
-            let sybils: Vec<u64> = (0..NODES).map(|_| centre ^ (rng.next_u64() >> 12)).collect();
+            let centre = if around_self {
+                requester
+            } else {
+                rng.next_u64()
+            };
+            let sybils: Vec<u64> = (0..NODES)
+                .map(|_| centre ^ (rng.next_u64() >> 12))
+                .collect();
             network.0.extend(sybils);
             network.0.sort_unstable();
             after.push(
@@ -263,7 +279,10 @@ fn made_up_nodes_around_one_point_move_next_to_nothing() {
             );
         }
         for percent in [10, 50, 90] {
-            let (before, after) = (off_by(&before, NODES, percent), off_by(&after, NODES, percent));
+            let (before, after) = (
+                off_by(&before, NODES, percent),
+                off_by(&after, NODES, percent),
+            );
             assert!(
                 (before - after).abs() <= 60,
                 "{before} of 1000 without, {after} with made-up nodes"
@@ -360,7 +379,10 @@ fn ranks_and_radii_of_simple_numbers() {
     for all in [1000, 1001, u64::MAX] {
         assert_eq!(of_1000.radius(all), Distance::from_limbs([u64::MAX; 4]));
     }
-    assert_eq!(network_size(0).radius(0), Distance::from_limbs([u64::MAX; 4]));
+    assert_eq!(
+        network_size(0).radius(0),
+        Distance::from_limbs([u64::MAX; 4])
+    );
     assert_eq!(
         network_size(u64::MAX).rank(Distance::from_limbs([u64::MAX; 4])),
         u64::MAX - 1

@@ -47,7 +47,13 @@ fn estimate(rng: &mut Rng, nodes: u64, lookups: usize) -> NetworkSize {
 
 /// For random keys in networks of this size: how often the k closest are classed as a Sybil cluster, and how often one
 /// is detected among the 2 k closest. `sybils` of them are closer than every other node.
-fn clusters(rng: &mut Rng, nodes: u64, lookups: usize, keys: usize, sybils: usize) -> (usize, usize) {
+fn clusters(
+    rng: &mut Rng,
+    nodes: u64,
+    lookups: usize,
+    keys: usize,
+    sybils: usize,
+) -> (usize, usize) {
     let (mut clusters, mut suspects) = (0, 0);
     for _ in 0..keys {
         let network_size = estimate(rng, nodes, lookups);

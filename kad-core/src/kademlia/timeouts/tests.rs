@@ -6,12 +6,12 @@ use alloc::vec::Vec;
 
 use super::*;
 use crate::raw::{
-    Command, Config, Event, Found, Input, Outbox, Outcome, Output, QueryStats, Read, Request, Response,
-    StoreReply,
+    Command, Config, Event, Found, Input, Outbox, Outcome, Output, QueryStats, Read, Request,
+    Response, StoreReply,
 };
 use crate::{
-    Duration, Instant, Key, Keypair, Kind, MutableVersion, NetworkId, NodeId, Now, Parameters, QueryError,
-    QueryId, Record, Rules, UnixTime, Verdict, outcome,
+    Duration, Instant, Key, Keypair, Kind, MutableVersion, NetworkId, NodeId, Now, Parameters,
+    QueryError, QueryId, Record, Rules, UnixTime, Verdict, outcome,
 };
 
 const CONTACTS: u64 = 40;
@@ -66,7 +66,9 @@ impl Harness {
         };
         for _ in 0..10 {
             for n in 1..=CONTACTS {
-                let _ = harness.run::<outcome::Pong<_>>(Command::Ping { contact: contact(n) });
+                let _ = harness.run::<outcome::Pong<_>>(Command::Ping {
+                    contact: contact(n),
+                });
             }
         }
         assert_eq!(harness.machine.table().len() as u64, CONTACTS);
@@ -75,7 +77,10 @@ impl Harness {
     }
 
     /// Runs a command to its end.
-    fn run<T: Outcome<u32>>(&mut self, command: Command<u32>) -> (Result<T, QueryError>, QueryStats) {
+    fn run<T: Outcome<u32>>(
+        &mut self,
+        command: Command<u32>,
+    ) -> (Result<T, QueryError>, QueryStats) {
         let query = self.machine.query(self.now, command, &mut self.out);
         self.carry_out();
         loop {
@@ -168,7 +173,8 @@ impl Harness {
                     self.coming.insert((left + elapsed, id.0), input);
                 }
                 Output::Event(event) => {
-                    self.ended.extend(event.ended().map(|ended| (ended.query, event)));
+                    self.ended
+                        .extend(event.ended().map(|ended| (ended.query, event)));
                 }
                 Output::Store { id, .. } => {
                     let reply = StoreReply::Failed;
@@ -196,7 +202,10 @@ impl Harness {
         let Ok(outcome::Stored { holders, .. }) = outcome else {
             panic!("{outcome:?}")
         };
-        (holders.iter().map(|holder| holder.id).collect(), stats.elapsed)
+        (
+            holders.iter().map(|holder| holder.id).collect(),
+            stats.elapsed,
+        )
     }
 }
 
@@ -273,7 +282,10 @@ fn early_end(record: Record) -> Duration {
     let ids = closest(record.key());
     harness.dead.extend(&ids[4..7]);
     let (holders, elapsed) = harness.store(record, 3 * K / 4);
-    let acknowledged = holders.iter().filter(|id| ids[..K + 3].contains(id)).count();
+    let acknowledged = holders
+        .iter()
+        .filter(|id| ids[..K + 3].contains(id))
+        .count();
     assert!(acknowledged >= 3 * K / 4, "{holders:?}");
     elapsed
 }
@@ -324,7 +336,10 @@ fn a_live_peer_that_was_unresponsive_is_a_holder_like_any_other() {
     holders.sort_by_key(|id| id.distance(record(b"one").key()));
     assert_eq!(holders[..K], ids[..K]);
     assert!(elapsed <= 2 * ROUND_TRIP, "{elapsed:?}");
-    assert_eq!(harness.machine.liveness.iter(harness.now.monotonic).count(), 0);
+    assert_eq!(
+        harness.machine.liveness.iter(harness.now.monotonic).count(),
+        0
+    );
 }
 
 #[test]
@@ -362,7 +377,10 @@ fn a_single_request_to_an_unresponsive_peer_has_the_usual_timeout() {
     harness.dead.insert(ids[0]);
     harness.put(b"one");
     let contact = *harness.machine.table().get(ids[0]).expect("kept").contact;
-    let (outcome, stats) = harness.run::<outcome::Contacts<_>>(Command::QueryPeer { contact, target: key });
+    let (outcome, stats) = harness.run::<outcome::Contacts<_>>(Command::QueryPeer {
+        contact,
+        target: key,
+    });
     assert!(outcome.is_err(), "{outcome:?}");
     assert!(stats.elapsed > 2 * late(), "{stats:?}");
 }

@@ -34,7 +34,8 @@ fn a_count_of_replicas_accepts_no_records() {
         want: Want::Record,
         ..request
     };
-    let mut task = FindValueTask::<u32>::new(other, Read::First, SybilDefence::new(other.key, 20, None));
+    let mut task =
+        FindValueTask::<u32>::new(other, Read::First, SybilDefence::new(other.key, 20, None));
     assert_eq!(
         task.on_values(Some(&contact), vec![Found::Record(record)], None),
         Err(InvalidResponse)
@@ -79,8 +80,11 @@ fn read(
         after: Some(after),
         want: Want::Record,
     };
-    let mut task =
-        FindValueTask::<u32>::new(request, Read::Providers(10_000), SybilDefence::new(key, 20, None));
+    let mut task = FindValueTask::<u32>::new(
+        request,
+        Read::Providers(10_000),
+        SybilDefence::new(key, 20, None),
+    );
     task.on_store_reply(StoreReply::Failed);
     let holder = Contact::new(NodeId::from_limbs([9; 4]), 0);
     let (mut asked, mut pages) = (request, 0);
@@ -110,7 +114,10 @@ fn honest(records: &[Record], asked: &FindValue, limit: usize) -> (Vec<Found>, O
     page.sort_by_key(|record| asked.page_position(record.slot().provider));
     let more = page.len() > limit;
     page.truncate(limit);
-    let next = page.last().filter(|_| more).map(|record| record.slot().provider);
+    let next = page
+        .last()
+        .filter(|_| more)
+        .map(|record| record.slot().provider);
     (page.into_iter().map(Found::Record).collect(), next)
 }
 
@@ -134,7 +141,10 @@ fn a_read_wraps_around_once_wherever_it_begins() {
                     .eq(records.iter().map(|record| record.slot().provider)),
                 "{limit} a page"
             );
-            assert!(pages <= 50usize.div_ceil(limit) + 1, "{pages} pages of {limit}");
+            assert!(
+                pages <= 50usize.div_ceil(limit) + 1,
+                "{pages} pages of {limit}"
+            );
             // Where the last page ends with the very one where the first began, nothing is asked twice.
             if ids.contains(&start) && 50usize.is_multiple_of(limit) {
                 assert_eq!(pages, 50 / limit);
@@ -150,18 +160,25 @@ fn a_read_continues_after_pages_whose_records_have_all_expired() {
     // Nothing but one record of the fifty is alive.
     let (found, pages) = read(key, NodeId::default(), |asked| {
         let (mut page, next) = honest(&records, asked, 10);
-        page.retain(|found| matches!(found, Found::Record(record) if record.slot().provider == live));
+        page.retain(
+            |found| matches!(found, Found::Record(record) if record.slot().provider == live),
+        );
         (page, next)
     });
     let found: Vec<_> = found.iter().map(|record| record.slot().provider).collect();
     assert_eq!(found, [live]);
-    assert_eq!(pages, 6, "five, and the one that shows that it has gone round");
+    assert_eq!(
+        pages, 6,
+        "five, and the one that shows that it has gone round"
+    );
     // A peer that returns empty pages cannot cause an endless loop either.
     let next = |asked: &FindValue| {
         let at = asked.after.unwrap_or_default().to_key().to_limbs()[0];
         NodeId::from_limbs([at + 1, 0, 0, 0])
     };
-    let (found, pages) = read(key, NodeId::default(), |asked| (Vec::new(), Some(next(asked))));
+    let (found, pages) = read(key, NodeId::default(), |asked| {
+        (Vec::new(), Some(next(asked)))
+    });
     assert_eq!((found.len(), pages), (0, MAX_PAGES + 1));
     let (_, pages) = read(key, NodeId::default(), |asked| (Vec::new(), asked.after));
     assert_eq!(pages, 1);
@@ -201,8 +218,11 @@ fn a_holder_whose_pages_never_end_does_not_use_up_those_of_the_others() {
         after: None,
         want: Want::Record,
     };
-    let mut task =
-        FindValueTask::<u32>::new(request, Read::Providers(10_000), SybilDefence::new(key, 20, None));
+    let mut task = FindValueTask::<u32>::new(
+        request,
+        Read::Providers(10_000),
+        SybilDefence::new(key, 20, None),
+    );
     let [liar, holder] = [8, 9].map(|n| Contact::new(NodeId::from_limbs([n; 4]), 0));
     let next = |n: usize| Some(NodeId::from_limbs([n as u64, 0, 0, 0]));
     task.on_values(Some(&liar), Vec::new(), next(1)).unwrap();
@@ -236,8 +256,8 @@ fn a_quorum_counts_holders_among_the_closest_and_no_others() {
     let holder_id = contact(7).id;
     let lookup = Lookup::new(holder_id, key, config, seeds);
     let defence = SybilDefence::new(key, 4, None);
-    let mut task =
-        FindValueTask::<u32>::new(request, Read::Quorum(2), defence).with_holder_id(Some(holder_id));
+    let mut task = FindValueTask::<u32>::new(request, Read::Quorum(2), defence)
+        .with_holder_id(Some(holder_id));
     let hold = |task: &mut FindValueTask<u32>, from: Option<u64>| {
         let digest = Found::Digest {
             seq: 1,
@@ -267,7 +287,11 @@ fn one_holder_cannot_choose_all_providers() {
     let holder = |n: u64| Contact::new(NodeId::from_limbs([n, 0, 0, 0]), n as u32);
     let seeds = (1..=10).map(|n| holder(n).into());
     let lookup = Lookup::new(NodeId::default(), key, LookupConfig::new(20, 3), seeds);
-    let mut task = FindValueTask::new(request, Read::Providers(10), SybilDefence::new(key, 20, None));
+    let mut task = FindValueTask::new(
+        request,
+        Read::Providers(10),
+        SybilDefence::new(key, 20, None),
+    );
     for (n, own) in (1..).zip(records.chunks(10)) {
         assert!(!task.has_enough_holders(&lookup), "before holder {n}");
         task.on_values(Some(&holder(n)), honest(own, &request, 10).0, None)

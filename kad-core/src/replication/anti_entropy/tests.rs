@@ -30,14 +30,18 @@ fn records(count: u64) -> Vec<Record> {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
     let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
-    let record = |n: u64| Record::immutable(&n.to_be_bytes(), end, &rules, now).expect("a small value");
+    let record =
+        |n: u64| Record::immutable(&n.to_be_bytes(), end, &rules, now).expect("a small value");
     let mut records: Vec<_> = (0..count).map(record).collect();
     records.sort_unstable_by_key(Record::key);
     records
 }
 
 fn marks(records: &[Record]) -> Vec<u128> {
-    let mut marks: Vec<_> = records.iter().map(|record| record.as_raw().mark()).collect();
+    let mut marks: Vec<_> = records
+        .iter()
+        .map(|record| record.as_raw().mark())
+        .collect();
     marks.sort_unstable();
     marks
 }
@@ -103,7 +107,8 @@ fn a_peer_is_asked_for_as_long_as_it_sends_records() {
     let all = records(MAX_IDLE_REQUESTS as u64 + 500);
     let segment = Segment::from(Prefix::ALL);
     let mut task = AntiEntropy::new(NetworkKind::Open, vec![vec![(LEFT, vec![segment])]], true);
-    let by_mark: BTreeMap<u128, &Record> = all.iter().map(|record| (record.mark(), record)).collect();
+    let by_mark: BTreeMap<u128, &Record> =
+        all.iter().map(|record| (record.mark(), record)).collect();
     let mut unlisted = marks(&all);
     loop {
         match task.next(None, true) {
@@ -123,12 +128,17 @@ fn a_peer_is_asked_for_as_long_as_it_sends_records() {
             QueryAction::Ask(peer, Request::Fetch { marks, .. }) => {
                 task.on_fetched(peer.id, vec![by_mark[&marks[0]].clone()]);
             }
-            QueryAction::PutOthers { .. } => task.on_store_reply(StoreReply::Put(vec![Verdict::Stored])),
+            QueryAction::PutOthers { .. } => {
+                task.on_store_reply(StoreReply::Put(vec![Verdict::Stored]))
+            }
             QueryAction::Finish => break,
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!((task.transferred(), task.left_to_fetch()), (all.len() as u64, 0));
+    assert_eq!(
+        (task.transferred(), task.left_to_fetch()),
+        (all.len() as u64, 0)
+    );
     assert!(task.is_complete());
 }
 
@@ -162,11 +172,15 @@ fn peers_that_send_no_records_are_replaced_by_the_next_ones_whatever_they_answer
                 QueryAction::Ask(peer, Request::Compare { .. }) if peer.address == HONEST => {
                     task.on_compared(peer.id, vec![Difference::Listed(marks(&all))]);
                 }
-                QueryAction::Ask(peer, Request::Fetch { .. }) => task.on_fetched(peer.id, all.clone()),
+                QueryAction::Ask(peer, Request::Fetch { .. }) => {
+                    task.on_fetched(peer.id, all.clone())
+                }
                 QueryAction::PutOthers { entries, .. } => {
                     task.on_store_reply(StoreReply::Put(vec![Verdict::Stored; entries.len()]));
                 }
-                QueryAction::Ask(peer, Request::Compare { parts }) => asked.push((peer.id, parts.len())),
+                QueryAction::Ask(peer, Request::Compare { parts }) => {
+                    asked.push((peer.id, parts.len()))
+                }
                 QueryAction::Wait => break,
                 QueryAction::Finish => {
                     assert_eq!(task.transferred(), 30);

@@ -57,10 +57,15 @@ impl PeerSet {
 }
 
 /// The order of holders for a key: indexes of peers, and `None` for this node.
-pub(super) fn order<A: Address>(peers: &[Peer<A>], key: Key, policy: &CensusPolicy) -> Vec<Option<usize>> {
+pub(super) fn order<A: Address>(
+    peers: &[Peer<A>],
+    key: Key,
+    policy: &CensusPolicy,
+) -> Vec<Option<usize>> {
     let own = policy.holder_id.map(|id| (None, id, None));
     let others = peers.iter().enumerate();
-    let others = others.map(|(index, peer)| (Some(index), peer.contact.id, Some(&peer.contact.address)));
+    let others =
+        others.map(|(index, peer)| (Some(index), peer.contact.id, Some(&peer.contact.address)));
     let mut nodes: Vec<_> = others.chain(own).collect();
     holders::sort(&mut nodes, policy.kind, |&(_, id, address)| {
         (id.distance(key), address)
@@ -109,7 +114,11 @@ impl Tally {
             }
         }
         let others = (0..peers.len()).filter(|&peer| holds(peer)).count();
-        let is_answering = |id| peers.iter().any(|peer| peer.contact.id == id && !peer.has_failed);
+        let is_answering = |id| {
+            peers
+                .iter()
+                .any(|peer| peer.contact.id == id && !peer.has_failed)
+        };
         let answering = order
             .iter()
             .filter(|node| node.is_none_or(|peer| !peers[peer].has_failed))
@@ -118,7 +127,8 @@ impl Tally {
             NetworkKind::Own if policy.is_leaving => missing > 0,
             // An unreachable node counts, unless enough others replace it.
             NetworkKind::Own => {
-                missing > 0 || nodes < replicas && !policy.storing_nodes.iter().copied().all(is_answering)
+                missing > 0
+                    || nodes < replicas && !policy.storing_nodes.iter().copied().all(is_answering)
             }
             // Strangers come and go, so some replicas are always on their way.
             NetworkKind::Open => !is_majority(nodes - missing, nodes),
@@ -201,7 +211,9 @@ impl Listing {
             for (peer, difference) in self.differences.iter().enumerate() {
                 let held = match difference {
                     Difference::Same => Some(&mark),
-                    Difference::Listed(held) => held.iter().find(|&&held| is_same_record(held, mark)),
+                    Difference::Listed(held) => {
+                        held.iter().find(|&&held| is_same_record(held, mark))
+                    }
                     Difference::Parts(_) => None,
                 };
                 match held {
@@ -221,7 +233,8 @@ impl Listing {
         self.records = positions.iter().map(record).collect();
         // Only a STORE shows which version is newer.
         if policy.goal == CensusGoal::Restore && self.segment.replicas == ReplicaClass::All {
-            let is_unknown = |&mark: &u128| !positions.iter().any(|own| is_same_record(own.mark(), mark));
+            let is_unknown =
+                |&mark: &u128| !positions.iter().any(|own| is_same_record(own.mark(), mark));
             for (peer, difference) in self.differences.iter().enumerate() {
                 if matches!(difference, Difference::Listed(held) if held.iter().any(is_unknown)) {
                     self.maybe_outdated.insert(peer);
@@ -239,7 +252,8 @@ impl Listing {
         self.records.iter().map(|record| {
             let holds = |peer| record.holders.contains(peer);
             let accepts = |peer: usize| {
-                let needs_no_space = record.expiring_at.contains(peer) || self.maybe_outdated.contains(peer);
+                let needs_no_space =
+                    record.expiring_at.contains(peer) || self.maybe_outdated.contains(peer);
                 (peers[peer].has_space || needs_no_space) && !record.refused_by.contains(peer)
             };
             Tally::new(
@@ -303,7 +317,11 @@ impl Listing {
         let Some((peer, marks)) = self.reading.take() else {
             return;
         };
-        records.retain(|record| marks.iter().any(|&mark| is_same_record(mark, record.mark())));
+        records.retain(|record| {
+            marks
+                .iter()
+                .any(|&mark| is_same_record(mark, record.mark()))
+        });
         if !more || records.is_empty() {
             let read: Vec<u128> = records.iter().map(|record| record.mark()).collect();
             let was_read = |mark: u128| read.iter().any(|&read| is_same_record(read, mark));
@@ -313,7 +331,8 @@ impl Listing {
         // A value has no versions, so a full peer gets it only as a renewal.
         records.retain(|record| {
             let mut listed = self.records.iter_mut();
-            let Some(listed) = listed.find(|listed| is_same_record(listed.mark, record.mark())) else {
+            let Some(listed) = listed.find(|listed| is_same_record(listed.mark, record.mark()))
+            else {
                 return false;
             };
             let fits = peers[peer].has_space
@@ -328,7 +347,12 @@ impl Listing {
     }
 
     /// A peer has answered a STORE. Returns the number of records that were new to it.
-    pub(super) fn on_verdicts<A>(&mut self, index: usize, peer: &mut Peer<A>, verdicts: &[Verdict]) -> u64 {
+    pub(super) fn on_verdicts<A>(
+        &mut self,
+        index: usize,
+        peer: &mut Peer<A>,
+        verdicts: &[Verdict],
+    ) -> u64 {
         let sent = self.sending.extract_if(.., |(to, _)| *to == index);
         let marks: Vec<u128> = sent.flat_map(|(_, marks)| marks).collect();
         for (&mark, verdict) in marks.iter().zip(verdicts) {

@@ -209,9 +209,16 @@ fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is
     };
     let id = |top: u64| NodeId::from_limbs([top << 56, 0, 0, 1]);
     let known = |tops: &[u64], length| {
-        let seeds = tops.iter().map(|&top| Contact::new(id(top), top as u32).into());
+        let seeds = tops
+            .iter()
+            .map(|&top| Contact::new(id(top), top as u32).into());
         let config = LookupConfig::new(2 * K, 3);
-        let mut lookup = Lookup::new(NodeId::default(), Key::from_limbs([0, 0, 0, 2]), config, seeds);
+        let mut lookup = Lookup::new(
+            NodeId::default(),
+            Key::from_limbs([0, 0, 0, 2]),
+            config,
+            seeds,
+        );
         while let Step::Ask(contact) = lookup.next() {
             lookup.on_response(&contact, core::iter::empty());
         }
@@ -254,7 +261,10 @@ fn a_node_has_one_store_at_a_time_and_its_late_answer_counts() {
     assert_eq!(replies(1).refused, [(first, Verdict::Full)]);
     placement.on_verdicts(second.id, &[Verdict::Stored; MAX_RECORDS]);
     let (next, rest) = placement.next().expect("36 records are left");
-    assert_eq!((next.id, records(rest).len()), (second.id, 100 - MAX_RECORDS));
+    assert_eq!(
+        (next.id, records(rest).len()),
+        (second.id, 100 - MAX_RECORDS)
+    );
 }
 
 #[test]
@@ -288,7 +298,14 @@ fn a_limited_number_of_failed_nodes_get_no_records_of_further_regions() {
     };
     for first in (1..400).step_by(8) {
         placement.begin(&lookup(first..first + 8), Prefix::ALL);
-        assert_eq!(placement.nodes.iter().filter(|node| !node.has_failed).count(), 8);
+        assert_eq!(
+            placement
+                .nodes
+                .iter()
+                .filter(|node| !node.has_failed)
+                .count(),
+            8
+        );
         (first..first + 8).for_each(|id| placement.on_failure(NodeId::from_limbs([id, 0, 0, 0])));
         assert!(placement.nodes.len() <= MAX_FAILED_NODES + 8);
     }

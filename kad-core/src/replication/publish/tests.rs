@@ -14,8 +14,8 @@ fn record(first_bit: u64) -> Record {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
     let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
-    let any =
-        (0_u64..).map(|n| Record::immutable(&n.to_be_bytes(), end, &rules, now).expect("a small value"));
+    let any = (0_u64..)
+        .map(|n| Record::immutable(&n.to_be_bytes(), end, &rules, now).expect("a small value"));
     let mut fits = any.filter(|record| record.key().to_limbs()[0] >> 63 == first_bit);
     fits.next().expect("half of all do")
 }
@@ -46,7 +46,12 @@ fn node(n: u32) -> Contact<u32> {
 /// A lookup in which these nodes answer.
 fn lookup_among(target: Key, nodes: u32) -> Lookup<u32> {
     let seeds = (1..=nodes).map(|n| node(n).into());
-    let mut lookup = Lookup::new(NodeId::default(), target, LookupConfig::new(2 * K, 3), seeds);
+    let mut lookup = Lookup::new(
+        NodeId::default(),
+        target,
+        LookupConfig::new(2 * K, 3),
+        seeds,
+    );
     while let Step::Ask(contact) = lookup.next() {
         lookup.on_response(&contact, core::iter::empty());
     }
@@ -56,7 +61,8 @@ fn lookup_among(target: Key, nodes: u32) -> Lookup<u32> {
 /// The peers that are sent a STORE, until nothing is left to send.
 fn sent(task: &mut Publish<u32>, mut lookup: Lookup<u32>) -> Vec<u32> {
     let mut sent = Vec::new();
-    while let QueryAction::Ask(contact, Request::Store { .. }) = task.next(Some(&mut lookup), false) {
+    while let QueryAction::Ask(contact, Request::Store { .. }) = task.next(Some(&mut lookup), false)
+    {
         sent.push(contact.address);
     }
     sent.sort_unstable();

@@ -104,7 +104,10 @@ fn among_dense_subranges_a_failed_contact_is_evicted_first_then_one_of_the_dense
         apart(&subrange(1, 5))
     );
     let odd = |n| Contact::new(NodeId::from_limbs([0b1001 << 60, 0, 0, n]), TestAddress(1));
-    assert_eq!(table.on_response(at(21), &odd(21), None), apart(&subrange(0, 3)));
+    assert_eq!(
+        table.on_response(at(21), &odd(21), None),
+        apart(&subrange(0, 3))
+    );
     assert!(waits(&table.on_response(at(22), &odd(22), None)));
 }
 
@@ -139,7 +142,11 @@ fn the_only_contact_of_a_subrange_is_not_replaced_by_a_faster_one() {
 fn buckets_in_and_near_the_neighbourhood_do_not_fill_gaps() {
     let mut table = settled();
     for bucket in [2, 3] {
-        assert!(waits(&table.on_response(at(10), &from(1, bucket, 10), None)));
+        assert!(waits(&table.on_response(
+            at(10),
+            &from(1, bucket, 10),
+            None
+        )));
     }
     assert_eq!(
         table.on_response(at(10), &from(1, 1, 10), None),

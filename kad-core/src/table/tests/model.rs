@@ -70,7 +70,8 @@ impl Model {
     /// The contact evicted from a full bucket for a new neighbour.
     fn victim(&self, index: u32, neighbours: &[NodeId]) -> Option<usize> {
         let bucket = self.live.get(&index)?;
-        let others = (0..bucket.len()).filter(|&position| !neighbours.contains(&bucket[position].contact.id));
+        let others = (0..bucket.len())
+            .filter(|&position| !neighbours.contains(&bucket[position].contact.id));
         // A failure counts more than any distance.
         others.max_by_key(|&position| {
             let held = &bucket[position];
@@ -91,7 +92,10 @@ impl Model {
     }
 
     fn protected(&self, index: u32) -> usize {
-        self.live[&index].iter().filter(|held| held.protected).count()
+        self.live[&index]
+            .iter()
+            .filter(|held| held.protected)
+            .count()
     }
 
     /// Contacts that a faster one must not replace.
@@ -102,8 +106,13 @@ impl Model {
 
     /// The contacts of a full bucket that may be replaced by one that is faster or comes from elsewhere.
     fn open(&self, config: &TableConfig, index: u32) -> Vec<usize> {
-        let closer: usize = self.live.range(index + 1..).map(|(_, held)| held.len()).sum();
-        if config.proximity_share == 0 || closer < 2 * config.bucket_size.max(config.neighbourhood) {
+        let closer: usize = self
+            .live
+            .range(index + 1..)
+            .map(|(_, held)| held.len())
+            .sum();
+        if config.proximity_share == 0 || closer < 2 * config.bucket_size.max(config.neighbourhood)
+        {
             return Vec::new();
         }
         let protected = self.protected(index);
@@ -132,7 +141,9 @@ impl Model {
 
     /// The contact of a full bucket that may be evicted for one from an empty subrange.
     fn gap_victim(&self, config: &TableConfig, index: u32, id: NodeId) -> Option<usize> {
-        if !config.fill_gaps || self.in_subrange(config, index, Self::subrange(config, index, id)) > 0 {
+        if !config.fill_gaps
+            || self.in_subrange(config, index, Self::subrange(config, index, id)) > 0
+        {
             return None;
         }
         let bucket = &self.live[&index];
@@ -171,7 +182,14 @@ impl Model {
 
     /// Puts a contact into a bucket, replacing another one if necessary; `open` if that one is replaced for proximity
     /// or to fill a gap.
-    fn enter(&mut self, config: &TableConfig, index: u32, new: ModelEntry, out: Option<usize>, open: bool) {
+    fn enter(
+        &mut self,
+        config: &TableConfig,
+        index: u32,
+        new: ModelEntry,
+        out: Option<usize>,
+        open: bool,
+    ) {
         if open && self.protected(index) == 0 {
             self.live
                 .entry(index)
@@ -286,7 +304,9 @@ impl Model {
                 let id = waiting[position].contact.id;
                 self.neighbours(config, id).contains(&id)
             });
-        if let Some(position) = closest.or_else(|| replacements.last().copied().filter(|_| has_capacity)) {
+        if let Some(position) =
+            closest.or_else(|| replacements.last().copied().filter(|_| has_capacity))
+        {
             let promoted = self.waiting.entry(index).or_default().remove(position);
             self.enter(config, index, promoted, None, false);
             let live = self.live.entry(index).or_default();
@@ -304,7 +324,10 @@ fn check(table: &RoutingTable<TestAddress>, model: &Model) -> Result<(), TestCas
         rtt: known.rtt(),
         protected: known.is_protected(),
     };
-    for (real, naive) in [(&table.live, &model.live), (&table.replacements, &model.waiting)] {
+    for (real, naive) in [
+        (&table.live, &model.live),
+        (&table.replacements, &model.waiting),
+    ] {
         let expected: Vec<ModelEntry> = naive.values().flatten().copied().collect();
         prop_assert_eq!(real.all().iter().map(held).collect::<Vec<_>>(), expected);
         for index in 0..ID_BITS {
@@ -326,7 +349,10 @@ fn check(table: &RoutingTable<TestAddress>, model: &Model) -> Result<(), TestCas
         );
     }
     for known in table.replacements.all() {
-        prop_assert!(table.get(known.contact.id).is_none(), "waits and is in the table");
+        prop_assert!(
+            table.get(known.contact.id).is_none(),
+            "waits and is in the table"
+        );
     }
     Ok(())
 }

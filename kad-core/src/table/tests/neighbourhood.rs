@@ -39,7 +39,9 @@ fn a_neighbour_replaces_the_farthest_other_contact_of_a_full_bucket() {
     // Three are closer.
     assert_eq!(
         table.on_response(at(9), &far(8), None),
-        InsertResult::Waiting { probe: Some(far(5)) }
+        InsertResult::Waiting {
+            probe: Some(far(5))
+        }
     );
 }
 

@@ -44,7 +44,9 @@ pub(super) fn waits(admission: &InsertResult<TestAddress>) -> bool {
 
 pub(super) fn held(table: &RoutingTable<TestAddress>, bucket: u32) -> Vec<u64> {
     let contacts = table.live.bucket(bucket).iter();
-    contacts.map(|known| known.contact.id.to_limbs()[3]).collect()
+    contacts
+        .map(|known| known.contact.id.to_limbs()[3])
+        .collect()
 }
 
 #[test]
@@ -84,7 +86,11 @@ fn buckets_in_and_near_the_neighbourhood_ignore_round_trip_times() {
     let mut table = settled();
     // Four are closer than bucket 2, eight closer than bucket 1.
     for bucket in [2, 3] {
-        assert!(waits(&table.on_response(at(10), &of_bucket(bucket, 20), ms(1))));
+        assert!(waits(&table.on_response(
+            at(10),
+            &of_bucket(bucket, 20),
+            ms(1)
+        )));
     }
     assert_eq!(
         table.on_response(at(10), &of_bucket(1, 20), ms(1)),

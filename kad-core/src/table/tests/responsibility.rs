@@ -60,7 +60,11 @@ fn with_buckets_of_twenty_no_node_has_too_many_parts_to_list() {
     for seed in 0..200 {
         let (table, ..) = table(seed, 2_000, 20);
         let found = table.responsibilities(20, crate::raw::NetworkKind::Open);
-        assert!(found.len() < MAX_RESPONSIBILITIES, "seed {seed}: {}", found.len());
+        assert!(
+            found.len() < MAX_RESPONSIBILITIES,
+            "seed {seed}: {}",
+            found.len()
+        );
     }
 }
 

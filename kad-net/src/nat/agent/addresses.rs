@@ -27,7 +27,10 @@ impl LocalNetwork {
     fn only_change(&self, before: &Self) -> Option<Family> {
         let same = |family| {
             let fits = |ip: &&IpAddr| Family::of(**ip) == family;
-            self.lan.iter().filter(fits).eq(before.lan.iter().filter(fits))
+            self.lan
+                .iter()
+                .filter(fits)
+                .eq(before.lan.iter().filter(fits))
         };
         match (same(Family::V4), same(Family::V6)) {
             (true, false) => Some(Family::V6),
@@ -67,7 +70,8 @@ impl Agent {
             let port = self.sockets.iter().find(listens)?.port();
             Some(SocketAddr::new(*ip, port))
         });
-        let is_candidate = |socket: &SocketAddr| self.scope() == Scope::Any || !socket.ip().is_loopback();
+        let is_candidate =
+            |socket: &SocketAddr| self.scope() == Scope::Any || !socket.ip().is_loopback();
         let all = named.chain(interfaces).map(canonical);
         all.filter(is_candidate).collect()
     }
@@ -92,12 +96,20 @@ impl Agent {
         };
         let local = || {
             let is_chosen = self.config.reachability.mode == ModePolicy::Server;
-            self.own_addresses().into_iter().find(fits).filter(|_| is_chosen)
+            self.own_addresses()
+                .into_iter()
+                .find(fits)
+                .filter(|_| is_chosen)
         };
         self.reachability.reachable().find(fits).or_else(local)
     }
 
-    pub(super) fn on_local_network(&mut self, now: Instant, network: LocalNetwork, out: &mut Vec<Action>) {
+    pub(super) fn on_local_network(
+        &mut self,
+        now: Instant,
+        network: LocalNetwork,
+        out: &mut Vec<Action>,
+    ) {
         let has_changed = self.network.changes > 0 && network.changes > self.network.changes;
         let family = network.only_change(&self.network);
         self.network = network;
@@ -129,7 +141,12 @@ impl Agent {
         }
     }
 
-    pub(super) fn on_observed_change(&mut self, now: Instant, change: Change, out: &mut Vec<Action>) {
+    pub(super) fn on_observed_change(
+        &mut self,
+        now: Instant,
+        change: Change,
+        out: &mut Vec<Action>,
+    ) {
         if change.is_new_host {
             tracing::debug!(family = ?change.family, "others see this node at another host than before");
             out.push(Action::NetworkChanged);
@@ -158,8 +175,14 @@ impl Agent {
     }
 
     /// Detects that a node of a private network has dialled into the internet.
-    pub(super) fn detect_internet(&mut self, now: Instant, open: &[Connection], out: &mut Vec<Action>) {
-        let is_public = |open: &Connection| open.dialled && Scope::Global.admits_host(open.address.ip());
+    pub(super) fn detect_internet(
+        &mut self,
+        now: Instant,
+        open: &[Connection],
+        out: &mut Vec<Action>,
+    ) {
+        let is_public =
+            |open: &Connection| open.dialled && Scope::Global.admits_host(open.address.ip());
         if self.scope() == Scope::Global || !open.iter().any(is_public) {
             return;
         }
@@ -180,7 +203,8 @@ impl Agent {
         let held = self.reservations.held();
         held.filter_map(|relay| {
             let (address, other_address) = self.reservations.address(relay)?;
-            let other_address = other_address.filter(|other| !self.has_route(Family::of(other.ip())));
+            let other_address =
+                other_address.filter(|other| !self.has_route(Family::of(other.ip())));
             Some((relay, address, other_address))
         })
     }
@@ -207,6 +231,10 @@ mod tests {
         assert_eq!(only(&["192.168.1.7", "2001:db8:2::7"]), Some(Family::V6));
         assert_eq!(only(&["10.0.0.1", "2001:db8:1::7"]), Some(Family::V4));
         assert_eq!(only(&["10.0.0.1", "2001:db8:2::7"]), None);
-        assert_eq!(only(&["192.168.1.7", "2001:db8:1::7"]), None, "it has slept");
+        assert_eq!(
+            only(&["192.168.1.7", "2001:db8:1::7"]),
+            None,
+            "it has slept"
+        );
     }
 }

@@ -56,16 +56,22 @@ impl Agent {
     #[must_use]
     pub fn needs_peers(&self, now: Instant) -> bool {
         let mut families = [Family::V4, Family::V6].into_iter();
-        self.queries_peers() && families.any(|family| self.has_socket(family) && self.needs(now, family))
+        self.queries_peers()
+            && families.any(|family| self.has_socket(family) && self.needs(now, family))
     }
 
     /// Removes peers whose connection has ended, and asks some others if necessary.
-    pub(super) fn on_connections(&mut self, now: Instant, open: &[Connection], out: &mut Vec<Action>) {
+    pub(super) fn on_connections(
+        &mut self,
+        now: Instant,
+        open: &[Connection],
+        out: &mut Vec<Action>,
+    ) {
         self.detect_internet(now, open, out);
         let ids: BTreeSet<_> = open.iter().map(|open| (open.peer, open.id)).collect();
-        let ended = self
-            .asked
-            .extract_if(.., |peer, asked| !ids.contains(&(*peer, asked.connection.id)));
+        let ended = self.asked.extract_if(.., |peer, asked| {
+            !ids.contains(&(*peer, asked.connection.id))
+        });
         for (peer, _) in ended.collect::<Vec<_>>() {
             self.remove_server(peer);
         }
@@ -117,7 +123,9 @@ impl Agent {
 
     fn dialled_servers(&self, family: Family) -> usize {
         let fits = |asked: &&AskedPeer| {
-            asked.is_server && asked.connection.dialled && Family::of(asked.connection.address.ip()) == family
+            asked.is_server
+                && asked.connection.dialled
+                && Family::of(asked.connection.address.ip()) == family
         };
         self.asked.values().filter(fits).count()
     }
@@ -125,7 +133,9 @@ impl Agent {
     /// Whether this node needs the addresses of its peers in this family too: a dual-stack server passes both on.
     fn shares_contacts_in(&self, family: Family) -> bool {
         let is_dual_stack = self.has_socket(Family::V4) && self.has_socket(Family::V6);
-        self.mode() == Mode::Server && is_dual_stack && (self.scope() == Scope::Any || self.has_route(family))
+        self.mode() == Mode::Server
+            && is_dual_stack
+            && (self.scope() == Scope::Any || self.has_route(family))
     }
 
     /// Whether a relay for this address family is missing.
@@ -144,7 +154,10 @@ impl Agent {
         if self.asked.len() < MAX_ASKED || self.asked.contains_key(newcomer) {
             return None;
         }
-        let inbound = self.asked.iter().filter(|(_, asked)| !asked.connection.dialled);
+        let inbound = self
+            .asked
+            .iter()
+            .filter(|(_, asked)| !asked.connection.dialled);
         let (&evicted, _) = inbound.min_by_key(|(_, asked)| asked.is_server)?;
         self.asked.remove(&evicted);
         Some(evicted)
@@ -233,10 +246,13 @@ impl Agent {
         out.extend(other_address.map(|address| Action::Claimed { peer, address }));
         if relays {
             let (address, other_address) = match other_address {
-                Some(other) if self.lacks_relay(now, Family::of(other.ip())) => (other, Some(address)),
+                Some(other) if self.lacks_relay(now, Family::of(other.ip())) => {
+                    (other, Some(address))
+                }
                 _ => (address, other_address),
             };
-            self.reservations.add_relay(peer, address, other_address, rtt);
+            self.reservations
+                .add_relay(peer, address, other_address, rtt);
             self.update_reservations(now, out);
         }
     }
@@ -269,7 +285,10 @@ impl Agent {
         }
         let servers = self.asked.values().filter(|asked| asked.is_server);
         let mapping = self.needs_mapping().then_some(self.mapping_until);
-        servers.map(|server| server.keep_alive_at).chain(mapping).min()
+        servers
+            .map(|server| server.keep_alive_at)
+            .chain(mapping)
+            .min()
     }
 
     /// Sends HELLO to servers whose connections would time out soon, and to one of them if the NAT mapping needs it.
@@ -328,7 +347,11 @@ mod tests {
         assert_eq!(agent.evict_for(&id(200)), None, "the list is not full");
         agent.asked.insert(id(101), asked(101, false, false));
         assert_eq!(agent.evict_for(&id(100)), None, "it is there already");
-        assert_eq!(agent.evict_for(&id(200)), Some(id(101)), "it does not serve");
+        assert_eq!(
+            agent.evict_for(&id(200)),
+            Some(id(101)),
+            "it does not serve"
+        );
         agent.asked.insert(id(200), asked(200, true, false));
         assert_eq!(agent.evict_for(&id(201)), Some(id(100)));
         agent.asked.insert(id(201), asked(201, true, false));

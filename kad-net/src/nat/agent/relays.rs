@@ -58,7 +58,9 @@ impl Agent {
         out: &mut Vec<Action>,
     ) {
         match answer {
-            Ok(NatResponse::Reserved { lifetime, .. }) => self.reservations.on_granted(now, relay, lifetime),
+            Ok(NatResponse::Reserved { lifetime, .. }) => {
+                self.reservations.on_granted(now, relay, lifetime)
+            }
             // A missing answer may be due to a short outage of this node's network.
             Ok(_) | Err(NoAnswer::Refused(NatRefusal::Busy) | NoAnswer::NoResponse) => {
                 self.reservations.on_busy(now, relay);
@@ -69,7 +71,10 @@ impl Agent {
     }
 
     pub(super) fn next_refresh(&self) -> Option<Instant> {
-        let waiting = self.refreshes.values().filter(|refresh| !refresh.is_pending);
+        let waiting = self
+            .refreshes
+            .values()
+            .filter(|refresh| !refresh.is_pending);
         waiting.map(|refresh| refresh.due).min()
     }
 

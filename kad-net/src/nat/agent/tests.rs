@@ -101,7 +101,10 @@ impl Node {
 #[test]
 fn a_client_learns_its_address_and_reserves_at_the_fastest_relays() {
     let node = Node::settled();
-    assert_eq!(node.agent.observed(), [SocketAddr::from(([8, 8, 8, 8], 5000))]);
+    assert_eq!(
+        node.agent.observed(),
+        [SocketAddr::from(([8, 8, 8, 8], 5000))]
+    );
     assert_eq!(node.agent.servers(), 8);
     assert_eq!(node.agent.mode(), Mode::Client);
 }
@@ -109,7 +112,12 @@ fn a_client_learns_its_address_and_reserves_at_the_fastest_relays() {
 #[test]
 fn a_reservation_is_refreshed_every_15_seconds_and_lost_after_two_silent_refreshes() {
     let mut node = Node::settled();
-    let keeps = |asked: &[NatRequest]| asked.iter().filter(|it| **it == NatRequest::Refresh).count();
+    let keeps = |asked: &[NatRequest]| {
+        asked
+            .iter()
+            .filter(|it| **it == NatRequest::Refresh)
+            .count()
+    };
     let mut sent = 0;
     while node.now < Instant::ZERO + Duration::from_secs(60) {
         node.now = node
@@ -188,7 +196,13 @@ fn after_a_dial_into_the_internet_relays_are_public_and_in_different_subnets() {
         matches!(relays[..], [address] if Scope::Global.admits(address)),
         "{relays:?}"
     );
-    assert_eq!(asked.iter().filter(|it| **it == NatRequest::Release).count(), 3);
+    assert_eq!(
+        asked
+            .iter()
+            .filter(|it| **it == NatRequest::Release)
+            .count(),
+        3
+    );
 }
 
 #[test]

@@ -30,7 +30,12 @@ fn check(
     )
 }
 
-fn dial_back(machine: &mut DialBack, now: Instant, helper: u64, to: SocketAddr) -> Result<(), NatRefusal> {
+fn dial_back(
+    machine: &mut DialBack,
+    now: Instant,
+    helper: u64,
+    to: SocketAddr,
+) -> Result<(), NatRefusal> {
     let nonce = [9; 16];
     machine.dial_back(now, id(helper), Probe { to, nonce }, DIAL_BACK_BYTES)
 }

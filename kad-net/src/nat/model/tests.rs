@@ -35,7 +35,9 @@ impl Oracle {
             flow = match (alive, answer) {
                 (None, true) if !(self.forwarded && port == PORT) => flow,
                 (None, _) => Some((port, when + UNANSWERED_TIMEOUT, false)),
-                (Some((known, until, answered)), true) if known != port => Some((known, until, answered)),
+                (Some((known, until, answered)), true) if known != port => {
+                    Some((known, until, answered))
+                }
                 (Some((known, _, answered)), _) => {
                     let answered = answered || answer;
                     Some((
@@ -71,8 +73,9 @@ impl Oracle {
     }
 
     fn is_poisoned(&self, now: Instant, remote: SocketAddr) -> bool {
-        let recent =
-            |(when, from): &(Instant, SocketAddr)| *from == remote && now.since(*when) < UNANSWERED_TIMEOUT;
+        let recent = |(when, from): &(Instant, SocketAddr)| {
+            *from == remote && now.since(*when) < UNANSWERED_TIMEOUT
+        };
         self.kind == Kind::Leaky && self.unsolicited.iter().any(recent)
     }
 }
@@ -161,6 +164,10 @@ fn flows_and_unsolicited_senders_are_bounded() {
     }
     assert!(nat.flows.len() <= 4_096 && nat.unsolicited.len() <= 1_024);
     let last = SocketAddr::from(([30, 0, 39, 15], 5_000));
-    assert_eq!(nat.port_towards(at(1_000), last), Some(PORT), "the newest stays");
+    assert_eq!(
+        nat.port_towards(at(1_000), last),
+        Some(PORT),
+        "the newest stays"
+    );
     assert!(nat.receive(at(1_000) + Duration::from_secs(20), last, PORT));
 }

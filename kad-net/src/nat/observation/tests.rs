@@ -18,7 +18,11 @@ fn at(secs: u64) -> Instant {
 /// Casts votes within one second and returns the resulting changes.
 fn cast(observations: &mut Observations, secs: u64, votes: &[(&str, &str)]) -> Vec<Change> {
     let vote = |(observer, observed): &(&str, &str)| {
-        observations.vote(at(secs), observer.parse().unwrap(), observed.parse().unwrap())
+        observations.vote(
+            at(secs),
+            observer.parse().unwrap(),
+            observed.parse().unwrap(),
+        )
     };
     votes.iter().filter_map(vote).collect()
 }
@@ -48,7 +52,10 @@ fn an_address_counts_when_three_address_groups_agree() {
     );
     assert_eq!(observations.mapping(Family::V4), NatMapping::Unknown);
     cast(&mut observations, 0, &[("8.8.8.4", "198.51.100.7:9999")]);
-    assert_eq!(observations.mapping(Family::V4), NatMapping::EndpointIndependent);
+    assert_eq!(
+        observations.mapping(Family::V4),
+        NatMapping::EndpointIndependent
+    );
 }
 
 #[test]
@@ -77,10 +84,17 @@ fn another_port_for_every_peer_is_endpoint_dependent_mapping() {
     ];
     let observers = ["8.8.8.1", "8.8.8.2", "8.8.8.3", "8.8.8.4"];
     for (i, both) in observers.into_iter().zip(ports).enumerate() {
-        assert_eq!(observations.mapping(Family::V4), NatMapping::Unknown, "after {i}");
+        assert_eq!(
+            observations.mapping(Family::V4),
+            NatMapping::Unknown,
+            "after {i}"
+        );
         cast(&mut observations, 0, &[both]);
     }
-    assert_eq!(observations.mapping(Family::V4), NatMapping::EndpointDependent);
+    assert_eq!(
+        observations.mapping(Family::V4),
+        NatMapping::EndpointDependent
+    );
     assert_eq!(observed(&observations), [""; 0]);
 }
 
@@ -89,7 +103,11 @@ fn a_majority_of_latest_votes_for_another_host_reports_a_move() {
     let mut observations = Observations::new(Scope::Global);
     let observers = ["8.8.8.1", "8.8.8.2", "8.8.8.3", "8.8.8.4"];
     let (old, new) = ("198.51.100.7:4001", "203.0.113.9:4001");
-    cast(&mut observations, 0, &observers.map(|observer| (observer, old)));
+    cast(
+        &mut observations,
+        0,
+        &observers.map(|observer| (observer, old)),
+    );
     let mut out = Vec::new();
     for observer in observers {
         out.extend(cast(&mut observations, 9, &[(observer, new)]));
@@ -159,13 +177,20 @@ fn a_change_of_one_family_keeps_the_votes_of_the_other() {
     let (v4, v6) = ("198.51.100.7:4001", "[2001:db8::7]:4001");
     for n in 1..=4 {
         let observers = [format!("8.8.8.{n}"), format!("2001:db8:{n}::1")];
-        cast(&mut observations, 0, &[(&observers[0], v4), (&observers[1], v6)]);
+        cast(
+            &mut observations,
+            0,
+            &[(&observers[0], v4), (&observers[1], v6)],
+        );
     }
     assert_eq!(observed(&observations), [v4, v6]);
     observations.on_network_change(Some(Family::V6));
     assert_eq!(observations.mapping(Family::V6), NatMapping::Unknown);
     assert_eq!(observed(&observations), [v4]);
-    assert_eq!(observations.mapping(Family::V4), NatMapping::EndpointIndependent);
+    assert_eq!(
+        observations.mapping(Family::V4),
+        NatMapping::EndpointIndependent
+    );
 }
 
 #[test]

@@ -95,7 +95,12 @@ fn the_source_of_the_first_punch_becomes_the_target() {
         [answer, answer, answer, Action::Dial { to }]
     );
     assert_eq!(attempt.feed(111, received(X)), []);
-    assert!(attempt.run(3000).iter().all(|(_, action)| *action == answer));
+    assert!(
+        attempt
+            .run(3000)
+            .iter()
+            .all(|(_, action)| *action == answer)
+    );
 }
 
 #[test]
@@ -163,7 +168,10 @@ fn the_initiator_starts_three_rounds_and_then_pauses() {
         attempt.feed(asked[asked.len() - 1], sync(0));
         let due = loop {
             let due = attempt.0.poll_timeout().unwrap().as_micros() / 1000;
-            if attempt.feed(due, Event::Timeout).contains(&Action::RequestSync) {
+            if attempt
+                .feed(due, Event::Timeout)
+                .contains(&Action::RequestSync)
+            {
                 break due;
             }
         };
@@ -377,7 +385,10 @@ fn a_busy_answer_does_not_affect_the_other_side() {
     let mut attempt = Attempt::new(true, false);
     attempt.feed(0, Event::Busy);
     attempt.feed(10, sync(0));
-    assert!(matches!(attempt.run(10)[..], [(10, Action::Punch { .. }), ..]));
+    assert!(matches!(
+        attempt.run(10)[..],
+        [(10, Action::Punch { .. }), ..]
+    ));
     // A refusal does not end a round either.
     attempt.feed(20, Event::Busy);
     assert_eq!(attempt.run(3000).last(), Some(&(2510, Action::RoundFailed)));

@@ -152,7 +152,8 @@ impl AddressCheck {
     }
 
     pub(super) fn progress(&self, now: Instant) -> ProbeProgress {
-        let is_running = self.check.is_some() || !self.awaits_helper && self.due <= now + RETRY_DELAY;
+        let is_running =
+            self.check.is_some() || !self.awaits_helper && self.due <= now + RETRY_DELAY;
         match self.state {
             State::Reachable { .. } => ProbeProgress::Confirmed,
             State::Unreachable => ProbeProgress::NoProbe,
@@ -169,18 +170,28 @@ impl AddressCheck {
     pub(super) fn can_gain_from(&self, helper: IpAddr, grouping: Grouping) -> bool {
         self.is_reachable()
             || grouping.count(self.proofs.iter().map(|proof| proof.target)) < QUORUM
-            || !self.proof_helpers().any(|known| grouping.is_same(known, helper))
+            || !self
+                .proof_helpers()
+                .any(|known| grouping.is_same(known, helper))
     }
 
     /// Lower is better: the helper of the last inconclusive probe comes last, the others by the number of results
     /// that came through their group.
     pub(super) fn rank_helper(&self, id: NodeId, ip: IpAddr, grouping: Grouping) -> (bool, usize) {
-        let helpers = self.proof_helpers().chain(self.missed_probes.iter().copied());
+        let helpers = self
+            .proof_helpers()
+            .chain(self.missed_probes.iter().copied());
         let results = helpers.filter(|known| grouping.is_same(*known, ip)).count();
         (self.avoid == Some(id), results)
     }
 
-    pub(super) fn start_check(&mut self, now: Instant, nonce: [u8; 16], helper: NodeId, helper_ip: IpAddr) {
+    pub(super) fn start_check(
+        &mut self,
+        now: Instant,
+        nonce: [u8; 16],
+        helper: NodeId,
+        helper_ip: IpAddr,
+    ) {
         self.check = Some(Check {
             nonce,
             helper,
@@ -220,7 +231,12 @@ impl AddressCheck {
 
     /// A probe that proves nothing is not counted as a try, and another helper may choose another target. A proven
     /// address without missing probes waits for its next regular check.
-    pub(super) fn on_inconclusive_probe(&mut self, now: Instant, helper: NodeId, rng: &mut KeyedRng) {
+    pub(super) fn on_inconclusive_probe(
+        &mut self,
+        now: Instant,
+        helper: NodeId,
+        rng: &mut KeyedRng,
+    ) {
         (self.check, self.avoid) = (None, Some(helper));
         if self.is_reachable() && self.missed_probes.is_empty() {
             self.schedule(now, REACHABLE_RETRY_DELAY, rng);
@@ -256,7 +272,12 @@ impl AddressCheck {
         }
     }
 
-    pub(super) fn on_check_timeout(&mut self, now: Instant, grouping: Grouping, rng: &mut KeyedRng) {
+    pub(super) fn on_check_timeout(
+        &mut self,
+        now: Instant,
+        grouping: Grouping,
+        rng: &mut KeyedRng,
+    ) {
         self.avoid = None;
         let Some(check) = self.check.take().filter(|check| check.delegated) else {
             return self.on_refused(now, rng);
@@ -291,7 +312,8 @@ impl AddressCheck {
         self.missed_probes.clear();
         self.avoid = None;
         let is_duplicate = |known: &Proof| {
-            grouping.is_same(known.helper, proof.helper) && grouping.is_same(known.target, proof.target)
+            grouping.is_same(known.helper, proof.helper)
+                && grouping.is_same(known.target, proof.target)
         };
         let is_new = !self.proofs.iter().any(is_duplicate);
         self.proofs.retain(|known| !is_duplicate(known));
@@ -300,7 +322,9 @@ impl AddressCheck {
         }
         self.proofs.push(proof);
         let targets = grouping.count(self.proofs.iter().map(|proof| proof.target));
-        if !self.is_reachable() && targets >= QUORUM && grouping.count(self.proof_helpers()) >= HELPER_QUORUM
+        if !self.is_reachable()
+            && targets >= QUORUM
+            && grouping.count(self.proof_helpers()) >= HELPER_QUORUM
         {
             tracing::debug!(address = %self.address, "this address is reachable");
             self.state = State::Reachable { since: now };
@@ -317,7 +341,9 @@ impl AddressCheck {
     /// The next check is soon, unless several in a row added nothing: then only another helper can.
     fn back_off_inconclusive(&mut self, now: Instant, rng: &mut KeyedRng) {
         self.inconclusive = self.inconclusive.saturating_add(1);
-        let doublings = self.inconclusive.saturating_sub(INCONCLUSIVE_BEFORE_BACKOFF);
+        let doublings = self
+            .inconclusive
+            .saturating_sub(INCONCLUSIVE_BEFORE_BACKOFF);
         let pause = (FAST_RETRY * (1 << doublings.min(8))).min(INCONCLUSIVE_BACKOFF_LIMIT);
         (self.due, self.awaits_helper) = (now + rng.with_jitter(pause), pause >= RETRY_DELAY);
     }

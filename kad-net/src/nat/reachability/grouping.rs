@@ -22,7 +22,11 @@ pub(super) enum Grouping {
 
 impl Grouping {
     /// The grouping for addresses of a family, given the addresses of the known servers.
-    pub(super) fn among(servers: impl Iterator<Item = IpAddr> + Clone, family: Family, scope: Scope) -> Self {
+    pub(super) fn among(
+        servers: impl Iterator<Item = IpAddr> + Clone,
+        family: Family,
+        scope: Scope,
+    ) -> Self {
         let servers = servers.filter(|server| Family::of(*server) == family);
         let subnets = Self::Subnets(scope);
         match Self::Hosts.count(servers.clone()) >= QUORUM && subnets.count(servers) < QUORUM {
@@ -37,7 +41,10 @@ impl Grouping {
 
     /// The number of distinct groups among these hosts.
     pub(super) fn count(self, hosts: impl Iterator<Item = IpAddr>) -> usize {
-        hosts.map(|ip| self.group(ip)).collect::<BTreeSet<_>>().len()
+        hosts
+            .map(|ip| self.group(ip))
+            .collect::<BTreeSet<_>>()
+            .len()
     }
 
     fn group(self, ip: IpAddr) -> IpAddr {
@@ -66,8 +73,14 @@ mod tests {
             among(&["20.0.0.1", "20.0.0.2", "20.0.0.2", "2001:db8::1"]),
             subnets
         );
-        assert_eq!(among(&["20.0.0.1", "20.0.0.2", "20.0.0.3"]), Grouping::Hosts);
-        assert_eq!(among(&["20.0.0.1", "20.0.0.2", "20.0.1.3"]), Grouping::Hosts);
+        assert_eq!(
+            among(&["20.0.0.1", "20.0.0.2", "20.0.0.3"]),
+            Grouping::Hosts
+        );
+        assert_eq!(
+            among(&["20.0.0.1", "20.0.0.2", "20.0.1.3"]),
+            Grouping::Hosts
+        );
         assert_eq!(among(&["20.0.0.1", "20.0.2.2", "20.0.1.3"]), subnets);
     }
 }

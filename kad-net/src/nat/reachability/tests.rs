@@ -35,7 +35,10 @@ const OPEN: World = World {
     liars: 0,
     is_contacted: false,
 };
-const FILTERED: World = World { open: false, ..OPEN };
+const FILTERED: World = World {
+    open: false,
+    ..OPEN
+};
 
 struct Node {
     machine: Reachability,
@@ -167,7 +170,10 @@ fn a_reachable_node_becomes_a_server_after_a_minute() {
 fn a_node_behind_a_nat_stays_a_client_and_its_checks_become_rare() {
     let mut node = Node::new(4);
     node.run(at(180), FILTERED);
-    assert_eq!((node.machine.mode(), &node.modes[..]), (Mode::Client, &[][..]));
+    assert_eq!(
+        (node.machine.mode(), &node.modes[..]),
+        (Mode::Client, &[][..])
+    );
     let early = node.checks;
     assert!(early <= 8, "{early}");
     node.run(at(24 * 3600), FILTERED);
@@ -203,7 +209,10 @@ fn targets_beside_their_helper_and_contacted_callers_prove_nothing() {
             node.probe((beside, 5000).into(), nonce);
         }
     }
-    assert_eq!(node.machine.probe_progress(node.now), ProbeProgress::NoHelpers);
+    assert_eq!(
+        node.machine.probe_progress(node.now),
+        ProbeProgress::NoHelpers
+    );
     for n in 0..4 {
         let from = SocketAddr::from(([20, n, 0, 1], 9));
         node.send(from.ip());
@@ -310,7 +319,10 @@ fn the_third_missing_probe_makes_an_address_unreachable() {
         // The last check has timed out, and the next one is not due.
         let due = node.machine.poll_timeout().unwrap();
         node.run(due, FILTERED);
-        assert_eq!(node.machine.reachable().count(), usize::from(missed_probes < 3));
+        assert_eq!(
+            node.machine.reachable().count(),
+            usize::from(missed_probes < 3)
+        );
     }
 }
 
@@ -328,7 +340,10 @@ fn a_server_stays_one_while_another_address_is_reachable() {
         let from = socket(&format!("[2001:db8:{n}99::1]:9"));
         node.call(from);
     }
-    node.run(Instant::from_micros(node.now.as_micros() + 30_000_000), FILTERED);
+    node.run(
+        Instant::from_micros(node.now.as_micros() + 30_000_000),
+        FILTERED,
+    );
     assert_eq!(
         node.machine.reachable().collect::<Vec<_>>(),
         [socket("[2001:db8::7]:4001")]

@@ -49,8 +49,14 @@ fn datagrams_go_between_the_two_ends_of_a_circuit_and_nowhere_else() {
     let mut relay = relay(RelayConfig::default());
     assert!(relay.reserve(at(0), id(1), address(1), false).is_ok());
     let circuit = open(&mut relay, 0, 2, 1);
-    assert_eq!(relay.forward(at(1), circuit, address(2), 1200), Ok(address(1)));
-    assert_eq!(relay.forward(at(1), circuit, address(1), 1200), Ok(address(2)));
+    assert_eq!(
+        relay.forward(at(1), circuit, address(2), 1200),
+        Ok(address(1))
+    );
+    assert_eq!(
+        relay.forward(at(1), circuit, address(1), 1200),
+        Ok(address(2))
+    );
     let dropped = Err(DropReason::UnknownSender);
     assert_eq!(relay.forward(at(1), circuit, address(3), 1200), dropped);
     let other_port = SocketAddr::new(address(2).ip(), 4002);
@@ -132,7 +138,10 @@ fn a_peer_that_asks_over_a_new_connection_has_moved() {
 #[test]
 fn nothing_is_forwarded_to_a_peer_that_did_not_ask_for_it() {
     let mut relay = relay(RelayConfig::default());
-    assert_eq!(try_open(&mut relay, 0, 2, 1), Err(NatRefusal::NoReservation));
+    assert_eq!(
+        try_open(&mut relay, 0, 2, 1),
+        Err(NatRefusal::NoReservation)
+    );
     reserve(&mut relay, 0, 1);
     assert_eq!(try_open(&mut relay, 0, 1, 1), Err(NatRefusal::Same));
     assert_eq!(
@@ -157,14 +166,23 @@ fn relays_are_not_chained() {
 
 #[test]
 fn a_few_hosts_that_hold_all_reservations_give_one_up_to_a_newcomer() {
-    let got = |relay: &mut Relay, n: u64, address| relay.reserve(at(0), id(n), address, false).is_ok();
+    let got =
+        |relay: &mut Relay, n: u64, address| relay.reserve(at(0), id(n), address, false).is_ok();
     let mut relay = relay(RelayConfig::default());
     // Eighteen hosts of one network.
     let greedy = |n: u64| SocketAddr::from(([8, 8, 8, (n % 18) as u8], 2000 + n as u16));
-    assert_eq!((0..200).filter(|&n| got(&mut relay, n, greedy(n))).count(), 128);
-    assert!(got(&mut relay, 0, greedy(0)), "a renewal evicts no other peer");
     assert_eq!(
-        (1000..1100).filter(|&n| got(&mut relay, n, address(n))).count(),
+        (0..200).filter(|&n| got(&mut relay, n, greedy(n))).count(),
+        128
+    );
+    assert!(
+        got(&mut relay, 0, greedy(0)),
+        "a renewal evicts no other peer"
+    );
+    assert_eq!(
+        (1000..1100)
+            .filter(|&n| got(&mut relay, n, address(n)))
+            .count(),
         100
     );
     assert!(
@@ -279,7 +297,10 @@ fn circuits_end_with_their_time_their_bytes_or_their_peers() {
     assert_eq!(closed(&mut relay), [(circuits[3], CloseReason::Time)]);
     assert_eq!(relay.poll_timeout(), Some(at(3_600_000)));
     relay.expire(at(3_600_000));
-    assert_eq!((relay.stats().reservations, relay.poll_timeout()), (0, None));
+    assert_eq!(
+        (relay.stats().reservations, relay.poll_timeout()),
+        (0, None)
+    );
 }
 
 #[test]
@@ -381,7 +402,10 @@ fn releasing_a_reservation_keeps_running_circuits() {
         let verdict = relay.forward(at(2), circuit, address(from), 1200);
         assert_eq!(verdict, Ok(address(to)));
     }
-    assert_eq!(try_open(&mut relay, 2, 3, 1), Err(NatRefusal::NoReservation));
+    assert_eq!(
+        try_open(&mut relay, 2, 3, 1),
+        Err(NatRefusal::NoReservation)
+    );
     relay.update_address(at(3), id(1), address(9));
     assert_eq!(relay.forward(at(3), circuit, address(2), 1), Ok(address(9)));
     relay.remove_peer(at(4), id(1));
@@ -419,7 +443,9 @@ fn a_circuit_between_members_lasts_while_it_is_used() {
     for _ in 0..100 {
         now = now + Duration::from_secs(50);
         relay.expire(now);
-        assert!((0..1000).all(|_| relay.forward(now, circuit, home.1, MAX_DATAGRAM) == Ok(office.1)));
+        assert!(
+            (0..1000).all(|_| relay.forward(now, circuit, home.1, MAX_DATAGRAM) == Ok(office.1))
+        );
     }
     relay.expire(now + MEMBER_IDLE_TIMEOUT);
     assert_eq!(relay.stats().circuits, 0);

@@ -57,7 +57,11 @@ impl Node {
         let Self(ref mut machine, now) = *self;
         match event {
             Input::Needed(needed) => machine.set_needed(needed),
-            Input::RelayKnown { relay, address, rtt } => machine.add_relay(relay, address, None, rtt),
+            Input::RelayKnown {
+                relay,
+                address,
+                rtt,
+            } => machine.add_relay(relay, address, None, rtt),
             Input::RelayGone { relay } => machine.remove_relay(relay),
             Input::Granted { relay, lifetime } => machine.on_granted(now, relay, lifetime),
             Input::Busy { relay } => machine.on_busy(now, relay),
@@ -131,7 +135,10 @@ fn a_node_reserves_in_both_ip_families() {
         node.grant(n);
     }
     // Each family keeps its reservation, whichever relay is lost.
-    assert_eq!(node.feed(Input::RelayGone { relay: id(5) })[0], reserve(id(6)));
+    assert_eq!(
+        node.feed(Input::RelayGone { relay: id(5) })[0],
+        reserve(id(6))
+    );
     node.grant(6);
     node.feed(Input::RelayGone { relay: id(6) });
     node.feed(Input::RelayGone { relay: id(1) });
@@ -144,14 +151,20 @@ fn a_node_reserves_in_both_ip_families() {
         [Request::Release { relay: id(3) }, reserve(id(6))]
     );
     // It refuses, so the next relay takes its place.
-    assert_eq!(settled.feed(Input::Refused { relay: id(6) }), [reserve(id(4))]);
+    assert_eq!(
+        settled.feed(Input::Refused { relay: id(6) }),
+        [reserve(id(4))]
+    );
 }
 
 #[test]
 fn a_node_with_ipv4_only_reserves_at_one_dual_stack_relay_however_slow() {
     let add_dual_stack = |node: &mut Node, n: u8, subnet: u8| {
         let v6 = ([0x2001, 0xdb8, n.into(), 0, 0, 0, 0, 1], 4001).into();
-        let (v4, rtt) = (([20, subnet, 0, n], 4001).into(), Duration::from_millis(900));
+        let (v4, rtt) = (
+            ([20, subnet, 0, n], 4001).into(),
+            Duration::from_millis(900),
+        );
         node.0.add_relay(id(n.into()), v4, Some(v6), rtt);
         node.0.poll_requests(node.1)
     };
@@ -163,7 +176,10 @@ fn a_node_with_ipv4_only_reserves_at_one_dual_stack_relay_however_slow() {
     );
     node.grant(7);
     assert_eq!(add_dual_stack(&mut node, 8, 8), [], "one is enough");
-    assert_eq!(node.feed(Input::RelayGone { relay: id(7) }), [reserve(id(8))]);
+    assert_eq!(
+        node.feed(Input::RelayGone { relay: id(7) }),
+        [reserve(id(8))]
+    );
 }
 
 #[test]
@@ -174,11 +190,17 @@ fn a_refusing_relay_does_not_satisfy_the_need_for_its_family() {
         rtt: Duration::from_millis(10),
     };
     let mut node = Node::new();
-    assert!(!node.0.lacks_family(node.1, Family::V6), "no relay is needed");
+    assert!(
+        !node.0.lacks_family(node.1, Family::V6),
+        "no relay is needed"
+    );
     node.feed(Input::Needed(true));
     assert!(node.0.lacks_family(node.1, Family::V6));
     assert_eq!(node.feed(six(1)), [reserve(id(1))]);
-    assert!(!node.0.lacks_family(node.1, Family::V6), "a request is in flight");
+    assert!(
+        !node.0.lacks_family(node.1, Family::V6),
+        "a request is in flight"
+    );
     assert!(node.0.lacks_family(node.1, Family::V4));
     node.feed(Input::Refused { relay: id(1) });
     assert!(node.0.lacks_family(node.1, Family::V6));
@@ -211,7 +233,10 @@ fn the_backoff_of_a_busy_relay_doubles_up_to_ten_minutes() {
     let mut node = Node::new();
     node.feed(known(1, 1, 10));
     node.feed(known(2, 2, 20));
-    assert_eq!(node.feed(Input::Needed(true)), [reserve(id(1)), reserve(id(2))]);
+    assert_eq!(
+        node.feed(Input::Needed(true)),
+        [reserve(id(1)), reserve(id(2))]
+    );
     node.grant(2);
     let backoff = |node: &mut Node| {
         let busy = node.1;
@@ -313,12 +338,19 @@ fn reservations_are_renewed_at_half_of_their_lifetime() {
 #[test]
 fn a_lost_refusing_or_silent_relay_is_replaced() {
     let mut node = Node::settled();
-    assert_eq!(node.feed(Input::RelayGone { relay: id(1) }), [reserve(id(4))]);
+    assert_eq!(
+        node.feed(Input::RelayGone { relay: id(1) }),
+        [reserve(id(4))]
+    );
     assert_eq!(node.feed(Input::Refused { relay: id(4) }), [reserve(id(5))]);
     assert_eq!(node.held(), [2, 3]);
     assert_eq!(node.wait(), [], "the last relay is silent");
     assert_eq!(node.1, at(10));
-    assert_eq!(node.wait(), [reserve(id(4))], "asked again after the backoff");
+    assert_eq!(
+        node.wait(),
+        [reserve(id(4))],
+        "asked again after the backoff"
+    );
     assert_eq!(node.1, at(600));
     assert_eq!(node.grant(4), []);
     assert_eq!(node.held(), [2, 3, 4]);

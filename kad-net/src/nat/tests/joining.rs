@@ -84,7 +84,9 @@ impl Simulation {
             servers.push(machine);
         }
         // One server in ten, but no bootstrap node.
-        let useless = (0..count).map(|n| n >= BOOTSTRAP && pick(10) == 0).collect();
+        let useless = (0..count)
+            .map(|n| n >= BOOTSTRAP && pick(10) == 0)
+            .collect();
         let newcomers = (0..NEWCOMERS).map(|n| {
             let kind = KINDS[n % KINDS.len()];
             let mut order: Vec<usize> = (0..count).collect();
@@ -135,7 +137,8 @@ impl Simulation {
         let client = NodeId::from_limbs([0, node as u64 + 1, 0, 0]);
         let mut delegated = false;
         if !self.useless[helper]
-            && let Ok(target) = self.servers[helper].check(now, client, source.ip(), address, CHECK_BYTES)
+            && let Ok(target) =
+                self.servers[helper].check(now, client, source.ip(), address, CHECK_BYTES)
         {
             let n = number(target);
             if self.useless[n] {
@@ -147,7 +150,9 @@ impl Simulation {
                 self.probe(n);
             }
         }
-        self.newcomers[node].reachability.on_answer(now, nonce, delegated);
+        self.newcomers[node]
+            .reachability
+            .on_answer(now, nonce, delegated);
     }
 
     /// Sends the due probes of a server.
@@ -155,7 +160,11 @@ impl Simulation {
         for Probe { to, nonce } in self.servers[n].due_probes(self.now) {
             let from = socket(n, self.per_subnet);
             let is_there = |newcomer: &Newcomer| IpAddr::V4(newcomer.nat.ip()) == to.ip();
-            let node = self.newcomers.iter().position(is_there).expect("a node asked");
+            let node = self
+                .newcomers
+                .iter()
+                .position(is_there)
+                .expect("a node asked");
             let newcomer = &mut self.newcomers[node];
             if newcomer.nat.receive(self.now, from, to.port()) {
                 let is_unsolicited = !newcomer.contacted.contains(self.now, from.ip());
@@ -178,7 +187,9 @@ impl Simulation {
             return;
         };
         newcomer.observations.vote(now, address.ip(), observed);
-        newcomer.reachability.add_helper(now, server_id(n), address.ip());
+        newcomer
+            .reachability
+            .add_helper(now, server_id(n), address.ip());
         newcomer
             .reachability
             .set_addresses(now, &newcomer.observations.candidates());
@@ -198,7 +209,12 @@ impl Simulation {
             probe_progress,
             ProbeProgress::TooFewProbes | ProbeProgress::Pending | ProbeProgress::Confirmed
         );
-        let over = now.since(Instant::ZERO) >= if waits { LONG_JOIN_TIMEOUT } else { JOIN_TIMEOUT };
+        let over = now.since(Instant::ZERO)
+            >= if waits {
+                LONG_JOIN_TIMEOUT
+            } else {
+                JOIN_TIMEOUT
+            };
         if reachable || over {
             (newcomer.joined, newcomer.proven_before) = (true, reachable);
             while self.newcomers[node].contacts < all {
@@ -226,7 +242,8 @@ impl Simulation {
         while self.now < Instant::ZERO + until {
             self.now = self.now + STEP;
             let is_due = |due: Option<Instant>| due.is_some_and(|due| due <= self.now);
-            let servers = (0..self.servers.len()).filter(|n| is_due(self.servers[*n].poll_timeout()));
+            let servers =
+                (0..self.servers.len()).filter(|n| is_due(self.servers[*n].poll_timeout()));
             for n in servers.collect::<Vec<_>>() {
                 self.probe(n);
             }

@@ -28,7 +28,10 @@ pub(crate) async fn request(
     relayed: &quinn::Connection,
 ) -> Option<Candidates> {
     let (mapping, candidates) = local(network, circuit);
-    let request = NatRequest::Candidates { mapping, candidates };
+    let request = NatRequest::Candidates {
+        mapping,
+        candidates,
+    };
     let frame = request.encode().ok()?;
     let exchange = async {
         let (mut send, mut recv) = relayed.open_bi().await.ok()?;
@@ -37,9 +40,14 @@ pub(crate) async fn request(
         send.finish().ok()?;
         recv.read_to_end(MAX_NAT_FRAME).await.ok()
     };
-    let answer = tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await.ok()??;
+    let answer = tokio::time::timeout(EXCHANGE_TIMEOUT, exchange)
+        .await
+        .ok()??;
     match NatResponse::decode(&Bytes::from(answer), &request, network.connector.scope()) {
-        Ok(NatResponse::Candidates { mapping, candidates }) => Some((mapping, candidates)),
+        Ok(NatResponse::Candidates {
+            mapping,
+            candidates,
+        }) => Some((mapping, candidates)),
         _ => None,
     }
 }
@@ -55,12 +63,22 @@ pub(crate) async fn answer(
         reset(send, recv, code::TOO_LARGE);
         return None;
     };
-    let (frame, remote) = match &NatRequest::decode(&Bytes::from(frame), network.connector.scope()) {
-        Ok(request @ NatRequest::Candidates { mapping, candidates }) => {
+    let (frame, remote) = match &NatRequest::decode(&Bytes::from(frame), network.connector.scope())
+    {
+        Ok(
+            request @ NatRequest::Candidates {
+                mapping,
+                candidates,
+            },
+        ) => {
             let remote = (*mapping, candidates.clone());
             let (mapping, candidates) = local(network, circuit);
             (
-                NatResponse::Candidates { mapping, candidates }.encode(request),
+                NatResponse::Candidates {
+                    mapping,
+                    candidates,
+                }
+                .encode(request),
                 Some(remote),
             )
         }
@@ -79,7 +97,10 @@ pub(crate) fn local(network: &PeerNetwork, circuit: &Circuit) -> Candidates {
     let (report, address) = (network.reachability.network_report(), circuit.info.observed);
     let report = report.borrow();
     let mut candidates = report.candidates();
-    if candidates.iter().all(|candidate| candidate.address != address) {
+    if candidates
+        .iter()
+        .all(|candidate| candidate.address != address)
+    {
         candidates.truncate(MAX_CANDIDATES - 1);
         candidates.push(Candidate {
             address,

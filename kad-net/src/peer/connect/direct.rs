@@ -105,7 +105,11 @@ pub(crate) async fn open_path(
         Some(peer),
     );
     let (connection, _) = within_limits(&network.transport, false, dialling).await?;
-    network.transport.counters.dialled.fetch_add(1, Ordering::Relaxed);
+    network
+        .transport
+        .counters
+        .dialled
+        .fetch_add(1, Ordering::Relaxed);
     Ok(connection)
 }
 
@@ -171,7 +175,9 @@ fn select_targets(
                 PathKind::Mapped,
                 "dialled at a port that the peer's router forwards",
             ),
-            CandidateKind::Observed if peer_record.is_server => (direct, "dialled at an observed address"),
+            CandidateKind::Observed if peer_record.is_server => {
+                (direct, "dialled at an observed address")
+            }
             CandidateKind::Observed | CandidateKind::Relayed => return None,
         };
         Some(Target {
@@ -198,7 +204,12 @@ fn select_targets(
 fn hosts_of_both(hints: &AddressHints, scope: Scope, own: &[Candidate]) -> PeerPair {
     let own_hosts = own
         .iter()
-        .filter(|candidate| matches!(candidate.kind, CandidateKind::Observed | CandidateKind::Verified))
+        .filter(|candidate| {
+            matches!(
+                candidate.kind,
+                CandidateKind::Observed | CandidateKind::Verified
+            )
+        })
         .map(|candidate| candidate.address.ip());
     let mut pairs = own_hosts.flat_map(|own_host| {
         let hosts = hints.hosts.iter();
@@ -302,7 +313,10 @@ mod tests {
         );
         peer_record.is_server = true;
         assert_eq!(
-            selected(&peer_record, &hints_v4, &elsewhere).last().unwrap().1,
+            selected(&peer_record, &hints_v4, &elsewhere)
+                .last()
+                .unwrap()
+                .1,
             "8.8.8.8:4001"
         );
     }

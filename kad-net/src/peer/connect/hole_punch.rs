@@ -53,7 +53,10 @@ struct PunchState {
     mac: [u8; 8],
     /// The pending request for a round.
     round_request: Option<BoxFuture<'static, Result<Duration, RelayError>>>,
-    dial: Option<(SocketAddr, BoxFuture<'static, Result<Connection, QuicError>>)>,
+    dial: Option<(
+        SocketAddr,
+        BoxFuture<'static, Result<Connection, QuicError>>,
+    )>,
     /// The direct connections that this node and the peer have dialled.
     outbound: Option<Connection>,
     inbound: Option<Connection>,
@@ -257,7 +260,9 @@ impl HolePunchTask {
             Action::RequestSync => state.round_request = Some(self.request_round()),
             Action::Punch { to } => {
                 let mac = state.mac;
-                self.network.sideband.send(to, Packet::Punch { circuit, mac });
+                self.network
+                    .sideband
+                    .send(to, Packet::Punch { circuit, mac });
                 state.has_sent = true;
             }
             Action::Dial { to } => {
@@ -269,7 +274,9 @@ impl HolePunchTask {
             }
             Action::StopDial => state.dial = None,
             Action::RoundFailed => {
-                self.stay_relayed("no packet came through directly; that is tried again from time to time");
+                self.stay_relayed(
+                    "no packet came through directly; that is tried again from time to time",
+                );
             }
         }
     }
@@ -289,8 +296,10 @@ impl HolePunchTask {
             "punched through after {} ms",
             state.round_started.elapsed().as_millis()
         );
-        self.session
-            .add_path(connection.clone(), PathInfo::direct(kind, remote, true, &reason))
+        self.session.add_path(
+            connection.clone(),
+            PathInfo::direct(kind, remote, true, &reason),
+        )
     }
 }
 
@@ -298,7 +307,9 @@ impl PunchState {
     /// The best path, if it is a new direct one that the peer dialled.
     fn new_inbound_path(&mut self) -> Option<Connection> {
         let best = self.best.borrow_and_update();
-        let path = best.as_ref().filter(|path| path.kind() != PathKind::Relayed)?;
+        let path = best
+            .as_ref()
+            .filter(|path| path.kind() != PathKind::Relayed)?;
         let mut known = self.outbound.iter().chain(&self.inbound);
         let is_new = known.all(|known| known.stable_id() != path.connection.stable_id());
         is_new.then(|| path.connection.clone())

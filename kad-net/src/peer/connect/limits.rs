@@ -93,7 +93,11 @@ mod tests {
         };
         assert_eq!(granted(0, 1), MAX_DIALS_PER_HOST);
         assert_eq!(granted(1, 2), MAX_DIALS_PER_HOST);
-        assert_eq!(granted(2, 3), 0, "the limit of the address group is reached");
+        assert_eq!(
+            granted(2, 3),
+            0,
+            "the limit of the address group is reached"
+        );
         assert_eq!(granted(59, 1), 0);
         assert_eq!(granted(60, 1), MAX_DIALS_PER_HOST);
         let elsewhere = (0..1000u32).filter(|n| {
@@ -125,7 +129,11 @@ mod tests {
         };
         assert_eq!(granted(0, 1), MAX_ATTEMPTS_PER_HOST);
         assert_eq!(granted(1, 2), MAX_ATTEMPTS_PER_HOST);
-        assert_eq!(granted(2, 3), 0, "the limit of the address group is reached");
+        assert_eq!(
+            granted(2, 3),
+            0,
+            "the limit of the address group is reached"
+        );
         assert_eq!(granted(60, 1), MAX_ATTEMPTS_PER_HOST);
         let all = (0..1000u32).filter(|n| {
             let ip = Ipv4Addr::from_bits(0x0900_0000 + (n << 8));

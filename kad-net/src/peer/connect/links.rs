@@ -177,7 +177,10 @@ pub(super) fn get_or_open(
             connected: watch::Sender::new(()),
         });
         all.insert(peer, link.clone());
-        network.transport.tasks.spawn(run(network.clone(), link, delay));
+        network
+            .transport
+            .tasks
+            .spawn(run(network.clone(), link, delay));
     }
     let link = all.get(&peer)?.clone();
     drop(all);
@@ -246,7 +249,10 @@ pub(crate) fn on_connection(network: &Arc<PeerNetwork>, pooled: &Arc<PooledConne
     let Some(links) = &network.links else { return };
     if is_virtual(pooled.address.ip()) {
         // The connection keeps its circuit, so that its requests end orderly after a direct path has replaced it.
-        let (circuit, connection) = (network.circuits.get(pooled.address), pooled.connection.clone());
+        let (circuit, connection) = (
+            network.circuits.get(pooled.address),
+            pooled.connection.clone(),
+        );
         network.transport.tasks.spawn(async move {
             if let Some(circuit) = circuit {
                 tokio::select! {

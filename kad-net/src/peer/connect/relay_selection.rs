@@ -67,7 +67,10 @@ mod tests {
         }
     }
 
-    fn selected(peer_record: &PeerRecord<QuicAddress>, has_route: impl Fn(IpAddr) -> bool) -> Vec<String> {
+    fn selected(
+        peer_record: &PeerRecord<QuicAddress>,
+        has_route: impl Fn(IpAddr) -> bool,
+    ) -> Vec<String> {
         let usable_relays = usable_relays(peer_record, has_route);
         usable_relays
             .iter()
@@ -86,7 +89,10 @@ mod tests {
         let expected = ["[2001:db8:a::1]:1", V4[0], "[2001:db8:b::1]:1", V4[1]];
         assert_eq!(selected(&both, |_| true), expected);
         assert_eq!(selected(&both, |ip| ip.is_ipv4()), V4[..2]);
-        assert_eq!(selected(&both, |ip| ip.is_ipv6()), [expected[0], expected[2]]);
+        assert_eq!(
+            selected(&both, |ip| ip.is_ipv6()),
+            [expected[0], expected[2]]
+        );
     }
 
     #[test]

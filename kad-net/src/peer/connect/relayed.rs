@@ -39,7 +39,12 @@ pub(crate) async fn open(
         Err(error) => return Err(failed(error)),
     };
     let virtual_address = circuit.route.virtual_address();
-    let handshake = open_path(network, network.relayed_endpoint(), virtual_address, session.peer);
+    let handshake = open_path(
+        network,
+        network.relayed_endpoint(),
+        virtual_address,
+        session.peer,
+    );
     let relayed = tokio::select! {
         result = handshake => result.map_err(|error| match error {
             QuicError::Closed => DialError::Closed,
@@ -52,7 +57,9 @@ pub(crate) async fn open(
     // If both ends have opened a circuit at the same time, they must not both close theirs.
     let best = session.best().borrow().clone();
     let has_priority = network.transport.local < session.peer
-        && best.is_some_and(|best| best.kind() == PathKind::Relayed && best.connection.side().is_server());
+        && best.is_some_and(|best| {
+            best.kind() == PathKind::Relayed && best.connection.side().is_server()
+        });
     if session.is_healthy() && !has_priority {
         // Another path was faster.
         relayed.close(code::UNUSED, b"");
@@ -128,7 +135,9 @@ pub(crate) fn on_candidates_request(network: &Arc<PeerNetwork>, stream: NatStrea
         };
         // One attempt for each inbound circuit; the end that opened a circuit starts its own.
         let is_first = circuit.info.side == Side::Responder
-            && !circuit.has_exchanged_candidates.swap(true, Ordering::Relaxed);
+            && !circuit
+                .has_exchanged_candidates
+                .swap(true, Ordering::Relaxed);
         if let Some(remote) = remote.filter(|_| is_first) {
             HolePunchTask {
                 network,

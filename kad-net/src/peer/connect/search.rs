@@ -92,7 +92,11 @@ pub(crate) fn start(
     hints: &AddressHints,
 ) -> Result<PendingSearch, ConnectError> {
     let guard = network.sessions.get_or_open(peer)?;
-    let alive = network.transport.tasks.token().ok_or(ConnectError::Closed)?;
+    let alive = network
+        .transport
+        .tasks
+        .token()
+        .ok_or(ConnectError::Closed)?;
     let mut searches = network.connector.searches.lock();
     let is_new = !searches.contains_key(&peer);
     let search = searches.entry(peer).or_default().clone();
@@ -123,7 +127,12 @@ pub(crate) fn update(
 }
 
 /// Searches whenever the session has no healthy path or the local network has changed.
-async fn run(network: Arc<PeerNetwork>, search: Arc<Search>, guard: SessionGuard, _alive: TaskToken) {
+async fn run(
+    network: Arc<PeerNetwork>,
+    search: Arc<Search>,
+    guard: SessionGuard,
+    _alive: TaskToken,
+) {
     let session = guard.session();
     let (mut healthy, mut needs_path) = (session.healthy(), session.needs_path());
     let mut changes = network.connector.changes.subscribe();
@@ -159,7 +168,11 @@ async fn run(network: Arc<PeerNetwork>, search: Arc<Search>, guard: SessionGuard
 
 /// Removes the search if the session does not need it any more, and returns whether it did. The check is made under the
 /// lock, so that [`start`] never joins a search that is ending.
-fn remove_if_unneeded(network: &PeerNetwork, needs_path: &watch::Receiver<bool>, peer: NodeId) -> bool {
+fn remove_if_unneeded(
+    network: &PeerNetwork,
+    needs_path: &watch::Receiver<bool>,
+    peer: NodeId,
+) -> bool {
     let mut searches = network.connector.searches.lock();
     let is_needed = !network.transport.tasks.is_closed() && *needs_path.borrow();
     if !is_needed {
@@ -182,7 +195,8 @@ async fn try_all(
         hints,
         generation,
     } = search.input.lock().clone();
-    let relays = relay_selection::usable_relays(&peer_record, |ip| !network.transport.is_unroutable(ip));
+    let relays =
+        relay_selection::usable_relays(&peer_record, |ip| !network.transport.is_unroutable(ip));
     let mut errors = Vec::new();
     if relays.is_empty() && !peer_record.relays.is_empty() {
         errors.push(DialError::OtherFamily);
@@ -190,7 +204,9 @@ async fn try_all(
     let mut attempts = FuturesUnordered::new();
     let direct = direct::dial(network, session, &peer_record, &hints);
     attempts.push(direct.map_ok(|()| Found::Direct).boxed());
-    let relays = relays.iter().filter(|relay| relay.id != network.transport.local);
+    let relays = relays
+        .iter()
+        .filter(|relay| relay.id != network.transport.local);
     for (index, relay) in relays.take(RELAYS_TRIED).enumerate() {
         let relayed = try_relay(network, session, relay, index == 0);
         attempts.push(relayed.map_ok(|()| Found::Relayed).boxed());
@@ -243,7 +259,11 @@ async fn try_relay(
 }
 
 fn describe_failure(peer_record: &PeerRecord<QuicAddress>, errors: &[DialError]) -> String {
-    if peer_record.is_unreachable() && errors.iter().all(|error| matches!(error, DialError::NoAddress)) {
+    if peer_record.is_unreachable()
+        && errors
+            .iter()
+            .all(|error| matches!(error, DialError::NoAddress))
+    {
         return "the peer's record names neither an address nor a relay: most likely it is not running"
             .to_owned();
     }
@@ -264,7 +284,10 @@ mod tests {
             describe_failure(&peer_record, &[DialError::NoAddress])
                 .contains("neither an address nor a relay")
         );
-        let relay = Contact::new(NodeId::from_limbs([1, 0, 0, 0]), "1.2.3.4:5".parse().unwrap());
+        let relay = Contact::new(
+            NodeId::from_limbs([1, 0, 0, 0]),
+            "1.2.3.4:5".parse().unwrap(),
+        );
         peer_record.relays.push(relay.clone());
         let errors = [
             DialError::NoAnswers { tried: 2 },

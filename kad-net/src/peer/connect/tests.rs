@@ -100,7 +100,11 @@ impl Topology {
     }
 
     fn peer_record(&self) -> PeerRecord<QuicAddress> {
-        self.other.reachability().network_report().borrow().peer_record()
+        self.other
+            .reachability()
+            .network_report()
+            .borrow()
+            .peer_record()
     }
 
     /// The peer record of a node that cannot be dialled: it lists only relays.
@@ -126,7 +130,9 @@ impl Topology {
     }
 
     async fn connect_by(&self, peer_record: &PeerRecord<QuicAddress>) -> Connection {
-        let connecting = self.one.connect(self.other.local().id, peer_record, protocol());
+        let connecting = self
+            .one
+            .connect(self.other.local().id, peer_record, protocol());
         soon(connecting).await.unwrap()
     }
 }
@@ -145,9 +151,14 @@ async fn echo(connection: &Connection, size: u32) {
     assert!(answer == data, "other bytes came back");
 }
 
-async fn path(connection: &Connection, what: &str, predicate: impl FnMut(&PathReport) -> bool) -> PathReport {
+async fn path(
+    connection: &Connection,
+    what: &str,
+    predicate: impl FnMut(&PathReport) -> bool,
+) -> PathReport {
     let mut path = connection.path();
-    let report = tokio::time::timeout(std::time::Duration::from_secs(60), path.wait_for(predicate)).await;
+    let report =
+        tokio::time::timeout(std::time::Duration::from_secs(60), path.wait_for(predicate)).await;
     match report {
         Ok(Ok(report)) => report.clone(),
         _ => panic!("the path never {what}: {:?}", connection.path().borrow()),
@@ -157,7 +168,9 @@ async fn path(connection: &Connection, what: &str, predicate: impl FnMut(&PathRe
 #[tokio::test]
 async fn two_peers_behind_nats_are_relayed_at_once_and_direct_soon_after() {
     let topology = Topology::new(121, generous_relay()).await;
-    let connection = topology.connect_by(&topology.peer_record_behind_nat()).await;
+    let connection = topology
+        .connect_by(&topology.peer_record_behind_nat())
+        .await;
     let first = connection.path().borrow().clone();
     assert_eq!(
         (first.kind, first.relay),
@@ -218,7 +231,9 @@ async fn a_relayed_path_reports_why_it_is_not_direct() {
 async fn the_pause_after_a_failed_round_applies_to_the_next_circuit_too() {
     let topology = Topology::new(152, generous_relay()).await;
     topology.block_direct_path();
-    let connection = topology.connect_by(&topology.peer_record_behind_nat()).await;
+    let connection = topology
+        .connect_by(&topology.peer_record_behind_nat())
+        .await;
     path(&connection, "has a reason", |report| {
         report.reason.contains("no packet came through")
     })
@@ -384,7 +399,11 @@ async fn both_may_connect_to_each_other_at_once() {
     }
 }
 
-async fn failure(node: &QuicTransport, to: NodeId, peer_record: &PeerRecord<QuicAddress>) -> String {
+async fn failure(
+    node: &QuicTransport,
+    to: NodeId,
+    peer_record: &PeerRecord<QuicAddress>,
+) -> String {
     match soon(node.connect(to, peer_record, protocol())).await {
         Err(error @ ConnectError::Unreachable { .. }) => error.to_string(),
         other => panic!("{other:?}"),
@@ -397,7 +416,10 @@ async fn a_failed_connection_reports_the_reason() {
     let other = node(143, relaying(ModePolicy::Server, generous_relay()));
     let unknown = key(144).node_id();
     let nowhere = failure(&one, unknown, &PeerRecord::default()).await;
-    assert!(nowhere.contains("neither an address nor a relay"), "{nowhere}");
+    assert!(
+        nowhere.contains("neither an address nor a relay"),
+        "{nowhere}"
+    );
 
     let at_other = PeerRecord {
         candidates: vec![Candidate {

@@ -133,7 +133,10 @@ impl Circuit {
             network: network.clone(),
         });
         let address = circuit.route.virtual_address();
-        circuits.open.lock().insert(address, Arc::downgrade(&circuit));
+        circuits
+            .open
+            .lock()
+            .insert(address, Arc::downgrade(&circuit));
         Some(circuit)
     }
 
@@ -158,7 +161,8 @@ impl Circuit {
             let request = NatRequest::Open { to: peer };
             let pooled = dial::get_or_dial_in_family(&network.transport, &relay).await;
             let pooled = pooled.map_err(RelayError::Unreachable)?;
-            let (answer, new) = ask_or_reconnect(&network, &pooled, &request, REQUEST_TIMEOUT).await;
+            let (answer, new) =
+                ask_or_reconnect(&network, &pooled, &request, REQUEST_TIMEOUT).await;
             let pooled = new.unwrap_or(pooled);
             let NatResponse::Opened {
                 circuit,
@@ -186,7 +190,9 @@ impl Circuit {
     pub(super) fn hold_for_handshake(self: Arc<Self>) {
         #[cfg(test)]
         if let Some(test) = &*self.network.circuits.intercepted.lock() {
-            return test.try_send(self.clone()).expect("the test takes its circuits");
+            return test
+                .try_send(self.clone())
+                .expect("the test takes its circuits");
         }
         let transport = self.network.transport.clone();
         transport.tasks.spawn(async move {
@@ -203,8 +209,13 @@ impl Circuit {
         let request = NatRequest::SyncRequest {
             circuit: self.info.id,
         };
-        let (answer, _) =
-            ask_or_reconnect(&self.network, &self.relay_connection(), &request, REQUEST_TIMEOUT).await;
+        let (answer, _) = ask_or_reconnect(
+            &self.network,
+            &self.relay_connection(),
+            &request,
+            REQUEST_TIMEOUT,
+        )
+        .await;
         match answer? {
             NatResponse::Sync { wait } => Ok(wait),
             _ => Err(RelayError::RelaySilent),
@@ -268,7 +279,9 @@ impl Drop for Circuit {
         // The route is dropped later, so no other circuit has the address yet.
         circuits.open.lock().remove(&self.route.virtual_address());
         if !*self.is_closed_by_relay.borrow() {
-            let _ = circuits.closing.try_send((self.relay_connection(), self.info.id));
+            let _ = circuits
+                .closing
+                .try_send((self.relay_connection(), self.info.id));
         }
     }
 }
@@ -293,7 +306,10 @@ impl CircuitTable {
         let table = Self {
             open: Mutex::default(),
             closing,
-            refused_peers: Mutex::new(RateLimiter::new(Duration::from_secs(60), MAX_REFUSED_PER_MINUTE)),
+            refused_peers: Mutex::new(RateLimiter::new(
+                Duration::from_secs(60),
+                MAX_REFUSED_PER_MINUTE,
+            )),
             #[cfg(test)]
             intercepted: Mutex::default(),
         };
@@ -337,7 +353,8 @@ impl CircuitTable {
             return open < MAX_PER_RELAY;
         }
         let mut rate = self.refused_peers.lock();
-        let has_place = open < MAX_PER_RELAY / 2 && rate.allows(now, MAX_REFUSED_PER_MINUTE, |()| true);
+        let has_place =
+            open < MAX_PER_RELAY / 2 && rate.allows(now, MAX_REFUSED_PER_MINUTE, |()| true);
         if has_place {
             rate.take(now, ());
         }
@@ -350,7 +367,12 @@ impl CircuitTable {
 
     /// A snapshot, as a circuit takes the lock when it is dropped.
     fn all(&self) -> impl Iterator<Item = Arc<Circuit>> {
-        let all: Vec<_> = self.open.lock().values().filter_map(Weak::upgrade).collect();
+        let all: Vec<_> = self
+            .open
+            .lock()
+            .values()
+            .filter_map(Weak::upgrade)
+            .collect();
         all.into_iter()
     }
 }

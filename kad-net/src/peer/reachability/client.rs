@@ -51,7 +51,9 @@ pub(crate) async fn ask_or_reconnect(
     if answer == MOVED && pooled.dialled {
         network.transport.pool.discard(pooled);
         let peer = Contact::new(pooled.peer, pooled.address.into());
-        new = dial::get_or_dial_in_family(&network.transport, &peer).await.ok();
+        new = dial::get_or_dial_in_family(&network.transport, &peer)
+            .await
+            .ok();
         answer = match &new {
             Some(new) => ask(network, new, request, timeout).await,
             None => Err(NoAnswer::NoResponse),

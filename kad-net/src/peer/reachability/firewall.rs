@@ -38,8 +38,14 @@ pub(crate) async fn test(network: &PeerNetwork) -> Option<SocketAddr> {
     // A random order, so that a repeated test asks other peers about other addresses.
     let mut pairs = Vec::new();
     for pooled in &peers {
-        let fits = |address: &&SocketAddr| Family::of(address.ip()) == Family::of(pooled.address.ip());
-        pairs.extend(addresses.iter().filter(fits).map(|address| (pooled, *address)));
+        let fits =
+            |address: &&SocketAddr| Family::of(address.ip()) == Family::of(pooled.address.ip());
+        pairs.extend(
+            addresses
+                .iter()
+                .filter(fits)
+                .map(|address| (pooled, *address)),
+        );
     }
     let random = RandomState::new();
     pairs.sort_by_cached_key(|(pooled, address)| random.hash_one((pooled.peer, *address)));
@@ -57,10 +63,14 @@ async fn is_probed_from_new_port(
     address: SocketAddr,
 ) -> bool {
     let random = RandomState::new();
-    let nonce = (u128::from(random.hash_one(0)) << 64 | u128::from(random.hash_one(1))).to_be_bytes();
+    let nonce =
+        (u128::from(random.hash_one(0)) << 64 | u128::from(random.hash_one(1))).to_be_bytes();
     let arrival = network.sideband.expect_probe(nonce);
     let request = NatRequest::DialBack { address, nonce };
-    if ask(network, pooled, &request, REQUEST_TIMEOUT).await.is_err() {
+    if ask(network, pooled, &request, REQUEST_TIMEOUT)
+        .await
+        .is_err()
+    {
         return false;
     }
     // A peer that sees this node at another host probes from its usual port.
@@ -93,14 +103,18 @@ impl FirewallProber {
 
     pub(super) fn send(&self, network: &PeerNetwork, Probe { to, nonce }: Probe) {
         let packet = Packet::Probe { nonce };
-        let local = self.bound.iter().find(|local| local.is_ipv4() == to.is_ipv4());
+        let local = self
+            .bound
+            .iter()
+            .find(|local| local.is_ipv4() == to.is_ipv4());
         let Some(local) = local.filter(|_| self.tests.contains(&nonce)) else {
             return network.sideband.send(to, packet);
         };
         let mut bytes = [0; MAX_PACKET];
         let size = packet.write(&mut bytes).expect("a probe has 17 bytes");
         // The buffer of a new socket is empty, so sending does not block.
-        let sent = UdpSocket::bind((local.ip(), 0)).and_then(|socket| socket.send_to(&bytes[..size], to));
+        let sent =
+            UdpSocket::bind((local.ip(), 0)).and_then(|socket| socket.send_to(&bytes[..size], to));
         if let Err(error) = sent {
             tracing::debug!(%to, %error, "a probe could not be sent from a new port");
         }

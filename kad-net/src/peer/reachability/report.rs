@@ -85,7 +85,8 @@ impl NetworkReport {
         });
         let mut all: Vec<Candidate> = Vec::new();
         for candidate in lan.chain(public.clone()) {
-            if all.len() < MAX_CANDIDATES && all.iter().all(|one| one.address != candidate.address) {
+            if all.len() < MAX_CANDIDATES && all.iter().all(|one| one.address != candidate.address)
+            {
                 all.push(candidate);
             }
         }
@@ -140,8 +141,13 @@ mod tests {
             (CandidateKind::Mapped, "8.8.8.8:4003"),
             (CandidateKind::Observed, "8.8.8.8:4001"),
         ];
-        assert_eq!(described, expected.map(|(kind, text)| (kind, text.to_owned())));
+        assert_eq!(
+            described,
+            expected.map(|(kind, text)| (kind, text.to_owned()))
+        );
         assert!(!peer_record.is_server);
-        assert!(PeerRecord::decode(&peer_record.encode().unwrap(), Scope::Any).unwrap() == peer_record);
+        assert!(
+            PeerRecord::decode(&peer_record.encode().unwrap(), Scope::Any).unwrap() == peer_record
+        );
     }
 }

@@ -117,18 +117,25 @@ impl Service {
         let seed = secret_seed(keypair);
         if let Some(mut relay) = config.relay.clone() {
             // Each reservation keeps a connection open, and half of the pool is for other uses.
-            relay.reservations = relay.reservations.min(network.transport.limits.connections / 2);
+            relay.reservations = relay
+                .reservations
+                .min(network.transport.limits.connections / 2);
             network.sideband.serve_relay(match config.links_members {
                 true => Relay::for_members(&seed),
                 false => Relay::new(relay, &seed),
             });
         }
-        let (refresh_interval, idle_timeout) =
-            (config.refresh_interval, network.transport.limits.idle_timeout);
+        let (refresh_interval, idle_timeout) = (
+            config.refresh_interval,
+            network.transport.limits.idle_timeout,
+        );
         Self {
             closed_circuits,
             probes: network.sideband.probes().expect("there is one service"),
-            connections: network.sideband.connections().expect("there is one service"),
+            connections: network
+                .sideband
+                .connections()
+                .expect("there is one service"),
             prober: FirewallProber::new(&network, bound.clone()),
             agent: Agent::new(config, idle_timeout, bound, &seed),
             relays: BTreeMap::new(),
@@ -284,11 +291,14 @@ impl Service {
                     }
                     self.network.connector.enter_global_scope();
                 }
-                Action::Mode(mode) => tracing::info!(?mode, "the reachability checks have chosen the mode"),
+                Action::Mode(mode) => {
+                    tracing::info!(?mode, "the reachability checks have chosen the mode")
+                }
             }
         }
         let agent = &self.agent;
-        self.relays.retain(|relay, _| agent.has_reservation_at(relay));
+        self.relays
+            .retain(|relay, _| agent.has_reservation_at(relay));
     }
 
     fn on_completion(&mut self, completion: Completion) {
@@ -357,11 +367,15 @@ impl Service {
             if !may_dial {
                 return Err(NoAnswer::Refused(NatRefusal::Busy));
             }
-            let pooled =
-                dial::get_or_dial_in_family(&network.transport, &Contact::new(relay, address.into())).await;
+            let pooled = dial::get_or_dial_in_family(
+                &network.transport,
+                &Contact::new(relay, address.into()),
+            )
+            .await;
             let pooled = pooled.map_err(|_| NoAnswer::NoResponse)?;
             let reserve = NatRequest::Reserve;
-            let (answer, new) = ask_or_reconnect(&network, &pooled, &reserve, LONG_REQUEST_TIMEOUT).await;
+            let (answer, new) =
+                ask_or_reconnect(&network, &pooled, &reserve, LONG_REQUEST_TIMEOUT).await;
             Ok((new.unwrap_or(pooled), answer?))
         };
         self.pending.push(Box::pin(async move {
@@ -395,14 +409,20 @@ impl Service {
         let (transport, now) = (&self.network.transport, self.now());
         let report = |pooled: Arc<PooledConnection>| {
             let other = Family::of(pooled.address.ip()).other();
-            let in_both_families = transport.address_book.get(now, &pooled.peer, other).is_some();
+            let in_both_families = transport
+                .address_book
+                .get(now, &pooled.peer, other)
+                .is_some();
             Connection {
                 in_both_families,
                 ..connection(&pooled)
             }
         };
         let connections = transport.pool.connections().into_iter();
-        let open = connections.filter(|pooled| is_open(pooled)).map(report).collect();
+        let open = connections
+            .filter(|pooled| is_open(pooled))
+            .map(report)
+            .collect();
         let routes = [Family::V4, Family::V6].into_iter();
         let routes = routes
             .filter(|family| !transport.is_udp || has_default_route(*family))
@@ -476,7 +496,8 @@ impl Service {
             .needs_servers
             .store(agent.needs_servers(), Ordering::Relaxed);
         let relay = |(relay, address, other_address): (NodeId, SocketAddr, Option<SocketAddr>)| {
-            let both = other_address.and_then(|other_address| QuicAddress::new(&[address, other_address]));
+            let both =
+                other_address.and_then(|other_address| QuicAddress::new(&[address, other_address]));
             Contact::new(relay, both.unwrap_or_else(|| address.into()))
         };
         let network_report = NetworkReport {
@@ -498,7 +519,10 @@ impl Service {
 
     /// Logs once that the checks have no result.
     fn warn_if_undecided(&mut self, now: Instant) {
-        if self.has_warned || !self.agent.is_undecided() || now.since(Instant::ZERO) < UNDECIDED_HINT_DELAY {
+        if self.has_warned
+            || !self.agent.is_undecided()
+            || now.since(Instant::ZERO) < UNDECIDED_HINT_DELAY
+        {
             return;
         }
         self.has_warned = true;

@@ -105,7 +105,9 @@ pub(crate) async fn dial(from: &QuicTransport, to: &QuicTransport) {
 }
 
 pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(TIMEOUT, future).await.expect("it hangs")
+    tokio::time::timeout(TIMEOUT, future)
+        .await
+        .expect("it hangs")
 }
 
 /// Waits until the network report of a node meets a condition.
@@ -133,7 +135,11 @@ pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
 
 /// From now on the node accepts packets only from hosts that it has contacted, as behind most NATs.
 pub(crate) fn enable_filtering(node: &QuicTransport) {
-    node.peers.sideband.test_nat.is_filtering.store(true, Relaxed);
+    node.peers
+        .sideband
+        .test_nat
+        .is_filtering
+        .store(true, Relaxed);
 }
 
 async fn connect(from: &QuicTransport, to: &Contact<QuicAddress>) -> ConnectionGuard {
@@ -163,7 +169,8 @@ struct Scripted {
 }
 
 /// The answer to a request from an address; `None`: the peer never answers.
-type Script = Arc<dyn Fn(&NatRequest, SocketAddr, &Arc<Sideband>) -> Option<NatResponse> + Send + Sync>;
+type Script =
+    Arc<dyn Fn(&NatRequest, SocketAddr, &Arc<Sideband>) -> Option<NatResponse> + Send + Sync>;
 
 impl Scripted {
     fn new(n: u8, script: Script) -> Self {

@@ -43,7 +43,16 @@ pub(crate) async fn accept_connection(
     // The path and the request on it may arrive a moment later.
     let from = network.transport.source(connection.remote_address().ip());
     let guard = network.sessions.get_or_accept(peer, from);
-    let requested = async { Some(guard.as_ref().ok()?.session().wait_for_connection(&id).await) };
+    let requested = async {
+        Some(
+            guard
+                .as_ref()
+                .ok()?
+                .session()
+                .wait_for_connection(&id)
+                .await,
+        )
+    };
     match tokio::time::timeout(network.transport.limits.stream_deadline, requested).await {
         Ok(Some(state)) if !state.dialled => state.set_quic(connection),
         _ => {
@@ -68,7 +77,8 @@ pub(crate) fn accept_path(
             _ => network.transport.source(connection.remote_address().ip()),
         });
     let from = network.transport.source(path.remote.ip());
-    let Some((permit, Ok(guard))) = permit.map(|permit| (permit, network.sessions.get_or_accept(peer, from)))
+    let Some((permit, Ok(guard))) =
+        permit.map(|permit| (permit, network.sessions.get_or_accept(peer, from)))
     else {
         network.transport.counters.refused.fetch_add(1, Relaxed);
         connection.close(code::BUSY, b"");
@@ -166,7 +176,10 @@ pub(crate) async fn report_kind(path: Arc<Path>) {
 }
 
 /// Sends a header and reads the answer of one byte. `None` if the answer is unknown.
-pub(crate) async fn ask(path: &Path, header: &Header) -> Result<Option<Answer>, quinn::ConnectionError> {
+pub(crate) async fn ask(
+    path: &Path,
+    header: &Header,
+) -> Result<Option<Answer>, quinn::ConnectionError> {
     let (mut send, mut recv) = path.connection.open_bi().await?;
     if send.write_chunk(header.bytes()).await.is_ok() {
         let _ = send.finish();
@@ -174,7 +187,9 @@ pub(crate) async fn ask(path: &Path, header: &Header) -> Result<Option<Answer>, 
     let mut answer = [0];
     match recv.read_exact(&mut answer).await {
         Ok(()) => Ok(Answer::from_number(answer[0])),
-        Err(quinn::ReadExactError::ReadError(quinn::ReadError::ConnectionLost(error))) => Err(error),
+        Err(quinn::ReadExactError::ReadError(quinn::ReadError::ConnectionLost(error))) => {
+            Err(error)
+        }
         Err(_) => Ok(None),
     }
 }

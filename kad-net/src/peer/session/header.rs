@@ -46,7 +46,10 @@ impl ConnectionId {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Header {
     /// Requests a connection.
-    Connect { id: ConnectionId, protocol: Protocol },
+    Connect {
+        id: ConnectionId,
+        protocol: Protocol,
+    },
     /// Asks whether a connection still exists, as the peer may have restarted.
     Known { id: ConnectionId },
     /// Reports the kind of this path.
@@ -119,7 +122,12 @@ pub(crate) enum Answer {
 
 impl Answer {
     pub(crate) fn from_number(number: u8) -> Option<Self> {
-        let all = [Self::Accepted, Self::NotListening, Self::Busy, Self::NotAdmitted];
+        let all = [
+            Self::Accepted,
+            Self::NotListening,
+            Self::Busy,
+            Self::NotAdmitted,
+        ];
         all.into_iter().find(|answer| *answer as u8 == number)
     }
 }

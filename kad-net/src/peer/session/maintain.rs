@@ -101,7 +101,11 @@ impl PeerSession {
         for path in &inner.paths {
             let is_best = best.as_ref().is_some_and(|best| best.number == path.number);
             // A suspect path may recover, or times out.
-            let linger = if path.is_suspect() { LONG_LINGER } else { linger };
+            let linger = if path.is_suspect() {
+                LONG_LINGER
+            } else {
+                linger
+            };
             match path.close_deadline(is_best, now, linger) {
                 Some(when) if when <= now => path.connection.close(code::UNUSED, b""),
                 Some(when) => next = next.min(when),

@@ -36,9 +36,13 @@ impl PathKind {
     /// The kind of a dialled path, judged by its address.
     pub(crate) fn of_address(address: SocketAddr) -> Self {
         match address.ip().to_canonical() {
-            IpAddr::V4(ip) if ip.is_private() || ip.is_loopback() || ip.is_link_local() => Self::Lan,
+            IpAddr::V4(ip) if ip.is_private() || ip.is_loopback() || ip.is_link_local() => {
+                Self::Lan
+            }
             IpAddr::V4(_) => Self::DirectV4,
-            IpAddr::V6(ip) if ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local() => {
+            IpAddr::V6(ip)
+                if ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local() =>
+            {
                 Self::Lan
             }
             IpAddr::V6(_) => Self::DirectV6,

@@ -57,7 +57,8 @@ impl Traffic {
     pub(crate) fn plus(mut self, stats: &quinn::ConnectionStats) -> Self {
         let sent = stats.frame_tx;
         self.received += stats.udp_rx.datagrams;
-        self.ack_eliciting += sent.ping + sent.stream + sent.datagram + sent.reset_stream + sent.stop_sending;
+        self.ack_eliciting +=
+            sent.ping + sent.stream + sent.datagram + sent.reset_stream + sent.stop_sending;
         self.stream_frames += sent.stream + stats.frame_rx.stream;
         self
     }
@@ -148,7 +149,8 @@ impl Path {
 
     pub(crate) fn mark_suspect(&self) {
         let received = self.connection.stats().udp_rx.datagrams;
-        self.received_when_suspected.store(received, Ordering::Relaxed);
+        self.received_when_suspected
+            .store(received, Ordering::Relaxed);
         self.suspect.store(true, Ordering::Relaxed);
     }
 
@@ -239,7 +241,12 @@ impl Path {
     }
 
     /// When it has to be closed, if it is unused.
-    pub(crate) fn close_deadline(&self, is_best: bool, now: Instant, linger: Duration) -> Option<Instant> {
+    pub(crate) fn close_deadline(
+        &self,
+        is_best: bool,
+        now: Instant,
+        linger: Duration,
+    ) -> Option<Instant> {
         let mut since = self.idle_since.lock();
         if is_best || self.is_in_use() {
             *since = None;
@@ -291,8 +298,9 @@ impl Inner {
 
     /// Closes the oldest unused path. Returns whether there was one.
     pub(crate) fn evict_unused_path(&mut self, best: Option<&Arc<Path>>) -> bool {
-        let is_unused =
-            |path: &&Arc<Path>| !path.is_in_use() && best.is_none_or(|best| best.number != path.number);
+        let is_unused = |path: &&Arc<Path>| {
+            !path.is_in_use() && best.is_none_or(|best| best.number != path.number)
+        };
         // The paths are in the order of their numbers.
         let Some(oldest) = self.paths.iter().find(is_unused) else {
             return false;
@@ -320,8 +328,9 @@ impl PeerSession {
             .as_ref()
             .is_some_and(|best| best.number == path.number)
         {
-            self.report
-                .send_if_modified(|report| std::mem::replace(&mut report.reason, reason.clone()) != reason);
+            self.report.send_if_modified(|report| {
+                std::mem::replace(&mut report.reason, reason.clone()) != reason
+            });
         }
     }
 
@@ -332,7 +341,8 @@ impl PeerSession {
         let best = inner.best(self.all.local, self.peer).cloned();
         // Sent under the lock, so that the latest value is the last one.
         let changed = self.best.send_if_modified(|reported| {
-            let same = reported.as_ref().map(|path| path.number) == best.as_ref().map(|path| path.number);
+            let same =
+                reported.as_ref().map(|path| path.number) == best.as_ref().map(|path| path.number);
             if !same {
                 reported.clone_from(&best);
             }
@@ -350,9 +360,10 @@ impl PeerSession {
         self.report.send_modify(|report| {
             *report = match &best {
                 Some(best) => best.report(report.changes + u64::from(changed)),
-                None => {
-                    PathReport::without_path("the last path is lost: looking for another", report.changes)
-                }
+                None => PathReport::without_path(
+                    "the last path is lost: looking for another",
+                    report.changes,
+                ),
             };
         });
     }

@@ -78,7 +78,8 @@ impl Inner {
         });
         let all = held.chain([(admission, (None, source, Instant::now()))]);
         let lowest = all.clone().map(|(admission, _)| admission).min()?;
-        eviction_victim(all.filter_map(|(admission, peer)| (admission == lowest).then_some(peer)))?.cloned()
+        eviction_victim(all.filter_map(|(admission, peer)| (admission == lowest).then_some(peer)))?
+            .cloned()
     }
 }
 
@@ -111,7 +112,10 @@ impl SessionTable {
     ///
     /// # Errors
     /// [`ConnectError::TooMany`], [`ConnectError::SelfDial`], [`ConnectError::Closed`].
-    pub(crate) fn get_or_open(self: &Arc<Self>, peer: NodeId) -> Result<SessionGuard, ConnectError> {
+    pub(crate) fn get_or_open(
+        self: &Arc<Self>,
+        peer: NodeId,
+    ) -> Result<SessionGuard, ConnectError> {
         self.open(peer, None)
     }
 
@@ -124,7 +128,11 @@ impl SessionTable {
         self.open(peer, Some(from))
     }
 
-    fn open(self: &Arc<Self>, peer: NodeId, source: Option<Source>) -> Result<SessionGuard, ConnectError> {
+    fn open(
+        self: &Arc<Self>,
+        peer: NodeId,
+        source: Option<Source>,
+    ) -> Result<SessionGuard, ConnectError> {
         if peer == self.local {
             return Err(ConnectError::SelfDial);
         }
@@ -166,7 +174,11 @@ impl SessionTable {
     /// The session with this peer, if there is one.
     #[cfg(test)]
     pub(crate) fn known(&self, peer: &NodeId) -> Option<SessionGuard> {
-        self.inner.lock().peers.get(peer).and_then(PeerSession::guard)
+        self.inner
+            .lock()
+            .peers
+            .get(peer)
+            .and_then(PeerSession::guard)
     }
 
     /// Removes a session, unless a newer one has replaced it.
@@ -179,12 +191,18 @@ impl SessionTable {
     }
 
     /// Sends connections for this protocol to a queue.
-    pub(crate) fn listen(&self, protocol: Protocol, registration: Registration) -> Result<(), ListenError> {
+    pub(crate) fn listen(
+        &self,
+        protocol: Protocol,
+        registration: Registration,
+    ) -> Result<(), ListenError> {
         if self.tasks.is_closed() {
             return Err(ListenError::Closed);
         }
         let mut inner = self.inner.lock();
-        inner.listeners.retain(|_, listener| !listener.queue.is_closed());
+        inner
+            .listeners
+            .retain(|_, listener| !listener.queue.is_closed());
         if inner.listeners.contains_key(&protocol) {
             return Err(ListenError::Taken { protocol });
         }
@@ -203,7 +221,9 @@ impl SessionTable {
     pub(crate) fn admission(&self, peer: NodeId) -> Admission {
         // The rules run without the lock.
         let listeners: Vec<_> = self.inner.lock().listeners.values().cloned().collect();
-        let admissions = listeners.iter().filter_map(|listener| listener.admission(peer));
+        let admissions = listeners
+            .iter()
+            .filter_map(|listener| listener.admission(peer));
         admissions.max().unwrap_or(Admission::Public)
     }
 

@@ -23,7 +23,9 @@ use crate::{Transport, WireAddress};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(TIMEOUT, future).await.expect("it hangs")
+    tokio::time::timeout(TIMEOUT, future)
+        .await
+        .expect("it hangs")
 }
 
 async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
@@ -91,13 +93,19 @@ impl Pair {
 
     /// A path of this kind that the second node dials.
     async fn path_back(&self, kind: PathKind) -> Arc<Path> {
-        let guard = self.b.peers.sessions.get_or_open(self.a.local().id).unwrap();
+        let guard = self
+            .b
+            .peers
+            .sessions
+            .get_or_open(self.a.local().id)
+            .unwrap();
         add_path(&self.b, guard.session(), &self.a.local(), kind).await
     }
 
     async fn connect(&self) -> (Connection, Connection) {
         let (ours, theirs) =
-            soon(async { tokio::join!(connect(self.guard.session()), self.listener.accept()) }).await;
+            soon(async { tokio::join!(connect(self.guard.session()), self.listener.accept()) })
+                .await;
         (ours.unwrap(), theirs.unwrap())
     }
 }
@@ -211,7 +219,11 @@ async fn every_byte_arrives_once_and_in_order_while_path_after_path_dies() {
     for task in tasks {
         assert_eq!(soon(task).await.unwrap(), SIZE);
     }
-    assert!(ours.path().borrow().changes >= 5, "{:?}", ours.path().borrow());
+    assert!(
+        ours.path().borrow().changes >= 5,
+        "{:?}",
+        ours.path().borrow()
+    );
     soon(ours.close()).await;
     assert_eq!(soon(theirs.closed()).await, ConnectionError::ClosedByPeer);
 }
@@ -270,7 +282,9 @@ async fn connections_without_a_path_fail_in_time_and_need_a_path_at_once() {
     let path = pair.path(PathKind::Punched).await;
     let (ours, theirs) = pair.connect().await;
     let (mut one, mut other) = opened(&ours, &theirs).await;
-    one.write_all(b"what has come can still be read").await.unwrap();
+    one.write_all(b"what has come can still be read")
+        .await
+        .unwrap();
     let mut first = [0; 4];
     soon(other.read_exact(&mut first)).await.unwrap();
 
@@ -281,11 +295,16 @@ async fn connections_without_a_path_fail_in_time_and_need_a_path_at_once() {
     assert!(*needs_path.borrow(), "the search has to continue");
     assert_eq!(ours.path().borrow().kind, None);
 
-    let error = ConnectionError::NoPath { waited: path_timeout };
+    let error = ConnectionError::NoPath {
+        waited: path_timeout,
+    };
     assert_eq!(soon(ours.closed()).await, error);
     // The end that gives up first notifies the other, if it still can.
     let (expected, kind) = match soon(theirs.closed()).await {
-        ConnectionError::ClosedByPeer => (ConnectionError::ClosedByPeer, std::io::ErrorKind::ConnectionReset),
+        ConnectionError::ClosedByPeer => (
+            ConnectionError::ClosedByPeer,
+            std::io::ErrorKind::ConnectionReset,
+        ),
         _ => (error.clone(), std::io::ErrorKind::TimedOut),
     };
     assert_eq!(soon(theirs.closed()).await, expected);
@@ -309,7 +328,9 @@ async fn a_connection_that_waits_for_its_first_path_gets_it() {
     let session = pair.guard.session().clone();
     let connecting = tokio::spawn(async move { connect(&session).await });
     let mut needs_path = pair.guard.session().needs_path();
-    soon(needs_path.wait_for(|needs_path| *needs_path)).await.unwrap();
+    soon(needs_path.wait_for(|needs_path| *needs_path))
+        .await
+        .unwrap();
     let _path = pair.path(PathKind::Relayed).await;
     assert!(soon(connecting).await.unwrap().is_ok());
 }
@@ -372,7 +393,10 @@ async fn unused_sessions_are_evicted_for_new_ones() {
     let mut guards: Vec<_> = (0..table::MAX_PEERS)
         .map(|n| all.get_or_open(id(n)).unwrap())
         .collect();
-    assert!(matches!(all.get_or_open(id(1000)), Err(ConnectError::TooMany)));
+    assert!(matches!(
+        all.get_or_open(id(1000)),
+        Err(ConnectError::TooMany)
+    ));
     guards.pop();
     assert!(all.get_or_open(id(1000)).is_ok());
     assert!(matches!(
@@ -409,12 +433,16 @@ async fn two_hosts_that_hold_all_sessions_lose_one_to_a_newcomer() {
     let a = node(1, TIMEOUT);
     let call = |id: u8, host: u8| {
         let from = Source::of_host([66, host, 0, 1].into());
-        a.peers.sessions.get_or_accept(NodeId::from_bytes([id; 32]), from)
+        a.peers
+            .sessions
+            .get_or_accept(NodeId::from_bytes([id; 32]), from)
     };
     let held: Vec<_> = (0..200).map_while(|id| call(id, id % 2).ok()).collect();
     assert_eq!(held.len(), 96);
     assert!(call(200, 9).is_ok());
-    let ended = held.iter().filter(|guard| guard.session().inner.lock().ended);
+    let ended = held
+        .iter()
+        .filter(|guard| guard.session().inner.lock().ended);
     assert_eq!(ended.count(), 1);
 }
 

@@ -58,9 +58,13 @@ impl Windows {
 
     /// Counts one more stream. Returns whether the limits hold.
     fn add(&self) -> bool {
-        let bounds = [(&self.per_peer, MAX_UNREAD_PER_PEER), (&self.total, MAX_UNREAD)];
+        let bounds = [
+            (&self.per_peer, MAX_UNREAD_PER_PEER),
+            (&self.total, MAX_UNREAD),
+        ];
         let size = STREAM_WINDOW as usize;
-        let hold = bounds.map(|(count, limit)| count.fetch_add(size, Ordering::Relaxed) + size <= limit);
+        let hold =
+            bounds.map(|(count, limit)| count.fetch_add(size, Ordering::Relaxed) + size <= limit);
         hold == [true; 2]
     }
 
@@ -116,7 +120,9 @@ mod tests {
 
     /// Opens as many streams as a peer may, and counts those that make the window grow.
     fn grown(window: &mut Window) -> usize {
-        (0..128).filter(|_| window.stream_opened().is_some()).count()
+        (0..128)
+            .filter(|_| window.stream_opened().is_some())
+            .count()
     }
 
     #[test]

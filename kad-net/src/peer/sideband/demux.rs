@@ -4,7 +4,11 @@
 ///
 /// With GRO, a batch has several datagrams of one sender, each of `stride` bytes except for a shorter last one. Only
 /// whole datagrams are removed, so this also holds for the rest.
-pub(crate) fn extract(batch: &mut [u8], stride: usize, mut take: impl FnMut(&[u8]) -> bool) -> usize {
+pub(crate) fn extract(
+    batch: &mut [u8],
+    stride: usize,
+    mut take: impl FnMut(&[u8]) -> bool,
+) -> usize {
     let stride = if stride == 0 { batch.len() } else { stride };
     let (mut read, mut kept) = (0, 0);
     while read < batch.len() {

@@ -101,7 +101,11 @@ impl Inboxes {
 
     /// The inbox of [`RELAYED_ENDPOINT`].
     pub(crate) fn relayed(&self) -> Arc<Inbox> {
-        self.dialled.lock().entry(RELAYED_ENDPOINT).or_default().clone()
+        self.dialled
+            .lock()
+            .entry(RELAYED_ENDPOINT)
+            .or_default()
+            .clone()
     }
 
     /// Creates an inbox with an unused number.
@@ -178,7 +182,13 @@ impl Inbox {
     }
 
     /// Returns `false` if the queue is full.
-    fn push(&self, from: SocketAddr, batch: &[u8], stride: usize, ecn: Option<EcnCodepoint>) -> bool {
+    fn push(
+        &self,
+        from: SocketAddr,
+        batch: &[u8],
+        stride: usize,
+        ecn: Option<EcnCodepoint>,
+    ) -> bool {
         let mut queue = self.0.lock();
         if queue.bytes + batch.len() > MAX_QUEUED_BYTES {
             return false;
@@ -226,7 +236,9 @@ impl Queue {
 fn numbered(address: SocketAddr, number: u32) -> SocketAddr {
     match address {
         _ if number == 0 => address,
-        SocketAddr::V4(v4) => SocketAddrV6::new(v4.ip().to_ipv6_mapped(), v4.port(), number, 0).into(),
+        SocketAddr::V4(v4) => {
+            SocketAddrV6::new(v4.ip().to_ipv6_mapped(), v4.port(), number, 0).into()
+        }
         SocketAddr::V6(v6) => SocketAddrV6::new(*v6.ip(), v6.port(), number, v6.scope_id()).into(),
     }
 }

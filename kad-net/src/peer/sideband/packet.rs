@@ -21,7 +21,10 @@ pub(crate) enum Packet<'a> {
     /// `01 circuit(8) mac(8)`: opens the NAT of the sender and reveals its address to the receiver.
     Punch { circuit: CircuitId, mac: [u8; 8] },
     /// `02 circuit(8) datagram`: the same to and from a relay, which forwards it unchanged.
-    Relay { circuit: CircuitId, datagram: &'a [u8] },
+    Relay {
+        circuit: CircuitId,
+        datagram: &'a [u8],
+    },
     /// `03 nonce(16)`: proves that the destination address is reachable.
     Probe { nonce: [u8; 16] },
 }
@@ -137,13 +140,22 @@ mod tests {
     #[test]
     fn packets_have_the_documented_bytes() {
         let circuit = CircuitId(0x0102_0304_0506_0708);
-        let punch = Packet::Punch { circuit, mac: [9; 8] };
-        assert_eq!(bytes(&punch), [1, 1, 2, 3, 4, 5, 6, 7, 8, 9, 9, 9, 9, 9, 9, 9, 9]);
+        let punch = Packet::Punch {
+            circuit,
+            mac: [9; 8],
+        };
+        assert_eq!(
+            bytes(&punch),
+            [1, 1, 2, 3, 4, 5, 6, 7, 8, 9, 9, 9, 9, 9, 9, 9, 9]
+        );
         let relay = Packet::Relay {
             circuit,
             datagram: b"\xc0quic",
         };
-        assert_eq!(bytes(&relay), *b"\x02\x01\x02\x03\x04\x05\x06\x07\x08\xc0quic");
+        assert_eq!(
+            bytes(&relay),
+            *b"\x02\x01\x02\x03\x04\x05\x06\x07\x08\xc0quic"
+        );
         let mut probe = vec![3];
         probe.extend([7; 16]);
         assert_eq!(bytes(&Packet::Probe { nonce: [7; 16] }), probe);

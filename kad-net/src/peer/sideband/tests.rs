@@ -23,7 +23,11 @@ const TIMEOUT: Wait = Wait::from_secs(30);
 
 fn node(n: u8, host: [u8; 4]) -> QuicTransport {
     let network = NetworkId::new("test", &Parameters::default());
-    let mut config = QuicConfig::new(Keypair::from_secret(&[n; 32]), network, vec![(host, 0).into()]);
+    let mut config = QuicConfig::new(
+        Keypair::from_secret(&[n; 32]),
+        network,
+        vec![(host, 0).into()],
+    );
     let relay = RelayConfig {
         circuit_bytes: 64 << 20,
         circuit_rate: 64 << 20,
@@ -58,7 +62,9 @@ fn plain_socket(host: [u8; 4]) -> UdpSocket {
 }
 
 async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(TIMEOUT, future).await.expect("it hangs")
+    tokio::time::timeout(TIMEOUT, future)
+        .await
+        .expect("it hangs")
 }
 
 async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
@@ -84,12 +90,18 @@ impl RelayedPair {
         let [opener, other] = &ends;
         let mut machine = sideband.relay().unwrap().lock();
         let now = sideband.now();
-        machine.reserve(now, other.id, address(other), false).unwrap();
+        machine
+            .reserve(now, other.id, address(other), false)
+            .unwrap();
         let circuit = machine
             .open(now, opener.id, address(opener), false, other.id)
             .unwrap();
         drop(machine);
-        Self { relay, ends, circuit }
+        Self {
+            relay,
+            ends,
+            circuit,
+        }
     }
 
     fn routes(&self) -> [Route; 2] {
@@ -129,7 +141,11 @@ async fn a_connection_through_a_relay_is_end_to_end_and_carries_a_mebibyte_each_
     let guard = one.peers.sessions.get_or_open(other.id).unwrap();
     assert!(guard.session().add_path(connection, path));
 
-    let data = bytes::Bytes::from((0..1 << 20).map(|n: u32| (n % 251) as u8).collect::<Vec<_>>());
+    let data = bytes::Bytes::from(
+        (0..1 << 20)
+            .map(|n: u32| (n % 251) as u8)
+            .collect::<Vec<_>>(),
+    );
     let sent = data.clone();
     let asking = async {
         let connection = guard.session().new_connection(protocol).unwrap();
@@ -140,7 +156,9 @@ async fn a_connection_through_a_relay_is_end_to_end_and_carries_a_mebibyte_each_
             write.shutdown().await.unwrap();
         };
         let mut answer = Vec::new();
-        tokio::join!(writing, read.read_to_end(&mut answer)).1.unwrap();
+        tokio::join!(writing, read.read_to_end(&mut answer))
+            .1
+            .unwrap();
         assert!(answer == data);
         assert_eq!(connection.path().borrow().kind, Some(PathKind::Relayed));
     };
@@ -258,7 +276,10 @@ async fn a_hole_punching_packet_counts_only_with_the_mac_of_the_peer_and_while_i
         circuit,
         mac: key.mac(circuit, Side::Initiator),
     };
-    let forged = Packet::Punch { circuit, mac: [1; 8] };
+    let forged = Packet::Punch {
+        circuit,
+        mac: [1; 8],
+    };
     let elsewhere = Packet::Punch {
         circuit: CircuitId(1),
         mac: key.mac(CircuitId(1), Side::Responder),
@@ -300,7 +321,10 @@ fn a_probe_reports_whether_its_sender_was_contacted_before() {
     let mut probes = sideband.probes().unwrap();
     assert!(sideband.probes().is_none());
     let known = plain_socket([127, 0, 0, 9]);
-    sideband.send(known.local_addr().unwrap(), Packet::Probe { nonce: [0; 16] });
+    sideband.send(
+        known.local_addr().unwrap(),
+        Packet::Probe { nonce: [0; 16] },
+    );
     let mut probed = |from: SocketAddr, nonce: u8| {
         let mut bytes = [nonce; 17];
         bytes[0] = 3;
@@ -340,10 +364,15 @@ async fn hosts_count_as_contacted_once_they_were_dialled_or_have_proven_their_ad
         one.peers.sideband.has_contacted(host(&other))
     })
     .await;
-    assert!(other.peers.sideband.has_contacted(host(&one)), "it was dialled");
+    assert!(
+        other.peers.sideband.has_contacted(host(&one)),
+        "it was dialled"
+    );
     // Nor is one from which nothing was received.
     let silent = plain_socket([127, 0, 0, 9]).local_addr().unwrap();
-    one.peers.sideband.send(silent, Packet::Probe { nonce: [0; 16] });
+    one.peers
+        .sideband
+        .send(silent, Packet::Probe { nonce: [0; 16] });
     assert!(one.peers.sideband.has_contacted(silent.ip()));
 }
 
@@ -381,7 +410,10 @@ async fn virtual_addresses_are_neither_accepted_nor_used_on_udp_sockets() {
     let counters = node.state.sockets.clone();
     let extension = Arc::new(PeerExtension::new(counters.clone(), Clock::new()));
     let own = DemuxSocket::wrap(socket, counters, extension, alive);
-    for (from, left) in [(route.virtual_address(), 0), (([127, 0, 0, 1], 9).into(), 20)] {
+    for (from, left) in [
+        (route.virtual_address(), 0),
+        (([127, 0, 0, 1], 9).into(), 20),
+    ] {
         let mut meta = quinn::udp::RecvMeta {
             addr: from,
             len: 20,
@@ -414,7 +446,10 @@ async fn routes_are_limited_and_unpredictable() {
     let mut routes: Vec<_> = (0..MAX_ROUTES as u64)
         .map(|n| sideband.routes.add(relay, CircuitId(n)).unwrap())
         .collect();
-    assert!(sideband.routes.add(relay, CircuitId(1000)).is_none(), "full");
+    assert!(
+        sideband.routes.add(relay, CircuitId(1000)).is_none(),
+        "full"
+    );
     routes.pop();
     assert!(
         sideband.routes.add(relay, CircuitId(3)).is_none(),
@@ -458,7 +493,12 @@ async fn relayed_peers_do_not_share_the_connection_limit_of_one_host() {
     let route = node.peers.sideband.routes.add(relay, CircuitId(1)).unwrap();
     // All virtual addresses lie in one /64, for which real peers share a few connections.
     assert!(node.state.source(route.virtual_address().ip()).is_unknown());
-    assert!(!node.state.source("2001:db8::1".parse().unwrap()).is_unknown());
+    assert!(
+        !node
+            .state
+            .source("2001:db8::1".parse().unwrap())
+            .is_unknown()
+    );
 }
 
 #[test]

@@ -73,7 +73,10 @@ impl NatResponse {
             },
             kind::CANDIDATES => {
                 let (mapping, candidates) = read_candidates(&mut body, scope)?;
-                Self::Candidates { mapping, candidates }
+                Self::Candidates {
+                    mapping,
+                    candidates,
+                }
             }
             // The other answers have no body.
             _ => Self::Done,
@@ -101,7 +104,8 @@ fn encode(answer: &NatResponse, asked: u8) -> Result<Bytes, EncodeError> {
             if let Some(other_address) = other_address {
                 let mut extension = BodyWriter::part();
                 write_socket(&mut extension, *other_address)?;
-                return body.finish_with(&[Some((EXTENSION_OTHER_ADDRESS, &extension.into_part()))]);
+                return body
+                    .finish_with(&[Some((EXTENSION_OTHER_ADDRESS, &extension.into_part()))]);
             }
         }
         NatResponse::Done => {}
@@ -122,7 +126,10 @@ fn encode(answer: &NatResponse, asked: u8) -> Result<Bytes, EncodeError> {
             body.value(limits)?;
         }
         NatResponse::Sync { wait } => write_wait(&mut body, *wait)?,
-        NatResponse::Candidates { mapping, candidates } => write_candidates(&mut body, *mapping, candidates)?,
+        NatResponse::Candidates {
+            mapping,
+            candidates,
+        } => write_candidates(&mut body, *mapping, candidates)?,
         NatResponse::Refused(reason) => body.value(&(*reason as u8))?,
     }
     body.finish()

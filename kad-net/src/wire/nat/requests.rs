@@ -6,7 +6,8 @@ use bytes::Bytes;
 use kad_core::NodeId;
 
 use super::{
-    NatRequest, begin, kind, read_circuit, read_host, read_wait, write_circuit, write_host, write_wait,
+    NatRequest, begin, kind, read_circuit, read_host, read_wait, write_circuit, write_host,
+    write_wait,
 };
 use crate::nat::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES};
 use crate::wire::body::{BodyReader, BodyWriter};
@@ -73,9 +74,13 @@ fn write_padded(
 
 fn write(body: &mut BodyWriter, request: &NatRequest) -> Result<(), EncodeError> {
     match request {
-        NatRequest::Hello | NatRequest::Reserve | NatRequest::Refresh | NatRequest::Release => Ok(()),
+        NatRequest::Hello | NatRequest::Reserve | NatRequest::Refresh | NatRequest::Release => {
+            Ok(())
+        }
         NatRequest::Check { address, nonce } => write_padded(body, *address, nonce, CHECK_BYTES),
-        NatRequest::DialBack { address, nonce } => write_padded(body, *address, nonce, DIAL_BACK_BYTES),
+        NatRequest::DialBack { address, nonce } => {
+            write_padded(body, *address, nonce, DIAL_BACK_BYTES)
+        }
         NatRequest::Open { to } => body.value(&to.to_bytes()),
         NatRequest::Incoming {
             circuit,
@@ -90,12 +95,17 @@ fn write(body: &mut BodyWriter, request: &NatRequest) -> Result<(), EncodeError>
             write_socket(body, *observed)?;
             body.value(limits)
         }
-        NatRequest::Close { circuit } | NatRequest::SyncRequest { circuit } => write_circuit(body, *circuit),
+        NatRequest::Close { circuit } | NatRequest::SyncRequest { circuit } => {
+            write_circuit(body, *circuit)
+        }
         NatRequest::Sync { circuit, wait } => {
             write_circuit(body, *circuit)?;
             write_wait(body, *wait)
         }
-        NatRequest::Candidates { mapping, candidates } => write_candidates(body, *mapping, candidates),
+        NatRequest::Candidates {
+            mapping,
+            candidates,
+        } => write_candidates(body, *mapping, candidates),
     }
 }
 
@@ -135,7 +145,10 @@ fn read(kind: u8, body: &mut BodyReader<'_>, scope: Scope) -> Result<NatRequest,
         },
         kind::CANDIDATES => {
             let (mapping, candidates) = read_candidates(body, scope)?;
-            NatRequest::Candidates { mapping, candidates }
+            NatRequest::Candidates {
+                mapping,
+                candidates,
+            }
         }
         unknown => return Err(DecodeError::UnknownKind(unknown)),
     })

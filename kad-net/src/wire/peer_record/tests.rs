@@ -13,7 +13,10 @@ fn candidate(kind: CandidateKind, address: &str) -> Candidate {
 }
 
 fn relay(first: u8, address: &str) -> Contact<SocketAddr> {
-    Contact::new(NodeId::from_bytes([first; ID_BYTES]), address.parse().unwrap())
+    Contact::new(
+        NodeId::from_bytes([first; ID_BYTES]),
+        address.parse().unwrap(),
+    )
 }
 
 /// A peer record with all fields set.
@@ -44,7 +47,9 @@ fn relayed_and_excess_candidates_are_dropped() {
         candidates: (0..20)
             .map(|port| candidate(Observed, &format!("203.0.113.7:{}", 4000 + port)))
             .collect(),
-        relays: (0..9).map(|first| relay(first, "198.51.100.1:4001")).collect(),
+        relays: (0..9)
+            .map(|first| relay(first, "198.51.100.1:4001"))
+            .collect(),
         ..PeerRecord::default()
     };
     let read = PeerRecord::<SocketAddr>::decode(&many.encode().unwrap(), Scope::Global).unwrap();
@@ -100,7 +105,10 @@ fn invalid_peer_records_are_refused_with_a_reason() {
 
     let no_candidates = [&MARKER[..], &[VERSION, 0, 0, 0]].concat();
     let many_relays = [&no_candidates[..], &[MAX_RESERVED as u8 + 1], &[0; 400]].concat();
-    assert_eq!(read(&many_relays), Err(DecodeError::TooManyElements("relays")));
+    assert_eq!(
+        read(&many_relays),
+        Err(DecodeError::TooManyElements("relays"))
+    );
 }
 
 #[test]
@@ -109,7 +117,10 @@ fn unknown_fields_of_later_versions_are_skipped() {
     let value = b"kad-card\x01\x83\x09\x02\x09\x00\xcb\x00\x71\x07\xfb\xa1\x0f\x03\x00\xcb\x00\x71\x07\xfb\xa1\x0f\x00\
         \x01\x05\x02hi";
     let peer_record = PeerRecord::<SocketAddr>::decode(value, Scope::Global).unwrap();
-    assert_eq!(peer_record.candidates, [candidate(Observed, "203.0.113.7:4001")]);
+    assert_eq!(
+        peer_record.candidates,
+        [candidate(Observed, "203.0.113.7:4001")]
+    );
     assert_eq!(
         (peer_record.mapping, peer_record.is_server),
         (NatMapping::Unknown, true)
@@ -127,7 +138,9 @@ fn the_largest_peer_record_is_well_below_the_limit() {
     let value = PeerRecord {
         candidates: vec![one; MAX_CANDIDATES],
         mapping: NatMapping::EndpointDependent,
-        relays: (0..MAX_RESERVED).map(|_| relay(1, "1.1.1.1:4001")).collect(),
+        relays: (0..MAX_RESERVED)
+            .map(|_| relay(1, "1.1.1.1:4001"))
+            .collect(),
         is_server: true,
     };
     // The protocol allows three more sockets per relay than `SocketAddr` has.

@@ -51,7 +51,8 @@ async fn a_peer_opens_no_more_streams_than_it_may() {
     let peer = plain.connect(&victim.node).await;
     let (connection, carrier) = victim.connected(&plain, &peer, 7).await;
     let mut open = Vec::new();
-    while let Ok(stream) = tokio::time::timeout(Duration::from_millis(100), open_with(&carrier, b"\0")).await
+    while let Ok(stream) =
+        tokio::time::timeout(Duration::from_millis(100), open_with(&carrier, b"\0")).await
     {
         open.push(stream);
         assert!(open.len() <= 80);

@@ -22,7 +22,11 @@ fn a_frame_that_is_cut_short_is_refused_at_every_length() {
         .encode_request(NOW, false, &Request::Store { entries })
         .unwrap();
     for length in 0..whole.len() {
-        assert_eq!(request(&whole[..length]), Err(DecodeError::Truncated), "{length}");
+        assert_eq!(
+            request(&whole[..length]),
+            Err(DecodeError::Truncated),
+            "{length}"
+        );
     }
     assert!(request(&whole).is_ok());
 }
@@ -37,7 +41,10 @@ fn a_frame_that_is_too_large_is_refused() {
 #[test]
 fn an_unknown_version_is_refused() {
     assert_eq!(request(&[2, 1, 0, 0]), Err(DecodeError::UnknownVersion(2)));
-    assert_eq!(DecodeError::UnknownVersion(2).rejection(), Rejection::Unsupported);
+    assert_eq!(
+        DecodeError::UnknownVersion(2).rejection(),
+        Rejection::Unsupported
+    );
 }
 
 #[test]
@@ -66,7 +73,10 @@ fn a_flag_that_must_be_understood_is_refused_and_one_that_may_be_ignored_is() {
     for bit in 1..4 {
         assert_eq!(request(&[1, 1, 1 << bit, 0]), Ok(Request::Ping));
     }
-    assert_eq!(DecodeError::UnknownFlags(16).rejection(), Rejection::Unsupported);
+    assert_eq!(
+        DecodeError::UnknownFlags(16).rejection(),
+        Rejection::Unsupported
+    );
 }
 
 #[test]
@@ -115,7 +125,10 @@ fn too_many_elements_are_refused() {
     );
     // 2^62 elements.
     let claim = [1, 4, 0, 253, 0, 0, 0, 0, 0, 0, 0, 64];
-    assert_eq!(request(&claim), Err(DecodeError::TooManyElements("records")));
+    assert_eq!(
+        request(&claim),
+        Err(DecodeError::TooManyElements("records"))
+    );
 }
 
 #[test]
@@ -145,7 +158,10 @@ fn integers_options_and_variants_that_are_none_are_refused() {
         find_value(3, 0, 0, 0),
         Err(DecodeError::UnknownValue("kind of record"))
     );
-    assert_eq!(find_value(0, 3, 0, 0), Err(DecodeError::UnknownValue("want")));
+    assert_eq!(
+        find_value(0, 3, 0, 0),
+        Err(DecodeError::UnknownValue("want"))
+    );
     assert_eq!(find_value(0, 0, 255, 0), Err(DecodeError::Body));
     assert_eq!(find_value(0, 0, 0, 2), Err(DecodeError::Body));
     // A socket of neither family is skipped, which leaves no observed address.
@@ -170,7 +186,9 @@ fn an_answer_to_another_request_is_refused() {
         answer(&nodes, &Request::Ping),
         Err(DecodeError::UnexpectedResponse(0x82))
     );
-    let store = Request::Store { entries: Vec::new() };
+    let store = Request::Store {
+        entries: Vec::new(),
+    };
     let verdicts = vec![Verdict::Stored];
     let closer = Vec::new();
     let stored = codec()

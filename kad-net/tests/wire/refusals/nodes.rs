@@ -19,7 +19,13 @@ fn a_pong_without_an_observed_address_is_refused() {
 fn a_peer_record_that_is_not_that_of_the_node_is_refused() {
     let nodes = |peer_record: &Record| {
         let (closer, peer_record) = (Vec::new(), Some(peer_record.clone()));
-        codec().encode_response::<Sockets>(NOW, &Response::Nodes { closer, peer_record })
+        codec().encode_response::<Sockets>(
+            NOW,
+            &Response::Nodes {
+                closer,
+                peer_record,
+            },
+        )
     };
     let read = |peer_record: &Record, target, wanted| {
         let asked = Request::FindNode {
@@ -41,9 +47,15 @@ fn a_peer_record_that_is_not_that_of_the_node_is_refused() {
     let mine = peer_record(1, b"", b"here");
     let nodes_with = |peer_record| {
         let closer = Vec::new();
-        Ok(Response::Nodes { closer, peer_record })
+        Ok(Response::Nodes {
+            closer,
+            peer_record,
+        })
     };
-    assert_eq!(read(&mine, mine.key(), true), nodes_with(Some(mine.clone())));
+    assert_eq!(
+        read(&mine, mine.key(), true),
+        nodes_with(Some(mine.clone()))
+    );
     // Unrequested records need not be verified.
     assert_eq!(read(&mine, mine.key(), false), nodes_with(None));
     assert_eq!(
@@ -51,7 +63,10 @@ fn a_peer_record_that_is_not_that_of_the_node_is_refused() {
         Err(DecodeError::Record(RecordError::WrongKey))
     );
     let value = Record::immutable(b"value", NOW + LONGEST, &rules(), NOW).unwrap();
-    assert_eq!(read(&value, value.key(), true), Err(DecodeError::WrongRecordKind));
+    assert_eq!(
+        read(&value, value.key(), true),
+        Err(DecodeError::WrongRecordKind)
+    );
     let large = peer_record(1, b"", &[0; MAX_PEER_RECORD_BYTES]);
     assert_eq!(nodes(&large), Err(EncodeError::TooManyRecordBytes));
 
@@ -69,7 +84,10 @@ fn a_peer_record_that_is_not_that_of_the_node_is_refused() {
         }
         answer(&frame, &asked)
     };
-    assert_eq!(frame(&[(1, mine.as_bytes())]), nodes_with(Some(mine.clone())));
+    assert_eq!(
+        frame(&[(1, mine.as_bytes())]),
+        nodes_with(Some(mine.clone()))
+    );
     assert_eq!(
         frame(&[(2, b"what"), (1, mine.as_bytes())]),
         nodes_with(Some(mine.clone()))
@@ -110,10 +128,16 @@ fn an_expired_peer_record_is_left_out_of_an_answer() {
         peer_record: true,
     };
     let (closer, peer_record) = (Vec::new(), Some(peer_record));
-    let response = Response::<Sockets>::Nodes { closer, peer_record };
+    let response = Response::<Sockets>::Nodes {
+        closer,
+        peer_record,
+    };
     let frame = codec().encode_response(NOW + LONGEST, &response).unwrap();
     let (closer, peer_record) = (Vec::new(), None);
-    let without = Ok(Response::Nodes { closer, peer_record });
+    let without = Ok(Response::Nodes {
+        closer,
+        peer_record,
+    });
     assert_eq!(answer(&frame, &asked), without);
     // A reader whose clock is ahead or behind still gets the contacts.
     let frame = codec().encode_response(NOW, &response).unwrap();

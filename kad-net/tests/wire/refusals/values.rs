@@ -2,7 +2,8 @@
 
 use kad_core::raw::{FindValue, Found, Request, Response, Want};
 use kad_core::{
-    Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, RecordError, Rules, UnixTime,
+    Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, RecordError, Rules,
+    UnixTime,
 };
 use kad_net::wire::{Codec, DecodeError, Scope};
 
@@ -47,7 +48,9 @@ fn an_older_version_than_was_asked_for_is_refused() {
         seq: 7,
         digest: record.digest(),
     };
-    let frame = codec().encode_response(NOW, &values(vec![digest], None)).unwrap();
+    let frame = codec()
+        .encode_response(NOW, &values(vec![digest], None))
+        .unwrap();
     let asked = FindValue {
         want: Want::Digest,
         ..asked
@@ -65,7 +68,10 @@ fn records_and_digests_are_not_mixed_up() {
         want: Want::Digest,
         ..find(&record)
     };
-    assert_eq!(answered(&codec(), NOW, record, asked), DecodeError::WrongForm);
+    assert_eq!(
+        answered(&codec(), NOW, record, asked),
+        DecodeError::WrongForm
+    );
 }
 
 #[test]
@@ -78,22 +84,36 @@ fn a_page_of_providers_that_is_out_of_order_or_does_not_advance_is_refused() {
             after: after.map(|index| ids[index]),
             ..find(&records[0])
         };
-        let found = order.iter().map(|&index| Found::Record(records[index].clone()));
+        let found = order
+            .iter()
+            .map(|&index| Found::Record(records[index].clone()));
         let answered = values(found.collect(), next.map(|index| ids[index]));
         let frame = codec().encode_response(NOW, &answered).unwrap();
         answer(&frame, &Request::FindValue(asked)).map(drop)
     };
     let wrong = Err(DecodeError::WrongPage);
     assert_eq!(page(&[0, 1, 2], None, None), Ok(()));
-    assert_eq!(page(&[1, 0, 2], None, None), wrong, "not in the order of ids");
+    assert_eq!(
+        page(&[1, 0, 2], None, None),
+        wrong,
+        "not in the order of ids"
+    );
     assert_eq!(page(&[0, 0], None, None), wrong, "one twice");
     // From behind the one in the middle it goes round.
     assert_eq!(page(&[2, 0, 1], Some(1), None), Ok(()));
     assert_eq!(page(&[0, 2], Some(1), None), wrong, "begins before `after`");
     assert_eq!(page(&[1, 2, 0], Some(1), None), wrong, "`after` comes last");
     assert_eq!(page(&[2, 0], Some(1), Some(0)), Ok(()));
-    assert_eq!(page(&[2, 0], Some(1), Some(2)), wrong, "leads back into the page");
-    assert_eq!(page(&[2, 0], Some(1), Some(1)), wrong, "leads all the way round");
+    assert_eq!(
+        page(&[2, 0], Some(1), Some(2)),
+        wrong,
+        "leads back into the page"
+    );
+    assert_eq!(
+        page(&[2, 0], Some(1), Some(1)),
+        wrong,
+        "leads all the way round"
+    );
     assert_eq!(page(&[], Some(1), Some(1)), wrong, "does not advance");
 }
 
@@ -143,7 +163,10 @@ fn found_in(records: &[Record], then: UnixTime) -> Vec<Found> {
 
 #[test]
 fn a_record_that_has_expired_or_is_from_the_future_counts_as_absent() {
-    let (before, ahead) = (NOW - Duration::from_secs(3600), NOW + Duration::from_secs(601));
+    let (before, ahead) = (
+        NOW - Duration::from_secs(3600),
+        NOW + Duration::from_secs(601),
+    );
     assert_eq!(found_in(&[mutable_at(before, NOW, &rules())], before), []);
     assert_eq!(
         found_in(&[mutable_at(ahead, ahead + LONGEST, &rules())], ahead),
@@ -153,7 +176,10 @@ fn a_record_that_has_expired_or_is_from_the_future_counts_as_absent() {
 
 #[test]
 fn one_bad_provider_does_not_void_its_page() {
-    let (before, ahead) = (NOW - Duration::from_secs(120), NOW + Duration::from_secs(601));
+    let (before, ahead) = (
+        NOW - Duration::from_secs(120),
+        NOW + Duration::from_secs(601),
+    );
     let parameters = Parameters::default();
     let elsewhere = Rules::new(NetworkId::new("elsewhere", &parameters), &parameters);
     let announced = |number, issued, expiry, rules: &Rules| {
@@ -164,7 +190,13 @@ fn one_bad_provider_does_not_void_its_page() {
             expiry,
             payload,
         };
-        Record::provider(&Keypair::from_secret(&[number; 32]), &announcement, rules, issued).unwrap()
+        Record::provider(
+            &Keypair::from_secret(&[number; 32]),
+            &announcement,
+            rules,
+            issued,
+        )
+        .unwrap()
     };
     let mut good: Vec<_> = (1..10)
         .map(|number| announced(number, NOW, NOW + LONGEST, &rules()))

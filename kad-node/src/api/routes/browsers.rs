@@ -17,7 +17,9 @@ use crate::api::access::bearer;
 use crate::api::extract::{Path, Query};
 use crate::api::page::Download;
 use crate::api::server::Connection;
-use crate::api::types::{Code, Link, ListingQuery, PageAddress, PageQuery, Problem, SECRET_HEADER, Session};
+use crate::api::types::{
+    Code, Link, ListingQuery, PageAddress, PageQuery, Problem, SECRET_HEADER, Session,
+};
 use crate::api::{Access, Api, Hosts, serve};
 
 pub(super) async fn open_page(
@@ -116,13 +118,22 @@ pub(super) async fn download(
     mut request: Parts,
 ) -> Result<Response, Problem> {
     let download = api.shared.page.downloads.redeem(&ticket).ok_or_else(|| {
-        Problem::new(Code::Forbidden, "this link was already used, or has expired")
-            .with_hint("start the download again")
+        Problem::new(
+            Code::Forbidden,
+            "this link was already used, or has expired",
+        )
+        .with_hint("start the download again")
     })?;
     request.uri = download.uri;
     if let Some(secret) = download.secret {
         request.headers.insert(SECRET_HEADER, secret);
     }
-    let response = files::get(State(api), Query(ListingQuery::default()), connection, request).await?;
+    let response = files::get(
+        State(api),
+        Query(ListingQuery::default()),
+        connection,
+        request,
+    )
+    .await?;
     Ok(([(CACHE_CONTROL, "no-store")], response).into_response())
 }

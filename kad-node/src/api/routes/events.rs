@@ -27,10 +27,13 @@ pub(super) fn respond(
     events: BoxStream<'static, Result<Event, NodeError>>,
 ) -> Result<Response, Problem> {
     let permit = api.shared.queues.event_streams.clone().try_acquire_owned();
-    let permit = permit.map_err(|_| Problem::new(Code::Unavailable, "too many event streams are open"))?;
+    let permit =
+        permit.map_err(|_| Problem::new(Code::Unavailable, "too many event streams are open"))?;
     let events = events.map(move |result| {
         let _held = (&permit, &connection);
         Ok::<_, Infallible>(result.unwrap_or_else(|error| event("problem", &Problem::from(error))))
     });
-    Ok(Sse::new(events).keep_alive(KeepAlive::default()).into_response())
+    Ok(Sse::new(events)
+        .keep_alive(KeepAlive::default())
+        .into_response())
 }

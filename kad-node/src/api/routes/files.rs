@@ -109,7 +109,9 @@ pub(super) async fn put(
     let reference = stored.reference().reveal();
     let file = StoredFile {
         key: stored.key.to_string(),
-        secret: reference.split_once('#').map(|(_, secret)| secret.to_owned()),
+        secret: reference
+            .split_once('#')
+            .map(|(_, secret)| secret.to_owned()),
         reference: reference.to_string(),
         bytes: stored.bytes,
         chunks: stored.chunks,
@@ -155,7 +157,11 @@ async fn read_head(body: &mut BodyDataStream, connection: &Connection) -> Result
 }
 
 /// The whole body. An error contains a [`Problem`].
-fn pieces(head: Bytes, rest: Option<BodyDataStream>, turn: &mut Turn) -> BoxStream<'_, io::Result<Bytes>> {
+fn pieces(
+    head: Bytes,
+    rest: Option<BodyDataStream>,
+    turn: &mut Turn,
+) -> BoxStream<'_, io::Result<Bytes>> {
     let rest = rest.map(|rest| {
         stream::try_unfold((rest, turn), |(mut rest, turn)| async move {
             let piece = turn.wait(rest.try_next()).await?.map_err(broken_off)?;
@@ -191,10 +197,19 @@ pub(super) async fn get(
         content.entry = Some(find(&directory, path, EntryKind::File)?);
     }
     let response = content.respond(&request, turn).await?;
-    Ok((response.status().is_success().then_some(ATTACHMENT), response).into_response())
+    Ok((
+        response.status().is_success().then_some(ATTACHMENT),
+        response,
+    )
+        .into_response())
 }
 
-fn list(key: Key, directory: &Directory, path: &[u8], query: &ListingQuery) -> Result<Listing, Problem> {
+fn list(
+    key: Key,
+    directory: &Directory,
+    path: &[u8],
+    query: &ListingQuery,
+) -> Result<Listing, Problem> {
     find(directory, path, EntryKind::Directory)?;
     let after: Option<Vec<u8>> = query
         .after

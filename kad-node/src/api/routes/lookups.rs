@@ -40,10 +40,11 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<NameOrId>)
     let found = found.or_else(|| (node.is_member() && key == node.id().to_key()).then(own));
     // The record under the id of a node is its peer record.
     let records = records.into_iter().filter(|_| found.is_none());
-    let holders = files
-        .into_iter()
-        .chain(records)
-        .map(|holder| holder.contact.map_or_else(|| node.id(), |contact| contact.id));
+    let holders = files.into_iter().chain(records).map(|holder| {
+        holder
+            .contact
+            .map_or_else(|| node.id(), |contact| contact.id)
+    });
     Ok(Json(Lookup {
         key: key.to_string(),
         closest: traced
@@ -62,7 +63,11 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<NameOrId>)
     }))
 }
 
-fn describe_request(node: &Node, key: Key, request: &outcome::TracedRequest<QuicAddress>) -> TracedRequest {
+fn describe_request(
+    node: &Node,
+    key: Key,
+    request: &outcome::TracedRequest<QuicAddress>,
+) -> TracedRequest {
     use outcome::RequestOutcome::{Abandoned, Answered, Failed};
     let (outcome, contacts) = match request.outcome {
         Answered { contacts } => (RequestOutcome::Answered, contacts),
@@ -109,7 +114,11 @@ fn describe_node(found: &NodeAddresses<QuicAddress>) -> Option<FoundNode> {
             kind: kind(candidate.kind).to_owned(),
         });
     Some(FoundNode {
-        mode: if is_server { Mode::Server } else { Mode::Client },
+        mode: if is_server {
+            Mode::Server
+        } else {
+            Mode::Client
+        },
         addresses: contact
             .map(|contact| addresses(&contact.address))
             .unwrap_or_default(),

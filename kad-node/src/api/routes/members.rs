@@ -14,13 +14,14 @@ use kad_core::{Key, Keypair};
 use super::{Reply, millis};
 use crate::api::extract::{Path, Query, header, parse, small_body};
 use crate::api::types::{
-    AUTHORITY_HEADER, AddMemberQuery, Code, ISOLATED_HEADER, JoinQuery, Member, MemberState, Members,
-    Membership, NewNetworkQuery, Problem, Revoked,
+    AUTHORITY_HEADER, AddMemberQuery, Code, ISOLATED_HEADER, JoinQuery, Member, MemberState,
+    Members, Membership, NewNetworkQuery, Problem, Revoked,
 };
 use crate::api::{Api, MEMBER_FILE};
 use crate::atomic_file::Existing;
 use crate::members::{
-    JoinFile, MemberError, MemberName, MemberOptions, MemberStatus, NameOrId, ResolveError, join_file,
+    JoinFile, MemberError, MemberName, MemberOptions, MemberStatus, NameOrId, ResolveError,
+    join_file,
 };
 use crate::{Node, Peer};
 
@@ -30,7 +31,10 @@ pub(super) async fn create_network(
     headers: HeaderMap,
 ) -> Reply<Membership> {
     let path = member_file(&api, &query.confirm)?;
-    let (network, name) = (parse("network", &query.network)?, parse("member", &query.member)?);
+    let (network, name) = (
+        parse("network", &query.network)?,
+        parse("member", &query.member)?,
+    );
     let mut file = api
         .node
         .members()
@@ -55,14 +59,20 @@ pub(super) async fn join_network(
 /// The path of the node's join file, if the request has confirmed the node's id.
 fn member_file(api: &Api, confirm: &str) -> Result<PathBuf, Problem> {
     let reason = match &api.shared.options.data {
-        _ if confirm.parse() != Ok(api.node.id()) => "the parameter confirm is not the id of this node",
+        _ if confirm.parse() != Ok(api.node.id()) => {
+            "the parameter confirm is not the id of this node"
+        }
         Some(data) => return Ok(data.join(MEMBER_FILE)),
         None => "a node needs a data directory to create or join a network",
     };
     Err(Problem::new(Code::Conflict, reason))
 }
 
-async fn save_membership(Api { node, shared }: Api, file: JoinFile, path: PathBuf) -> Reply<Membership> {
+async fn save_membership(
+    Api { node, shared }: Api,
+    file: JoinFile,
+    path: PathBuf,
+) -> Reply<Membership> {
     let membership = Membership {
         network: file.network.to_string(),
         member: file.certificate().name().to_string(),
@@ -78,7 +88,12 @@ async fn save_membership(Api { node, shared }: Api, file: JoinFile, path: PathBu
             .map(|()| shared.has_saved_membership.send_replace(true))
     });
     let saved = saved.await.unwrap_or_else(|error| Err(error.into()));
-    saved.map_err(|error| Problem::new(Code::Internal, format!("cannot write {MEMBER_FILE}: {error}")))?;
+    saved.map_err(|error| {
+        Problem::new(
+            Code::Internal,
+            format!("cannot write {MEMBER_FILE}: {error}"),
+        )
+    })?;
     Ok(Json(membership))
 }
 
@@ -93,7 +108,10 @@ pub(super) async fn list(State(Api { node, .. }): State<Api>) -> Reply<Members> 
     }))
 }
 
-pub(super) async fn get(State(Api { node, .. }): State<Api>, Path(member): Path<NameOrId>) -> Reply<Member> {
+pub(super) async fn get(
+    State(Api { node, .. }): State<Api>,
+    Path(member): Path<NameOrId>,
+) -> Reply<Member> {
     Ok(Json(describe(&node, node.members().status(&member).await?)))
 }
 
@@ -194,7 +212,10 @@ fn address(text: Option<&str>) -> Result<Option<Peer>, Problem> {
 
 pub(super) async fn describe_all(node: &Node) -> Result<Vec<Member>, MemberError> {
     let all = node.members().list().await?;
-    Ok(all.into_iter().map(|status| describe(node, status)).collect())
+    Ok(all
+        .into_iter()
+        .map(|status| describe(node, status))
+        .collect())
 }
 
 fn describe(node: &Node, status: MemberStatus) -> Member {
@@ -260,7 +281,10 @@ impl From<MemberError> for Problem {
                 "choose another name, or free this name with 'kad-node member revoke'",
             ),
             MemberError::TooMany => (Code::Conflict, "create a new network"),
-            MemberError::UnknownId(_) => (Code::UnknownMember, "'kad-node member ls' lists the members"),
+            MemberError::UnknownId(_) => (
+                Code::UnknownMember,
+                "'kad-node member ls' lists the members",
+            ),
         };
         Self::new(code, error).with_hint(hint)
     }

@@ -18,8 +18,8 @@ use crate::api::extract::{Path, Query};
 use crate::api::server::Connection;
 use crate::api::status::{mode_of, named, short_of_space_warning};
 use crate::api::types::{
-    Alive, Code, Forgotten, Health, HealthState, LeaveQuery, Leaving, Left, MemberState, Peer, Peers,
-    PinChange, Problem, Status,
+    Alive, Code, Forgotten, Health, HealthState, LeaveQuery, Leaving, Left, MemberState, Peer,
+    Peers, PinChange, Problem, Status,
 };
 use crate::members::NameOrId;
 use crate::pins::PinFilter;
@@ -36,7 +36,12 @@ pub(super) async fn status(State(api): State<Api>) -> Reply<Status> {
 }
 
 pub(super) async fn health(State(api): State<Api>) -> Result<(StatusCode, Json<Health>), Problem> {
-    let unknown = || Problem::new(Code::Unavailable, "the first health check has not ended yet");
+    let unknown = || {
+        Problem::new(
+            Code::Unavailable,
+            "the first health check has not ended yet",
+        )
+    };
     let health = api.recent_health().await.ok_or_else(unknown)?;
     let is_healthy = health.health == HealthState::Healthy;
     Ok((
@@ -85,7 +90,10 @@ async fn peers_of(node: &Node) -> Result<Peers, NodeError> {
 }
 
 /// `status` and `peers` are snapshots, so a slow client misses no state.
-pub(super) async fn events(State(api): State<Api>, connection: Connection) -> Result<Response, Problem> {
+pub(super) async fn events(
+    State(api): State<Api>,
+    connection: Connection,
+) -> Result<Response, Problem> {
     let statuses = stream::unfold((api.clone(), Duration::ZERO), |(api, delay)| async move {
         sleep(delay).await;
         loop {
@@ -124,7 +132,12 @@ pub(super) async fn events(State(api): State<Api>, connection: Connection) -> Re
         Some((event("leaving", &latest), progress))
     });
     let (all, node) = (
-        stream::select_all([statuses.boxed(), peers.boxed(), pins.boxed(), leaving.boxed()]),
+        stream::select_all([
+            statuses.boxed(),
+            peers.boxed(),
+            pins.boxed(),
+            leaving.boxed(),
+        ]),
         api.node.clone(),
     );
     events::respond(
@@ -149,8 +162,10 @@ pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -
             }
             NetworkKind::Own => "'kad-node status' lists the nodes that do not answer",
         }),
-        ForgetError::Answers(_) => Problem::new(Code::Conflict, format!("node {peer} still answers"))
-            .with_hint("to retire it, run 'kad-node leave' on its machine"),
+        ForgetError::Answers(_) => {
+            Problem::new(Code::Conflict, format!("node {peer} still answers"))
+                .with_hint("to retire it, run 'kad-node leave' on its machine")
+        }
         ForgetError::Node(error) => error.into(),
     })?;
     Ok(Json(Forgotten {
@@ -171,7 +186,13 @@ pub(super) async fn leave(
         ));
     }
     let _turn = shared.leave_turn.lock().await;
-    let has_pins = !node.is_member() && !node.pins().list(PinFilter::All, None, 1).await?.pins.is_empty();
+    let has_pins = !node.is_member()
+        && !node
+            .pins()
+            .list(PinFilter::All, None, 1)
+            .await?
+            .pins
+            .is_empty();
     let leaving = node.leave(|done| {
         shared.leaving.send_replace(Leaving {
             sent: done.sent,
@@ -181,8 +202,7 @@ pub(super) async fn leave(
     let copies = leaving.await?;
     shared.has_left.send_replace(true);
 
-    let unpinned =
-        "this node no longer renews its pins; run 'kad-node pin add KEY' on another node within 12 hours";
+    let unpinned = "this node no longer renews its pins; run 'kad-node pin add KEY' on another node within 12 hours";
     let warnings = short_of_space_warning(copies.short_of_space)
         .into_iter()
         .chain(has_pins.then(|| unpinned.to_owned())).chain(node.members().name_of(node.id()).map(|name| format!("its key and the names of its services stay valid until you run 'kad-node member revoke {name}'")));

@@ -10,13 +10,16 @@ use crate::Name;
 use crate::api::Api;
 use crate::api::extract::{self, Path, Query, parse};
 use crate::api::types::{
-    AddPinQuery, Code, FollowQuery, NameVersion, Pin, PinCopies, PinKind, PinState, Pins, PinsQuery, Problem,
-    PublishQuery, RemovePinQuery, RestoreQuery, Timestamp, Unpinned,
+    AddPinQuery, Code, FollowQuery, NameVersion, Pin, PinCopies, PinKind, PinState, Pins,
+    PinsQuery, Problem, PublishQuery, RemovePinQuery, RestoreQuery, Timestamp, Unpinned,
 };
 use crate::pins::{self, PinError, PinFilter};
 
 pub(super) async fn list(State(api): State<Api>, Query(query): Query<PinsQuery>) -> Reply<Pins> {
-    let after = query.after.map(|after| parse("after", &after)).transpose()?;
+    let after = query
+        .after
+        .map(|after| parse("after", &after))
+        .transpose()?;
     let filter = match (query.key, query.label, query.name) {
         (None, None, None) => PinFilter::All,
         (Some(key), None, None) => PinFilter::Key(parse("key", &key)?),
@@ -61,7 +64,10 @@ pub(super) async fn add(
     api.check_lasting()?;
     let (pins, label) = (api.node.pins().local(query.local), query.label.as_deref());
     let (status, pin) = match query.background {
-        true => (StatusCode::ACCEPTED, pins.add_in_background(key, label).await?),
+        true => (
+            StatusCode::ACCEPTED,
+            pins.add_in_background(key, label).await?,
+        ),
         false => (StatusCode::OK, pins.add(key, label, |_| ()).await?),
     };
     Ok((status, Json(pin.into())))
@@ -73,11 +79,18 @@ pub(super) async fn remove(
     Query(query): Query<RemovePinQuery>,
 ) -> Reply<Unpinned> {
     Ok(Json(
-        api.node.pins().remove(key, query.label.as_deref()).await?.into(),
+        api.node
+            .pins()
+            .remove(key, query.label.as_deref())
+            .await?
+            .into(),
     ))
 }
 
-pub(super) async fn restore(State(api): State<Api>, Query(query): Query<RestoreQuery>) -> Reply<Pins> {
+pub(super) async fn restore(
+    State(api): State<Api>,
+    Query(query): Query<RestoreQuery>,
+) -> Reply<Pins> {
     let pins = api.node.pins().restore(&query.label).await?;
     Ok(Json(Pins {
         pins: pins.into_iter().map(Pin::from).collect(),
@@ -114,7 +127,10 @@ pub(super) async fn follow(
             StatusCode::ACCEPTED,
             names.follow_in_background(&name, query.keep).await?,
         ),
-        false => (StatusCode::OK, names.follow(&name, query.keep, |_| ()).await?),
+        false => (
+            StatusCode::OK,
+            names.follow(&name, query.keep, |_| ()).await?,
+        ),
     };
     Ok((status, Json(version.into())))
 }

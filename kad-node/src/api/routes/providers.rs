@@ -84,14 +84,20 @@ pub(super) async fn add(
 }
 
 pub(super) async fn remove(State(api): State<Api>, Path(topic): Path<String>) -> Reply<Written> {
-    let stored = api.node.stop_providing(api.signer(), parse(&topic).0).await?;
+    let stored = api
+        .node
+        .stop_providing(api.signer(), parse(&topic).0)
+        .await?;
     Ok(Json(api.written(&stored, api.signer().node_id(), false)))
 }
 
 fn describe(node: &Node, key: Key, providers: Vec<crate::Provider>, limit: usize) -> Providers {
     let providers = providers.into_iter().take(limit).map(|provider| Provider {
         id: provider.id.to_string(),
-        name: node.members().name_of(provider.id).map(|name| name.to_string()),
+        name: node
+            .members()
+            .name_of(provider.id)
+            .map(|name| name.to_string()),
         addresses: provider.address.as_ref().map(addresses).unwrap_or_default(),
         payload: Value::new(&provider.payload),
         expires: Timestamp(provider.expires),

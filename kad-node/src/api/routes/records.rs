@@ -34,7 +34,10 @@ pub(super) async fn get(
     let record = match api.node.read_mutable(key).await? {
         Some(Change::Written(record)) => record,
         Some(Change::Deleted { seq }) => {
-            let problem = Problem::new(Code::Deleted, format!("the record was deleted in version {seq}"));
+            let problem = Problem::new(
+                Code::Deleted,
+                format!("the record was deleted in version {seq}"),
+            );
             return Ok(([(ETAG, etag(seq))], problem).into_response());
         }
         None => {
@@ -44,7 +47,10 @@ pub(super) async fn get(
             ));
         }
     };
-    let version = [(ETAG, etag(record.seq)), (CACHE_CONTROL, "no-cache".to_owned())];
+    let version = [
+        (ETAG, etag(record.seq)),
+        (CACHE_CONTROL, "no-cache".to_owned()),
+    ];
     if is_unmodified(&headers, &etag(record.seq)) {
         return Ok((StatusCode::NOT_MODIFIED, version).into_response());
     }
@@ -62,13 +68,18 @@ pub(super) async fn watch(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let key = key_of(&api, &target);
-    let after = parse("Last-Event-ID", header(&headers, "last-event-id").unwrap_or("0"))?;
+    let after = parse(
+        "Last-Event-ID",
+        header(&headers, "last-event-id").unwrap_or("0"),
+    )?;
     let changes = api
         .node
         .watch(key, WatchOptions::default().after(after))
         .map_ok(move |change| {
             let (value, expires) = match &change {
-                Change::Written(record) => (Value::new(&record.value), Some(Timestamp(record.expires))),
+                Change::Written(record) => {
+                    (Value::new(&record.value), Some(Timestamp(record.expires)))
+                }
                 Change::Deleted { .. } => (Value::new(&[]), None),
             };
             Record {
@@ -90,7 +101,12 @@ pub(super) async fn watch(
 }
 
 /// The versions of a name in a network of members, in the form of the signed record that a name has in other networks.
-fn versions(api: &Api, name: &Name, key: Key, after: u64) -> BoxStream<'static, Result<Record, NodeError>> {
+fn versions(
+    api: &Api,
+    name: &Name,
+    key: Key,
+    after: u64,
+) -> BoxStream<'static, Result<Record, NodeError>> {
     let mut seq = 0_u64;
     let records = api.node.names().watch(name).map_ok(move |version| {
         seq = version
@@ -143,8 +159,13 @@ async fn write(
         return Err(PinError::NotOwner(name).into());
     }
     if node.names().is_pinned(&name).await? {
-        let problem = Problem::new(Code::WrongKind, format!("{} is the name of a file", name.salt()));
-        return Err(problem.with_hint("'kad-node put --name' changes it, and 'kad-node pin rm' removes it"));
+        let problem = Problem::new(
+            Code::WrongKind,
+            format!("{} is the name of a file", name.salt()),
+        );
+        return Err(
+            problem.with_hint("'kad-node put --name' changes it, and 'kad-node pin rm' removes it")
+        );
     }
     let put = api.write_options(query, node.rules().max_lifetime).await?;
     let (salt, options) = (
@@ -160,7 +181,9 @@ async fn write(
         None => node.delete_mutable(signer, salt, options).await,
     };
     let stored = stored.map_err(|error| match error {
-        NodeError::Conflict { .. } if expected.is_some() => Problem::new(Code::PreconditionFailed, error),
+        NodeError::Conflict { .. } if expected.is_some() => {
+            Problem::new(Code::PreconditionFailed, error)
+        }
         _ => error.into(),
     })?;
     if !put.pin {
@@ -179,8 +202,8 @@ async fn write(
 
 pub(super) async fn put_signed(State(api): State<Api>, body: Body) -> Reply<Written> {
     let (bytes, now) = (small_body(body, MAX_RECORD).await?, UnixTime::system());
-    let record =
-        RawRecord::parse(bytes, now).and_then(|raw| kad_core::Record::verify(raw, api.node.rules(), now));
+    let record = RawRecord::parse(bytes, now)
+        .and_then(|raw| kad_core::Record::verify(raw, api.node.rules(), now));
     let record = record.map_err(NodeError::Record)?;
     let signer = record
         .author()
@@ -221,8 +244,9 @@ fn expected_version(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
             let seq = tag
                 .strip_prefix('"')
                 .and_then(|tag| tag.strip_suffix('"')?.parse().ok());
-            seq.map(Some)
-                .ok_or_else(|| Problem::invalid("If-Match takes one version in quotes, such as \"7\""))
+            seq.map(Some).ok_or_else(|| {
+                Problem::invalid("If-Match takes one version in quotes, such as \"7\"")
+            })
         }
         (_, Some(_)) => Err(Problem::new(
             Code::Conflict,

@@ -23,8 +23,8 @@ use crate::api::types::{
 };
 use crate::members::NameOrId;
 use crate::services::{
-    self, Allowed, DEFAULT_HALF_CLOSE_TIMEOUT, Invitation, Naming, Service, ServiceAddress, ServiceError,
-    ServiceName, TunnelError,
+    self, Allowed, DEFAULT_HALF_CLOSE_TIMEOUT, Invitation, Naming, Service, ServiceAddress,
+    ServiceError, ServiceName, TunnelError,
 };
 use crate::{ConnectError, DialError};
 
@@ -76,8 +76,10 @@ pub(super) async fn add(
         (true, true) => Naming::Shared,
         (false, false) => Naming::Qualified,
         (false, true) => {
-            return Err(Problem::invalid("a shared service has no member in its name")
-                .with_hint(format!("add it as {name}")));
+            return Err(
+                Problem::invalid("a shared service has no member in its name")
+                    .with_hint(format!("add it as {name}")),
+            );
         }
     };
     let mut changed = api.changed_service(name);
@@ -136,16 +138,22 @@ pub(super) async fn forward(
     let wanted: SocketAddr = parse("listen", &query.listen)?;
     check_local(&connection, wanted.ip().is_loopback())?;
     let (listen, listener) = bind(wanted).map_err(|error| {
-        Problem::invalid(format!("{wanted} cannot be used: {error}")).with_hint(match error.kind() {
-            io::ErrorKind::AddrNotAvailable => "give an address of this machine, or only a port",
-            _ => "give another local port (0 is any free port)",
-        })
+        Problem::invalid(format!("{wanted} cannot be used: {error}")).with_hint(
+            match error.kind() {
+                io::ErrorKind::AddrNotAvailable => {
+                    "give an address of this machine, or only a port"
+                }
+                _ => "give another local port (0 is any free port)",
+            },
+        )
     })?;
     // A provider that is down may return, but a wrong name stays wrong.
     let warning = match api.node.services().check(&address).await {
         Ok(_) => None,
         Err(error) => match api.investigate(error).await {
-            problem if matches!(problem.code, Code::ConnectionFailed | Code::Unavailable) => Some(problem),
+            problem if matches!(problem.code, Code::ConnectionFailed | Code::Unavailable) => {
+                Some(problem)
+            }
             problem => return Err(problem),
         },
     };
@@ -243,7 +251,10 @@ impl Api {
         {
             Some(other) => Err(Problem::new(
                 Code::NotOwner,
-                format!("this node is {}, not {other}", members.name_or_id(self.node.id())),
+                format!(
+                    "this node is {}, not {other}",
+                    members.name_or_id(self.node.id())
+                ),
             )
             .with_hint("each node adds and removes its own services")),
             None => Ok(&address.name),
@@ -293,10 +304,12 @@ impl Api {
         };
         let hashed = NodeId::from_public_key(&PublicKey::from_bytes(id.to_bytes()));
         match tokio::join!(self.node.find_node(hashed), self.node.get(id.to_key())) {
-            (Ok(Some(_)), _) => {
-                problem.with_hint(format!("this is the public key of a node, whose id is {hashed}"))
+            (Ok(Some(_)), _) => problem.with_hint(format!(
+                "this is the public key of a node, whose id is {hashed}"
+            )),
+            (_, Ok(Some(_))) => {
+                problem.with_hint("this is the key of a file, which 'kad-node get' takes")
             }
-            (_, Ok(Some(_))) => problem.with_hint("this is the key of a file, which 'kad-node get' takes"),
             _ => problem,
         }
     }
@@ -332,9 +345,12 @@ impl Api {
             ),
             ServiceError::NoneAllowed => (
                 Code::InvalidRequest,
-                "add --allow ID for each peer, or --allow anyone for all nodes of the network".to_owned(),
+                "add --allow ID for each peer, or --allow anyone for all nodes of the network"
+                    .to_owned(),
             ),
-            ServiceError::Tunnel { service, source, .. } => self.tunnel_remedy(source, service.is_some()),
+            ServiceError::Tunnel {
+                service, source, ..
+            } => self.tunnel_remedy(source, service.is_some()),
         };
         Problem::new(code, error).with_hint(hint)
     }
@@ -353,12 +369,17 @@ impl Api {
                 };
                 return (Code::NotAdmitted, format!("add {own} to {flag} there"));
             }
-            TunnelError::NotListening if is_service => (Code::NotFound, "run 'kad-node service add' there"),
+            TunnelError::NotListening if is_service => {
+                (Code::NotFound, "run 'kad-node service add' there")
+            }
             TunnelError::NotListening => (
                 Code::NotFound,
                 "run 'kad-node listen' there, and give the invitation that it prints",
             ),
-            TunnelError::Down => (Code::ConnectionFailed, "start the program that listens there"),
+            TunnelError::Down => (
+                Code::ConnectionFailed,
+                "start the program that listens there",
+            ),
             TunnelError::Full => (
                 Code::Unavailable,
                 "add the service again there, with a higher --max-connections",
@@ -371,7 +392,10 @@ impl Api {
                     "run one node with this key, and use it for all commands",
                 )
             }
-            _ => (Code::ConnectionFailed, "check 'kad-node status' on both machines"),
+            _ => (
+                Code::ConnectionFailed,
+                "check 'kad-node status' on both machines",
+            ),
         };
         (code, hint.to_owned())
     }

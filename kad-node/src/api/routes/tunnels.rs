@@ -25,7 +25,9 @@ use super::millis;
 use crate::api::Api;
 use crate::api::extract::{Path, header};
 use crate::api::server::Connection;
-use crate::api::types::{self, Code, PEER_HEADER, Problem, TUNNEL_HEADER, TUNNEL_PROTOCOL, TunnelPath};
+use crate::api::types::{
+    self, Code, PEER_HEADER, Problem, TUNNEL_HEADER, TUNNEL_PROTOCOL, TunnelPath,
+};
 use crate::services::{DEFAULT_HALF_CLOSE_TIMEOUT, PipeListener, Tunnel};
 use crate::{PathKind, PathReport};
 
@@ -38,13 +40,17 @@ impl FromRequestParts<Api> for Upgrade {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
-        let is_wanted =
-            header(&parts.headers, UPGRADE).is_some_and(|name| name.eq_ignore_ascii_case(TUNNEL_PROTOCOL));
-        let upgrade = parts.extensions.remove().filter(|_| is_wanted).ok_or_else(|| {
-            Problem::invalid("a tunnel needs an upgrade of HTTP/1.1").with_hint(format!(
-                "send 'Connection: Upgrade' and 'Upgrade: {TUNNEL_PROTOCOL}'"
-            ))
-        })?;
+        let is_wanted = header(&parts.headers, UPGRADE)
+            .is_some_and(|name| name.eq_ignore_ascii_case(TUNNEL_PROTOCOL));
+        let upgrade = parts
+            .extensions
+            .remove()
+            .filter(|_| is_wanted)
+            .ok_or_else(|| {
+                Problem::invalid("a tunnel needs an upgrade of HTTP/1.1").with_hint(format!(
+                    "send 'Connection: Upgrade' and 'Upgrade: {TUNNEL_PROTOCOL}'"
+                ))
+            })?;
         Ok(Self(
             upgrade,
             api.shared
@@ -58,12 +64,20 @@ impl FromRequestParts<Api> for Upgrade {
 }
 
 fn too_many<E>(_: E) -> Problem {
-    Problem::new(Code::Unavailable, "too many tunnels are open through the API")
-        .with_hint("use 'kad-node forward', which has only the limit of the service")
+    Problem::new(
+        Code::Unavailable,
+        "too many tunnels are open through the API",
+    )
+    .with_hint("use 'kad-node forward', which has only the limit of the service")
 }
 
 impl Upgrade {
-    pub(super) fn connected(self, api: Api, tunnel: Tunnel, half_close: Option<Duration>) -> Response {
+    pub(super) fn connected(
+        self,
+        api: Api,
+        tunnel: Tunnel,
+        half_close: Option<Duration>,
+    ) -> Response {
         let peer = [(PEER_HEADER, tunnel.peer().to_string())];
         (
             peer,
@@ -135,14 +149,20 @@ pub(super) async fn follow(
     let mut state = tunnels
         .get(number)
         .ok_or_else(|| Problem::new(Code::NotFound, "no tunnel has this number"))?;
-    let permit = tunnels.followed.clone().try_acquire_owned().map_err(too_many)?;
+    let permit = tunnels
+        .followed
+        .clone()
+        .try_acquire_owned()
+        .map_err(too_many)?;
     state.mark_changed();
     let events = stream::unfold((state, (permit, connection)), |(mut state, held)| async {
         state.changed().await.ok()?;
         let event = event("tunnel", &*state.borrow_and_update());
         Some((Ok::<_, Infallible>(event), (state, held)))
     });
-    Ok(Sse::new(events).keep_alive(KeepAlive::default()).into_response())
+    Ok(Sse::new(events)
+        .keep_alive(KeepAlive::default())
+        .into_response())
 }
 
 impl Api {

@@ -32,10 +32,14 @@ impl Api {
     /// Compares the records of the node with those of its peers now.
     pub(crate) async fn check_health(&self) -> Result<Health, NodeError> {
         // A node changes quickly after its start.
-        let max_age = self.shared.started.elapsed().min(match self.node.network_kind() {
-            NetworkKind::Own => MAX_AGE,
-            NetworkKind::Open => MAX_AGE_IN_OPEN_NETWORK,
-        });
+        let max_age = self
+            .shared
+            .started
+            .elapsed()
+            .min(match self.node.network_kind() {
+                NetworkKind::Own => MAX_AGE,
+                NetworkKind::Open => MAX_AGE_IN_OPEN_NETWORK,
+            });
         let health = self.node.health().await?;
         let unreachable = health.problems.iter().filter_map(|problem| match problem {
             Problem::Unreachable(node) => Some(node.contact.id.to_string()),
@@ -104,7 +108,12 @@ impl Api {
         latest.borrow().clone().map(|(health, _)| health)
     }
 
-    fn remedy(&self, problem: &Problem<QuicAddress>, is_alone: bool, has_unreachable: bool) -> String {
+    fn remedy(
+        &self,
+        problem: &Problem<QuicAddress>,
+        is_alone: bool,
+        has_unreachable: bool,
+    ) -> String {
         let remedy = match problem {
             Problem::StoreFails(_) => STORE_REMEDY,
             Problem::NotJoined(error) => join_remedy(error),
@@ -132,7 +141,9 @@ impl Api {
                  space, so raise --max-storage, or use --network-kind own if all machines are yours"
             }
             Problem::OneCopy(_) if is_alone => self.second_node_hint(),
-            Problem::OneCopy(_) | Problem::UnderReplicated(_) if has_unreachable && self.node.is_member() => {
+            Problem::OneCopy(_) | Problem::UnderReplicated(_)
+                if has_unreachable && self.node.is_member() =>
+            {
                 "start the members that do not answer"
             }
             Problem::OneCopy(_) | Problem::UnderReplicated(_) if has_unreachable => {

@@ -12,7 +12,9 @@ pub(super) async fn warnings(node: &Node) -> Result<Vec<String>, NodeError> {
     let mut warnings = Vec::new();
     if node.network_kind() == NetworkKind::Own && !node.is_member() {
         let contacts = node.contacts().await?;
-        let mut sockets = contacts.iter().flat_map(|(_, contact)| contact.address.sockets());
+        let mut sockets = contacts
+            .iter()
+            .flat_map(|(_, contact)| contact.address.sockets());
         warnings.extend(sockets.find(|socket| is_public(socket.ip())).map(|public| {
                 format!(
                     "any node can join the network, and peers at public addresses such as {public} may use all the space; \
@@ -35,11 +37,15 @@ impl ApiOptions {
         match (self.mode, mode, verified, self.external_address) {
             (_, Mode::Server, ..) if node.is_member() => member_paths(node),
             (ModePolicy::Server | ModePolicy::Client, ..) => "by configuration".to_owned(),
-            (_, Mode::Server, Some(verified), _) => format!("peers have reached it at {}", verified.address),
+            (_, Mode::Server, Some(verified), _) => {
+                format!("peers have reached it at {}", verified.address)
+            }
             (_, Mode::Server, None, Some(address)) => {
                 format!("it is presumed reachable at its external address {address}")
             }
-            (_, Mode::Server, None, None) if node.is_standalone() => "it is the only node".to_owned(),
+            (_, Mode::Server, None, None) if node.is_standalone() => {
+                "it is the only node".to_owned()
+            }
             (_, Mode::Server, None, None) if node.scope() == Scope::Any => {
                 "it has no peer outside private networks".to_owned()
             }
@@ -88,7 +94,8 @@ fn client_advice(local: SocketAddr, interfaces: &[IpAddr]) -> String {
 }
 
 fn ignored_warning(ignored: &[IgnoredAddress]) -> Option<String> {
-    let describe = |ignored: &IgnoredAddress| format!("{} (from {})", ignored.address, ignored.returned_by);
+    let describe =
+        |ignored: &IgnoredAddress| format!("{} (from {})", ignored.address, ignored.returned_by);
     let list: Vec<_> = ignored.iter().map(describe).collect();
     (!list.is_empty()).then(|| {
         format!(

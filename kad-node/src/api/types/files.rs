@@ -13,7 +13,10 @@ pub struct PutFileQuery {
     #[cfg_attr(test, param(max_length = 255))]
     pub label: Option<String>,
     /// A name of this node that points to the file once the file has its copies.
-    #[cfg_attr(test, param(pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$"))]
+    #[cfg_attr(
+        test,
+        param(pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$")
+    )]
     pub name: Option<String>,
     /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number, or 3.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
@@ -23,7 +26,9 @@ pub struct PutFileQuery {
     /// `DATA+PARITY` chunks, or `none`. Other parity gives the file another key. Default: the parity of the node.
     #[cfg_attr(
         test,
-        param(pattern = "^(none|([1-9][0-9]?|1[01][0-9]|12[0-8])[+]([1-9][0-9]?|1[01][0-9]|12[0-8]))$")
+        param(
+            pattern = "^(none|([1-9][0-9]?|1[01][0-9]|12[0-8])[+]([1-9][0-9]?|1[01][0-9]|12[0-8]))$"
+        )
     )]
     pub parity: Option<String>,
     /// Makes the file expire after this time. Default: the file is pinned until it is removed.
@@ -134,7 +139,10 @@ pub struct PinsQuery {
     /// Only the files with this label.
     pub label: Option<String>,
     /// Only the versions of this name.
-    #[cfg_attr(test, param(pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$"))]
+    #[cfg_attr(
+        test,
+        param(pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$")
+    )]
     pub name: Option<String>,
     /// `next` of the previous page.
     #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{128}$"))]

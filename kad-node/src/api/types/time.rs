@@ -41,7 +41,9 @@ impl TryFrom<String> for Timestamp {
         let time = humantime::parse_rfc3339(&text).ok();
         let since_epoch = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         Ok(Self(UnixTime::from_secs(
-            since_epoch.ok_or("expected a time as in RFC 3339")?.as_secs(),
+            since_epoch
+                .ok_or("expected a time as in RFC 3339")?
+                .as_secs(),
         )))
     }
 }

@@ -155,7 +155,10 @@ impl JoinArgs {
         settings.mainline_entry = given_or(&self.mainline_entry, &settings.mainline_entry);
         settings.mdns &= !self.no_mdns;
         let is_key = |peer: &Bootstrap| matches!(peer, Bootstrap::Mainline(_));
-        if !self.mainline_entry.is_empty() && !settings.mainline && !settings.bootstrap.iter().any(is_key) {
+        if !self.mainline_entry.is_empty()
+            && !settings.mainline
+            && !settings.bootstrap.iter().any(is_key)
+        {
             return Err(Failure::usage(
                 "--mainline-entry has no effect alone; add --mainline, or --bootstrap mainline:PUBLIC_KEY",
             ));
@@ -165,7 +168,10 @@ impl JoinArgs {
 }
 
 fn parse_peers(text: &str) -> Result<Vec<Bootstrap>, String> {
-    let peers = text.split(',').map(str::trim).filter(|peer| !peer.is_empty());
+    let peers = text
+        .split(',')
+        .map(str::trim)
+        .filter(|peer| !peer.is_empty());
     peers.map(str::parse).collect()
 }
 

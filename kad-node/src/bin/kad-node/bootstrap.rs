@@ -46,7 +46,10 @@ mod tests {
     fn a_public_key_is_distinguished_from_a_port() {
         let parse = |text: &str| text.parse::<Bootstrap>();
         let key = PublicKey::from_bytes([0xab; 32]);
-        assert_eq!(parse(&format!("mainline:{key}")), Ok(Bootstrap::Mainline(key)));
+        assert_eq!(
+            parse(&format!("mainline:{key}")),
+            Ok(Bootstrap::Mainline(key))
+        );
         assert!(matches!(parse("mainline:4000"), Ok(Bootstrap::Address(_))));
         assert!(
             parse("mainline:abab")

@@ -35,8 +35,7 @@ const MAX_RESPONSE: usize = 64 << 20;
 /// Unread bytes of a tunnel of a temporary node, in each direction: about as many as a Unix socket holds.
 const TUNNEL_BUFFER: usize = 256 * 1024;
 
-const ISOLATED: &str =
-    "no other member answers, so pins, names and services may be outdated, and changes spread later";
+const ISOLATED: &str = "no other member answers, so pins, names and services may be outdated, and changes spread later";
 
 #[derive(Clone)]
 pub(crate) enum Client {
@@ -76,7 +75,9 @@ impl Client {
     }
 
     fn request(&self, method: Method, url: String) -> Request<'_> {
-        let head = http::Request::builder().method(method).header(HOST, "localhost");
+        let head = http::Request::builder()
+            .method(method)
+            .header(HOST, "localhost");
         Request {
             client: self,
             url,
@@ -89,11 +90,16 @@ impl Client {
         match self {
             // An upgrade needs a connection.
             Self::Temporary(router) if request.headers().contains_key(UPGRADE) => {
-                let ((near, far), server) =
-                    (duplex(TUNNEL_BUFFER), hyper::server::conn::http1::Builder::new());
+                let ((near, far), server) = (
+                    duplex(TUNNEL_BUFFER),
+                    hyper::server::conn::http1::Builder::new(),
+                );
                 tokio::spawn(
                     server
-                        .serve_connection(TokioIo::new(far), TowerToHyperService::new(router.clone()))
+                        .serve_connection(
+                            TokioIo::new(far),
+                            TowerToHyperService::new(router.clone()),
+                        )
                         .with_upgrades(),
                 );
                 send_over(near, request).await
@@ -153,13 +159,18 @@ impl Request<'_> {
 
     /// Returns a successful response, or fails with the problem document of the node.
     pub(crate) async fn send(self) -> Result<Response, Failure> {
-        let request = self.head.uri(self.url).body(self.body).map_err(Failure::usage)?;
+        let request = self
+            .head
+            .uri(self.url)
+            .body(self.body)
+            .map_err(Failure::usage)?;
         let response = self.client.exchange(request).await?;
         if response.headers().contains_key(ISOLATED_HEADER) {
             static WARNING: Once = Once::new();
             WARNING.call_once(|| warn(ISOLATED));
         }
-        match response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        match response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS
+        {
             true => Ok(response),
             false => Err(decode::<Problem>(&read_body(response).await?)?.into()),
         }
@@ -199,11 +210,15 @@ fn decode<T: DeserializeOwned>(json: &[u8]) -> Result<T, Failure> {
 }
 
 pub(crate) fn invalid_response(error: impl Display) -> Failure {
-    Failure::new(Code::Internal, format!("invalid response from the node: {error}"))
-        .with_hint("restart the node if it has another version than this command")
+    Failure::new(
+        Code::Internal,
+        format!("invalid response from the node: {error}"),
+    )
+    .with_hint("restart the node if it has another version than this command")
 }
 
 pub(crate) fn disconnected(error: impl Display) -> Failure {
     tracing::info!(%error, "the connection to the node has ended");
-    Failure::new(Code::NotRunning, "the node has stopped").with_hint("start it, and run the command again")
+    Failure::new(Code::NotRunning, "the node has stopped")
+        .with_hint("start it, and run the command again")
 }

@@ -200,7 +200,11 @@ pub(crate) enum ContentSetting {
 
 /// The fields of [`Parameters`], which all nodes of a network share.
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "Parameters", deny_unknown_fields, default = "Parameters::default")]
+#[serde(
+    remote = "Parameters",
+    deny_unknown_fields,
+    default = "Parameters::default"
+)]
 pub(crate) struct ParametersTable {
     k: u16,
     #[serde(
@@ -261,12 +265,19 @@ impl Settings {
     /// Reads and checks a file.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let name = path.display();
-        let unreadable =
-            |reason: String| Failure::usage(format!("the config file {name} cannot be used: {reason}"));
-        let missing = |error| unreadable(format!("{error}; give the path of a TOML file with --config"));
+        let unreadable = |reason: String| {
+            Failure::usage(format!("the config file {name} cannot be used: {reason}"))
+        };
+        let missing = |error| {
+            unreadable(format!(
+                "{error}; give the path of a TOML file with --config"
+            ))
+        };
         let size = fs::metadata(path).map_err(missing)?.len();
         if size > MAX_BYTES {
-            return Err(unreadable(format!("it has {size} bytes, more than {MAX_BYTES}")));
+            return Err(unreadable(format!(
+                "it has {size} bytes, more than {MAX_BYTES}"
+            )));
         }
         let text = fs::read_to_string(path).map_err(|e| unreadable(e.to_string()))?;
         let explain = |error| removed_limit(&text).unwrap_or_else(|| located(&text, &error));
@@ -308,7 +319,10 @@ impl Settings {
                     .as_ref()
                     .is_some_and(|name| name != file.network.as_str()),
             ),
-            ("--network-kind", self.network_kind == Some(KindSetting::Open)),
+            (
+                "--network-kind",
+                self.network_kind == Some(KindSetting::Open),
+            ),
             ("--identity", self.identity.take().is_some()),
             (
                 "[parameters]",
@@ -344,8 +358,10 @@ impl Settings {
     pub(crate) fn network_builder(&self) -> Result<Builder, Failure> {
         let k = usize::from(self.parameters.k);
         if let Some(copies) = self.copies.filter(|copies| !(1..=k).contains(copies)) {
-            return Err(Failure::usage(format!("a chunk cannot have {copies} copies"))
-                .with_hint(format!("give 1 to {k} with --copies")));
+            return Err(
+                Failure::usage(format!("a chunk cannot have {copies} copies"))
+                    .with_hint(format!("give 1 to {k} with --copies")),
+            );
         }
         let mut builder = Node::builder()
             .network(self.network())
@@ -416,11 +432,14 @@ fn removed_limit(text: &str) -> Option<String> {
     let file: toml::Table = toml::from_str(text).ok()?;
     if file.contains_key("allow_forward") || file.contains_key("from") {
         return Some(
-            "allow_forward and from were removed; use 'kad-node service add NAME PORT --allow ID'".to_owned(),
+            "allow_forward and from were removed; use 'kad-node service add NAME PORT --allow ID'"
+                .to_owned(),
         );
     }
     let limits = file.get("limits")?.as_table()?;
-    let key = REMOVED_LIMITS.iter().find(|key| limits.contains_key(**key))?;
+    let key = REMOVED_LIMITS
+        .iter()
+        .find(|key| limits.contains_key(**key))?;
     Some(format!(
         "limits.{key} was removed; set the space for all records with max_storage = \"500GB\" at the top of the file"
     ))
@@ -428,7 +447,11 @@ fn removed_limit(text: &str) -> Option<String> {
 
 /// Formats an error of the parser in one line, with its line number.
 fn located(text: &str, error: &toml::de::Error) -> String {
-    let message = error.message().split_whitespace().collect::<Vec<_>>().join(" ");
+    let message = error
+        .message()
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
     let Some(span) = error.span() else {
         return message;
     };
@@ -468,7 +491,10 @@ mod tests {
             file.limits.providers_per_key,
             Limits::default().max_providers_per_key
         );
-        assert_eq!(format!("{:?}", file.core()), format!("{:?}", Config::default()));
+        assert_eq!(
+            format!("{:?}", file.core()),
+            format!("{:?}", Config::default())
+        );
         for (shown, default) in [
             (
                 format!("{:?}", file.parameters),
@@ -481,7 +507,13 @@ mod tests {
             (
                 format!(
                     "{:?}",
-                    (file.mode, file.peer_record, file.store, file.relay, &file.log)
+                    (
+                        file.mode,
+                        file.peer_record,
+                        file.store,
+                        file.relay,
+                        &file.log
+                    )
                 ),
                 format!(
                     "{:?}",
@@ -524,7 +556,9 @@ mod tests {
                 table => format!("[{table}]\nunknown = 1"),
             };
             // The error lists the known keys.
-            let error = toml::from_str::<Settings>(&unknown).unwrap_err().to_string();
+            let error = toml::from_str::<Settings>(&unknown)
+                .unwrap_err()
+                .to_string();
             let (_, known) = error.split_once("expected one of ").unwrap();
             let shown = if table.is_empty() {
                 &shown

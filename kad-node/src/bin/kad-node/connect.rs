@@ -89,7 +89,12 @@ async fn exchange(client: &Client, destination: Destination) -> CommandResult {
     let pipe = match destination {
         Destination::Listener(invitation) => open_pipe(client, &invitation).await?,
         Destination::Service(address) => {
-            match Pipe::open(client, client.post(format!("/v1/services/{address}/tunnel"))).await {
+            match Pipe::open(
+                client,
+                client.post(format!("/v1/services/{address}/tunnel")),
+            )
+            .await
+            {
                 // ssh shows the standard error of its ProxyCommand.
                 Ok(pipe) => {
                     return pipe
@@ -98,12 +103,14 @@ async fn exchange(client: &Client, destination: Destination) -> CommandResult {
                 }
                 // A name that no service has may be the name of a member.
                 Err(failure) => match address.to_string().parse() {
-                    Ok(member) if failure.code() == Some(Code::NotFound) => match open_pipe(client, &member)
-                        .await
-                    {
-                        Err(unknown) if unknown.code() == Some(Code::UnknownMember) => return Err(failure),
-                        opened => opened?,
-                    },
+                    Ok(member) if failure.code() == Some(Code::NotFound) => {
+                        match open_pipe(client, &member).await {
+                            Err(unknown) if unknown.code() == Some(Code::UnknownMember) => {
+                                return Err(failure);
+                            }
+                            opened => opened?,
+                        }
+                    }
                     _ => return Err(failure),
                 },
             }
@@ -112,7 +119,10 @@ async fn exchange(client: &Client, destination: Destination) -> CommandResult {
     pipe.run_confirmed(&mut tokio::io::stdin()).await
 }
 
-async fn open_pipe(client: &Client, Invitation { node, secret }: &Invitation) -> Result<Pipe, Failure> {
+async fn open_pipe(
+    client: &Client,
+    Invitation { node, secret }: &Invitation,
+) -> Result<Pipe, Failure> {
     let _progress = Progress::waiting("connecting");
     Pipe::open(
         client,

@@ -3,7 +3,9 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use kad_node::crawl::{CrawlProgress, DEFAULT_MAX_NODES, DEFAULT_PARALLEL, GroupSizes, MAX_PARALLEL};
+use kad_node::crawl::{
+    CrawlProgress, DEFAULT_MAX_NODES, DEFAULT_PARALLEL, GroupSizes, MAX_PARALLEL,
+};
 use kad_node::{CrawlOptions, CrawlReport};
 use serde_json::{Value, json};
 
@@ -26,11 +28,13 @@ const BAR_WIDTH: usize = 40;
 const QUANTILES: [(&str, f64); 4] = [("p10", 0.10), ("p50", 0.50), ("p90", 0.90), ("p99", 0.99)];
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  kad-node crawl --bootstrap 192.0.2.7:4000\n  \
+#[command(
+    after_help = "Examples:\n  kad-node crawl --bootstrap 192.0.2.7:4000\n  \
                   kad-node crawl --bootstrap 192.0.2.7:4000 --json\n\n\
                   The crawl asks every node for its contacts, bucket by bucket. It dials only a few public addresses of the \
                   same network at a time, and does not ask nodes that only an untrustworthy node named; these count as \
-                  unknown. Ctrl-C ends it early, prints the results so far, and exits with 130.")]
+                  unknown. Ctrl-C ends it early, prints the results so far, and exits with 130."
+)]
 pub(crate) struct Args {
     /// Requests in flight at a time
     #[arg(long, value_name = "N", default_value_t = DEFAULT_PARALLEL, value_parser = parse_parallel)]
@@ -43,7 +47,9 @@ pub(crate) struct Args {
 }
 
 fn parse_parallel(text: &str) -> Result<usize, String> {
-    let number = parse_count(text).ok().filter(|number| *number <= MAX_PARALLEL);
+    let number = parse_count(text)
+        .ok()
+        .filter(|number| *number <= MAX_PARALLEL);
     number.ok_or_else(|| format!("it must be a number from 1 to {MAX_PARALLEL}"))
 }
 
@@ -75,7 +81,8 @@ fn report_json(crawl: &CrawlReport) -> Value {
     for (name, share) in QUANTILES {
         latency[name] = json!(crawl.latency.quantile(share).map(millis));
     }
-    let bar = |(bound, nodes): (Duration, usize)| json!({ "below_ms": millis(bound), "nodes": nodes });
+    let bar =
+        |(bound, nodes): (Duration, usize)| json!({ "below_ms": millis(bound), "nodes": nodes });
     let histogram: Vec<Value> = crawl.latency.histogram().into_iter().map(bar).collect();
     let groups = |sizes: &GroupSizes| {
         let group = |(prefix, nodes): &(String, usize)| json!({ "prefix": prefix, "nodes": nodes });
@@ -142,7 +149,10 @@ fn summary(crawl: &CrawlReport) -> String {
     if crawl.unknown > 0 {
         row("  unknown", crawl.unknown.to_string());
     }
-    row("requests", format!("{}, {each:.1} for each node", crawl.requests));
+    row(
+        "requests",
+        format!("{}, {each:.1} for each node", crawl.requests),
+    );
     row("  unanswered", crawl.unanswered.to_string());
     row("duration", format!("{:.2} s", crawl.elapsed.as_secs_f64()));
     table.to_string()
@@ -155,7 +165,10 @@ fn latency(crawl: &CrawlReport) -> String {
         let _ = write!(text, "   {name} {:.1} ms", time.as_secs_f64() * 1e3);
     }
     let histogram = crawl.latency.histogram();
-    let largest = histogram.iter().map(|(_, nodes)| *nodes).fold(1, usize::max);
+    let largest = histogram
+        .iter()
+        .map(|(_, nodes)| *nodes)
+        .fold(1, usize::max);
     for (bound, nodes) in histogram {
         let bar = "#".repeat((nodes * BAR_WIDTH).div_ceil(largest));
         let _ = write!(text, "\n  below {:>9} {nodes:>7}  {bar}", short(bound));
@@ -164,7 +177,8 @@ fn latency(crawl: &CrawlReport) -> String {
 }
 
 fn buckets(crawl: &CrawlReport) -> String {
-    let mut table = Columns::with_head(&["bucket", "contacts per node", "checked", "dead", "share"]);
+    let mut table =
+        Columns::with_head(&["bucket", "contacts per node", "checked", "dead", "share"]);
     for bucket in &crawl.buckets {
         table.row([
             bucket.bucket.to_string(),
@@ -187,7 +201,10 @@ fn groups(crawl: &CrawlReport) -> Option<String> {
     if groups.private > 0 {
         table.row(["private".to_owned(), groups.private.to_string()]);
     }
-    for (width, sizes) in [("/16 and /32", &groups.wide), ("/24 and /48", &groups.narrow)] {
+    for (width, sizes) in [
+        ("/16 and /32", &groups.wide),
+        ("/24 and /48", &groups.narrow),
+    ] {
         table.row([format!("{} {width}", sizes.distinct), String::new()]);
         for (prefix, nodes) in sizes.largest.iter().take(SHOWN_GROUPS) {
             table.row([format!("  {prefix}"), nodes.to_string()]);

@@ -3,7 +3,9 @@
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
+};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{env, fmt};
@@ -58,7 +60,12 @@ impl DataDirectory {
     pub(crate) fn choose(flag: Option<&Path>, configured: Option<&Path>) -> Option<Self> {
         let variable = env::var_os("KAD_DATA");
         let named = flag
-            .or_else(|| variable.as_ref().filter(|path| !path.is_empty()).map(Path::new))
+            .or_else(|| {
+                variable
+                    .as_ref()
+                    .filter(|path| !path.is_empty())
+                    .map(Path::new)
+            })
             .or(configured);
         let path = match named {
             Some(path) => path.to_owned(),
@@ -177,7 +184,9 @@ impl DataDirectory {
         let deadline = Instant::now() + START_TIMEOUT;
         let stream = loop {
             match self.try_connect().await {
-                Err(error) if is_stopped(&error) && Instant::now() < deadline => sleep(RETRY_DELAY).await,
+                Err(error) if is_stopped(&error) && Instant::now() < deadline => {
+                    sleep(RETRY_DELAY).await
+                }
                 connected => break connected.map_err(|error| self.unreachable(&error))?,
             }
         };
@@ -189,8 +198,9 @@ impl DataDirectory {
         );
         if !self.is_trusted(daemon, Uid::effective()) {
             let message = format!("the socket in {self} belongs to another user (uid {daemon})");
-            return Err(Failure::new(Code::Forbidden, message)
-                .with_hint("run the command as that user, or give your own directory with --data"));
+            return Err(Failure::new(Code::Forbidden, message).with_hint(
+                "run the command as that user, or give your own directory with --data",
+            ));
         }
         Ok(stream)
     }
@@ -242,10 +252,17 @@ impl DataDirectory {
             };
         }
         let (code, hint) = match error.kind() {
-            ErrorKind::PermissionDenied if self.is_system() => (Code::Forbidden, system_service::ACCESS_HINT),
-            ErrorKind::PermissionDenied => (Code::Forbidden, "run the command as the user of the node"),
+            ErrorKind::PermissionDenied if self.is_system() => {
+                (Code::Forbidden, system_service::ACCESS_HINT)
+            }
+            ErrorKind::PermissionDenied => {
+                (Code::Forbidden, "run the command as the user of the node")
+            }
             ErrorKind::WouldBlock => (Code::Unavailable, "try again, or restart the node"),
-            _ => (Code::LocalFile, "give the data directory of a node with --data"),
+            _ => (
+                Code::LocalFile,
+                "give the data directory of a node with --data",
+            ),
         };
         Failure::new(
             code,
@@ -257,14 +274,20 @@ impl DataDirectory {
 
 /// `kad-node` in the data directory of the user.
 pub(crate) fn user_path() -> Option<PathBuf> {
-    Some(etcetera::choose_base_strategy().ok()?.data_dir().join("kad-node"))
+    Some(
+        etcetera::choose_base_strategy()
+            .ok()?
+            .data_dir()
+            .join("kad-node"),
+    )
 }
 
 /// A user's own node stays the default while it is stopped, so that no data goes to another network by accident.
 fn default_path() -> Option<PathBuf> {
     let own = user_path()?;
-    let uses_service =
-        system_service::exists() && system_service::is_in_home(&own) && !own.join(SOCKET_LOCK).exists();
+    let uses_service = system_service::exists()
+        && system_service::is_in_home(&own)
+        && !own.join(SOCKET_LOCK).exists();
     Some(if uses_service {
         system_service::DIRECTORY.into()
     } else {
@@ -273,7 +296,10 @@ fn default_path() -> Option<PathBuf> {
 }
 
 fn is_stopped(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
+    matches!(
+        error.kind(),
+        ErrorKind::NotFound | ErrorKind::ConnectionRefused
+    )
 }
 
 impl fmt::Display for DataDirectory {

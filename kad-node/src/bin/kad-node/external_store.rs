@@ -54,7 +54,10 @@ impl<'a> ExternalStore<'a> {
         let (message, hint) = match (&settings.store_url, &settings.object_store) {
             (_, Some(_)) if !cfg!(feature = "s3") => return Err(unsupported("S3")),
             (Some(_), _) if !cfg!(feature = "postgres") => return Err(unsupported("PostgreSQL")),
-            (None, Some(_)) => ("--object-store needs a database", "give its URL with --store"),
+            (None, Some(_)) => (
+                "--object-store needs a database",
+                "give its URL with --store",
+            ),
             (Some(_), _) if settings.identity.is_none() && settings.membership.is_none() => (
                 "--store needs --identity or --join, because a store belongs to one node id",
                 "make a key file with 'kad-node key new', or give the file 'key' of a data directory",
@@ -69,7 +72,10 @@ impl<'a> ExternalStore<'a> {
     }
 
     /// Opens the store, and creates it if it is missing. `retention` applies to its objects.
-    pub(crate) async fn open(self, retention: Option<Duration>) -> Result<Arc<dyn Backend>, Failure> {
+    pub(crate) async fn open(
+        self,
+        retention: Option<Duration>,
+    ) -> Result<Arc<dyn Backend>, Failure> {
         match (self.bucket, retention) {
             #[cfg(feature = "s3")]
             (Some(bucket), retention) => {
@@ -81,7 +87,9 @@ impl<'a> ExternalStore<'a> {
             #[cfg(not(feature = "s3"))]
             (Some(_), _) => Err(unsupported("S3")),
             #[cfg(feature = "postgres")]
-            (None, _) => Ok(Arc::new(kad_store::Blocking::new(connect(self.database).await?))),
+            (None, _) => Ok(Arc::new(kad_store::Blocking::new(
+                connect(self.database).await?,
+            ))),
             #[cfg(not(feature = "postgres"))]
             (None, _) => Err(unsupported("PostgreSQL")),
         }
@@ -102,10 +110,12 @@ pub(crate) fn check_not_used_by(data: &Path) -> Result<(), Failure> {
     let marker = data.join(MARKER_FILE);
     match marker.exists() {
         true => Err(
-            Failure::usage("the records and pins of this node are in an external store").with_hint(format!(
-                "give --store, or delete {} to use the embedded store",
-                marker.display()
-            )),
+            Failure::usage("the records and pins of this node are in an external store").with_hint(
+                format!(
+                    "give --store, or delete {} to use the embedded store",
+                    marker.display()
+                ),
+            ),
         ),
         false => Ok(()),
     }
@@ -133,7 +143,8 @@ pub(crate) async fn sweep(
 ) -> Result<Orphans, Failure> {
     let database = connect(database).await?;
     if opening(kad_store::AsyncBackend::version(&database)).await? == 0 {
-        return Err(Failure::usage("the database contains no store").with_hint("check the schema in its URL"));
+        return Err(Failure::usage("the database contains no store")
+            .with_hint("check the schema in its URL"));
     }
     let action = if deletes { Sweep::Delete } else { Sweep::Count };
     let swept = with_bucket(database, bucket)
@@ -172,7 +183,9 @@ async fn with_bucket(
 }
 
 #[cfg(feature = "postgres")]
-async fn opening<T>(step: impl Future<Output = Result<T, kad_store::StoreError>>) -> Result<T, Failure> {
+async fn opening<T>(
+    step: impl Future<Output = Result<T, kad_store::StoreError>>,
+) -> Result<T, Failure> {
     let reason = match tokio::time::timeout(OPEN_TIMEOUT, step).await {
         Ok(Ok(opened)) => return Ok(opened),
         Ok(Err(kad_store::StoreError::Backend(cause))) => cause.to_string(),

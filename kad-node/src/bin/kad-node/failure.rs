@@ -42,7 +42,10 @@ impl Failure {
     }
 
     pub(crate) fn unwritable(file: impl Display, error: impl Display) -> Self {
-        Self::new(Code::LocalFile, format!("{file} cannot be written: {error}"))
+        Self::new(
+            Code::LocalFile,
+            format!("{file} cannot be written: {error}"),
+        )
     }
 
     /// A signal ended the command. Nothing is printed, because the user has caused the signal.
@@ -74,7 +77,8 @@ impl Failure {
     /// The document for `--json`. Without a hint, a remedy at the end of the message becomes the hint.
     pub(crate) fn problem(&self) -> Option<Problem> {
         let mut problem = self.problem.as_deref()?.clone();
-        if let (None, Some((detail, hint))) = (&problem.hint, problem.detail.split_once(SEPARATOR)) {
+        if let (None, Some((detail, hint))) = (&problem.hint, problem.detail.split_once(SEPARATOR))
+        {
             (problem.detail, problem.hint) = (detail.to_owned(), Some(hint.to_owned()));
         }
         Some(problem)
@@ -89,7 +93,9 @@ impl Failure {
             .iter()
             .flat_map(|hint| hint.split(SEPARATOR))
             .map(|hint| format!("hint: {hint}"));
-        std::iter::once(format!("error: {detail}")).chain(hints).collect()
+        std::iter::once(format!("error: {detail}"))
+            .chain(hints)
+            .collect()
     }
 }
 

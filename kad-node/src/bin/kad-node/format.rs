@@ -97,7 +97,11 @@ pub(crate) fn counted(count: u64, noun: &str) -> String {
 
 pub(crate) fn copies(copies: &Copies) -> String {
     match (copies.subnets, &copies.missing) {
-        (Some(subnets), _) => format!("{}, in {}", copies.copies, counted(subnets as u64, "subnet")),
+        (Some(subnets), _) => format!(
+            "{}, in {}",
+            copies.copies,
+            counted(subnets as u64, "subnet")
+        ),
         (None, Some(_)) => format!("{} of {}", copies.copies, copies.wanted),
         (None, None) => copies.copies.to_string(),
     }
@@ -130,7 +134,10 @@ mod tests {
             [1, 90, 599, 86_399, 604_799].map(duration),
             ["1 second", "90 seconds", "10 minutes", "24 hours", "7 days"]
         );
-        assert_eq!([1, 2].map(|count| counted(count, "copy")), ["1 copy", "2 copies"]);
+        assert_eq!(
+            [1, 2].map(|count| counted(count, "copy")),
+            ["1 copy", "2 copies"]
+        );
     }
 
     #[test]

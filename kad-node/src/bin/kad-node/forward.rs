@@ -56,7 +56,9 @@ fn parse_local(text: &str) -> Result<SocketAddr, &'static str> {
 pub(crate) async fn forward(args: ForwardArgs) -> CommandResult {
     with_peer_node(&args.own, Role::Caller, async |client, signals| {
         let (service, listen) = (args.service.to_string(), args.local.to_string());
-        let (events, forwarding) = signals.interruptible(start(client, &service, listen)).await?;
+        let (events, forwarding) = signals
+            .interruptible(start(client, &service, listen))
+            .await?;
         let first_line = Output::new(
             &forwarding,
             format!("{} is forwarded to {service}", forwarding.listen),
@@ -78,7 +80,11 @@ pub(crate) async fn forward(args: ForwardArgs) -> CommandResult {
     .await
 }
 
-async fn start(client: &Client, service: &str, listen: String) -> Result<(Events, Forwarding), Failure> {
+async fn start(
+    client: &Client,
+    service: &str,
+    listen: String,
+) -> Result<(Events, Forwarding), Failure> {
     let request = client
         .post(format!("/v1/services/{service}/forward"))
         .query(&ForwardQuery { listen });
@@ -132,7 +138,9 @@ impl Totals {
         let client = ended.client.as_deref().unwrap_or("a client");
         match ended.connected {
             // Many programs end their connections with a reset.
-            true => notice(&format!("the connection of {client} ended early: {failure}")),
+            true => notice(&format!(
+                "the connection of {client} ended early: {failure}"
+            )),
             false => warn(&format!("{client} was refused: {failure}")),
         }
     }

@@ -77,7 +77,10 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             .with_file(async |file| extract(&file, target).await)
             .await;
     }
-    let output = args.output.as_deref().filter(|path| *path != Path::new("-"));
+    let output = args
+        .output
+        .as_deref()
+        .filter(|path| *path != Path::new("-"));
     Sink::check(output)?;
     args.location
         .with_file(async |file| fetch(&file, output, args.max_bytes).await)
@@ -92,15 +95,14 @@ async fn fetch(file: &RemoteFile, output: Option<&Path>, max_bytes: Option<u64>)
         Progress::bytes("fetching", None)
     };
     let resumed_bytes = sink.position();
-    let mut download = file
-        .download(resumed_bytes)
-        .await
-        .map_err(|failure| match failure.code() {
-            Some(Code::IsADirectory) => {
-                failure.with_hint("restore it with --extract DIR, or list it with 'kad-node ls'")
-            }
-            _ => failure,
-        })?;
+    let mut download =
+        file.download(resumed_bytes)
+            .await
+            .map_err(|failure| match failure.code() {
+                Some(Code::IsADirectory) => failure
+                    .with_hint("restore it with --extract DIR, or list it with 'kad-node ls'"),
+                _ => failure,
+            })?;
     let bytes = download.remaining.end;
     if let Some(limit) = max_bytes.filter(|limit| bytes > *limit) {
         return Err(GetFileError::TooLarge { bytes, limit }.into());
@@ -115,7 +117,9 @@ async fn fetch(file: &RemoteFile, output: Option<&Path>, max_bytes: Option<u64>)
     sink.finish().await?;
 
     let mut summary = format!("wrote {}", DecimalBytes(bytes));
-    summary.extend((resumed_bytes > 0).then(|| format!(" (resumed after {})", DecimalBytes(resumed_bytes))));
+    summary.extend(
+        (resumed_bytes > 0).then(|| format!(" (resumed after {})", DecimalBytes(resumed_bytes))),
+    );
     Ok(output
         .map(|path| report(file, path, bytes, Details::File { resumed_bytes }, &summary))
         .unwrap_or_default())

@@ -43,7 +43,8 @@ impl Input {
             });
         }
         let failed = |error| {
-            Failure::unreadable(path.display(), error).with_hint("give another file, or - for standard input")
+            Failure::unreadable(path.display(), error)
+                .with_hint("give another file, or - for standard input")
         };
         let file = File::open(path).await.map_err(failed)?;
         let metadata = file.metadata().await.map_err(failed)?;
@@ -90,11 +91,19 @@ impl Input {
     /// Reads everything, and fails if that is more than `limit` bytes.
     pub(crate) async fn read_all(self, limit: usize) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
-        match self.reader.take(limit as u64 + 1).read_to_end(&mut bytes).await {
+        match self
+            .reader
+            .take(limit as u64 + 1)
+            .read_to_end(&mut bytes)
+            .await
+        {
             Ok(length) if length <= limit => Ok(bytes),
             Ok(_) => Err(Failure::new(
                 Code::TooLarge,
-                format!("{} has more than the limit of {limit} bytes", self.origin.name),
+                format!(
+                    "{} has more than the limit of {limit} bytes",
+                    self.origin.name
+                ),
             )),
             Err(error) => Err(self.origin.failure(error)),
         }
@@ -104,9 +113,10 @@ impl Input {
 impl Origin {
     /// The failure for an error of the reader.
     pub(crate) fn failure(&self, error: io::Error) -> Failure {
-        error
-            .downcast::<PackError>()
-            .map_or_else(|error| Failure::unreadable(&self.name, error), Failure::from)
+        error.downcast::<PackError>().map_or_else(
+            |error| Failure::unreadable(&self.name, error),
+            Failure::from,
+        )
     }
 
     /// Warns if a file changed while it was read, so that a mixture of its old and new content may have been stored.

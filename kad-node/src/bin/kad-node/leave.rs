@@ -67,7 +67,8 @@ pub(crate) async fn leave(args: NodeArgs) -> CommandResult {
         left.sent
     );
     if data.is_system() {
-        text += "\nRun 'sudo systemctl disable kad-node', or the node joins again at the next boot.";
+        text +=
+            "\nRun 'sudo systemctl disable kad-node', or the node joins again at the next boot.";
     }
     if !pins.is_empty() {
         text += "\n\nThe node had these pins. To keep a file, run 'kad-node pin add KEY --label LABEL' on another node.\n";
@@ -92,7 +93,10 @@ async fn show_progress(mut events: Events) {
         progress.set_count(sent as usize, total.max(sent) as usize);
         if progress.is_hidden() && total > 0 && Instant::now() >= next_notice {
             next_notice = Instant::now() + NOTICE_INTERVAL;
-            notice(&format!("handing over {}: {sent} sent", counted(total, "chunk")));
+            notice(&format!(
+                "handing over {}: {sent} sent",
+                counted(total, "chunk")
+            ));
         }
     }
 }

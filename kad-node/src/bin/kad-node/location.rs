@@ -52,9 +52,9 @@ impl FromStr for Target {
                 .map(Self::Key)
                 .map_err(|_| format!("a key has 64 hexadecimal digits, not {}", text.len()));
         }
-        text.parse()
-            .map(Self::Name)
-            .map_err(|error| format!("this is not a key of 64 hexadecimal digits, or a name: {error}"))
+        text.parse().map(Self::Name).map_err(|error| {
+            format!("this is not a key of 64 hexadecimal digits, or a name: {error}")
+        })
     }
 }
 

@@ -67,9 +67,11 @@ impl Log {
     }
 
     fn start(format: LogFormat, filter: &str, source: &str) -> Result<Self, Failure> {
-        let filter = filter
-            .parse::<Targets>()
-            .map_err(|error| Failure::usage(format!("{source} is not a log filter such as info: {error}")))?;
+        let filter = filter.parse::<Targets>().map_err(|error| {
+            Failure::usage(format!(
+                "{source} is not a log filter such as info: {error}"
+            ))
+        })?;
         let (stderr, writer) = NonBlockingBuilder::default()
             .buffered_lines_limit(MAX_LOG_LINES)
             .finish(io::stderr());

@@ -32,9 +32,9 @@ pub(crate) struct Args {
 }
 
 fn parse_target(text: &str) -> Result<NameOrId, String> {
-    without_secret(text)
-        .parse()
-        .map_err(|_| "give a key or an id of 64 hexadecimal digits, or the name of a member".to_owned())
+    without_secret(text).parse().map_err(|_| {
+        "give a key or an id of 64 hexadecimal digits, or the name of a member".to_owned()
+    })
 }
 
 pub(crate) async fn execute(args: Args) -> CommandResult {
@@ -42,14 +42,20 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     session.check_resolves(&args.key)?;
     session
         .run(async |client| {
-            let lookup: Lookup = client.get(format!("/v1/lookups/{}", args.key)).json().await?;
+            let lookup: Lookup = client
+                .get(format!("/v1/lookups/{}", args.key))
+                .json()
+                .await?;
             let trace = args.trace.then(|| trace(&lookup.trace));
             if lookup.closest.is_empty() {
                 if let Some(trace) = trace {
                     Output::new(&lookup, trace).print().await?;
                 }
-                return Err(Failure::new(Code::NoAnswer, "no peer has answered")
-                    .with_hint("check this machine's connection, and that other nodes are running"));
+                return Err(
+                    Failure::new(Code::NoAnswer, "no peer has answered").with_hint(
+                        "check this machine's connection, and that other nodes are running",
+                    ),
+                );
             }
             let parts: Vec<String> = [
                 summary(&lookup),
@@ -81,7 +87,10 @@ fn summary(lookup: &Lookup) -> String {
 }
 
 fn describe_node(text: &mut Columns, node: &FoundNode) {
-    text.field("found", format!("a node in {} mode", format::mode(node.mode)));
+    text.field(
+        "found",
+        format!("a node in {} mode", format::mode(node.mode)),
+    );
     text.fields("address", &node.addresses);
     text.fields(
         "published",

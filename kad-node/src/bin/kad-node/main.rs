@@ -217,9 +217,14 @@ fn command() -> clap::Command {
     for (heading, names) in GROUPS {
         let _ = write!(template, "\n{heading}:");
         for name in names {
-            let about = command.find_subcommand(name).and_then(clap::Command::get_about);
+            let about = command
+                .find_subcommand(name)
+                .and_then(clap::Command::get_about);
             // clap adds the `help` command later.
-            let about = about.map_or_else(|| "Print the help of a command".to_owned(), ToString::to_string);
+            let about = about.map_or_else(
+                || "Print the help of a command".to_owned(),
+                ToString::to_string,
+            );
             let _ = write!(template, "\n  {name:<12} {about}");
         }
         template.push('\n');
@@ -245,7 +250,10 @@ impl Cli {
             Ok(status) => return status,
             Err(failure) => failure,
         };
-        failure.lines().iter().for_each(|line| output::eprint_line(line));
+        failure
+            .lines()
+            .iter()
+            .for_each(|line| output::eprint_line(line));
         if let Some(problem) = failure.problem() {
             // Standard error and the exit status report the failure in any case.
             let _ = print(Output::json_only(problem)).await;
@@ -355,8 +363,15 @@ mod tests {
             } else {
                 children
             } {
-                let after = leaf.get_after_help().map(ToString::to_string).unwrap_or_default();
-                assert!(after.contains("kad-node "), "{} has no example", leaf.get_name());
+                let after = leaf
+                    .get_after_help()
+                    .map(ToString::to_string)
+                    .unwrap_or_default();
+                assert!(
+                    after.contains("kad-node "),
+                    "{} has no example",
+                    leaf.get_name()
+                );
             }
         }
     }

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use indicatif::DecimalBytes;
-use kad_node::api::types::{AUTHORITY_HEADER, AddMemberQuery, Code, Member, MemberState, Members, Revoked};
+use kad_node::api::types::{
+    AUTHORITY_HEADER, AddMemberQuery, Code, Member, MemberState, Members, Revoked,
+};
 use kad_node::members::{JoinFile, MemberName, NameOrId};
 use kad_node::{Key, Peer};
 use serde_json::json;
@@ -101,8 +103,9 @@ impl AuthorityArgs {
             Err(error) => {
                 // A node that is not a member has the better explanation.
                 client.get("/v1/members").send().await?;
-                Err(Failure::new(Code::LocalFile, error)
-                    .with_hint("give the key file that 'kad-node network new' wrote with --authority FILE"))
+                Err(Failure::new(Code::LocalFile, error).with_hint(
+                    "give the key file that 'kad-node network new' wrote with --authority FILE",
+                ))
             }
         }
     }
@@ -115,8 +118,13 @@ impl AddArgs {
             no_store: self.no_store,
             address: self.address.as_ref().map(Peer::to_string),
         };
-        let request = client.post(format!("/v1/members/{}", self.name)).query(&query);
-        request.header(AUTHORITY_HEADER, Some(authority)).json().await
+        let request = client
+            .post(format!("/v1/members/{}", self.name))
+            .query(&query);
+        request
+            .header(AUTHORITY_HEADER, Some(authority))
+            .json()
+            .await
     }
 
     async fn add_to_stdout(&self) -> CommandResult {
@@ -133,15 +141,19 @@ impl AddArgs {
 
     async fn add_to_file(&self, path: &Path) -> CommandResult {
         // The file is created first, so that a wrong path takes no name.
-        let unwritable =
-            |error| Failure::unwritable(path.display(), error).with_hint("give a new file with --out");
+        let unwritable = |error| {
+            Failure::unwritable(path.display(), error).with_hint("give a new file with --out")
+        };
         let mut out = File::options()
             .write(true)
             .create_new(true)
             .mode(0o600)
             .open(path)
             .map_err(unwritable)?;
-        let file = self.add().await.inspect_err(|_| drop(fs::remove_file(path)))?;
+        let file = self
+            .add()
+            .await
+            .inspect_err(|_| drop(fs::remove_file(path)))?;
         writeln!(out, "{}", to_text(&file))
             .and_then(|()| out.sync_all())
             .map_err(unwritable)?;
@@ -177,7 +189,10 @@ async fn list(node: &NodeArgs) -> CommandResult {
 async fn revoke(member: &NameOrId, args: &AuthorityArgs) -> CommandResult {
     let (client, authority) = args.open().await?;
     let request = client.delete(format!("/v1/members/{member}"));
-    let revoked: Revoked = request.header(AUTHORITY_HEADER, Some(authority)).json().await?;
+    let revoked: Revoked = request
+        .header(AUTHORITY_HEADER, Some(authority))
+        .json()
+        .await?;
     if let Some(warning) = &revoked.warning {
         warn(warning);
     }
@@ -191,7 +206,14 @@ async fn revoke(member: &NameOrId, args: &AuthorityArgs) -> CommandResult {
 
 /// The table of `member ls`, `peers` and `ping`.
 pub(crate) fn table(members: &[Member]) -> String {
-    let mut table = Columns::with_head(&["member", "state", "path", "round trip", "version", "free space"]);
+    let mut table = Columns::with_head(&[
+        "member",
+        "state",
+        "path",
+        "round trip",
+        "version",
+        "free space",
+    ]);
     for member in members {
         let state = match member.state {
             MemberState::Online => "online",
@@ -210,7 +232,8 @@ pub(crate) fn table(members: &[Member]) -> String {
             false => Some("holds no copies".to_owned()),
         };
         let round_trip = member.round_trip_ms.map(|time| format!("{time:.1} ms"));
-        let details = [&path, &round_trip, &member.version, &free].map(|cell| cell.as_deref().unwrap_or("-"));
+        let details =
+            [&path, &round_trip, &member.version, &free].map(|cell| cell.as_deref().unwrap_or("-"));
         table.row([member.name.as_str(), state].into_iter().chain(details));
     }
     table.to_string()

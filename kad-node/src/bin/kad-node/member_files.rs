@@ -25,11 +25,18 @@ pub(crate) fn authority_path(given: Option<&Path>, data: &DataDirectory) -> Path
 }
 
 /// Reads the given join file, or else the copy in the data directory. The given file may be deleted once that copy exists.
-pub(crate) fn read(given: Option<&Path>, data: Option<&DataDirectory>) -> Result<Option<JoinFile>, Failure> {
+pub(crate) fn read(
+    given: Option<&Path>,
+    data: Option<&DataDirectory>,
+) -> Result<Option<JoinFile>, Failure> {
     let saved = data
         .map(|data| data.path.join(MEMBER_FILE))
         .filter(|path| path.exists());
-    let Some(path) = given.filter(|path| path.exists()).or(saved.as_deref()).or(given) else {
+    let Some(path) = given
+        .filter(|path| path.exists())
+        .or(saved.as_deref())
+        .or(given)
+    else {
         return Ok(None);
     };
     JoinFile::read(path).map(Some).map_err(|error| {
@@ -52,12 +59,17 @@ pub(crate) fn check_not_superseded(file: &JoinFile, data: &DataDirectory) -> Res
 }
 
 /// A node keeps its command line, with the revoked file, after `network join` has saved the member's new file.
-pub(crate) fn replace_if_superseded(file: &mut JoinFile, data: &DataDirectory) -> Result<(), Failure> {
+pub(crate) fn replace_if_superseded(
+    file: &mut JoinFile,
+    data: &DataDirectory,
+) -> Result<(), Failure> {
     if let Ok(saved) = JoinFile::read(&data.path.join(MEMBER_FILE))
         && saved.supersedes(file)
         && saved.can_replace(file)
     {
-        warn("the file of --join was revoked, so the node uses the newer file in its data directory");
+        warn(
+            "the file of --join was revoked, so the node uses the newer file in its data directory",
+        );
         *file = saved;
     }
     check_not_superseded(file, data)

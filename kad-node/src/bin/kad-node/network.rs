@@ -118,11 +118,17 @@ async fn join(path: &Path, data: &DataDirectory) -> CommandResult {
         let id = file.certificate().id().to_string();
         if query.confirm != id {
             let body = serde_json::to_vec(&file).expect("a join file consists of numbers and text");
-            client.put("/v1/network").query(&query).body(body).send().await?;
+            client
+                .put("/v1/network")
+                .query(&query)
+                .body(body)
+                .send()
+                .await?;
             wait_for_member(data, &id).await?;
             check_admitted(&client).await?;
         }
-        "The node is running as a member. 'kad-node member ls' shows which members it reaches.".to_owned()
+        "The node is running as a member. 'kad-node member ls' shows which members it reaches."
+            .to_owned()
     };
     let (mut text, member) = (Columns::new(), file.certificate().name());
     text.field("network", &file.network);
@@ -151,7 +157,10 @@ async fn check_admitted(client: &Client) -> Result<(), Failure> {
 
 /// Waits until the node has restarted as the member with this id.
 async fn wait_for_member(data: &DataDirectory, id: &str) -> Result<(), Failure> {
-    let (client, deadline) = (Client::Daemon(data.clone()), Instant::now() + RESTART_TIMEOUT);
+    let (client, deadline) = (
+        Client::Daemon(data.clone()),
+        Instant::now() + RESTART_TIMEOUT,
+    );
     let is_member = |alive: Alive| alive.node.id == id && alive.node.name.is_some();
     while !client.get("/v1/alive").json().await.is_ok_and(is_member) {
         if Instant::now() > deadline {
@@ -159,7 +168,10 @@ async fn wait_for_member(data: &DataDirectory, id: &str) -> Result<(), Failure> 
                 Code::NotRunning,
                 "the membership was saved, but the node has not restarted with it",
             )
-            .with_hint(format!("see its log, and start it with '{}'", data.run_command())));
+            .with_hint(format!(
+                "see its log, and start it with '{}'",
+                data.run_command()
+            )));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -182,7 +194,8 @@ async fn create(args: Args) -> CommandResult {
         return Err(failure.with_hint("for another network, give another directory with --data"));
     }
     let member = args.member.clone().or_else(host_name).ok_or_else(|| {
-        Failure::usage("the host name cannot be the name of a member").with_hint("give a name with --member")
+        Failure::usage("the host name cannot be the name of a member")
+            .with_hint("give a name with --member")
     })?;
     let (authority, path) = (
         client_key(None)?,

@@ -99,7 +99,9 @@ pub(crate) fn is_quiet() -> bool {
 
 /// Standard output as a file, which reports every error and takes no lock. A blocked write blocks no task.
 pub(crate) fn stdout() -> io::Result<File> {
-    Ok(File::from_std(io::stdout().as_fd().try_clone_to_owned()?.into()))
+    Ok(File::from_std(
+        io::stdout().as_fd().try_clone_to_owned()?.into(),
+    ))
 }
 
 pub(crate) async fn write_stdout(bytes: &[u8]) -> io::Result<()> {

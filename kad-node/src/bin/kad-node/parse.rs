@@ -19,7 +19,8 @@ pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 
 /// A duration of at least one second, the resolution of lifetimes.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let duration = humantime::parse_duration(text).map_err(|e| format!("{e} (as in 90s, 10m, 24h or 7d)"))?;
+    let duration =
+        humantime::parse_duration(text).map_err(|e| format!("{e} (as in 90s, 10m, 24h or 7d)"))?;
     if duration < Duration::from_secs(1) {
         return Err("the shortest duration is 1s".to_owned());
     }
@@ -35,9 +36,10 @@ pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
 /// The space of a store.
 pub(crate) fn parse_max_storage(text: &str) -> Result<u64, String> {
     match parse_bytes(text)? {
-        0 => {
-            Err("the size must be above 0; a node with --no-store stores nothing for other nodes".to_owned())
-        }
+        0 => Err(
+            "the size must be above 0; a node with --no-store stores nothing for other nodes"
+                .to_owned(),
+        ),
         bytes => Ok(bytes),
     }
 }
@@ -66,7 +68,10 @@ pub(crate) fn parse_parity(text: &str) -> Result<Parity, String> {
 
 /// An address that peers can dial.
 pub(crate) fn parse_external_address(text: &str) -> Result<SocketAddr, String> {
-    let address = text.parse().ok().filter(|address| Scope::Any.admits(*address));
+    let address = text
+        .parse()
+        .ok()
+        .filter(|address| Scope::Any.admits(*address));
     let address = address.ok_or(
         "give the IP address and the UDP port at which peers reach this node, such as 192.0.2.7:14000",
     )?;
@@ -107,7 +112,10 @@ pub(crate) fn without_secret(text: &str) -> &str {
 
 /// The number of versions that a name keeps.
 pub(crate) fn parse_keep(text: &str) -> Result<u16, String> {
-    let number = text.parse().ok().filter(|number| (1..=MAX_KEEP).contains(number));
+    let number = text
+        .parse()
+        .ok()
+        .filter(|number| (1..=MAX_KEEP).contains(number));
     number.ok_or_else(|| format!("it must be a number from 1 to {MAX_KEEP}"))
 }
 
@@ -143,7 +151,10 @@ mod tests {
     #[test]
     fn the_key_of_an_encrypted_file_is_what_comes_before_its_secret() {
         let key = "ab".repeat(32);
-        assert_eq!(parse_key(&format!("{key}#{}", "5e".repeat(32))), parse_key(&key));
+        assert_eq!(
+            parse_key(&format!("{key}#{}", "5e".repeat(32))),
+            parse_key(&key)
+        );
         assert!(parse_key(&key).is_ok() && parse_key(&format!("#{key}")).is_err());
     }
 }

@@ -96,12 +96,19 @@ impl PathLog {
 
 impl Report {
     /// Records a path. Returns a line of text if it differs from the path before.
-    fn record(&mut self, before: Option<&TunnelPath>, path: &TunnelPath, now: f64) -> Option<String> {
+    fn record(
+        &mut self,
+        before: Option<&TunnelPath>,
+        path: &TunnelPath,
+        now: f64,
+    ) -> Option<String> {
         if let Some(before) = before
-            && (&before.kind, &before.remote, &before.relay) == (&path.kind, &path.remote, &path.relay)
+            && (&before.kind, &before.remote, &before.relay)
+                == (&path.kind, &path.remote, &path.relay)
         {
             // A new reason why no direct path was found is printed too.
-            return (path.relay.is_some() && before.reason != path.reason).then(|| path.reason.clone());
+            return (path.relay.is_some() && before.reason != path.reason)
+                .then(|| path.reason.clone());
         }
         let is_first = self.paths.is_empty();
         let at = if is_first { self.connected_ms } else { now };
@@ -155,7 +162,10 @@ mod tests {
         );
         let relayed = |reason| path("relayed", Some("server"), reason);
         for (path, line) in [
-            (relayed(""), Some("connected through relay server after 92 ms")),
+            (
+                relayed(""),
+                Some("connected through relay server after 92 ms"),
+            ),
             (relayed(""), None),
             (relayed("symmetric NATs"), Some("symmetric NATs")),
             (
@@ -168,7 +178,10 @@ mod tests {
             ),
             (relayed(""), Some("through relay server now")),
         ] {
-            assert_eq!(report.record(before.as_ref(), &path, 400.0).as_deref(), line);
+            assert_eq!(
+                report.record(before.as_ref(), &path, 400.0).as_deref(),
+                line
+            );
             before = Some(path);
         }
         assert_eq!((report.direct_ms, report.paths.len()), (Some(400.0), 4));

@@ -73,7 +73,9 @@ pub(crate) async fn execute(Args { target, network }: Args) -> CommandResult {
         }
     };
     let resolved = peer.resolve().await;
-    resolved.map_err(|reason| Failure::usage(reason).with_hint("check the name, or give an IP address"))?;
+    resolved.map_err(|reason| {
+        Failure::usage(reason).with_hint("check the name, or give an IP address")
+    })?;
     let node = client(settings.network_builder()?, client_key(None)?)
         .mdns(Mdns::Off)
         .spawn()
@@ -88,7 +90,10 @@ async fn ping_member(client: &Client, target: Target) -> CommandResult {
     };
     let found: Member = client.get(format!("/v1/members/{name}")).json().await?;
     match found.state {
-        MemberState::Online => Ok(Output::new(&found, member::table(std::slice::from_ref(&found)))),
+        MemberState::Online => Ok(Output::new(
+            &found,
+            member::table(std::slice::from_ref(&found)),
+        )),
         _ => Err(
             Failure::new(Code::NoAnswer, format!("the member {name} does not answer"))
                 .with_hint("run 'kad-node status' on both machines"),
@@ -103,14 +108,19 @@ async fn ping(node: &Node, peer: &Peer) -> CommandResult {
         .identify(peer)
         .await
         .map_err(|error| Failure::new(Code::NoAnswer, error).with_hint(hint))?;
-    let pong = node.ping(contact.clone()).await.map_err(|error| match error {
-        NodeError::Query(QueryError::Refused) => Failure::new(
-            Code::NoAnswer,
-            format!("the node {} is running, but refuses requests", contact.id),
-        )
-        .with_hint("it is in client mode or overloaded, and 'kad-node status' on its machine says why"),
-        _ => error.into(),
-    })?;
+    let pong = node
+        .ping(contact.clone())
+        .await
+        .map_err(|error| match error {
+            NodeError::Query(QueryError::Refused) => Failure::new(
+                Code::NoAnswer,
+                format!("the node {} is running, but refuses requests", contact.id),
+            )
+            .with_hint(
+                "it is in client mode or overloaded, and 'kad-node status' on its machine says why",
+            ),
+            _ => error.into(),
+        })?;
     let free = match node.space(contact.clone()).await {
         Ok(space) => Some(space.free),
         Err(NodeError::Query(QueryError::Refused)) => None,
@@ -137,7 +147,10 @@ async fn ping(node: &Node, peer: &Peer) -> CommandResult {
     text.field("observed", pong.observed);
     text.field("clock", format!("offset {:+} s", pinged.clock_difference_s));
     match free {
-        None => text.field("stores", "no: by its configuration, or because its store fails"),
+        None => text.field(
+            "stores",
+            "no: by its configuration, or because its store fails",
+        ),
         Some(0) => text.field("stores", "no: it is full"),
         Some(free) => text.field("stores", format!("yes, {} more", DecimalBytes(free))),
     }

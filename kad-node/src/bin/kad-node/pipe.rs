@@ -43,7 +43,11 @@ impl Pipe {
         let number: u64 = read_header(&response, TUNNEL_HEADER, |number| number.parse().ok())?;
         let stream = TokioIo::new(hyper::upgrade::on(response).await.map_err(disconnected)?);
         let events = Events::open(client, &format!("/v1/tunnels/{number}")).await?;
-        Ok(Self { stream, events, log })
+        Ok(Self {
+            stream,
+            events,
+            log,
+        })
     }
 
     /// Waits until a peer has connected to a listener. Returns its name or id.
@@ -61,7 +65,8 @@ impl Pipe {
 
     /// Exchanges the bytes as they are, with a service. The node reports whether they were complete.
     pub(crate) async fn run_plain(mut self, shows_paths: bool) -> CommandResult {
-        let ((mut from_peer, mut to_peer), peer_ended, log) = (split(self.stream), SetOnce::new(), &self.log);
+        let ((mut from_peer, mut to_peer), peer_ended, log) =
+            (split(self.stream), SetOnce::new(), &self.log);
         let inbound = async {
             let (mut stdout, mut buffer) = (output::stdout()?, vec![0; BUFFER_SIZE]);
             while let Ok(length @ 1..) = from_peer.read(&mut buffer).await {
@@ -107,7 +112,14 @@ impl Pipe {
         let (has_exchanged, is_terminal) = (SetOnce::new(), io::stdin().is_terminal());
         let exchange = async {
             exchanged = Some(
-                confirmed::exchange(&mut self.stream, stdin, tokio::io::stdout(), is_terminal, log).await,
+                confirmed::exchange(
+                    &mut self.stream,
+                    stdin,
+                    tokio::io::stdout(),
+                    is_terminal,
+                    log,
+                )
+                .await,
             );
             let _ = has_exchanged.set(());
             // The tunnel delivers the last message, and ends once the peer has closed it too.
@@ -122,18 +134,20 @@ impl Pipe {
         };
         match exchanged.expect("each branch waits for the exchange") {
             Ok(()) => Ok(Output::json_only(log.json())),
-            Err(confirmed::Error::Input(error)) => Err(Failure::unreadable("standard input", error)),
+            Err(confirmed::Error::Input(error)) => {
+                Err(Failure::unreadable("standard input", error))
+            }
             Err(confirmed::Error::Output(error)) => {
                 Err(Failure::unwritable("standard output", error).with_status(EXIT_FAILURE))
             }
-            Err(confirmed::Error::Peer(reason)) => Err(Failure::new(Code::ConnectionFailed, reason)),
+            Err(confirmed::Error::Peer(reason)) => {
+                Err(Failure::new(Code::ConnectionFailed, reason))
+            }
             Err(confirmed::Error::Unconfirmed) => {
                 followed?;
-                Err(ended_early(
-                    log.error()
-                        .as_deref()
-                        .unwrap_or("the peer has not confirmed that all data arrived"),
-                ))
+                Err(ended_early(log.error().as_deref().unwrap_or(
+                    "the peer has not confirmed that all data arrived",
+                )))
             }
         }
     }

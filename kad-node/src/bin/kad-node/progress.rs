@@ -12,8 +12,7 @@ pub(crate) const NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval of the animation of a spinner.
 const TICK: Duration = Duration::from_millis(120);
 
-const BYTES: &str =
-    "{msg} {wide_bar} {decimal_bytes} of {decimal_total_bytes} ({decimal_bytes_per_sec}, {eta} left)";
+const BYTES: &str = "{msg} {wide_bar} {decimal_bytes} of {decimal_total_bytes} ({decimal_bytes_per_sec}, {eta} left)";
 const BYTES_SO_FAR: &str = "{spinner} {msg}: {decimal_bytes} ({decimal_bytes_per_sec})";
 
 /// A progress bar, or a spinner if the total is unknown. Disappears when dropped.
@@ -104,7 +103,10 @@ impl Drop for Progress {
 }
 
 /// Runs `work` to its end, and meanwhile `display`, which may end earlier.
-pub(crate) async fn alongside<T>(work: impl Future<Output = T>, display: impl Future<Output = ()>) -> T {
+pub(crate) async fn alongside<T>(
+    work: impl Future<Output = T>,
+    display: impl Future<Output = ()>,
+) -> T {
     let mut work = std::pin::pin!(work);
     tokio::select! {
         result = &mut work => result,

@@ -100,8 +100,14 @@ pub(crate) async fn providers(args: ProvidersArgs) -> CommandResult {
         .await
 }
 
-async fn list(client: &Client, ProvidersArgs { topic, count, .. }: &ProvidersArgs) -> CommandResult {
-    let found: Providers = client.get(format!("{}?limit={count}", url(topic))).json().await?;
+async fn list(
+    client: &Client,
+    ProvidersArgs { topic, count, .. }: &ProvidersArgs,
+) -> CommandResult {
+    let found: Providers = client
+        .get(format!("{}?limit={count}", url(topic)))
+        .json()
+        .await?;
     if found.providers.is_empty() {
         return Err(
             Failure::new(Code::NotFound, format!("no provider of {topic} was found"))
@@ -111,7 +117,10 @@ async fn list(client: &Client, ProvidersArgs { topic, count, .. }: &ProvidersArg
     Ok(Output::new(&found, table(&found)))
 }
 
-async fn watch(client: &Client, ProvidersArgs { topic, count, .. }: &ProvidersArgs) -> CommandResult {
+async fn watch(
+    client: &Client,
+    ProvidersArgs { topic, count, .. }: &ProvidersArgs,
+) -> CommandResult {
     let mut watch = Watch::open(client, format!("{}/watch?limit={count}", url(topic))).await?;
     loop {
         let found: Providers = watch.next("providers").await?;

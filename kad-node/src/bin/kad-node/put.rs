@@ -82,7 +82,11 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         Some(path) if secret_file::create_if_missing(path)? => Some(path),
         _ => None,
     };
-    let secret = args.secret_file.as_deref().map(secret_file::read).transpose()?;
+    let secret = args
+        .secret_file
+        .as_deref()
+        .map(secret_file::read)
+        .transpose()?;
     let input = match !args.is_stdin() && args.path.is_dir() {
         true => {
             Input::pack(
@@ -140,17 +144,18 @@ impl Args {
     async fn check(&self) -> Result<(), Failure> {
         if let Some(name) = self.name.as_ref().filter(|_| self.prints_secret()) {
             return Err(
-                Failure::usage("the versions of an encrypted name need one saved secret").with_hint(format!(
-                    "add --secret-file {}.secret, which the first version creates",
-                    name.salt()
-                )),
+                Failure::usage("the versions of an encrypted name need one saved secret")
+                    .with_hint(format!(
+                        "add --secret-file {}.secret, which the first version creates",
+                        name.salt()
+                    )),
             );
         }
         if self.prints_secret() && is_output_discarded().await.unwrap_or(false) {
-            return Err(
-                Failure::usage("standard output is discarded, so the secret would be lost")
-                    .with_hint("save the output in a file"),
-            );
+            return Err(Failure::usage(
+                "standard output is discarded, so the secret would be lost",
+            )
+            .with_hint("save the output in a file"));
         }
         if !self.is_encrypted() && is_data_directory(&self.path) {
             return Err(
@@ -219,7 +224,10 @@ async fn upload(
         .query(query)
         .header(SECRET_HEADER, secret.map(Secret::reveal).as_deref())
         .header(SIZE_HEADER, origin.size);
-    let stored = request.body(Body::from_stream(pieces)).json::<StoredFile>().await;
+    let stored = request
+        .body(Body::from_stream(pieces))
+        .json::<StoredFile>()
+        .await;
     drop(progress);
     let stored = stored.map_err(|failure| {
         read_errors
@@ -231,12 +239,17 @@ async fn upload(
 }
 
 fn is_data_directory(path: &Path) -> bool {
-    ["node.json", "lock"].iter().all(|name| path.join(name).is_file())
+    ["node.json", "lock"]
+        .iter()
+        .all(|name| path.join(name).is_file())
 }
 
 /// Rust also opens `/dev/null` in place of a standard output that is closed.
 async fn is_output_discarded() -> io::Result<bool> {
-    let (output, null) = (stdout()?.metadata().await?, Path::new("/dev/null").metadata()?);
+    let (output, null) = (
+        stdout()?.metadata().await?,
+        Path::new("/dev/null").metadata()?,
+    );
     Ok(output.file_type() == null.file_type() && output.rdev() == null.rdev())
 }
 
@@ -279,13 +292,19 @@ fn describe(stored: &StoredFile, totals: Option<Totals>, secret_file: Option<&Pa
         match (secret_file, &stored.secret) {
             (Some(path), _) => format!("encrypted; it cannot be read without {}", path.display()),
             (None, Some(_)) => {
-                "encrypted; keep the whole key, as the secret after the # is saved nowhere else".to_owned()
+                "encrypted; keep the whole key, as the secret after the # is saved nowhere else"
+                    .to_owned()
             }
-            (None, None) => "not encrypted, so any node can read it; --encrypt keeps it secret".to_owned(),
+            (None, None) => {
+                "not encrypted, so any node can read it; --encrypt keeps it secret".to_owned()
+            }
         },
     );
     match (stored.expires, &stored.name, &stored.label) {
-        (Some(time), ..) => text.field("expires", format!("{}; 'kad-node pin add' keeps it", until(time))),
+        (Some(time), ..) => text.field(
+            "expires",
+            format!("{}; 'kad-node pin add' keeps it", until(time)),
+        ),
         (None, Some(_), _) => text.field(
             "pinned",
             "until newer versions replace it, or 'kad-node pin rm' removes the name",

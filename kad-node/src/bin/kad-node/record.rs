@@ -48,7 +48,9 @@ pub(crate) enum Command {
     )]
     Get(ReadArgs),
     /// Print each new version of a record as it appears
-    #[command(after_help = "Example:\n  kad-node record watch state@OWNER_ID --after 7 --count 1 --json")]
+    #[command(
+        after_help = "Example:\n  kad-node record watch state@OWNER_ID --after 7 --count 1 --json"
+    )]
     Watch {
         /// Print only versions after version N
         #[arg(long, value_name = "N", default_value_t = 0)]
@@ -111,7 +113,9 @@ impl<T: FromStr<Err: Display>> FromStr for WithOwner<T> {
 impl<T: Display> Display for WithOwner<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.record.fmt(f)?;
-        self.owner.iter().try_for_each(|owner| write!(f, "@{owner}"))
+        self.owner
+            .iter()
+            .try_for_each(|owner| write!(f, "@{owner}"))
     }
 }
 
@@ -123,7 +127,11 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
             file,
         } => record.put(Input::open(&file).await?, &lifetime).await,
         Command::Get(record) => record.with_url(get).await,
-        Command::Watch { after, count, record } => {
+        Command::Watch {
+            after,
+            count,
+            record,
+        } => {
             record
                 .with_url(async |client, url| watch(client, url, after, count).await)
                 .await
@@ -151,7 +159,9 @@ impl WriteArgs {
             .await
         };
         writing.await.map_err(|failure| match failure.code() {
-            Some(Code::TooLarge) => failure.with_hint("store larger data with 'kad-node put --name NAME'"),
+            Some(Code::TooLarge) => {
+                failure.with_hint("store larger data with 'kad-node put --name NAME'")
+            }
             _ => failure,
         })
     }
@@ -181,7 +191,10 @@ impl WriteArgs {
 }
 
 impl ReadArgs {
-    async fn with_url(&self, work: impl AsyncFnOnce(&Client, String) -> CommandResult) -> CommandResult {
+    async fn with_url(
+        &self,
+        work: impl AsyncFnOnce(&Client, String) -> CommandResult,
+    ) -> CommandResult {
         let session = Session::open(&self.join).await?;
         if let Some(owner) = &self.target.owner {
             session.check_resolves(owner)?;
@@ -235,7 +248,12 @@ async fn get(client: &Client, url: String) -> CommandResult {
     ))
 }
 
-async fn watch(client: &Client, url: String, mut after: u64, count: Option<usize>) -> CommandResult {
+async fn watch(
+    client: &Client,
+    url: String,
+    mut after: u64,
+    count: Option<usize>,
+) -> CommandResult {
     let (mut watch, mut changes) = (Watch::open(client, url + "/watch").await?, 0);
     let mut last = None;
     while count.is_none_or(|count| changes < count) {

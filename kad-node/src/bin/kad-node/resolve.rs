@@ -47,7 +47,11 @@ impl LocationArgs {
         &self,
         work: impl AsyncFnOnce(RemoteFile) -> CommandResult,
     ) -> CommandResult {
-        let Location { target, secret, path } = self.read().await?;
+        let Location {
+            target,
+            secret,
+            path,
+        } = self.read().await?;
         let secret = match (secret, &self.secret_file) {
             (Some(_), Some(_)) => {
                 return Err(Failure::usage("two secrets were given")
@@ -84,7 +88,12 @@ impl LocationArgs {
         if self.location != "-" {
             return Location::parse(self.location.as_bytes()).map_err(Failure::usage);
         }
-        let text = Zeroizing::new(Input::open(Path::new("-")).await?.read_all(MAX_LOCATION).await?);
+        let text = Zeroizing::new(
+            Input::open(Path::new("-"))
+                .await?
+                .read_all(MAX_LOCATION)
+                .await?,
+        );
         // Some editors begin a file with a byte order mark.
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
         Location::parse(text.trim_ascii()).map_err(Failure::usage)
@@ -118,30 +127,46 @@ async fn explain_label(client: &Client, label: String, failure: Failure) -> Fail
     };
     let page = client.get("/v1/pins").query(&query).json::<Pins>().await;
     (page.into_iter().flat_map(|page| page.pins))
-        .map(|pin| format!("{} is a label, not a name; its key is {}", pin.label, pin.key))
+        .map(|pin| {
+            format!(
+                "{} is a label, not a name; its key is {}",
+                pin.label, pin.key
+            )
+        })
         .fold(failure, Failure::with_hint)
 }
 
 /// A name without an owner belongs to the node, and a temporary node has no names.
 pub(crate) fn check_owner(client: &Client, target: &Target) -> Result<(), Failure> {
     match target {
-        Target::Name(name) if name.owner().is_none() && client.is_temporary() => Err(Failure::usage(
-            format!("the name {name} needs its owner, as no running node is used"),
-        )
-        .with_hint(format!("give {name}@OWNER_ID, or a key of 64 hexadecimal digits"))),
+        Target::Name(name) if name.owner().is_none() && client.is_temporary() => {
+            Err(Failure::usage(format!(
+                "the name {name} needs its owner, as no running node is used"
+            ))
+            .with_hint(format!(
+                "give {name}@OWNER_ID, or a key of 64 hexadecimal digits"
+            )))
+        }
         _ => Ok(()),
     }
 }
 
 /// Fails if a key belongs to a signed record.
 pub(crate) async fn check_not_a_record(client: &Client, key: Key) -> Result<(), Failure> {
-    match timeout(HINT_TIMEOUT, client.get(format!("/v1/records/{key}")).send()).await {
+    match timeout(
+        HINT_TIMEOUT,
+        client.get(format!("/v1/records/{key}")).send(),
+    )
+    .await
+    {
         Ok(Ok(_)) => Err(Failure::new(
             Code::WrongKind,
             format!("{key} is the key of a signed record, not of a file"),
         )
         .with_hint("'kad-node record get' reads it")
-        .with_hint("only its owner can keep it alive, with 'kad-node record put' on a running node")),
+        .with_hint(
+            "only its owner can keep it alive, with 'kad-node record put' on a running node",
+        )),
         _ => Ok(()),
     }
 }
@@ -151,7 +176,10 @@ pub(crate) async fn explain(client: &Client, key: Key, failure: Failure) -> Fail
     if !matches!(failure.code(), Some(Code::NotFound | Code::NoPeers)) {
         return failure;
     }
-    let lookup = timeout(HINT_TIMEOUT, client.get(format!("/v1/lookups/{key}")).json());
+    let lookup = timeout(
+        HINT_TIMEOUT,
+        client.get(format!("/v1/lookups/{key}")).json(),
+    );
     match tokio::join!(check_not_a_record(client, key), lookup) {
         (_, Ok(Ok(Lookup { node: Some(_), .. }))) => {
             failure.with_hint("this is the id of a node, which 'kad-node lookup' takes")

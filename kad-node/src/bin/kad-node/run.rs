@@ -72,7 +72,9 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let (socket, socket_guard) = data.map(DataDirectory::listen).transpose()?.unzip();
     let listeners = Listeners::bind(&settings, data)?;
     let start = Box::pin(spawn(&args, &mut settings, data));
-    let node = signals.interruptible(systemd::while_starting(start)).await?;
+    let node = signals
+        .interruptible(systemd::while_starting(start))
+        .await?;
 
     let (api, mut tasks) = (
         Api::new(node.clone(), api_options(&settings, data)),
@@ -118,7 +120,12 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         false => tasks.shutdown().await,
     }
     let last_lines = signals
-        .interruptible(shut_down(&node, has_left, data, ExternalStore::of(&settings)))
+        .interruptible(shut_down(
+            &node,
+            has_left,
+            data,
+            ExternalStore::of(&settings),
+        ))
         .await?;
     drop(socket_guard);
     if timeout(PRINT_TIMEOUT, first_lines.then(|_| print(last_lines)))
@@ -135,7 +142,9 @@ fn duplicate_key(node: &Node) -> Failure {
     failure
         .with_hint("to move the node here, stop that process first")
         .with_hint(match node.is_member() {
-            true => "a second machine needs a join file of its own, from 'kad-node member add NAME'",
+            true => {
+                "a second machine needs a join file of its own, from 'kad-node member add NAME'"
+            }
             false => "a second node needs a new data directory, and no --identity of another node",
         })
 }
@@ -143,15 +152,24 @@ fn duplicate_key(node: &Node) -> Failure {
 /// Runs the same command again in this process, whose id a service manager watches. Returns only if that fails.
 fn restart() -> Failure {
     let error = match env::current_exe() {
-        Ok(program) => process::Command::new(program).args(env::args_os().skip(1)).exec(),
+        Ok(program) => process::Command::new(program)
+            .args(env::args_os().skip(1))
+            .exec(),
         Err(error) => error,
     };
-    Failure::new(Code::Internal, format!("the node cannot restart itself: {error}"))
-        .with_hint("start it again")
+    Failure::new(
+        Code::Internal,
+        format!("the node cannot restart itself: {error}"),
+    )
+    .with_hint("start it again")
 }
 
 /// Starts the node in the network of its data directory, and saves that network.
-async fn spawn(args: &Args, settings: &mut Settings, data: Option<&DataDirectory>) -> Result<Node, Failure> {
+async fn spawn(
+    args: &Args,
+    settings: &mut Settings,
+    data: Option<&DataDirectory>,
+) -> Result<Node, Failure> {
     let mut standalone_key = client_key(None)?;
     if let Some(data) = data
         && let Some(saved) = SavedNetwork::read(data)?
@@ -180,7 +198,10 @@ async fn spawn(args: &Args, settings: &mut Settings, data: Option<&DataDirectory
         error => error.into(),
     })?;
     if let Some(data) = data {
-        if let Some(file) = settings.membership.as_ref().filter(|_| settings.join.is_some())
+        if let Some(file) = settings
+            .membership
+            .as_ref()
+            .filter(|_| settings.join.is_some())
             && let Err(error) = member_files::save(file, data)
         {
             // A node has to start on a full disk.
@@ -284,7 +305,12 @@ mod tests {
     #[tokio::test]
     async fn an_unexpected_stop_fails_the_process() {
         let builder = Node::builder().listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-        let node = builder.port_mapping(false).mdns(Mdns::Off).spawn().await.unwrap();
+        let node = builder
+            .port_mapping(false)
+            .mdns(Mdns::Off)
+            .spawn()
+            .await
+            .unwrap();
         wait_for_stop(&node, std::future::ready(())).await.unwrap();
         node.shutdown().await.unwrap();
         let failure = wait_for_stop(&node, tokio::time::sleep(Duration::from_secs(60)))

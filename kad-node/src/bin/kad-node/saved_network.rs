@@ -28,15 +28,24 @@ pub(crate) struct SavedNetwork {
     authority: Option<String>,
     network_kind: KindSetting,
     copies: usize,
-    #[serde(serialize_with = "values::optional_text", deserialize_with = "values::parity")]
+    #[serde(
+        serialize_with = "values::optional_text",
+        deserialize_with = "values::parity"
+    )]
     parity: Option<Parity>,
     listen: Vec<SocketAddr>,
     external_address: Option<SocketAddr>,
     allow_private_addresses: bool,
-    #[serde(serialize_with = "values::texts", deserialize_with = "values::parsed_list")]
+    #[serde(
+        serialize_with = "values::texts",
+        deserialize_with = "values::parsed_list"
+    )]
     bootstrap: Vec<Bootstrap>,
     mainline: bool,
-    #[serde(serialize_with = "values::texts", deserialize_with = "values::parsed_list")]
+    #[serde(
+        serialize_with = "values::texts",
+        deserialize_with = "values::parsed_list"
+    )]
     mainline_entry: Vec<Peer>,
 }
 
@@ -67,8 +76,11 @@ impl SavedNetwork {
         let path = data.path.join(FILE_NAME);
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
-                Failure::new(Code::LocalFile, format!("{} is damaged: {error}", path.display()))
-                    .with_hint("delete this file, and start the node with all options of its network")
+                Failure::new(
+                    Code::LocalFile,
+                    format!("{} is damaged: {error}", path.display()),
+                )
+                .with_hint("delete this file, and start the node with all options of its network")
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(data.unreadable(&path, error)),
@@ -94,7 +106,10 @@ impl SavedNetwork {
     /// Whether the settings name no other network, and no other way to join it.
     pub(crate) fn matches(&self, given: &Settings) -> bool {
         self.check(given, "").is_ok()
-            && given.bootstrap.iter().all(|peer| self.bootstrap.contains(peer))
+            && given
+                .bootstrap
+                .iter()
+                .all(|peer| self.bootstrap.contains(peer))
             && (self.mainline || !given.mainline)
     }
 
@@ -126,10 +141,11 @@ impl SavedNetwork {
     ) -> Result<(), Failure> {
         self.check(settings, &format!("the node in {data}"))?;
         if settings.copies.is_some_and(|copies| copies != self.copies) {
-            return Err(
-                Failure::usage(format!("the node in {data} runs with --copies {}", self.copies))
-                    .with_hint("leave out --copies, or give it to 'kad-node run' on all nodes"),
-            );
+            return Err(Failure::usage(format!(
+                "the node in {data} runs with --copies {}",
+                self.copies
+            ))
+            .with_hint("leave out --copies, or give it to 'kad-node run' on all nodes"));
         }
         self.fill(settings);
         settings.standalone_key = self.standalone_key();

@@ -16,8 +16,11 @@ const MAX_BYTES: usize = 128;
 /// The file may be a pipe from a password manager.
 pub(crate) fn read(path: &Path) -> Result<Secret, Failure> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_BYTES));
-    let read = File::open(path).and_then(|file| file.take(MAX_BYTES as u64).read_to_end(&mut bytes));
-    read.map_err(|error| Failure::unreadable(format_args!("the secret file {}", path.display()), error))?;
+    let read =
+        File::open(path).and_then(|file| file.take(MAX_BYTES as u64).read_to_end(&mut bytes));
+    read.map_err(|error| {
+        Failure::unreadable(format_args!("the secret file {}", path.display()), error)
+    })?;
     let text = str::from_utf8(&bytes).unwrap_or_default();
     text.trim_start_matches('\u{feff}')
         .trim()

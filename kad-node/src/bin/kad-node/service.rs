@@ -73,7 +73,10 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
                 .delete(format!("/v1/services/{name}"))
                 .json()
                 .await?;
-            Ok(Output::new(&removed, format!("removed {}", removed.address)))
+            Ok(Output::new(
+                &removed,
+                format!("removed {}", removed.address),
+            ))
         }
     }
 }
@@ -114,8 +117,18 @@ async fn list(node: &NodeArgs) -> CommandResult {
         notice("no services; add a service with 'kad-node service add NAME PORT'");
         return Ok(Output::json_only(listed));
     }
-    let mut table = Columns::with_head(&["service", "provider", "state", "port", "connections", "allowed"]);
-    listed.services.iter().for_each(|service| table.row(row(service)));
+    let mut table = Columns::with_head(&[
+        "service",
+        "provider",
+        "state",
+        "port",
+        "connections",
+        "allowed",
+    ]);
+    listed
+        .services
+        .iter()
+        .for_each(|service| table.row(row(service)));
     Ok(Output::new(listed, table.to_string()))
 }
 

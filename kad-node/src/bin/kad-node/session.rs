@@ -95,7 +95,9 @@ pub(crate) async fn with_peer_node(
         if let Role::Listener { invites: true, .. } = role {
             // A peer that connects earlier does not find this node, and has to retry.
             signals
-                .interruptible(async { Ok(timeout(PUBLISH_TIMEOUT, node.published()).await.is_ok()) })
+                .interruptible(async {
+                    Ok(timeout(PUBLISH_TIMEOUT, node.published()).await.is_ok())
+                })
                 .await?;
         }
         let api = Api::new(node.clone(), ApiOptions::default().temporary(true));
@@ -115,7 +117,9 @@ impl Session {
                     ),
                 );
             }
-            Some(data) if !args.has_bootstrap_flag() && is_selected(&data, &settings).await? => data,
+            Some(data) if !args.has_bootstrap_flag() && is_selected(&data, &settings).await? => {
+                data
+            }
             _ => {
                 return Ok(Self {
                     settings,
@@ -144,7 +148,10 @@ impl Session {
     }
 
     /// A session for signed writes. A key file stays in this process, so it needs a temporary node.
-    pub(crate) async fn open_signing(args: &JoinArgs, key_file: Option<&Path>) -> Result<Self, Failure> {
+    pub(crate) async fn open_signing(
+        args: &JoinArgs,
+        key_file: Option<&Path>,
+    ) -> Result<Self, Failure> {
         let signer = key_file.map(read_key).transpose()?;
         let session = Self::open(args).await?;
         match signer {
@@ -154,22 +161,27 @@ impl Session {
                 signer,
             }),
             None if session.daemon.is_some() => Ok(session),
-            None => Err(
-                Failure::usage("this write must be signed, and a temporary node has no lasting key")
-                    .with_hint("use a running node ('kad-node run'), which signs and renews it")
-                    .with_hint("or give --sign-with FILE, with a key file from 'kad-node key new'"),
-            ),
+            None => Err(Failure::usage(
+                "this write must be signed, and a temporary node has no lasting key",
+            )
+            .with_hint("use a running node ('kad-node run'), which signs and renews it")
+            .with_hint("or give --sign-with FILE, with a key file from 'kad-node key new'")),
         }
     }
 
     /// The settings with which a node in this process joins the chosen network.
     async fn into_settings(self) -> Result<Settings, Failure> {
         let Self {
-            mut settings, daemon, ..
+            mut settings,
+            daemon,
+            ..
         } = self;
         if let Some(daemon) = daemon {
             let alive = daemon.get("/v1/alive").json::<Alive>().await.ok();
-            if alive.as_ref().is_some_and(|alive| alive.node.name.is_some()) {
+            if alive
+                .as_ref()
+                .is_some_and(|alive| alive.node.name.is_some())
+            {
                 return Err(Failure::usage("this command needs a temporary node, which a network of members does not admit")
 .with_hint("members use 'member ls' instead of 'crawl', and their own key instead of --sign-with or --identity"));
             }
@@ -177,9 +189,12 @@ impl Session {
             let server = alive
                 .filter(|alive| alive.mode == Mode::Server)
                 .map(|alive| alive.node);
-            let contacts = server
-                .into_iter()
-                .chain(peers.into_iter().take(MAX_CONTACTS).map(|peer| peer.contact));
+            let contacts = server.into_iter().chain(
+                peers
+                    .into_iter()
+                    .take(MAX_CONTACTS)
+                    .map(|peer| peer.contact),
+            );
             settings.bootstrap = contacts
                 .filter_map(|contact| {
                     format!("{}@{}", contact.id, contact.addresses.first()?)
@@ -199,13 +214,18 @@ impl Session {
     /// Fails for the name of a member unless a running node can resolve it.
     pub(crate) fn check_resolves(&self, node: &NameOrId) -> Result<(), Failure> {
         match (node, &self.daemon) {
-            (NameOrId::Name(name), None) => Err(Problem::from(ResolveError::NoMembers(name.clone())).into()),
+            (NameOrId::Name(name), None) => {
+                Err(Problem::from(ResolveError::NoMembers(name.clone())).into())
+            }
             _ => Ok(()),
         }
     }
 
     /// Runs `work` with the API of the chosen node.
-    pub(crate) async fn run(self, work: impl AsyncFnOnce(&Client) -> CommandResult) -> CommandResult {
+    pub(crate) async fn run(
+        self,
+        work: impl AsyncFnOnce(&Client) -> CommandResult,
+    ) -> CommandResult {
         if let Some(daemon) = &self.daemon {
             return work(daemon).await;
         }

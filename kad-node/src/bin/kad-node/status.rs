@@ -73,9 +73,8 @@ async fn check(args: &Args) -> CommandResult {
                 health.problems.into_iter().next().unwrap_or_default()
             }
             Ok(status) => {
-                return Ok(
-                    Output::new(&status, describe(&status)).with_status(status.health.health.exit_status())
-                );
+                return Ok(Output::new(&status, describe(&status))
+                    .with_status(status.health.health.exit_status()));
             }
             Err(failure) if args.wait && failure.status == EXIT_FAILURE => failure.to_string(),
             Err(failure) => return Err(failure),
@@ -89,9 +88,16 @@ async fn check(args: &Args) -> CommandResult {
     }
 }
 
-async fn ask<T: DeserializeOwned>(client: &Client, path: &str, limit: Duration) -> Result<T, Failure> {
-    let silent = |_| Failure::new(Code::Unavailable, "the node does not answer").with_hint("restart it");
-    timeout(limit, client.get(path).json()).await.map_err(silent)?
+async fn ask<T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    limit: Duration,
+) -> Result<T, Failure> {
+    let silent =
+        |_| Failure::new(Code::Unavailable, "the node does not answer").with_hint("restart it");
+    timeout(limit, client.get(path).json())
+        .await
+        .map_err(silent)?
 }
 
 fn describe(status: &Status) -> String {
@@ -114,10 +120,16 @@ fn describe(status: &Status) -> String {
     text.field(
         "network",
         match status.network_kind {
-            _ if status.membership.is_some() => "own: only members are admitted, and may use all the space",
-            _ if status.standalone => "own: standalone, so only the commands of this machine use it",
+            _ if status.membership.is_some() => {
+                "own: only members are admitted, and may use all the space"
+            }
+            _ if status.standalone => {
+                "own: standalone, so only the commands of this machine use it"
+            }
             NetworkKind::Own => "own: peers are your own machines, and may use all the space",
-            NetworkKind::Open => "open: peers are strangers, and each subnet gets a share of the space",
+            NetworkKind::Open => {
+                "open: peers are strangers, and each subnet gets a share of the space"
+            }
         },
     );
     text.fields(
@@ -161,7 +173,9 @@ fn describe(status: &Status) -> String {
     text.field("traffic", format!("{sent} sent, {received} received"));
     text.fields(
         "clock",
-        status.clock_offset.map(|offset| format!("offset {offset:+} s")),
+        status
+            .clock_offset
+            .map(|offset| format!("offset {offset:+} s")),
     );
     text.field(
         "uptime",
@@ -182,7 +196,10 @@ fn describe_storage(storage: &Storage) -> String {
         storage.storage_disk_bytes,
     ]
     .map(DecimalBytes);
-    let mut text = format!("{used} of {limit} used by {}", counted(storage.records, "chunk"));
+    let mut text = format!(
+        "{used} of {limit} used by {}",
+        counted(storage.records, "chunk")
+    );
     text.extend((pinned.0 > 0).then(|| format!(", {pinned} pinned")));
     text.extend((on_disk.0 > 0).then(|| format!(", {on_disk} on disk")));
     text

@@ -140,7 +140,13 @@ async fn open(location: &str, bucket: Option<&str>) -> Result<Arc<dyn Backend>, 
 
 async fn sweep(args: SweepArgs) -> CommandResult {
     let _progress = Progress::waiting("sweeping");
-    let found = external_store::sweep(&args.store, &args.object_store, args.older_than, args.delete).await?;
+    let found = external_store::sweep(
+        &args.store,
+        &args.object_store,
+        args.older_than,
+        args.delete,
+    )
+    .await?;
     let mut text = format!(
         "{} {} ({}) among {}",
         if found.deleted { "deleted" } else { "found" },

@@ -13,8 +13,7 @@ const CONFIG: &str = "/etc/kad-node.toml";
 
 pub(crate) const START_COMMAND: &str = "sudo systemctl start kad-node";
 
-pub(crate) const ACCESS_HINT: &str =
-    "join the group of the service with 'sudo adduser $USER kad-node' and log in again, or use sudo";
+pub(crate) const ACCESS_HINT: &str = "join the group of the service with 'sudo adduser $USER kad-node' and log in again, or use sudo";
 
 /// Whether the service is installed, and has run. A purge leaves the directory, but not the config file.
 pub(crate) fn exists() -> bool {

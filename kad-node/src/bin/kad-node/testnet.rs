@@ -54,7 +54,10 @@ pub(crate) struct Args {
 }
 
 fn share(text: &str) -> Result<f64, String> {
-    let share = text.parse().ok().filter(|share| (0.0..=0.5).contains(share));
+    let share = text
+        .parse()
+        .ok()
+        .filter(|share| (0.0..=0.5).contains(share));
     share.ok_or_else(|| "give a number from 0 to 0.5".to_owned())
 }
 
@@ -67,9 +70,13 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     })?;
     let (mut output, nodes, key) = signals.interruptible(run(&args, directory.path())).await?;
     if args.keep {
-        signals.interruptible(std::mem::take(&mut output).print()).await?;
+        signals
+            .interruptible(std::mem::take(&mut output).print())
+            .await?;
         // After `cargo run`, the program is not in the PATH.
-        let program = std::env::args_os().next().unwrap_or_else(|| "kad-node".into());
+        let program = std::env::args_os()
+            .next()
+            .unwrap_or_else(|| "kad-node".into());
         let (program, network, peer) = (program.display(), network_name(), first_address(&nodes));
         let join = format!("--network {network} --bootstrap {peer}");
         output::eprint_line("The network is running. In another terminal:");
@@ -111,8 +118,12 @@ async fn run(args: &Args, directory: &Path) -> Result<(Output, Vec<Node>, Key), 
     // No copy may still be on its way when the writer is killed.
     let options = PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
     let put = writer.put(&content[..], options, report).await;
-    let put =
-        put.map_err(|error| Failure::new(Code::Internal, format!("the file could not be stored: {error}")))?;
+    let put = put.map_err(|error| {
+        Failure::new(
+            Code::Internal,
+            format!("the file could not be stored: {error}"),
+        )
+    })?;
     drop(bar);
     print_step(format!(
         "stored a file of {} in {:.1} s: {}, each on at least {}",
@@ -196,8 +207,9 @@ fn first_address(nodes: &[Node]) -> SocketAddr {
 /// The node has no data directory: it would save its contacts there in the background, while the directory is removed.
 fn builder(number: usize, directory: &Path) -> Result<Builder, Failure> {
     let path = directory.join(format!("{number}.redb"));
-    let store = RedbBackend::open(&path, &RedbConfig::default())
-        .map_err(|error| Failure::usage(format!("{} cannot be created: {error}", path.display())))?;
+    let store = RedbBackend::open(&path, &RedbConfig::default()).map_err(|error| {
+        Failure::usage(format!("{} cannot be created: {error}", path.display()))
+    })?;
     let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     Ok(Node::builder()
         .network(network_name())

@@ -43,13 +43,18 @@ pub(crate) fn execute(args: &Args) -> CommandResult {
         Token::Full
     };
     let token = kind.read(&data)?.ok_or_else(|| {
-        Failure::new(Code::NotFound, format!("{data} has no token")).with_hint(match data.is_system() {
-            true => "set 'api' in /etc/kad-node.toml, and run 'sudo systemctl restart kad-node'".to_owned(),
-            false => format!(
-                "start the node with '{} --api 127.0.0.1:4080'",
-                data.run_command()
-            ),
-        })
+        Failure::new(Code::NotFound, format!("{data} has no token")).with_hint(
+            match data.is_system() {
+                true => {
+                    "set 'api' in /etc/kad-node.toml, and run 'sudo systemctl restart kad-node'"
+                        .to_owned()
+                }
+                false => format!(
+                    "start the node with '{} --api 127.0.0.1:4080'",
+                    data.run_command()
+                ),
+            },
+        )
     })?;
     Ok(Output::new(json!({ "token": token }), token))
 }
@@ -60,7 +65,10 @@ impl Token {
         if let Some(token) = self.read(data)? {
             return Ok(token);
         }
-        let (path, token) = (self.path(data), Key::from_bytes(random_secret()?).to_string());
+        let (path, token) = (
+            self.path(data),
+            Key::from_bytes(random_secret()?).to_string(),
+        );
         data.write_for_commands(&path, &format!("{token}\n"))
             .map_err(|error| Failure::unwritable(path.display(), error))?;
         Ok(token)
@@ -69,8 +77,10 @@ impl Token {
     /// A token has the form of a key, so a truncated file never becomes a weak token.
     fn read(self, data: &DataDirectory) -> Result<Option<String>, Failure> {
         let path = self.path(data);
-        let damaged = |error| io::Error::other(format!("{error}; delete the file, and restart the node"));
-        match fs::read_to_string(&path).and_then(|text| text.trim().parse::<Key>().map_err(damaged)) {
+        let damaged =
+            |error| io::Error::other(format!("{error}; delete the file, and restart the node"));
+        match fs::read_to_string(&path).and_then(|text| text.trim().parse::<Key>().map_err(damaged))
+        {
             Ok(token) => Ok(Some(token.to_string())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(data.unreadable(&path, error)),

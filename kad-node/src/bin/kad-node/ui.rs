@@ -37,9 +37,14 @@ pub(crate) struct Args {
 
 pub(crate) async fn execute(args: Args) -> CommandResult {
     let client = running_node(&args.node)?;
-    let request = client.post("/v1/page").query(&PageQuery { port: args.port });
-    let silent = |_| Failure::new(Code::Unavailable, "the node does not answer").with_hint("restart it");
-    let page: PageAddress = timeout(ANSWER_TIMEOUT, request.json()).await.map_err(silent)??;
+    let request = client
+        .post("/v1/page")
+        .query(&PageQuery { port: args.port });
+    let silent =
+        |_| Failure::new(Code::Unavailable, "the node does not answer").with_hint("restart it");
+    let page: PageAddress = timeout(ANSWER_TIMEOUT, request.json())
+        .await
+        .map_err(silent)??;
     Output::new(&page, page.url.clone()).print().await?;
     if !args.no_open && !is_json() && start_browser(&page.url) {
         notice("opening this address in your browser; it works once, within 10 minutes");

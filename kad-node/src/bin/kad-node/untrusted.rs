@@ -45,8 +45,7 @@ impl fmt::Display for Untrusted<'_> {
 
 /// Excludes control characters, and those that change the direction or the lines of the surrounding text.
 fn is_printable(character: char) -> bool {
-    let is_layout =
-        matches!(character, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let is_layout = matches!(character, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     !character.is_control() && !is_layout
 }
 

@@ -122,7 +122,8 @@ impl<A: WireAddress> ReachabilityCheck<A> {
         more: usize,
     ) -> bool {
         let first = candidates.by_ref().take(more);
-        let mut dials: FuturesUnordered<_> = first.map(|contact| dial(transport, contact)).collect();
+        let mut dials: FuturesUnordered<_> =
+            first.map(|contact| dial(transport, contact)).collect();
         dialled += dials.len();
         let mut started = Instant::now();
         let (mut last_activity, mut last_progress) = (started, ProbeProgress::NoHelpers);
@@ -143,7 +144,10 @@ impl<A: WireAddress> ReachabilityCheck<A> {
             if progress != last_progress {
                 (last_progress, last_activity) = (progress, now);
             }
-            let needs_helpers = matches!(progress, ProbeProgress::NoHelpers | ProbeProgress::TooFewProbes);
+            let needs_helpers = matches!(
+                progress,
+                ProbeProgress::NoHelpers | ProbeProgress::TooFewProbes
+            );
             let may_dial = needs_helpers && dials.is_empty() && dialled < MAX_DIALS;
             tokio::select! {
                 changed = self.reachability.changed() => {
@@ -204,12 +208,21 @@ async fn dial<T: Transport>(transport: &T, contact: Contact<T::Address>) -> bool
 /// Whether uncontacted nodes have reached this node.
 fn is_proven<A>(reachability: &Reachability<A>) -> bool {
     let mut candidates = reachability.peer_record.candidates.iter();
-    reachability.mode == Mode::Server || candidates.any(|candidate| candidate.kind == CandidateKind::Verified)
+    reachability.mode == Mode::Server
+        || candidates.any(|candidate| candidate.kind == CandidateKind::Verified)
 }
 
 /// The known contacts that were not contacted, without duplicates.
-fn uncontacted<A>(own: NodeId, dialled: &[Contact<A>], mut known: Vec<Contact<A>>) -> Vec<Contact<A>> {
-    let mut seen: BTreeSet<_> = dialled.iter().map(|contact| contact.id).chain([own]).collect();
+fn uncontacted<A>(
+    own: NodeId,
+    dialled: &[Contact<A>],
+    mut known: Vec<Contact<A>>,
+) -> Vec<Contact<A>> {
+    let mut seen: BTreeSet<_> = dialled
+        .iter()
+        .map(|contact| contact.id)
+        .chain([own])
+        .collect();
     known.retain(|contact| seen.insert(contact.id));
     known
 }
@@ -223,11 +236,15 @@ fn dial_count(dialled: usize, others: usize) -> Option<usize> {
 
 /// Sorts contacts in new address groups first, and then those with a new IP address. Omits further contacts with the
 /// same IP address.
-fn by_diversity<A: WireAddress>(dialled: &[Contact<A>], others: Vec<Contact<A>>) -> Vec<Contact<A>> {
+fn by_diversity<A: WireAddress>(
+    dialled: &[Contact<A>],
+    others: Vec<Contact<A>>,
+) -> Vec<Contact<A>> {
     let group = |contact: &Contact<A>| Some(contact.address.groups()?.narrow);
     let host = |contact: &Contact<A>| Some(contact.address.sockets().first()?.ip().to_canonical());
     let mut groups: BTreeSet<u64> = dialled.iter().filter_map(group).collect();
-    let in_new_group = |contact: &Contact<A>| group(contact).is_some_and(|group| groups.insert(group));
+    let in_new_group =
+        |contact: &Contact<A>| group(contact).is_some_and(|group| groups.insert(group));
     let (mut sorted, mut rest): (Vec<_>, Vec<_>) = others.into_iter().partition(in_new_group);
     let mut hosts: BTreeSet<IpAddr> = dialled.iter().chain(&sorted).filter_map(host).collect();
     rest.retain(|contact| host(contact).is_some_and(|host| hosts.insert(host)));

@@ -112,7 +112,11 @@ async fn an_unresponsive_bootstrap_node_does_not_delay_joining_through_another()
     let (contacts, tried) = joiner.dial(&peers, 1, false, &mut Vec::new()).await;
     let ids: Vec<_> = contacts.iter().map(|contact| contact.id).collect();
     assert_eq!((ids, tried), (vec![other.local().id], 2));
-    assert!(began.elapsed() < MAX_GRACE_PERIOD * 3, "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() < MAX_GRACE_PERIOD * 3,
+        "{:?}",
+        began.elapsed()
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,7 +137,9 @@ async fn a_node_joins_again_after_a_change_of_network_and_after_the_loss_of_all_
 #[tokio::test(start_paused = true)]
 async fn a_node_without_bootstrap_nodes_waits_for_mdns_before_it_is_alone() {
     let began = Instant::now();
-    fixture(false, false).wait_for_state(&JoinState::Alone).await;
+    fixture(false, false)
+        .wait_for_state(&JoinState::Alone)
+        .await;
     assert_eq!(began.elapsed(), Duration::ZERO);
     fixture(false, true).wait_for_state(&JoinState::Alone).await;
     assert_eq!(began.elapsed(), MDNS_TIMEOUT);

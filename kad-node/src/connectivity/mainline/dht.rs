@@ -71,7 +71,13 @@ impl Dht {
         };
         let (operations, waiting) = mpsc::channel(MAX_OPERATIONS);
         let (updates, contacts) = watch::channel(Vec::new());
-        tokio::spawn(drive([client()?, client()?], socket, clock, waiting, updates));
+        tokio::spawn(drive(
+            [client()?, client()?],
+            socket,
+            clock,
+            waiting,
+            updates,
+        ));
         Ok(Self {
             operations,
             contacts,
@@ -101,14 +107,17 @@ impl Dht {
 
     /// Gets first contacts where they are missing, and returns the families that have some.
     pub(super) async fn connect(&self) -> Result<Vec<Family>, JoinError> {
-        let mut attempts = FuturesUnordered::from_iter(FAMILIES.map(|family| self.bootstrap(family)));
+        let mut attempts =
+            FuturesUnordered::from_iter(FAMILIES.map(|family| self.bootstrap(family)));
         let mut unresolved = Vec::new();
         while let Some(attempt) = attempts.next().await {
             match attempt {
                 Err(errors) => unresolved = errors,
                 Ok(()) => {
                     let _ = timeout(OTHER_FAMILY_TIMEOUT, attempts.next()).await;
-                    let connected = FAMILIES.into_iter().filter(|family| self.has_contacts(*family));
+                    let connected = FAMILIES
+                        .into_iter()
+                        .filter(|family| self.has_contacts(*family));
                     return Ok(connected.collect());
                 }
             }
@@ -120,14 +129,20 @@ impl Dht {
     pub(super) fn unreachable(&self, unresolved: &[String]) -> JoinError {
         let reasons = match unresolved.len() == self.entry_points.len() {
             true => unresolved.iter().take(1).cloned().collect(),
-            false => self.entry_points.iter().map(Peer::to_string).collect::<Vec<_>>(),
+            false => self
+                .entry_points
+                .iter()
+                .map(Peer::to_string)
+                .collect::<Vec<_>>(),
         };
         JoinError::MainlineUnreachable(reasons.join(", "))
     }
 
     fn has_contacts(&self, family: Family) -> bool {
         let contacts = self.contacts.borrow();
-        contacts.iter().any(|contact| Family::of(contact.ip()) == family)
+        contacts
+            .iter()
+            .any(|contact| Family::of(contact.ip()) == family)
     }
 
     /// Asks the saved nodes, and the entry points only if none of those answers: entry points serve all clients in the
@@ -139,12 +154,16 @@ impl Dht {
                 .await;
             self.has_contacts(family)
         };
-        if self.has_contacts(family) || ask(self.file.as_deref().map(read).unwrap_or_default()).await {
+        if self.has_contacts(family)
+            || ask(self.file.as_deref().map(read).unwrap_or_default()).await
+        {
             return Ok(());
         }
         // A name without an answer must not delay the others.
-        let ask_entry_point = async |entry_point: &Peer| Ok(ask(entry_point.resolve().await?).await);
-        let mut attempts: FuturesUnordered<_> = self.entry_points.iter().map(ask_entry_point).collect();
+        let ask_entry_point =
+            async |entry_point: &Peer| Ok(ask(entry_point.resolve().await?).await);
+        let mut attempts: FuturesUnordered<_> =
+            self.entry_points.iter().map(ask_entry_point).collect();
         let mut unresolved = Vec::new();
         while let Some(attempt) = attempts.next().await {
             match attempt {
@@ -162,7 +181,8 @@ impl Dht {
         let Some(file) = self.file.clone().filter(|_| !contacts.is_empty()) else {
             return;
         };
-        let saved = tokio::task::spawn_blocking(move || atomic_file::write_json(&file, &contacts)).await;
+        let saved =
+            tokio::task::spawn_blocking(move || atomic_file::write_json(&file, &contacts)).await;
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "the nodes of the Mainline DHT could not be saved");
         }

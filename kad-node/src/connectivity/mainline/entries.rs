@@ -95,11 +95,17 @@ impl Entries {
             // name.
             let rank = |position: usize, holder: SocketAddr, to: SocketAddr| {
                 let (history, votes) = (counts.rank(now, holder, to)?, Reverse(*votes.get(&to)?));
-                Some(((history, position, votes, self.order.hash_one(to)), holder, to))
+                Some((
+                    (history, position, votes, self.order.hash_one(to)),
+                    holder,
+                    to,
+                ))
             };
             let holders = self.holders.iter().enumerate();
             let proposals = holders.flat_map(|(position, (holder, entries))| {
-                entries.iter().filter_map(move |to| rank(position, *holder, *to))
+                entries
+                    .iter()
+                    .filter_map(move |to| rank(position, *holder, *to))
             });
             let Some((_, holder, to)) = proposals.min() else {
                 break;
@@ -136,9 +142,15 @@ enum Account {
 fn accounts(lookup: u64, holder: SocketAddr, to: SocketAddr) -> [(Account, usize); 5] {
     let groups = AddressGroups::of_ip(to.ip()).ok_or(to);
     [
-        (Account::Host(groups.map(|groups| groups.host)), MAX_PER_HOST),
+        (
+            Account::Host(groups.map(|groups| groups.host)),
+            MAX_PER_HOST,
+        ),
         (Account::Holder(holder), MAX_PER_HOLDER),
-        (Account::Group(groups.map(|groups| groups.narrow)), MAX_PER_GROUP),
+        (
+            Account::Group(groups.map(|groups| groups.narrow)),
+            MAX_PER_GROUP,
+        ),
         (Account::Lookup(lookup), MAX_PER_LOOKUP),
         (Account::Window, MAX_PER_WINDOW),
     ]
@@ -172,9 +184,16 @@ impl DialCounts {
     /// The earlier dials to an address, and the failures of its host and its holder; `None` if it may not be dialled
     /// now. Repeated dials use only half of each limit, so that entries of members that have left do not block new
     /// ones.
-    fn rank(&self, now: Instant, holder: SocketAddr, to: SocketAddr) -> Option<(u32, usize, usize)> {
+    fn rank(
+        &self,
+        now: Instant,
+        holder: SocketAddr,
+        to: SocketAddr,
+    ) -> Option<(u32, usize, usize)> {
         let (tries, latest) = self.tries.get(&to).copied().unwrap_or_default();
-        if tries > 0 && now.since(latest) < FIRST_REDIAL_DELAY.saturating_mul(4_u32.saturating_pow(tries - 1))
+        if tries > 0
+            && now.since(latest)
+                < FIRST_REDIAL_DELAY.saturating_mul(4_u32.saturating_pow(tries - 1))
         {
             return None;
         }
@@ -207,7 +226,9 @@ mod tests {
 
     /// Holders that all name the same 100 victims.
     fn liars(count: u8, round: u8) -> Vec<(SocketAddr, Vec<SocketAddr>)> {
-        let victims: Vec<_> = (0..100).map(|victim| at(100 + round, victim, 4000)).collect();
+        let victims: Vec<_> = (0..100)
+            .map(|victim| at(100 + round, victim, 4000))
+            .collect();
         (0..count)
             .map(|liar| (at(liar, round, 6881), victims.clone()))
             .collect()
@@ -215,7 +236,10 @@ mod tests {
 
     fn all_batches(entries: &mut Entries, now: Instant) -> Vec<SocketAddr> {
         let batches = std::iter::repeat_with(|| entries.next_batch(now, &[]));
-        batches.take_while(|batch| !batch.is_empty()).flatten().collect()
+        batches
+            .take_while(|batch| !batch.is_empty())
+            .flatten()
+            .collect()
     }
 
     #[test]
@@ -242,7 +266,10 @@ mod tests {
         entries.replace(holders.clone());
         assert_eq!(entries.next_batch(after(0), &[])[2], MEMBER);
         entries.replace(holders);
-        assert_eq!(all_batches(&mut entries, after(1)).len(), 2 * MAX_PER_HOST - 3);
+        assert_eq!(
+            all_batches(&mut entries, after(1)).len(),
+            2 * MAX_PER_HOST - 3
+        );
     }
 
     #[test]
@@ -299,8 +326,14 @@ mod tests {
         for number in 0..300 {
             let member = at(50, 0, 2000 + number);
             announced.push(member);
-            entries.update(holder, announced[announced.len().saturating_sub(100)..].to_vec());
-            assert_eq!(entries.next_batch(after(10 * u64::from(number)), &[])[0], member);
+            entries.update(
+                holder,
+                announced[announced.len().saturating_sub(100)..].to_vec(),
+            );
+            assert_eq!(
+                entries.next_batch(after(10 * u64::from(number)), &[])[0],
+                member
+            );
             entries.confirm(member);
         }
         assert_eq!(entries.dials.len(), MAX_HISTORY);

@@ -30,8 +30,14 @@ impl Rendezvous {
         let shift = Key::from_bytes(self.seed).to_limbs()[3] % DAY;
         let shifted = now.as_secs().saturating_add(shift);
         let days = shifted.saturating_sub(OVERLAP) / DAY..=shifted.saturating_add(OVERLAP) / DAY;
-        let hash = |day: u64| crypto::hash(Domain::MainlineRendezvous, &[&self.seed, &day.to_be_bytes()]);
-        days.map(|day| Id::of_key(Key::from_bytes(hash(day)))).collect()
+        let hash = |day: u64| {
+            crypto::hash(
+                Domain::MainlineRendezvous,
+                &[&self.seed, &day.to_be_bytes()],
+            )
+        };
+        days.map(|day| Id::of_key(Key::from_bytes(hash(day))))
+            .collect()
     }
 
     /// The salt of the items with peer records.

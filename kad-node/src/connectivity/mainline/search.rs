@@ -252,7 +252,9 @@ impl<A: WireAddress> Search<A> {
         let mut ranked = Vec::new();
         for Lookup { hash, answers, .. } in &lookups {
             let answers = answers.iter().enumerate();
-            ranked.extend(answers.map(|(rank, answer)| (rank, Holder::of(answer, *hash), &answer.peers)));
+            ranked.extend(
+                answers.map(|(rank, answer)| (rank, Holder::of(answer, *hash), &answer.peers)),
+            );
         }
         ranked.sort_by_key(|(rank, ..)| *rank);
         if ranked.is_empty() {
@@ -280,7 +282,9 @@ impl<A: WireAddress> Search<A> {
             }
         }
         if self.is_isolated() && self.mode_policy == ModePolicy::Auto && !self.is_server() {
-            tracing::info!("no other member was found in the Mainline DHT; this node waits for them");
+            tracing::info!(
+                "no other member was found in the Mainline DHT; this node waits for them"
+            );
             // This makes the node a server, unless it is known to be unreachable.
             self.transport.reachability().assume_reachable();
             let is_server = |report: &NetworkReport| report.mode == Mode::Server;
@@ -301,13 +305,18 @@ impl<A: WireAddress> Search<A> {
             let mut addresses = report.reachable.iter().chain(&report.mapped);
             let address = addresses.find(|address| Family::of(address.ip()) == family);
             let port = address.map(SocketAddr::port);
-            let start = move |client: &mut Client, now| client.announce(now, hash, port, &lookup.answers);
+            let start =
+                move |client: &mut Client, now| client.announce(now, hash, port, &lookup.answers);
             let stored = self.dht.run(family, start).await;
             tracing::debug!(%hash, holders = stored.len(), "announced this node in the Mainline DHT");
             let closest = stored.iter().take(POLLED_HOLDERS);
-            closest.map(|answer| Holder::of(answer, hash)).collect::<Vec<_>>()
+            closest
+                .map(|answer| Holder::of(answer, hash))
+                .collect::<Vec<_>>()
         };
-        let holders = join_all(state.unannounced.drain(..).map(announce)).await.concat();
+        let holders = join_all(state.unannounced.drain(..).map(announce))
+            .await
+            .concat();
         if !holders.is_empty() {
             state.holders = holders;
         }
@@ -325,16 +334,16 @@ impl<A: WireAddress> Search<A> {
                 continue;
             }
             let ask = async |holder: Holder| {
-                let start =
-                    move |client: &mut Client, now| client.get_peers_from(now, holder.address, holder.hash);
+                let start = move |client: &mut Client, now| {
+                    client.get_peers_from(now, holder.address, holder.hash)
+                };
                 let mut answers = self.dht.run(Family::of(holder.address.ip()), start).await;
                 Some((holder, answers.pop()?))
             };
             let polls = join_all(state.holders.iter().copied().map(ask));
             let (answers, ()) = join(polls, self.refresh_nat_mappings()).await;
             for (holder, answer) in answers.into_iter().flatten() {
-                let has_new_address =
-                    matches!((holder.observed, answer.observed), (Some(old), Some(new)) if old != new);
+                let has_new_address = matches!((holder.observed, answer.observed), (Some(old), Some(new)) if old != new);
                 // A holder that lies about the address causes one round a minute.
                 if has_new_address && started.elapsed() >= RETRY_DELAY {
                     return;
@@ -359,7 +368,9 @@ impl<A: WireAddress> Search<A> {
         for contact in self.engine.contacts().await.unwrap_or_default() {
             known.extend(contact.address.sockets());
         }
-        let batch = state.entries.next_batch(self.dht.clock.now().monotonic, &known);
+        let batch = state
+            .entries
+            .next_batch(self.dht.clock.now().monotonic, &known);
         let dials = join_all(batch.iter().map(|address| self.dial(*address, None)));
         for (address, is_member) in batch.iter().zip(dials.await) {
             if is_member {
@@ -385,7 +396,8 @@ impl<A: WireAddress> Search<A> {
             }
         };
         tracing::debug!(%address, %id, "reached a member through the Mainline DHT");
-        if let Some(contact) = A::from_sockets(&[address]).map(|address| Contact::new(id, address)) {
+        if let Some(contact) = A::from_sockets(&[address]).map(|address| Contact::new(id, address))
+        {
             match self.is_isolated() {
                 true => drop(self.engine.ping(contact).await),
                 false => merge_partitions(&self.engine, self.transport.local().id, contact).await,
@@ -396,15 +408,22 @@ impl<A: WireAddress> Search<A> {
 
     /// Dials the addresses in the newest peer record of each operator; returns whether this node has a contact then.
     async fn dial_operators(&self, families: &[Family]) -> bool {
-        join_all(self.operators.iter().map(|key| self.dial_operator(key, families))).await;
+        join_all(
+            self.operators
+                .iter()
+                .map(|key| self.dial_operator(key, families)),
+        )
+        .await;
         !self.is_isolated()
     }
 
     async fn dial_operator(&self, key: &PublicKey, families: &[Family]) {
         let answers = self.get_record(key, families).await.into_iter().flatten();
-        let newest = answers.filter_map(|answer| answer.item).max_by_key(Item::seq);
-        let record =
-            newest.and_then(|item| PeerRecord::<QuicAddress>::decode(item.value()?, self.scope).ok());
+        let newest = answers
+            .filter_map(|answer| answer.item)
+            .max_by_key(Item::seq);
+        let record = newest
+            .and_then(|item| PeerRecord::<QuicAddress>::decode(item.value()?, self.scope).ok());
         let mut candidates = record.unwrap_or_default().candidates;
         candidates.retain(|candidate| self.scope.admits(candidate.address));
         let id = Some(NodeId::from_public_key(key));
@@ -440,7 +459,10 @@ impl<A: WireAddress> Search<A> {
         };
         let stored = join_all(families.iter().copied().zip(lookups).map(put)).await;
         let holders = stored.concat().len();
-        tracing::debug!(holders, "stored the peer record of this node in the Mainline DHT");
+        tracing::debug!(
+            holders,
+            "stored the peer record of this node in the Mainline DHT"
+        );
     }
 
     /// Signs a peer record that is newer than those which the lookups have found.
@@ -450,7 +472,9 @@ impl<A: WireAddress> Search<A> {
         // The first node of a network has no peers that observe its address.
         for answers in lookups {
             if let Some(address) = Answer::observed_by_most(answers)
-                && candidates.iter().all(|candidate| candidate.address != address)
+                && candidates
+                    .iter()
+                    .all(|candidate| candidate.address != address)
             {
                 let kind = CandidateKind::Observed;
                 candidates.push(Candidate { address, kind });
@@ -463,10 +487,18 @@ impl<A: WireAddress> Search<A> {
         };
         // The clock may have been set back.
         let answers = lookups.iter().flatten();
-        let newest = answers.filter_map(|answer| answer.item.as_ref()?.seq()).max();
+        let newest = answers
+            .filter_map(|answer| answer.item.as_ref()?.seq())
+            .max();
         let seq = newest.map_or(0, |seq| seq.saturating_add(1));
         let seq = seq.max(UnixTime::system().as_secs().cast_signed());
-        Item::signed(keypair, &self.rendezvous.salt(), seq, &record.encode().ok()?).ok()
+        Item::signed(
+            keypair,
+            &self.rendezvous.salt(),
+            seq,
+            &record.encode().ok()?,
+        )
+        .ok()
     }
 
     /// Whether this server announces itself in this round.

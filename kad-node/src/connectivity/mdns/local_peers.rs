@@ -161,9 +161,10 @@ impl LocalPeers {
     /// not answer. Peers that answered stay.
     fn replaceable(&self, now: Instant, is_server: bool) -> Option<NodeId> {
         let peers = || self.known.values();
-        let client =
-            peers().find(|(peer, state)| is_server && !peer.is_server && *state != DialState::Dialled);
-        let unresponsive = peers().find(|(_, state)| matches!(state, DialState::Due(at) if *at > now));
+        let client = peers()
+            .find(|(peer, state)| is_server && !peer.is_server && *state != DialState::Dialled);
+        let unresponsive =
+            peers().find(|(_, state)| matches!(state, DialState::Due(at) if *at > now));
         client.or(unresponsive).map(|(peer, _)| peer.id)
     }
 }

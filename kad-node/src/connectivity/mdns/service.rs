@@ -101,7 +101,11 @@ pub(super) struct Daemon {
 
 impl Daemon {
     /// Listens for announcements, and announces this node if configured.
-    pub(super) fn start(announcement: &Announcement, mode: Mode, port: u16) -> Result<Self, mdns_sd::Error> {
+    pub(super) fn start(
+        announcement: &Announcement,
+        mode: Mode,
+        port: u16,
+    ) -> Result<Self, mdns_sd::Error> {
         let daemon = ServiceDaemon::new_with_port(port)?;
         // The default is all interfaces, loopback included.
         daemon.disable_interface(IfKind::All)?;
@@ -118,7 +122,11 @@ impl Daemon {
     }
 
     /// Announces the node; replaces an earlier announcement.
-    pub(super) fn announce(&mut self, announcement: &Announcement, mode: Mode) -> Result<(), mdns_sd::Error> {
+    pub(super) fn announce(
+        &mut self,
+        announcement: &Announcement,
+        mode: Mode,
+    ) -> Result<(), mdns_sd::Error> {
         if announcement.announces {
             let service = announcement.service(mode)?;
             self.announced = Some(service.get_fullname().to_owned());

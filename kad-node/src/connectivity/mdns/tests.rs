@@ -45,7 +45,13 @@ fn node(n: u8, network: &str, port: u16, listens: u16) -> TestNode {
     let (table_state, table_states) = watch::channel(TableState::Empty);
     TestNode {
         id,
-        discovery: Discovery::start(port, announcement, mode_receiver, table_states, Recorder(dialled)),
+        discovery: Discovery::start(
+            port,
+            announcement,
+            mode_receiver,
+            table_states,
+            Recorder(dialled),
+        ),
         dialled: dials,
         mode,
         _table_state: table_state,
@@ -71,7 +77,10 @@ async fn nodes_find_each_other_only_within_their_network() {
     let mut two = node(3, "this network", port, 5003);
     let discovered = dialled(&mut one).await;
     assert_eq!(discovered.id, two.id);
-    assert_eq!(discovered.addresses, [SocketAddr::from(([127, 0, 0, 1], 5003))]);
+    assert_eq!(
+        discovered.addresses,
+        [SocketAddr::from(([127, 0, 0, 1], 5003))]
+    );
     assert_eq!(dialled(&mut two).await.id, one.id);
     let peers = one.discovery.peers.clone();
     assert_eq!(peers.lock().unwrap().addresses(&two.id).len(), 1);

@@ -44,7 +44,9 @@ impl Schedule {
     pub(super) fn due(&self) -> Option<Instant> {
         let settled = self.changed_since.map(|since| since + self.settle_delay);
         let due = settled.into_iter().chain(self.renewal).min()?;
-        let earliest = self.last_attempt.map_or(due, |at| at + self.backoff.delay());
+        let earliest = self
+            .last_attempt
+            .map_or(due, |at| at + self.backoff.delay());
         Some(due.max(earliest))
     }
 

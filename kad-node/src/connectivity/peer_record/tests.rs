@@ -67,7 +67,10 @@ fn relayed(relay: u8) -> Reachability<SocketAddr> {
         peer_record: PeerRecord {
             candidates: vec![observed],
             mapping: NatMapping::EndpointDependent,
-            relays: vec![kad_core::Contact::new(keypair(relay).node_id(), address(relay))],
+            relays: vec![kad_core::Contact::new(
+                keypair(relay).node_id(),
+                address(relay),
+            )],
             is_server: false,
         },
     }
@@ -133,7 +136,12 @@ async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
     // A shutdown withdraws the record.
     client.shutdown().await.unwrap();
     let stopped = |found: Option<&NodeAddresses<SocketAddr>>| {
-        found.is_some_and(|found| found.peer_record.as_ref().is_some_and(PeerRecord::is_unreachable))
+        found.is_some_and(|found| {
+            found
+                .peer_record
+                .as_ref()
+                .is_some_and(PeerRecord::is_unreachable)
+        })
     };
     for node in &nodes {
         wait_until_found(node, keypair(9).node_id(), stopped).await;
@@ -155,7 +163,12 @@ async fn a_node_without_a_peer_record_is_not_found() {
         Some(reachability),
     )
     .await;
-    wait_until_found(&nodes[0], other.id(), peer_record_is(&relayed(3).peer_record)).await;
+    wait_until_found(
+        &nodes[0],
+        other.id(),
+        peer_record_is(&relayed(3).peer_record),
+    )
+    .await;
     assert_eq!(nodes[1].find_node(client.id()).await.unwrap(), None);
 }
 
@@ -165,7 +178,12 @@ async fn changed_addresses_are_published() {
     let client = node(&network, 9, Node::builder().mode(ModePolicy::Client)).await;
     let (sender, reachability) = watch::channel(relayed(2));
     let handle = publisher(&client, reachability).start();
-    wait_until_found(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
+    wait_until_found(
+        &nodes[0],
+        client.id(),
+        peer_record_is(&relayed(2).peer_record),
+    )
+    .await;
     for relay in [3, 4, 2, 3] {
         sender.send_replace(relayed(relay));
         wait_until_found(
@@ -177,7 +195,12 @@ async fn changed_addresses_are_published() {
     }
     // Withdrawal publishes an empty record.
     handle.withdraw().await;
-    wait_until_found(&nodes[2], client.id(), peer_record_is(&PeerRecord::default())).await;
+    wait_until_found(
+        &nodes[2],
+        client.id(),
+        peer_record_is(&PeerRecord::default()),
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -218,7 +241,12 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
         // When another publisher with the same interval has published twice, this one has had enough time.
         for relay in [3, 4] {
             other_sender.send_replace(relayed(relay));
-            wait_until_found(&nodes[0], other.id(), peer_record_is(&relayed(relay).peer_record)).await;
+            wait_until_found(
+                &nodes[0],
+                other.id(),
+                peer_record_is(&relayed(relay).peer_record),
+            )
+            .await;
         }
         let found = nodes[1].find_node(client.id()).await.unwrap();
         assert!(
@@ -227,7 +255,12 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
         );
     }
     handle.withdraw().await;
-    wait_until_found(&nodes[2], client.id(), peer_record_is(&PeerRecord::default())).await;
+    wait_until_found(
+        &nodes[2],
+        client.id(),
+        peer_record_is(&PeerRecord::default()),
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -246,7 +279,12 @@ async fn a_node_whose_clock_was_set_back_is_found() {
     let client = node(&network, 9, Node::builder().mode(ModePolicy::Client)).await;
     let (_sender, reachability) = watch::channel(relayed(2));
     let _publisher = publisher(&client, reachability).start();
-    wait_until_found(&nodes[1], client.id(), peer_record_is(&relayed(2).peer_record)).await;
+    wait_until_found(
+        &nodes[1],
+        client.id(),
+        peer_record_is(&relayed(2).peer_record),
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -279,12 +317,22 @@ async fn peer_records_of_denied_nodes_are_not_returned() {
     let client = node(&network, 9, Node::builder().mode(ModePolicy::Client)).await;
     let (_sender, reachability) = watch::channel(relayed(2));
     let _publisher = publisher(&client, reachability).start();
-    wait_until_found(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
+    wait_until_found(
+        &nodes[0],
+        client.id(),
+        peer_record_is(&relayed(2).peer_record),
+    )
+    .await;
     let list: DenyList = format!("node {}", client.id()).parse().unwrap();
     // Responses of others are filtered too.
     nodes[1].set_deny_list(list.clone()).await.unwrap();
     assert_eq!(nodes[1].find_node(client.id()).await.unwrap(), None);
-    wait_until_found(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
+    wait_until_found(
+        &nodes[0],
+        client.id(),
+        peer_record_is(&relayed(2).peer_record),
+    )
+    .await;
     for node in [&nodes[0], &nodes[2], &nodes[3]] {
         node.set_deny_list(list.clone()).await.unwrap();
     }
@@ -314,11 +362,22 @@ async fn the_mode_follows_reachability_and_others_notice() {
     };
     for is_server in [true, false, true, false] {
         sender.send_modify(|reachability| {
-            reachability.mode = if is_server { Mode::Server } else { Mode::Client }
+            reachability.mode = if is_server {
+                Mode::Server
+            } else {
+                Mode::Client
+            }
         });
-        let wanted = if is_server { Mode::Server } else { Mode::Client };
+        let wanted = if is_server {
+            Mode::Server
+        } else {
+            Mode::Client
+        };
         mode.wait_for(|mode| *mode == wanted).await.unwrap();
-        assert_eq!((node.is_client(), node.is_storing()), (!is_server, is_server));
+        assert_eq!(
+            (node.is_client(), node.is_storing()),
+            (!is_server, is_server)
+        );
         is_known(is_server).await;
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crab_nat::InternetProtocol::Udp;
 use crab_nat::{
-    GatewayAddress, MappingFailure, PortMapping, PortMappingOptions, PortMappingType, TimeoutConfig, natpmp,
-    pcp,
+    GatewayAddress, MappingFailure, PortMapping, PortMappingOptions, PortMappingType,
+    TimeoutConfig, natpmp, pcp,
 };
 
 use super::route::{Granted, LIFETIME_SECS, Route};
@@ -60,7 +60,8 @@ impl PcpMapping {
                 external_ip,
             } => {
                 let request = pcp::BaseMapRequest::new(gateway, client, Udp, port);
-                let renewed = pcp::port_mapping(request, Some(nonce), Some(external_ip), options).await;
+                let renewed =
+                    pcp::port_mapping(request, Some(nonce), Some(external_ip), options).await;
                 renewed.map_err(|error| format!("PCP: {error}"))?
             }
         };

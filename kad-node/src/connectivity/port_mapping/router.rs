@@ -67,7 +67,10 @@ impl DefaultRouter {
         let route = self.find_route().await?;
         // The UPnP search is slow, so it runs in parallel. The gateway is asked for a mapping only if PCP and NAT-PMP
         // fail, as there would be two otherwise.
-        let (pcp, search) = (pin!(PcpMapping::new(&route, port)), pin!(find_gateway(&route)));
+        let (pcp, search) = (
+            pin!(PcpMapping::new(&route, port)),
+            pin!(find_gateway(&route)),
+        );
         let (pcp, search) = match select(pcp, search).await {
             Either::Left((pcp, search)) => (pcp, Either::Left(search)),
             Either::Right((gateway, pcp)) => (pcp.await, Either::Right(ready(gateway))),
@@ -76,7 +79,9 @@ impl DefaultRouter {
             Ok((mapping, granted)) => (Mapping::Pcp(mapping), granted),
             Err(pcp_error) => {
                 let upnp = async { UpnpMapping::new(search.await?, &route, port).await };
-                let (mapping, granted) = upnp.await.map_err(|error| format!("{pcp_error}; {error}"))?;
+                let (mapping, granted) = upnp
+                    .await
+                    .map_err(|error| format!("{pcp_error}; {error}"))?;
                 (Mapping::Upnp(mapping), granted)
             }
         };

@@ -49,7 +49,9 @@ impl Schedule {
 
     /// The router has refused, or did not answer. Returns whether the last granted mapping is still valid.
     pub(super) fn refused(&mut self, now: Instant) -> bool {
-        let left = self.expiry.map_or(Duration::ZERO, |expiry| expiry.since(now));
+        let left = self
+            .expiry
+            .map_or(Duration::ZERO, |expiry| expiry.since(now));
         if left < MIN_RENEWAL_INTERVAL {
             self.expiry = None;
             self.due = now + self.backoff.next_delay();

@@ -37,7 +37,9 @@ struct Scripted {
 
 impl Router for Scripted {
     async fn map(&mut self, _: NonZeroU16) -> Result<Granted, String> {
-        let _ = self.calls.try_send(Call::Mapped(self.began.elapsed().as_secs()));
+        let _ = self
+            .calls
+            .try_send(Call::Mapped(self.began.elapsed().as_secs()));
         self.answer.lock().unwrap().clone()
     }
 
@@ -107,7 +109,10 @@ async fn a_mapping_is_renewed_while_the_node_runs_and_removed_at_shutdown() {
         assert_eq!(fixture.next().await, Call::Mapped(secs));
     }
     let mut mapped = fixture.mapping.mapped.clone();
-    assert_eq!(*mapped.borrow_and_update(), Some("8.8.8.8:4001".parse().unwrap()));
+    assert_eq!(
+        *mapped.borrow_and_update(),
+        Some("8.8.8.8:4001".parse().unwrap())
+    );
     // A changed external port is reported.
     *fixture.answer.lock().unwrap() = granted("8.8.8.8:4002", 7200);
     mapped.changed().await.unwrap();
@@ -270,8 +275,14 @@ fn a_mapping_is_requested_only_behind_a_nat() {
     };
     let home = Ipv4Addr::new(192, 168, 1, 7);
     assert_eq!(of(&["0.0.0.0:0"], Scope::Global), Some((4001, None)));
-    assert_eq!(of(&["[::]:0", "0.0.0.0:0"], Scope::Global), Some((4001, None)));
-    assert_eq!(of(&["192.168.1.7:0"], Scope::Global), Some((4001, Some(home))));
+    assert_eq!(
+        of(&["[::]:0", "0.0.0.0:0"], Scope::Global),
+        Some((4001, None))
+    );
+    assert_eq!(
+        of(&["192.168.1.7:0"], Scope::Global),
+        Some((4001, Some(home)))
+    );
     assert_eq!(of(&["0.0.0.0:0"], Scope::Any), None);
     assert_eq!(of(&["[::]:0"], Scope::Global), None);
     assert_eq!(of(&["8.8.8.8:0"], Scope::Global), None);

@@ -76,7 +76,10 @@ impl UpnpMapping {
 
     pub(super) async fn remove(self) {
         if let Err(error) = self.gateway.remove_port(UDP, self.external).await {
-            tracing::debug!(?error, "the router did not remove the mapping, which will expire");
+            tracing::debug!(
+                ?error,
+                "the router did not remove the mapping, which will expire"
+            );
         }
     }
 

@@ -24,7 +24,11 @@ enum Node {
 type Attributes = (u32, i64, i32);
 
 fn attributes() -> impl Strategy<Value = Attributes> {
-    (0..0o2000_u32, -2_000_000_000..8_000_000_000_i64, 0..1_000_000_000)
+    (
+        0..0o2000_u32,
+        -2_000_000_000..8_000_000_000_i64,
+        0..1_000_000_000,
+    )
 }
 
 fn directories(children: impl Strategy<Value = Node>) -> impl Strategy<Value = Node> {
@@ -165,7 +169,10 @@ fn a_subtree_is_extracted_in_one_read_without_set_id_bits() {
     let source = Counting(archive, Arc::default());
     assert_eq!(extract(&source, b"a", target.path()).unwrap().files, 2);
     assert_eq!(source.take_count(), 2, "the listing and the contents");
-    assert_eq!(fs::metadata(target.path().join("y.z")).unwrap().mode(), FILE);
+    assert_eq!(
+        fs::metadata(target.path().join("y.z")).unwrap().mode(),
+        FILE
+    );
 }
 
 #[test]
@@ -173,7 +180,11 @@ fn links_in_or_as_the_target_are_refused() {
     let (target, outside) = (tempdir().unwrap(), tempdir().unwrap());
     symlink(outside.path(), target.path().join("a")).unwrap();
     for name in ["", "a", "a/"] {
-        let result = extract(&foreign(&[("a/x", FILE, b"")]), b"", &target.path().join(name));
+        let result = extract(
+            &foreign(&[("a/x", FILE, b"")]),
+            b"",
+            &target.path().join(name),
+        );
         assert!(matches!(result, Err(ExtractError::NotEmpty(_))));
     }
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
@@ -200,7 +211,12 @@ fn a_failed_or_killed_extraction_can_be_repeated() {
         extract(&archive, b"", &target),
         Err(ExtractError::Busy(_))
     ));
-    let leftover = fs::read_dir(&target).unwrap().next().unwrap().unwrap().path();
+    let leftover = fs::read_dir(&target)
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .path();
     drop(running);
     fs::create_dir_all(leftover.join("a")).unwrap();
     extract(&archive, b"", &target).unwrap();
@@ -217,7 +233,8 @@ fn a_tree_that_exceeds_the_disk_is_refused_by_name() {
     listing.push(b"huge", row).unwrap();
     let listing = Arc::new(listing.finish().unwrap());
     let target = tempdir().unwrap();
-    let result = block_on(Directory { listing }.extract(&Bytes::new(), b"", target.path(), |_, _| {}));
+    let result =
+        block_on(Directory { listing }.extract(&Bytes::new(), b"", target.path(), |_, _| {}));
     assert!(matches!(result, Err(ExtractError::NoSpace { largest, .. }) if largest == b"huge"));
     assert_eq!(fs::read_dir(target.path()).unwrap().count(), 0);
 }

@@ -61,8 +61,16 @@ fn hostile_paths_are_refused_by_name() {
 fn bombs_are_refused_by_name() {
     let archive = foreign(&[("a", FILE, &[0; 100]), ("b.z", FILE, &[0; 100])]);
     assert_refused(list(&patch(&archive, OFFSET, 50)), "a", Defect::Overlap);
-    assert_refused(list(&patch(&archive, SIZE, 1 << 30)), "b.z", Defect::Expansion);
-    assert_refused(list(&foreign(&[("a", LINK, &[1; 4096])])), "a", Defect::TooLong);
+    assert_refused(
+        list(&patch(&archive, SIZE, 1 << 30)),
+        "b.z",
+        Defect::Expansion,
+    );
+    assert_refused(
+        list(&foreign(&[("a", LINK, &[1; 4096])])),
+        "a",
+        Defect::TooLong,
+    );
 }
 
 #[test]
@@ -117,8 +125,15 @@ fn ranges_are_exact_and_take_few_reads() {
     let directory = list(&source).unwrap();
     source.take_count();
     for entry in directory.children(b"", None) {
-        for (start, end, reads) in [(0, 300_000, 1), (5, 70_000, 1), (290_000, 300_000, 2), (9, 9, 0)] {
-            assert!(content(&entry, &source, start as u64..end as u64).unwrap() == data[start..end]);
+        for (start, end, reads) in [
+            (0, 300_000, 1),
+            (5, 70_000, 1),
+            (290_000, 300_000, 2),
+            (9, 9, 0),
+        ] {
+            assert!(
+                content(&entry, &source, start as u64..end as u64).unwrap() == data[start..end]
+            );
             assert!(source.take_count() <= reads);
         }
         assert!(content(&entry, &source, 0..300_001).is_err());

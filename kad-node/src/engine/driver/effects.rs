@@ -4,7 +4,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use kad_core::raw::{
-    Event, Input, Origin, Output, ReplyId, Request, RequestId, Response, StoreId, StoreOp, StoreReply,
+    Event, Input, Origin, Output, ReplyId, Request, RequestId, Response, StoreId, StoreOp,
+    StoreReply,
 };
 use kad_core::{Contact, Now, QueryId, Record, UnixTime, Verdict};
 use kad_net::{Reply as _, Transport};
@@ -171,7 +172,10 @@ impl<T: Transport> Driver<T> {
                 }
             }
             Event::ClockSkewed { offset } => {
-                let (seconds, side) = (offset.unsigned_abs(), if offset > 0 { "ahead" } else { "behind" });
+                let (seconds, side) = (
+                    offset.unsigned_abs(),
+                    if offset > 0 { "ahead" } else { "behind" },
+                );
                 tracing::warn!(
                     "this machine's clock is wrong: its contacts' clocks are {seconds} seconds {side}; set it, or records \
                      are refused, and expire too early or too late"

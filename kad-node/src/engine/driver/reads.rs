@@ -95,9 +95,17 @@ impl<T: Transport> Driver<T> {
     }
 
     /// Answers an operation that only reads. `started` is the query whose start has caused the operation.
-    pub(super) fn read(&mut self, id: StoreId, op: StoreOp, now: UnixTime, started: Option<QueryId>) {
+    pub(super) fn read(
+        &mut self,
+        id: StoreId,
+        op: StoreOp,
+        now: UnixTime,
+        started: Option<QueryId>,
+    ) {
         let (mut earlier, mut repeatable) = (None, None);
-        if let (StoreOp::Get { .. }, Some(query)) = (&op, started.and_then(|id| self.queries.get_mut(&id))) {
+        if let (StoreOp::Get { .. }, Some(query)) =
+            (&op, started.and_then(|id| self.queries.get_mut(&id)))
+        {
             earlier = query.slow_read.take();
             repeatable = started.filter(|_| query.repeatable.is_some());
         }
@@ -128,7 +136,12 @@ impl<T: Transport> Driver<T> {
         let (rules, policy) = (*self.parts.rpc.codec.rules(), self.parts.rpc.policy.clone());
         let (owner, on_damage) = (self.parts.keypair.clone(), on_damage(storage.clone()));
         let is_page = matches!(&op, StoreOp::Get { query } if query.kind == Kind::Provider);
-        let limit = if is_page { &self.page_reads } else { &self.reads }.clone();
+        let limit = if is_page {
+            &self.page_reads
+        } else {
+            &self.reads
+        }
+        .clone();
         let read = async move {
             let permit = limit.acquire_owned().await;
             tokio::task::spawn_blocking(move || {

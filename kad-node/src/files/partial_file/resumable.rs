@@ -40,7 +40,10 @@ impl ResumableFile {
             partial: PartialFile::open(target, file).await?,
             hasher: Hasher::new_keyed(blake3::keyed_hash(&file.key.to_bytes(), entry).as_bytes()),
         };
-        opened.resume().await.map_err(|source| failed(target, source))?;
+        opened
+            .resume()
+            .await
+            .map_err(|source| failed(target, source))?;
         Ok(opened)
     }
 
@@ -70,7 +73,11 @@ impl ResumableFile {
     /// # Errors
     /// [`GetFileError::Write`] or [`GetFileError::Target`]. The target has its old content, or all of the new content.
     pub async fn finish(mut self) -> Result<(), GetFileError> {
-        self.partial.file.flush().await.map_err(GetFileError::Write)?;
+        self.partial
+            .file
+            .flush()
+            .await
+            .map_err(GetFileError::Write)?;
         self.partial.finish(self.hasher.count()).await
     }
 
@@ -91,7 +98,9 @@ impl ResumableFile {
             self.hasher.reset();
             file.set_len(0).await?;
         }
-        file.seek(SeekFrom::Start(self.hasher.count())).await.map(drop)
+        file.seek(SeekFrom::Start(self.hasher.count()))
+            .await
+            .map(drop)
     }
 
     async fn append(&mut self, mut bytes: &[u8]) -> io::Result<()> {
@@ -103,7 +112,8 @@ impl ResumableFile {
                 file.write_all(self.hasher.finalize().as_bytes()).await?;
                 file.seek(SeekFrom::Start(position)).await?;
             }
-            let (piece, rest) = bytes.split_at(bytes.len().min((BLOCK - position % BLOCK) as usize));
+            let (piece, rest) =
+                bytes.split_at(bytes.len().min((BLOCK - position % BLOCK) as usize));
             file.write_all(piece).await?;
             self.hasher.update(piece);
             bytes = rest;

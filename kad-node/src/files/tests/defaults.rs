@@ -20,7 +20,15 @@ async fn store(map: &Map, bytes: &[u8]) -> StoredFile<u32> {
 
 async fn fetch(map: &Map, file: &Reference) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
     let mut sink = Vec::new();
-    let fetched = fetch_with(map, plan(), GetFileOptions::default(), file, &mut sink, |_| ()).await;
+    let fetched = fetch_with(
+        map,
+        plan(),
+        GetFileOptions::default(),
+        file,
+        &mut sink,
+        |_| (),
+    )
+    .await;
     (fetched, sink)
 }
 

@@ -30,7 +30,15 @@ async fn store(map: &Map, bytes: &[u8], secret: &SaltedSecret) -> StoredFile<u32
 
 async fn fetch(map: &Map, file: &Reference) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
     let mut sink = Vec::new();
-    let fetched = fetch_with(map, plan(4), GetFileOptions::default(), file, &mut sink, |_| ()).await;
+    let fetched = fetch_with(
+        map,
+        plan(4),
+        GetFileOptions::default(),
+        file,
+        &mut sink,
+        |_| (),
+    )
+    .await;
     (fetched, sink)
 }
 
@@ -133,7 +141,10 @@ async fn wrong_missing_and_unexpected_secrets_are_reported_after_only_the_root_i
             with(stored.key, Some(secret(2).secret)),
             "does not belong to this file",
         ),
-        (with(plain, Some(secret(1).secret)), "this file is not encrypted"),
+        (
+            with(plain, Some(secret(1).secret)),
+            "this file is not encrypted",
+        ),
     ] {
         map.calls.lock().unwrap().gets = 0;
         let (fetched, sink) = fetch(&map, &file).await;
@@ -149,7 +160,12 @@ async fn swapped_missing_repeated_and_foreign_chunks_are_reported_as_forged() {
     let bytes = contents(2 * PAYLOAD + 5);
     let stored = store(&map, &bytes, &secret(1)).await;
     // Another version: the same secret and content, with another salt.
-    let other = store(&map, &bytes, &SaltedSecret::generate(secret(1).secret).unwrap()).await;
+    let other = store(
+        &map,
+        &bytes,
+        &SaltedSecret::generate(secret(1).secret).unwrap(),
+    )
+    .await;
     let genuine = chunk_keys(&map, stored.key);
     let invalid = chunk_keys(&map, other.key);
     let [first, second, last] = genuine[..] else {
@@ -221,9 +237,15 @@ async fn an_encrypted_file_above_the_size_limit_is_refused_at_its_root_or_at_its
         )
     };
     let (refused, gets) = limited(5 * PAYLOAD - 1).await;
-    assert!(matches!(refused, Err(GetFileError::TooLarge { bytes: 80, .. })));
+    assert!(matches!(
+        refused,
+        Err(GetFileError::TooLarge { bytes: 80, .. })
+    ));
     assert_eq!(gets, 1);
     let (refused, _) = limited(5 * PAYLOAD + 6).await;
-    assert!(matches!(refused, Err(GetFileError::TooLarge { bytes: 87, .. })));
+    assert!(matches!(
+        refused,
+        Err(GetFileError::TooLarge { bytes: 87, .. })
+    ));
     assert_eq!(limited(5 * PAYLOAD + 7).await.0.unwrap(), 87);
 }

@@ -113,7 +113,10 @@ impl Map {
     }
 
     pub(super) fn replace(&self, key: Key, content: Content, bytes: impl Into<Bytes>) {
-        self.values.lock().unwrap().insert(key, (content, bytes.into()));
+        self.values
+            .lock()
+            .unwrap()
+            .insert(key, (content, bytes.into()));
     }
 
     pub(super) fn most_in_flight(&self) -> usize {
@@ -248,7 +251,13 @@ impl ChunkStore for Map {
         self.pinned.lock().unwrap().contains(&key)
     }
 
-    async fn pin(&self, content: Content, value: &Bytes, _: Duration, _: UnixTime) -> Result<(), NodeError> {
+    async fn pin(
+        &self,
+        content: Content,
+        value: &Bytes,
+        _: Duration,
+        _: UnixTime,
+    ) -> Result<(), NodeError> {
         let key = immutable_key(content, value);
         self.pin_own(key)
     }

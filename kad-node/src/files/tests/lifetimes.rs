@@ -54,12 +54,19 @@ async fn a_failed_put_leaves_records_of_an_hour_and_a_complete_one_has_its_lifet
 #[tokio::test(start_paused = true)]
 async fn a_chunk_near_a_sybil_cluster_gets_its_lifetime_without_a_renewal() {
     let bytes = contents(40 * CHUNK);
-    let (near, other, last) = (chunk_key(&bytes, 3), chunk_key(&bytes, 4), chunk_key(&bytes, 39));
+    let (near, other, last) = (
+        chunk_key(&bytes, 3),
+        chunk_key(&bytes, 4),
+        chunk_key(&bytes, 39),
+    );
     let map = Map {
         clustered: [near].into(),
         ..Map::default()
     };
-    map.put_failures.lock().unwrap().insert(last, CHUNK_ATTEMPTS);
+    map.put_failures
+        .lock()
+        .unwrap()
+        .insert(last, CHUNK_ATTEMPTS);
     store(&map, &bytes).await.unwrap_err();
     let left = |key| map.expiries.lock().unwrap()[&key] - Instant::now();
     assert!(left(near) > DAY - Duration::from_secs(60));
@@ -71,13 +78,19 @@ async fn a_chunk_that_has_lost_its_copies_fails_the_put_before_the_root_gets_its
     let bytes = contents(20 * CHUNK);
     let root = store(&Map::default(), &bytes).await.unwrap().key;
     let (map, lost) = (Map::default(), chunk_key(&bytes, 3));
-    map.renewal_failures.lock().unwrap().insert(lost, CHUNK_ATTEMPTS);
+    map.renewal_failures
+        .lock()
+        .unwrap()
+        .insert(lost, CHUNK_ATTEMPTS);
     let error = store(&map, &bytes).await.unwrap_err();
     assert!(
         matches!(error, PutFileError::Renewal { key, .. } if key == lost),
         "{error}"
     );
-    assert!(map.expiries.lock().unwrap()[&root] < Instant::now() + UPLOAD_LIFETIME + Duration::from_secs(60));
+    assert!(
+        map.expiries.lock().unwrap()[&root]
+            < Instant::now() + UPLOAD_LIFETIME + Duration::from_secs(60)
+    );
 }
 
 #[tokio::test]
@@ -85,7 +98,10 @@ async fn a_put_whose_root_is_refused_leaves_records_of_an_hour() {
     let bytes = contents(20 * CHUNK);
     let root = store(&Map::default(), &bytes).await.unwrap().key;
     let map = Map::default();
-    map.put_failures.lock().unwrap().insert(root, CHUNK_ATTEMPTS);
+    map.put_failures
+        .lock()
+        .unwrap()
+        .insert(root, CHUNK_ATTEMPTS);
     let error = store(&map, &bytes).await.unwrap_err();
     assert!(
         matches!(error, PutFileError::Index { key, .. } if key == root),
@@ -106,7 +122,10 @@ async fn nothing_expires_during_an_upload_of_two_days_that_stalls_for_one() {
         drop(writer);
     };
     let (plan, options) = with_parity();
-    let (stored, ()) = tokio::join!(put::store(&map, plan, options, None, reader, |_| ()), writing);
+    let (stored, ()) = tokio::join!(
+        put::store(&map, plan, options, None, reader, |_| ()),
+        writing
+    );
     assert_eq!(stored.unwrap().parity, 24);
     assert!(lifetimes(&map).0 > DAY - Duration::from_secs(60));
 }

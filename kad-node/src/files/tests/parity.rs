@@ -99,7 +99,11 @@ async fn a_stripe_of_any_code_and_length_survives_the_loss_of_as_many_chunks_as_
             let stored = put::store(&map, plan(3), options, None, &bytes[..], |_| ())
                 .await
                 .unwrap();
-            let first = if stored.parity > 0 { data.min(parity) } else { 0 };
+            let first = if stored.parity > 0 {
+                data.min(parity)
+            } else {
+                0
+            };
             for lost in bytes.chunks(CHUNK as usize).take(first.into()) {
                 map.values
                     .lock()
@@ -108,8 +112,15 @@ async fn a_stripe_of_any_code_and_length_survives_the_loss_of_as_many_chunks_as_
             }
             let mut sink = Vec::new();
             let file = stored.reference();
-            let fetched =
-                fetch_with(&map, plan(3), GetFileOptions::default(), &file, &mut sink, |_| ()).await;
+            let fetched = fetch_with(
+                &map,
+                plan(3),
+                GetFileOptions::default(),
+                &file,
+                &mut sink,
+                |_| (),
+            )
+            .await;
             fetched.unwrap();
             assert!(sink == bytes, "{length} bytes with {data}+{parity}");
         }
@@ -239,7 +250,10 @@ async fn parity_also_replaces_chunks_whose_lookups_fail() {
         .await
         .0
         .unwrap_err();
-    assert!(matches!(error, GetFileError::Lookup { offset: 0, .. }), "{error}");
+    assert!(
+        matches!(error, GetFileError::Lookup { offset: 0, .. }),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -258,7 +272,10 @@ async fn wrong_parity_is_reported_only_if_it_is_needed() {
         let root = immutable_key(Content::FileIndex, &index);
         map.replace(root, Content::FileIndex, index);
         let (fetched, sink) = fetch(&map, &root.into(), GetFileOptions::default()).await;
-        assert!(fetched.is_ok() && sink == bytes, "all data chunks are there");
+        assert!(
+            fetched.is_ok() && sink == bytes,
+            "all data chunks are there"
+        );
         let held = map.holds(Content::CHUNK);
         let options = GetFileOptions::default().repair(RepairOptions::default());
         let repaired = fetch(&map, &root.into(), options).await.0.unwrap().repair;
@@ -271,7 +288,13 @@ async fn wrong_parity_is_reported_only_if_it_is_needed() {
         map.hidden.lock().unwrap().insert(keys[0], CHUNK_ATTEMPTS);
         let (fetched, sink) = fetch(&map, &root.into(), GetFileOptions::default()).await;
         assert!(
-            matches!(fetched, Err(GetFileError::BadParity { stripe: 0, offset: 0 })),
+            matches!(
+                fetched,
+                Err(GetFileError::BadParity {
+                    stripe: 0,
+                    offset: 0
+                })
+            ),
             "{fetched:?}"
         );
         assert!(sink.is_empty());
@@ -285,7 +308,10 @@ async fn files_without_parity_are_repaired_and_failed_repairs_are_counted() {
     let stored = super::store(&map, &bytes).await.unwrap();
     let (two, three) = (chunk_key(&bytes, 2), chunk_key(&bytes, 3));
     map.lacking.lock().unwrap().extend([two, three, stored.key]);
-    map.put_failures.lock().unwrap().insert(three, CHUNK_ATTEMPTS);
+    map.put_failures
+        .lock()
+        .unwrap()
+        .insert(three, CHUNK_ATTEMPTS);
     let options = GetFileOptions::default().repair(RepairOptions::default());
     let mut sink = Vec::new();
     let file = stored.reference();
@@ -331,7 +357,9 @@ async fn a_code_too_wide_for_the_index_nodes_of_the_network_is_refused() {
     };
     let error = stored(CHUNK + 1).await.unwrap_err().to_string();
     assert!(
-        error.ends_with("too small for files with code 20+20; choose a code with fewer chunks, or none"),
+        error.ends_with(
+            "too small for files with code 20+20; choose a code with fewer chunks, or none"
+        ),
         "{error}"
     );
     assert!(map.values.lock().unwrap().is_empty());

@@ -16,18 +16,39 @@ fn plan() -> Plan {
     }
 }
 
-async fn store(map: &Map, encrypted: bool, code: Option<ErasureCode>, length: u64) -> StoredFile<u32> {
+async fn store(
+    map: &Map,
+    encrypted: bool,
+    code: Option<ErasureCode>,
+    length: u64,
+) -> StoredFile<u32> {
     let options = plain()
         .encrypt(encrypted)
         .parity(code.map_or(Parity::None, Parity::Code));
     let secret = encrypted.then(|| secret(1));
-    let stored = put::store(map, plan(), options, secret, Pipe(&contents(length)), |_| ()).await;
+    let stored = put::store(
+        map,
+        plan(),
+        options,
+        secret,
+        Pipe(&contents(length)),
+        |_| (),
+    )
+    .await;
     stored.unwrap()
 }
 
 async fn pin(map: &Map, key: Key) -> Result<FetchedFile, GetFileError> {
     let maintenance = Maintenance::Pin(RepairOptions::default());
-    repair::maintain(map, plan(), key, GetFileOptions::default(), maintenance, |_| ()).await
+    repair::maintain(
+        map,
+        plan(),
+        key,
+        GetFileOptions::default(),
+        maintenance,
+        |_| (),
+    )
+    .await
 }
 
 fn all(map: &Map) -> HashSet<Key> {

@@ -4,7 +4,8 @@ use super::super::ErasureCode;
 use super::*;
 
 #[tokio::test]
-async fn a_file_is_fetched_if_and_only_if_all_index_nodes_and_enough_chunks_of_each_stripe_remain() {
+async fn a_file_is_fetched_if_and_only_if_all_index_nodes_and_enough_chunks_of_each_stripe_remain()
+{
     let plan = Plan {
         limits: super::super::tree::shape::tests::limits(CHUNK, 32),
         ..plan(8)
@@ -53,7 +54,15 @@ async fn a_file_is_fetched_if_and_only_if_all_index_nodes_and_enough_chunks_of_e
         }
         let mut sink = Vec::new();
         let file = stored.reference();
-        let fetched = fetch_with(&map, plan, GetFileOptions::default(), &file, &mut sink, |_| ()).await;
+        let fetched = fetch_with(
+            &map,
+            plan,
+            GetFileOptions::default(),
+            &file,
+            &mut sink,
+            |_| (),
+        )
+        .await;
         assert_eq!(
             fetched.is_ok(),
             lost_indexes == 0 && enough,

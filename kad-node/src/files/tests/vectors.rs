@@ -21,7 +21,10 @@ fn hex(bytes: &[u8]) -> String {
 fn printed() -> BTreeMap<String, String> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md");
     let text = std::fs::read_to_string(path).expect("docs/protocol.md");
-    let block = text.split_once("```file-vectors\n").expect("it has the block").1;
+    let block = text
+        .split_once("```file-vectors\n")
+        .expect("it has the block")
+        .1;
     let block = block.split_once("```").expect("it ends").0;
     let mut vectors: Vec<(String, String)> = Vec::new();
     for line in block.lines() {
@@ -73,7 +76,10 @@ async fn the_documented_test_vectors_match_the_stored_records() {
     let (file, records) = stored(erasure_coded.clone(), &pattern).await;
     vector("key of the coded file", file.key.to_string());
     vector("root of the coded file", hex(&records[4].1));
-    vector("beginning of its first parity chunk", hex(&records[2].1[..32]));
+    vector(
+        "beginning of its first parity chunk",
+        hex(&records[2].1[..32]),
+    );
 
     let (file, records) = stored(plain().encrypt(true), b"hello").await;
     let encrypted = &records[0].1;
@@ -89,9 +95,11 @@ async fn the_documented_test_vectors_match_the_stored_records() {
     vector("key of the sealed and coded file", file.key.to_string());
     vector("root of the sealed and coded file", hex(&records[4].1));
 
-    let all = vectors.iter().fold(String::new(), |mut all, (name, value)| {
-        writeln!(all, "{name} = {value}").expect("writing to a string cannot fail");
-        all
-    });
+    let all = vectors
+        .iter()
+        .fold(String::new(), |mut all, (name, value)| {
+            writeln!(all, "{name} = {value}").expect("writing to a string cannot fail");
+            all
+        });
     assert!(printed() == vectors, "docs/protocol.md should have:\n{all}");
 }

@@ -56,7 +56,11 @@ impl TreeBuilder {
 
     /// Adds the next stripe, data chunks with their lengths and then parity chunks, and returns the index nodes that
     /// this completes, at most one per level. Without an erasure code, a stripe is one chunk.
-    pub(crate) fn push(&mut self, data: &[(Key, u64)], parity: &[Key]) -> Result<Vec<IndexNode>, BuildError> {
+    pub(crate) fn push(
+        &mut self,
+        data: &[(Key, u64)],
+        parity: &[Key],
+    ) -> Result<Vec<IndexNode>, BuildError> {
         let chunk = self.shape.chunk;
         let length: u64 = data.iter().map(|(_, length)| length).sum();
         let full = (data.len() as u64).saturating_mul(chunk);
@@ -155,7 +159,9 @@ mod tests {
     }
 
     fn parity(stripe: u64, parity: u64) -> Vec<Key> {
-        (0..parity).map(|i| Key::from_limbs([9, 9, i, stripe])).collect()
+        (0..parity)
+            .map(|i| Key::from_limbs([9, 9, i, stripe]))
+            .collect()
     }
 
     /// A simple implementation for comparison: it holds all keys of a level and groups them until one is left. The
@@ -183,7 +189,11 @@ mod tests {
                     let total = children.iter().map(|(_, total)| total).sum::<u64>();
                     let mut bytes = vec![3, number];
                     bytes.extend(total.to_be_bytes());
-                    bytes.extend(format.code.map_or([0; 2], |code| [code.data(), code.parity()]));
+                    bytes.extend(
+                        format
+                            .code
+                            .map_or([0; 2], |code| [code.data(), code.parity()]),
+                    );
                     bytes.extend([0, 0]);
                     bytes.extend(
                         children
@@ -282,7 +292,10 @@ mod tests {
         let mut builder = TreeBuilder::new(shape(10, 2));
         assert_eq!(builder.push(&[(key(0), 11)], &[]), Err(BuildError::Length));
         assert_eq!(builder.push(&[], &[]), Err(BuildError::Length));
-        assert_eq!(builder.push(&[(key(0), 10); 2], &[]), Err(BuildError::Length));
+        assert_eq!(
+            builder.push(&[(key(0), 10); 2], &[]),
+            Err(BuildError::Length)
+        );
         assert_eq!(builder.push(&[(key(0), 10)], &[]), Ok(Vec::new()));
         assert_eq!(
             builder.push(&[(key(1), 0)], &[]),
@@ -315,6 +328,9 @@ mod tests {
             builder.push(&[(key(0), 10), (key(1), 10)], &parity),
             Ok(Vec::new())
         );
-        assert_eq!(builder.push(&[(key(2), 10)], &parity), Err(BuildError::Length));
+        assert_eq!(
+            builder.push(&[(key(2), 10)], &parity),
+            Err(BuildError::Length)
+        );
     }
 }

@@ -26,7 +26,9 @@ impl Index {
     /// Parses a node for any position in a tree.
     pub(super) fn parse(bytes: &Bytes, limits: SizeLimits) -> Result<Self, IndexError> {
         let short = || IndexError::Length(bytes.len());
-        let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or_else(short)?;
+        let (header, rest) = bytes
+            .split_first_chunk::<HEADER_BYTES>()
+            .ok_or_else(short)?;
         let [version, level, total @ .., data, parity, scheme, replicas] = *header;
         let total = u64::from_be_bytes(total);
         if version != VERSION {
@@ -34,7 +36,9 @@ impl Index {
         }
         let code = match (data, parity) {
             (0, 0) => None,
-            _ => Some(ErasureCode::new(data, parity).map_err(|_| IndexError::Code { data, parity })?),
+            _ => Some(
+                ErasureCode::new(data, parity).map_err(|_| IndexError::Code { data, parity })?,
+            ),
         };
         let commitment = match scheme {
             0 => None,
@@ -55,7 +59,8 @@ impl Index {
         let shape = limits.shape(format).ok_or(IndexError::MaxValueTooSmall)?;
         if total == 0
             || total > shape.capacity(level)
-            || (format.commitment.is_some() && shape.padded(total % shape.chunk) != total % shape.chunk)
+            || (format.commitment.is_some()
+                && shape.padded(total % shape.chunk) != total % shape.chunk)
         {
             return Err(IndexError::Total { total, level });
         }
@@ -134,9 +139,17 @@ impl Index {
         let mut bytes = Vec::with_capacity(format.header() + keys.len());
         bytes.extend([VERSION, level]);
         bytes.extend(total.to_be_bytes());
-        bytes.extend(format.code.map_or([0, 0], |code| [code.data(), code.parity()]));
+        bytes.extend(
+            format
+                .code
+                .map_or([0, 0], |code| [code.data(), code.parity()]),
+        );
         bytes.extend([
-            if format.commitment.is_some() { STREAM } else { 0 },
+            if format.commitment.is_some() {
+                STREAM
+            } else {
+                0
+            },
             format.replicas as u8,
         ]);
         bytes.extend(format.commitment.iter().flat_map(|commitment| commitment.0));
@@ -172,7 +185,10 @@ mod tests {
         let bytes = node(2, 0x0102_0304, 2);
         let header = [3, 2, 0, 0, 0, 0, 1, 2, 3, 4, 0, 0, 0, 0];
         assert_eq!(bytes[..HEADER_BYTES], header);
-        assert_eq!(bytes[HEADER_BYTES..], [[0; ID_BYTES], [1; ID_BYTES]].concat());
+        assert_eq!(
+            bytes[HEADER_BYTES..],
+            [[0; ID_BYTES], [1; ID_BYTES]].concat()
+        );
         assert_eq!(MAX_CHILDREN, 8191);
         let largest = HEADER_BYTES as u64 + MAX_CHILDREN * ID_BYTES as u64;
         assert!(largest <= MAX_CHUNK && largest + ID_BYTES as u64 > MAX_CHUNK);
@@ -221,7 +237,13 @@ mod tests {
             (changed(1, 0), IndexError::Level(0)),
             (changed(1, 5), IndexError::Level(5)),
             (changed(9, 0), IndexError::Total { total: 0, level: 2 }),
-            (changed(9, 91), IndexError::Total { total: 91, level: 2 }),
+            (
+                changed(9, 91),
+                IndexError::Total {
+                    total: 91,
+                    level: 2,
+                },
+            ),
             (
                 changed(2, 255),
                 IndexError::Total {
@@ -243,7 +265,13 @@ mod tests {
                     expected: 3,
                 },
             ),
-            (node(1, 10, 1), IndexError::Total { total: 10, level: 1 }),
+            (
+                node(1, 10, 1),
+                IndexError::Total {
+                    total: 10,
+                    level: 1,
+                },
+            ),
         ];
         for (bytes, refusal) in refusals {
             assert_eq!(Index::parse_root(&bytes, limits), Err(refusal));
@@ -294,11 +322,20 @@ mod tests {
             (changed(&good, 10, 7), IndexError::MaxValueTooSmall),
             (good.slice(..13), IndexError::Length(13)),
             (changed(&good, 12, 1).slice(..45), IndexError::Length(45)),
-            (changed(&good, 9, 11), IndexError::Children { found, expected }),
-            (changed(&good, 9, 10), IndexError::Children { found, expected: 3 }),
+            (
+                changed(&good, 9, 11),
+                IndexError::Children { found, expected },
+            ),
+            (
+                changed(&good, 9, 10),
+                IndexError::Children { found, expected: 3 },
+            ),
             (
                 Index::write(erasure_coded, 1, 10, &keys(3)),
-                IndexError::Total { total: 10, level: 1 },
+                IndexError::Total {
+                    total: 10,
+                    level: 1,
+                },
             ),
             (
                 Index::write(encrypted, 1, 10, &keys(1)),

@@ -124,7 +124,13 @@ impl TreeReader {
     /// Takes the index node that [`step`](Self::step) requested. An invalid one is refused and changes nothing.
     pub(crate) fn open(&mut self, bytes: &Bytes) -> Result<(), IndexError> {
         if let Some(position) = self.requested {
-            let index = Index::parse_at(bytes, position.level, position.length, self.limits, self.shape)?;
+            let index = Index::parse_at(
+                bytes,
+                position.level,
+                position.length,
+                self.limits,
+                self.shape,
+            )?;
             self.path.push(OpenNode::new(index));
             self.requested = None;
         }
@@ -210,7 +216,10 @@ mod tests {
         nodes.extend(builder.finish());
         let root = nodes.pop()?;
         Some((
-            nodes.into_iter().map(|node| (node.key, node.bytes)).collect(),
+            nodes
+                .into_iter()
+                .map(|node| (node.key, node.bytes))
+                .collect(),
             root.bytes,
         ))
     }
@@ -362,7 +371,10 @@ mod tests {
         let (parts, _) = read_tree(&[0, 2]);
         assert!(leaves > 3 && parts.len() < whole.len());
         let remains = |stripe: &&Stripe| parts.iter().any(|part| part.number == stripe.number);
-        assert_eq!(parts, whole.iter().filter(remains).cloned().collect::<Vec<_>>());
+        assert_eq!(
+            parts,
+            whole.iter().filter(remains).cloned().collect::<Vec<_>>()
+        );
         assert!(read_tree(&(0..leaves).collect::<Vec<_>>()).0.is_empty());
     }
 

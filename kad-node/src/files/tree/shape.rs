@@ -48,16 +48,19 @@ impl SizeLimits {
     /// Limits of a network with this largest value in bytes: at most [`MAX_CHUNK`].
     pub(crate) fn of_network(max_value: usize) -> Self {
         let chunk = MAX_CHUNK.min(max_value as u64);
-        Self { chunk, index: chunk }
+        Self {
+            chunk,
+            index: chunk,
+        }
     }
 
     /// The sizes of all trees of a format. `None` if an index node cannot hold two children or one stripe, or if an
     /// encrypted chunk has no space for content.
     pub(crate) fn shape(self, format: Format) -> Option<Shape> {
         let fan_out = self.index.saturating_sub(format.header() as u64) / ID_BYTES as u64;
-        let (data, parity) = format
-            .code
-            .map_or((1, 0), |code| (u64::from(code.data()), u64::from(code.parity())));
+        let (data, parity) = format.code.map_or((1, 0), |code| {
+            (u64::from(code.data()), u64::from(code.parity()))
+        });
         let shape = Shape {
             format,
             // Reed-Solomon works on pairs of bytes.
@@ -199,7 +202,10 @@ pub(crate) mod tests {
             ),
             (511, 8176, 8191)
         );
-        assert_eq!((erasure_coded.chunk, erasure_coded.payload()), (262_144, 262_144));
+        assert_eq!(
+            (erasure_coded.chunk, erasure_coded.payload()),
+            (262_144, 262_144)
+        );
         assert_eq!(erasure_coded.capacity(1), 5110 * 262_144);
         let both = SizeLimits::of_network(256 * 1024)
             .shape(Format {

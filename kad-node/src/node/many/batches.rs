@@ -19,7 +19,9 @@ pub(super) fn batches(mut records: Vec<Numbered>, bits: u8) -> Vec<Vec<Numbered>
         bytes += record.as_bytes().len();
         match batches.last_mut() {
             Some(batch)
-                if current == Some(region(&record)) && batch.len() < MAX_BULK && bytes <= MAX_BATCH_BYTES =>
+                if current == Some(region(&record))
+                    && batch.len() < MAX_BULK
+                    && bytes <= MAX_BATCH_BYTES =>
             {
                 batch.push((position, record));
             }

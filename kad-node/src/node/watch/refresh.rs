@@ -70,7 +70,9 @@ impl<A: WireAddress> Refresher<A> {
             let result = self.refresh().await;
             let (refreshed, mut pause) = (Instant::now(), backoff.next_delay());
             let mut interval = IDLE_INTERVAL_PER_NODE * self.nodes.max(1) as u32;
-            most_holders = most_holders.min(self.wanted_remote()).max(self.remote.len());
+            most_holders = most_holders
+                .min(self.wanted_remote())
+                .max(self.remote.len());
             if let Err(error) = result {
                 // The consumer may not have taken the previous error.
                 let _ = errors.try_send(error);
@@ -118,7 +120,8 @@ impl<A: WireAddress> Refresher<A> {
         let (mut candidates, wanted) = (candidates.iter(), self.wanted_remote());
         while remote.len() < wanted && candidates.len() > 0 {
             let next = candidates.by_ref().take(wanted - remote.len());
-            let started = join_all(next.map(|holder| Subscription::start(&node, holder, &self.view)));
+            let started =
+                join_all(next.map(|holder| Subscription::start(&node, holder, &self.view)));
             remote.extend(started.await.into_iter().flatten());
         }
         self.remote = remote;
@@ -154,7 +157,9 @@ impl<A: WireAddress> Refresher<A> {
                 [found.records, found.withdrawals].concat(),
                 (found.holders.len(), stats),
             ),
-            Err(NodeError::Query(QueryError::NoContacts)) if self.node.join_state() == JoinState::Alone => {
+            Err(NodeError::Query(QueryError::NoContacts))
+                if self.node.join_state() == JoinState::Alone =>
+            {
                 (Vec::new(), (0, QueryStats::default()))
             }
             Err(error) => return Err(error),

@@ -92,7 +92,8 @@ impl Subscriptions {
             true => self.limits.connections.min(self.limits.client_connections),
             false => self.limits.connections,
         };
-        if holder.id != node.id() && sessions.keys().filter(|id| **id != node.id()).count() >= connections / 2
+        if holder.id != node.id()
+            && sessions.keys().filter(|id| **id != node.id()).count() >= connections / 2
         {
             return None;
         }
@@ -165,7 +166,10 @@ struct Requester<A> {
 }
 
 impl<A: WireAddress> Requester<A> {
-    async fn run(&mut self, mut arrivals: mpsc::Receiver<Subscriber>) -> Result<Infallible, String> {
+    async fn run(
+        &mut self,
+        mut arrivals: mpsc::Receiver<Subscriber>,
+    ) -> Result<Infallible, String> {
         let began = Instant::now();
         let Changes {
             mut cursor,
@@ -206,7 +210,8 @@ impl<A: WireAddress> Requester<A> {
     /// Dropping a subscriber ends or refuses its subscription.
     fn update_subscribers(&mut self, arrived: Vec<Subscriber>, depth: u8) {
         self.subscribers.retain(|_, subscribers| {
-            subscribers.retain(|subscriber| !subscriber.state.is_closed() && depth <= subscriber.depth);
+            subscribers
+                .retain(|subscriber| !subscriber.state.is_closed() && depth <= subscriber.depth);
             !subscribers.is_empty()
         });
         for subscriber in arrived {
@@ -219,7 +224,10 @@ impl<A: WireAddress> Requester<A> {
                 self.subscribers
                     .entry(filter)
                     .or_default()
-                    .push(Subscriber { depth, ..subscriber });
+                    .push(Subscriber {
+                        depth,
+                        ..subscriber
+                    });
             }
         }
     }
@@ -233,14 +241,16 @@ impl<A: WireAddress> Requester<A> {
         let limit = ANSWER_TIMEOUT + request.cursor.map_or(Duration::ZERO, |_| MAX_WAIT);
         let frame = request.encode().map_err(|error| error.to_string())?;
         let answer = timeout(limit, node.transport.exchange(&self.holder, frame)).await;
-        Changes::decode(&answer.map_err(|error| error.to_string())??).map_err(|error| error.to_string())
+        Changes::decode(&answer.map_err(|error| error.to_string())??)
+            .map_err(|error| error.to_string())
     }
 
     /// Merges the valid records into their views. Returns whether one of these views has changed since this holder's
     /// previous record, as another holder may have been faster with the same news.
     fn deliver(&mut self, records: Vec<Bytes>) -> bool {
         let (node, now, mut has_news) = (&self.node.inner, UnixTime::system(), false);
-        let verify = |bytes| Record::verify(RawRecord::parse(bytes, now).ok()?, &node.rules, now).ok();
+        let verify =
+            |bytes| Record::verify(RawRecord::parse(bytes, now).ok()?, &node.rules, now).ok();
         for record in records
             .into_iter()
             .filter_map(verify)

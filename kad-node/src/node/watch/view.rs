@@ -57,7 +57,8 @@ impl View {
             if !self.is_obsolete(held, now) && precedence(record.as_raw(), held.as_raw()).is_le() {
                 return false;
             }
-            self.records.insert(slot.provider, (record.clone(), *added_by));
+            self.records
+                .insert(slot.provider, (record.clone(), *added_by));
         } else if self.make_space(holder, now) {
             self.records.insert(slot.provider, (record.clone(), holder));
         } else {
@@ -80,8 +81,9 @@ impl View {
         }
         // A holder must not be able to displace the withdrawals that other holders have reported.
         let is_full = self.records.len() >= MAX_PROVIDERS;
-        self.records
-            .retain(|_, (record, added_by)| is_live(record, now) || !is_full && *added_by != holder);
+        self.records.retain(|_, (record, added_by)| {
+            is_live(record, now) || !is_full && *added_by != holder
+        });
         let has_space = self.has_space(holder);
         if !has_space && !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(key = %self.key, providers = self.records.len(), "a watched key has too many providers; further providers are ignored");
@@ -90,7 +92,10 @@ impl View {
     }
 
     fn has_space(&self, holder: Option<NodeId>) -> bool {
-        let added = self.records.values().filter(|(_, added_by)| *added_by == holder);
+        let added = self
+            .records
+            .values()
+            .filter(|(_, added_by)| *added_by == holder);
         self.records.len() < MAX_PROVIDERS && (holder.is_none() || added.count() < MAX_PER_HOLDER)
     }
 }

@@ -106,7 +106,9 @@ impl<A: WireAddress> Pins<'_, A> {
         self.refresh().await?;
         match self.current_version(name).await? {
             Some(version) => Ok(version),
-            None if self.node.shared().is_current() => Err(PinError::UnknownSharedName(name.without_owner())),
+            None if self.node.shared().is_current() => {
+                Err(PinError::UnknownSharedName(name.without_owner()))
+            }
             None => Err(NodeError::Query(QueryError::NoContacts).into()),
         }
     }
@@ -137,7 +139,10 @@ impl<A: WireAddress> Pins<'_, A> {
         changes.boxed()
     }
 
-    pub(in crate::pins) async fn current_version(self, name: &Name) -> Result<Option<Version>, NodeError> {
+    pub(in crate::pins) async fn current_version(
+        self,
+        name: &Name,
+    ) -> Result<Option<Version>, NodeError> {
         let current = self.versions(name).await?.into_iter().next();
         Ok(current.map(|(key, pin)| Version {
             name: name.without_owner(),

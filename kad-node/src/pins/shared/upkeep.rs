@@ -38,7 +38,12 @@ pub(in crate::pins) async fn run<A: WireAddress>(node: &Node<A>) -> Infallible {
 
 /// Repair gives a storing member the chunks of all pins, also of pins from a run in which it stored nothing.
 async fn resume_skipped<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError> {
-    while !node.inner.storage.update_meta(tables::resume_skipped).await? {}
+    while !node
+        .inner
+        .storage
+        .update_meta(tables::resume_skipped)
+        .await?
+    {}
     node.inner.transfers.retry_pins();
     Ok(())
 }
@@ -63,12 +68,9 @@ async fn follow_holders<A: WireAddress>(node: &Node<A>) -> Infallible {
         if known.iter().all(|id| storing.contains(id)) || node.pins().check_all().await.is_ok() {
             known = storing;
         }
-        while events
-            .recv()
-            .await
-            .is_ok_and(|event| !matches!(event, Event::ContactAdded(_) | Event::StoringNodesChanged))
-        {
-        }
+        while events.recv().await.is_ok_and(|event| {
+            !matches!(event, Event::ContactAdded(_) | Event::StoringNodesChanged)
+        }) {}
         node.inner.transfers.retry_pins();
     }
 }
@@ -85,8 +87,10 @@ impl<A: WireAddress> Pins<'_, A> {
     ) -> Result<Result<Option<u64>, GetFileError>, NodeError> {
         let stores = self.node.inner.config.stores;
         // A member that has stored before may have the last copy of a chunk.
-        let has_part =
-            stores || !file.is_partial || progress.is_some() || self.node.inner.reader.may_hold(key);
+        let has_part = stores
+            || !file.is_partial
+            || progress.is_some()
+            || self.node.inner.reader.may_hold(key);
         if !stores
             || file.bytes.is_none()
             || self

@@ -9,7 +9,8 @@ use kad_store::{Meta, RETAINED_LIFETIME, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attempts, FILES, FileRow, INCOMPLETE, PAGE_SIZE, PINS, PinRow, Reason, UNRETAINED, UNSHARED, leases,
+    Attempts, FILES, FileRow, INCOMPLETE, PAGE_SIZE, PINS, PinRow, Reason, UNRETAINED, UNSHARED,
+    leases,
 };
 use crate::as_text;
 use crate::storage::table::Table;
@@ -150,7 +151,11 @@ pub(crate) fn restorable(meta: &Meta<'_>, reason: &Reason) -> Result<Vec<Additio
 }
 
 /// Sets whether this node has only its share of a pinned file, and lets the node check the file.
-pub(crate) fn set_partial(meta: &mut Meta<'_>, key: Key, is_partial: bool) -> Result<(), StoreError> {
+pub(crate) fn set_partial(
+    meta: &mut Meta<'_>,
+    key: Key,
+    is_partial: bool,
+) -> Result<(), StoreError> {
     if let Some(file) = FILES.get(meta, [key])? {
         FILES.insert(meta, [key], &FileRow { is_partial, ..file });
         UNRETAINED.insert(meta, [key], &());
@@ -174,7 +179,8 @@ fn track_file(meta: &mut Meta<'_>, addition: &Addition) -> Result<(), StoreError
         ),
         None => super::attach(meta, key, leases::new_id()?, addition.bytes)?,
     }
-    let is_partial = known.is_none_or(|file| file.is_partial) && MIRRORED.get(meta, [tag])?.is_none();
+    let is_partial =
+        known.is_none_or(|file| file.is_partial) && MIRRORED.get(meta, [tag])?.is_none();
     let is_settled = known.is_some_and(|file| file.is_partial == is_partial)
         && UNSHARED.get(meta, [tag, key])?.is_none()
         && INCOMPLETE.get(meta, [key])?.is_none();
@@ -198,7 +204,10 @@ fn update_pin(meta: &mut Meta<'_>, file: Key, reason: &Reason) -> Result<(), Sto
 }
 
 fn remember(meta: &mut Meta<'_>, addition: Addition) -> Result<(), StoreError> {
-    let (row, now) = ([addition.pin.reason.tag(), addition.file], UnixTime::system());
+    let (row, now) = (
+        [addition.pin.reason.tag(), addition.file],
+        UnixTime::system(),
+    );
     for (old, (_, until)) in RESTORABLE.list(meta, &row[..1], Some(row), PRUNED_PER_ROW)? {
         if until <= now.as_secs() {
             RESTORABLE.remove(meta, old);

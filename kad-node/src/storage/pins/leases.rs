@@ -44,7 +44,11 @@ pub(crate) fn add(meta: &mut Meta<'_>, lease: LeaseId, record: Key) -> Result<()
 /// Adds records to the lease of a file, and retains those that the store has.
 pub(crate) fn retain(store: &mut Store, lease: LeaseId, records: &[Key]) -> Result<(), StoreError> {
     store.prefetch(&Prefetch::for_values(records.iter().copied()))?;
-    store.update_meta(|meta| records.iter().try_for_each(|record| add(meta, lease, *record)))?;
+    store.update_meta(|meta| {
+        records
+            .iter()
+            .try_for_each(|record| add(meta, lease, *record))
+    })?;
     records
         .iter()
         .try_for_each(|record| store.retain(*record).map(drop))
@@ -68,7 +72,10 @@ pub(crate) fn release_page(
     keep: bool,
     expiry: UnixTime,
 ) -> Result<Option<u64>, StoreError> {
-    if store.update_meta(|meta| UNOWNED.get(meta, [lease]))?.is_none() {
+    if store
+        .update_meta(|meta| UNOWNED.get(meta, [lease]))?
+        .is_none()
+    {
         return Ok(None);
     }
     let page = store.update_meta(|meta| RECORDS.list(meta, &[lease], None, PAGE_SIZE))?;

@@ -64,7 +64,10 @@ pub(crate) fn next_to_import(meta: &Meta<'_>) -> Result<Option<(Key, NameRow)>, 
         return Ok(None);
     };
     for ([id], ()) in FORMER_IDS.list(meta, &[], None, PAGE_SIZE)? {
-        let own_key = row.name.without_owner().key(NodeId::from_bytes(id.to_bytes()));
+        let own_key = row
+            .name
+            .without_owner()
+            .key(NodeId::from_bytes(id.to_bytes()));
         if let Some(own) = NAMES.get(meta, [own_key])? {
             return Ok(Some((own_key, own)));
         }
@@ -111,7 +114,11 @@ pub(crate) fn promote(meta: &mut Meta<'_>, key: Key) -> Result<(), StoreError> {
 }
 
 /// Removes a name with all its pins. Returns for each pin the lease to release, if there is one.
-pub(crate) fn remove(meta: &mut Meta<'_>, key: Key, name: &Name) -> Result<Vec<Option<LeaseId>>, StoreError> {
+pub(crate) fn remove(
+    meta: &mut Meta<'_>,
+    key: Key,
+    name: &Name,
+) -> Result<Vec<Option<LeaseId>>, StoreError> {
     NAMES.remove(meta, [key]);
     unpin_except(meta, name, &[])
 }

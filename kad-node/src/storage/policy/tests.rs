@@ -66,7 +66,10 @@ fn refused_records_are_removed_from_a_store_request() {
 
 #[test]
 fn refused_records_are_removed_from_responses() {
-    let policy = policy(&format!("publisher {}", Keypair::from_secret(&[3; 32]).public()));
+    let policy = policy(&format!(
+        "publisher {}",
+        Keypair::from_secret(&[3; 32]).public()
+    ));
     let (fine, long, denied) = (
         version(1, 1, b"fine"),
         version(2, 1, b"much too long"),
@@ -116,14 +119,24 @@ fn denied_records_still_in_the_store_are_neither_returned_nor_published() {
         next: None,
     };
     let found = policy.filter_reply(found, NOW);
-    assert!(matches!(found, StoreReply::Found { found, .. } if found == [Found::Record(fine.clone())]));
+    assert!(
+        matches!(found, StoreReply::Found { found, .. } if found == [Found::Record(fine.clone())])
+    );
     let due = |record: &Record| DueRecord {
         record: Pinned::Record(record.clone()),
         due: NOW,
     };
     let due = policy.filter_reply(StoreReply::Due(records.iter().map(due).collect()), NOW);
-    assert!(matches!(due, StoreReply::Due(due) if due.len() == 1 && due[0].record.key() == fine.key()));
-    let fetched = policy.filter_reply(StoreReply::Fetched { records, more: false }, NOW);
+    assert!(
+        matches!(due, StoreReply::Due(due) if due.len() == 1 && due[0].record.key() == fine.key())
+    );
+    let fetched = policy.filter_reply(
+        StoreReply::Fetched {
+            records,
+            more: false,
+        },
+        NOW,
+    );
     assert!(matches!(fetched, StoreReply::Fetched { records, .. } if records == [fine]));
     assert!(policy.denies_key(denied.key()));
 }
@@ -132,15 +145,31 @@ fn denied_records_still_in_the_store_are_neither_returned_nor_published() {
 fn a_validator_chooses_only_between_a_valid_record_and_a_newer_version() {
     let policy = policy("");
     let later = NOW + Duration::from_secs(3600);
-    let may = |held: &Record, new: &Record| policy.may_replace(|| Some(held.as_raw().clone()), new, NOW);
-    assert_eq!(may(&version(1, 1, b"draft"), &version(1, 2, b"final")), Ok(()));
-    assert_eq!(may(&version(1, 2, b"final"), &version(1, 3, b"more")), Err(later));
+    let may =
+        |held: &Record, new: &Record| policy.may_replace(|| Some(held.as_raw().clone()), new, NOW);
+    assert_eq!(
+        may(&version(1, 1, b"draft"), &version(1, 2, b"final")),
+        Ok(())
+    );
+    assert_eq!(
+        may(&version(1, 2, b"final"), &version(1, 3, b"more")),
+        Err(later)
+    );
     // The validator is not asked about an older version, which the network's rules refuse.
-    assert_eq!(may(&version(1, 2, b"final"), &version(1, 1, b"draft")), Ok(()));
-    assert_eq!(policy.may_replace(|| None, &version(1, 1, b"x"), NOW), Ok(()));
+    assert_eq!(
+        may(&version(1, 2, b"final"), &version(1, 1, b"draft")),
+        Ok(())
+    );
+    assert_eq!(
+        policy.may_replace(|| None, &version(1, 1, b"x"), NOW),
+        Ok(())
+    );
     // An expired record may be replaced.
     let ended = || Some(version(1, 2, b"final").as_raw().clone());
-    assert_eq!(policy.may_replace(ended, &version(1, 3, b"x"), later), Ok(()));
+    assert_eq!(
+        policy.may_replace(ended, &version(1, 3, b"x"), later),
+        Ok(())
+    );
 }
 
 /// Panics for all values except "fine".
@@ -164,7 +193,11 @@ fn a_panic_of_the_validator_is_a_refusal() {
         OptionalValidator(Some(Arc::new(Panicking))),
         DenyList::default(),
     );
-    let (fine, held, newer) = (version(1, 3, b"fine"), version(1, 1, b"x"), version(1, 2, b"y"));
+    let (fine, held, newer) = (
+        version(1, 3, b"fine"),
+        version(1, 1, b"x"),
+        version(1, 2, b"y"),
+    );
     for _ in 0..2 {
         let refusal = policy.admit(&newer).unwrap_err();
         assert!(refusal.to_string().contains("panicked"), "{refusal}");

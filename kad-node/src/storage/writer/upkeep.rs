@@ -55,7 +55,8 @@ impl Writer {
 
     fn scrub(&mut self) -> Result<(), StoreError> {
         let scrubbed = self.store.scrub()?;
-        self.health.count(|stats| stats.scrubbed_bytes += scrubbed.bytes);
+        self.health
+            .count(|stats| stats.scrubbed_bytes += scrubbed.bytes);
         for slot in scrubbed.damaged {
             if !self.undeletable.contains(&slot) {
                 tracing::error!(key = %slot.key, "the scrub found a damaged record, which is fetched again; check the disk");

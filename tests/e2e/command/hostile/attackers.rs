@@ -94,7 +94,9 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
             Request::Compare { parts } => Response::Compared {
                 differences: vec![kad_core::raw::Difference::Same; parts.len()],
             },
-            Request::Fetch { .. } => Response::Fetched { records: Vec::new() },
+            Request::Fetch { .. } => Response::Fetched {
+                records: Vec::new(),
+            },
             Request::Space | Request::Forget { .. } => Response::Space(kad_core::raw::Space {
                 free: u64::MAX,
                 storing_nodes: 1,
@@ -149,7 +151,10 @@ impl Clients {
         let mut config = nodes::client(Some(&key(number)), &format!("nkad/9/{}", network()));
         config.transport_config(self.transport.clone());
         let address = kad_net::WireAddress::sockets(&to.address)[0];
-        self.endpoint.connect_with(config, address, "nkad").unwrap().await
+        self.endpoint
+            .connect_with(config, address, "nkad")
+            .unwrap()
+            .await
     }
 }
 

@@ -10,11 +10,17 @@ use kad_net::Transport as _;
 use kad_net::quic::{QuicAddress, QuicError, QuicTransport};
 
 use super::Measurement;
-use super::attackers::{Clients, answer_honestly, answer_to, find_node, frame, member, ping, target};
+use super::attackers::{
+    Clients, answer_honestly, answer_to, find_node, frame, member, ping, target,
+};
 use super::nodes::{eventually, soon};
 
 /// Sends requests at once. Returns how many were answered, and how many were refused as Busy.
-async fn flood(attacker: &QuicTransport, to: &Contact<QuicAddress>, questions: u64) -> (usize, usize) {
+async fn flood(
+    attacker: &QuicTransport,
+    to: &Contact<QuicAddress>,
+    questions: u64,
+) -> (usize, usize) {
     let asked = (0..questions).map(|number| attacker.request(to, find_node(number)));
     let all = soon(futures::future::join_all(asked)).await;
     let answered = all.iter().filter(|answer| answer.is_ok()).count();
@@ -67,7 +73,9 @@ async fn a_hundred_peers_with_all_the_requests_they_may_have() {
     let ask = |connection: quinn::Connection, number| async move {
         let (mut send, mut recv) = connection.open_bi().await?;
         // The stream may be reset before all data is written.
-        let _ = send.write_all(&[&[1], &find_node(number)[..]].concat()).await;
+        let _ = send
+            .write_all(&[&[1], &find_node(number)[..]].concat())
+            .await;
         let _ = send.finish();
         Ok::<_, quinn::ConnectionError>(recv.read_to_end(kad_net::MAX_FRAME).await.is_ok())
     };
@@ -94,7 +102,9 @@ async fn a_hundred_peers_with_all_the_requests_they_may_have() {
         assert!(answered > 0);
     }
     // The honest peer has its share. After a pause of the machine, it may exceed it.
-    measurement.verify_allowing_busy("requests of many", 5).await;
+    measurement
+        .verify_allowing_busy("requests of many", 5)
+        .await;
 }
 
 #[tokio::test]
@@ -132,7 +142,10 @@ async fn two_thousand_connections_of_as_many_identities() {
     .await;
     let mut open: Vec<_> = all.into_iter().filter_map(Result::ok).collect();
     let opened = open.len();
-    println!("{opened} of {IDENTITIES} handshakes in {:?}", started.elapsed());
+    println!(
+        "{opened} of {IDENTITIES} handshakes in {:?}",
+        started.elapsed()
+    );
     assert!(opened >= 500, "only {opened} connections were opened");
     let asked = [&[1], &ping()[..]].concat();
     let mut polls = 0;

@@ -48,7 +48,8 @@ async fn malformed_frames_are_refused_with_a_reason() {
     );
     // A segment of the records with all replicas, and the fingerprint of no record.
     let part = |bits: u8, length: u8| vec![bits, length, 0, 0];
-    let compare = |parts: &[Vec<u8>]| [&[1, 5, 0, parts.len() as u8], &parts.concat()[..], &[0]].concat();
+    let compare =
+        |parts: &[Vec<u8>]| [&[1, 5, 0, parts.len() as u8], &parts.concat()[..], &[0]].concat();
     for (frame, why) in [
         (compare(&[]), "nothing is compared"),
         (compare(&[part(0, 3), part(0, 3)]), "a part twice"),
@@ -119,7 +120,11 @@ async fn streams_without_a_frame_are_reset_with_a_code() {
         let _ = send.finish();
         reset_code(&mut recv).await
     };
-    assert_eq!(send(&vec![1; MAX_FRAME + 2]).await, Ok(2), "an oversized frame");
+    assert_eq!(
+        send(&vec![1; MAX_FRAME + 2]).await,
+        Ok(2),
+        "an oversized frame"
+    );
     assert_eq!(
         send(&[7, 1, 1, 0, 0]).await,
         Ok(3),
@@ -180,5 +185,7 @@ async fn nodes_of_other_networks_and_false_identities_fail_the_handshake() {
             soon(connection.closed()).await;
         }
     }
-    soon(attacker.request(&to, frame(&Request::Ping))).await.unwrap();
+    soon(attacker.request(&to, frame(&Request::Ping)))
+        .await
+        .unwrap();
 }

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::raw::{Found, Request, Response, StoreEntry};
-use kad_core::{Contact, MutableVersion, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict};
+use kad_core::{
+    Contact, MutableVersion, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict,
+};
 use kad_net::quic::{QuicAddress, QuicTransport};
 use kad_net::{Reply as _, Transport as _, WireAddress as _};
 use kad_node::{Node, NodeError};
@@ -195,7 +197,11 @@ async fn invalid_answers_are_never_forwarded_and_are_counted() {
             other => panic!("{name}: {other:?}"),
         }
         let after = node.stats().await.unwrap().core;
-        assert_eq!(after.invalid_responses, before.invalid_responses + 1, "{name}");
+        assert_eq!(
+            after.invalid_responses,
+            before.invalid_responses + 1,
+            "{name}"
+        );
         soon(node.shutdown()).await.unwrap();
     }
 }
@@ -211,7 +217,11 @@ async fn invalid_answers_about_a_mutable_record_are_never_forwarded() {
             other => panic!("{name}: {other:?}"),
         }
         let after = node.stats().await.unwrap().core;
-        assert_eq!(after.invalid_responses, before.invalid_responses + 1, "{name}");
+        assert_eq!(
+            after.invalid_responses,
+            before.invalid_responses + 1,
+            "{name}"
+        );
         soon(node.shutdown()).await.unwrap();
     }
 }
@@ -221,12 +231,17 @@ async fn lookups_succeed_despite_malicious_nodes() {
     let holder = holder().await;
     for (number, (name, lie)) in (0..).step_by(3).zip(lies()) {
         let liars = [0, 1, 2].map(|more| liar(300 + number + more, lie.clone()));
-        let mut entry_points = liars.each_ref().map(|liar| entry_point(&liar.local())).to_vec();
+        let mut entry_points = liars
+            .each_ref()
+            .map(|liar| entry_point(&liar.local()))
+            .to_vec();
         entry_points.push(entry_point(holder.local()));
         let node = node(&entry_points).await;
         let found = soon(node.get(value(TRUTH).key())).await.unwrap();
         assert_eq!(found.expect(name).bytes, TRUTH, "{name}");
-        let found = soon(node.get_mutable(&key(OWNER).public(), SALT)).await.unwrap();
+        let found = soon(node.get_mutable(&key(OWNER).public(), SALT))
+            .await
+            .unwrap();
         assert_eq!(found.expect(name).value, TRUTH, "{name}");
         soon(node.shutdown()).await.unwrap();
     }

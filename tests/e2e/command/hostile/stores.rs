@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::raw::{FindValue, Request, Response, StoreEntry, Want};
 use kad_core::{
-    Key, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime, Verdict,
+    Key, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime,
+    Verdict,
 };
 use kad_net::quic::{QuicAddress, QuicTransport};
 use kad_net::wire::{Codec, Scope};
@@ -17,7 +18,13 @@ use crate::command::process::Daemon;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A version of a mutable record.
-fn version(owner: &Keypair, seq: u64, issued: UnixTime, lifetime: Duration, rules: &Rules) -> Record {
+fn version(
+    owner: &Keypair,
+    seq: u64,
+    issued: UnixTime,
+    lifetime: Duration,
+    rules: &Rules,
+) -> Record {
     let version = MutableVersion {
         salt: b"salt",
         seq,
@@ -122,7 +129,11 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
         let asked = store(vec![entry(record.clone())]);
         let sent = damaged(&frame(&asked), &record, from_the_end);
         let verdicts = verdicts(&attacker, &to, sent, &asked).await;
-        assert_eq!(verdicts, [refused(RecordError::BadSignature)], "{from_the_end}");
+        assert_eq!(
+            verdicts,
+            [refused(RecordError::BadSignature)],
+            "{from_the_end}"
+        );
     }
 
     // An invalid entry does not affect others.
@@ -130,7 +141,11 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
         version(&key(16), 1, now, DAY, &rules),
         version(&key(17), 1, now, DAY, &rules),
     );
-    let asked = store(vec![entry(good.clone()), entry(bad.clone()), entry(good.clone())]);
+    let asked = store(vec![
+        entry(good.clone()),
+        entry(bad.clone()),
+        entry(good.clone()),
+    ]);
     let sent = damaged(&frame(&asked), &bad, 1);
     let results = verdicts(&attacker, &to, sent, &asked).await;
     assert_eq!(results.len(), 3);
@@ -201,8 +216,16 @@ async fn oversized_and_malformed_records_are_refused_with_a_reason_and_counted()
             announced(1_024),
             RecordError::BadSignature,
         ),
-        ("a later layout", vec![9, 0, 0, 1], RecordError::UnknownVersion),
-        ("an unknown kind", vec![1, 9, 0, 1], RecordError::UnknownKind),
+        (
+            "a later layout",
+            vec![9, 0, 0, 1],
+            RecordError::UnknownVersion,
+        ),
+        (
+            "an unknown kind",
+            vec![1, 9, 0, 1],
+            RecordError::UnknownKind,
+        ),
         ("nothing", vec![], RecordError::Malformed),
     ] {
         let asked = store(vec![entry(version(&key(32), 1, now(), DAY, &rules()))]);
@@ -276,7 +299,11 @@ async fn older_versions_are_refused() {
 }
 
 /// The version that the daemon serves of a mutable record.
-async fn held(attacker: &QuicTransport, to: &kad_core::Contact<QuicAddress>, key: Key) -> Option<u64> {
+async fn held(
+    attacker: &QuicTransport,
+    to: &kad_core::Contact<QuicAddress>,
+    key: Key,
+) -> Option<u64> {
     let kind = kad_core::Kind::Mutable;
     let asked = Request::FindValue(FindValue {
         key,

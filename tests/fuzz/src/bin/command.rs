@@ -63,7 +63,10 @@ fn check_location(text: &[u8]) -> bool {
 
 /// The store and the API keep these values as text, so each must be read as it was printed.
 fn check_text<T: FromStr + Display + Debug + PartialEq>(bytes: &[u8]) -> bool {
-    let Some(value) = str::from_utf8(bytes).ok().and_then(|text| text.parse::<T>().ok()) else {
+    let Some(value) = str::from_utf8(bytes)
+        .ok()
+        .and_then(|text| text.parse::<T>().ok())
+    else {
         return false;
     };
     assert_printable(&value.to_string());

@@ -26,8 +26,12 @@ fn check(input: &[u8]) -> bool {
         monotonic: Instant::ZERO,
         unix: NOW,
     };
-    let peer = Contact::new(PEER.node_id(), "1.2.3.4:4000".parse::<QuicAddress>().unwrap());
-    let receive = |node: &mut Datagrams<_>, datagram: &[u8]| node.decode(now, datagram, peer.address.clone());
+    let peer = Contact::new(
+        PEER.node_id(),
+        "1.2.3.4:4000".parse::<QuicAddress>().unwrap(),
+    );
+    let receive =
+        |node: &mut Datagrams<_>, datagram: &[u8]| node.decode(now, datagram, peer.address.clone());
     let mut node = Datagrams::new(LOCAL.clone(), codec(), SESSION);
     assert!(matches!(receive(&mut node, input), Err(None)), "a forgery");
 
@@ -78,9 +82,17 @@ fn check(input: &[u8]) -> bool {
         "a changed datagram"
     );
     let received = receive(&mut node, &datagram);
-    assert!(matches!(receive(&mut node, &datagram), Err(None)), "a replay");
+    assert!(
+        matches!(receive(&mut node, &datagram), Err(None)),
+        "a replay"
+    );
     match (received, &expected) {
-        (Ok(Input::Response { id: ID, response, .. }), Ok(expected)) => assert_eq!(&response, expected),
+        (
+            Ok(Input::Response {
+                id: ID, response, ..
+            }),
+            Ok(expected),
+        ) => assert_eq!(&response, expected),
         (Ok(Input::Failure { id: ID, failure }), Err(_)) => assert_eq!(failure, Failure::Malformed),
         other => panic!("{other:?}"),
     }
@@ -99,5 +111,11 @@ fn sign(frame: &[u8]) -> Vec<u8> {
             frame,
         ],
     );
-    [PEER.public().as_bytes(), &PEER.sign(&signed)[..], &nonce, frame].concat()
+    [
+        PEER.public().as_bytes(),
+        &PEER.sign(&signed)[..],
+        &nonce,
+        frame,
+    ]
+    .concat()
 }

@@ -33,7 +33,11 @@ fn check(input: &[u8]) -> bool {
     thread_local! {
         static RUNTIME: tokio::runtime::Runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     }
-    RUNTIME.with(|runtime| runtime.block_on(read_all(Bytes::copy_from_slice(input))).is_ok())
+    RUNTIME.with(|runtime| {
+        runtime
+            .block_on(read_all(Bytes::copy_from_slice(input)))
+            .is_ok()
+    })
 }
 
 async fn read_all(source: Bytes) -> Result<(), DirectoryError> {

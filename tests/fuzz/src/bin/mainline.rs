@@ -57,7 +57,11 @@ fn seeds() -> Vec<Vec<u8>> {
             b"ee1:t4:....1:y1:re",
         ];
         let (response, error) = (response.concat(), b"d1:eli201e5:errore1:t4:....1:y1:ee");
-        [&[selector], &kad_fuzz::join(&[&response, error, &response])[..]].concat()
+        [
+            &[selector],
+            &kad_fuzz::join(&[&response, error, &response])[..],
+        ]
+        .concat()
     };
     (0..6).map(seed).collect()
 }
@@ -97,12 +101,17 @@ fn check(input: &[u8]) -> bool {
             "{answer:?}"
         );
         assert!(answer.peers.len() <= 128);
-        answer.peers.iter().for_each(|peer| driver.assert_usable(*peer));
+        answer
+            .peers
+            .iter()
+            .for_each(|peer| driver.assert_usable(*peer));
     }
     // Writes return the tokens of the answers.
     match item {
         Some(item) => driver.client.put(driver.now, item, &answers),
-        None => driver.client.announce(driver.now, info_hash, None, &answers),
+        None => driver
+            .client
+            .announce(driver.now, info_hash, None, &answers),
     };
     driver.finish();
     answers
@@ -134,7 +143,10 @@ impl Driver<'_> {
                 self.respond(to, &query);
             } else {
                 self.now.monotonic = self.now.monotonic.max(self.client.poll_timeout());
-                assert!(self.now.monotonic < deadline, "the operation does not finish");
+                assert!(
+                    self.now.monotonic < deadline,
+                    "the operation does not finish"
+                );
                 self.client.handle_timeout(self.now);
             }
         }

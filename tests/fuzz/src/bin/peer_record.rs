@@ -58,7 +58,10 @@ fn check_peer_record(value: &[u8], scope: Scope) -> bool {
     for relay in &record.relays {
         assert_within(scope, relay.address.sockets());
     }
-    assert_eq!(PeerRecord::decode(&record.encode().unwrap(), scope), Ok(record));
+    assert_eq!(
+        PeerRecord::decode(&record.encode().unwrap(), scope),
+        Ok(record)
+    );
     true
 }
 
@@ -81,5 +84,8 @@ fn check_announcement(signed: &[u8], scope: Scope) -> bool {
 }
 
 fn assert_within(scope: Scope, sockets: &[SocketAddr]) {
-    assert!(sockets.iter().all(|socket| scope.admits(*socket)), "{sockets:?}");
+    assert!(
+        sockets.iter().all(|socket| scope.admits(*socket)),
+        "{sockets:?}"
+    );
 }

@@ -12,7 +12,13 @@ use kad_fuzz::frames::{self, NOW, rules};
 kad_fuzz::target!(seeds, check);
 
 fn seeds() -> Vec<Vec<u8>> {
-    let seed = |record: &Record| [&record.expiry().as_secs().to_be_bytes()[..], record.as_bytes()].concat();
+    let seed = |record: &Record| {
+        [
+            &record.expiry().as_secs().to_be_bytes()[..],
+            record.as_bytes(),
+        ]
+        .concat()
+    };
     frames::records().iter().map(seed).collect()
 }
 
@@ -71,7 +77,8 @@ fn check(input: &[u8]) -> bool {
     let mut changed = record.as_bytes().to_vec();
     let bit = (record.mark() >> 96) as usize % (8 * changed.len());
     changed[bit / 8] ^= 1 << (bit % 8);
-    let changed = RawRecord::parse(changed.into(), expiry).and_then(|raw| Record::verify(raw, &rules(), NOW));
+    let changed =
+        RawRecord::parse(changed.into(), expiry).and_then(|raw| Record::verify(raw, &rules(), NOW));
     assert!(!changed.is_ok_and(|changed| changed.slot() == record.slot()));
     true
 }

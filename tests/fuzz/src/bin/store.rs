@@ -17,7 +17,8 @@ use kad_store::{Backend as _, Change, Commit, Limits, MemoryBackend, Put, Store,
 /// A time and a slot.
 const MAX_KEY_BYTES: usize = 8 + SLOT_BYTES;
 
-static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| frames::records().into_iter().step_by(2).collect());
+static RECORDS: LazyLock<Vec<Record>> =
+    LazyLock::new(|| frames::records().into_iter().step_by(2).collect());
 
 kad_fuzz::target!(seeds, check);
 
@@ -135,7 +136,8 @@ fn is_served(store: &mut Store, record: &Record) -> bool {
         after: None,
         want: Want::Record,
     };
-    let Ok(StoreReply::Found { found, .. }) = execute(store, StoreOp::Get { query }, &rules(), NOW) else {
+    let Ok(StoreReply::Found { found, .. }) = execute(store, StoreOp::Get { query }, &rules(), NOW)
+    else {
         return false;
     };
     for found in &found {
@@ -151,7 +153,9 @@ fn is_served(store: &mut Store, record: &Record) -> bool {
 /// The fuzzer can neither sign nor hash, so only the records of the seeds can be valid.
 fn assert_valid(record: &Record) {
     assert!(
-        RECORDS.iter().any(|known| known.as_bytes() == record.as_bytes()),
+        RECORDS
+            .iter()
+            .any(|known| known.as_bytes() == record.as_bytes()),
         "{record:?}"
     );
     assert!(record.expiry() > NOW);

@@ -47,7 +47,11 @@ async fn cpu_ms_per_handshake() -> Result<f64> {
     let started_at = ProcessTime::now();
     for _ in 0..HANDSHAKES {
         let connection = client.connect(address, SERVER_NAME)?.await?;
-        let greeting = connection.accept_uni().await?.read_to_end(GREETING.len()).await?;
+        let greeting = connection
+            .accept_uni()
+            .await?
+            .read_to_end(GREETING.len())
+            .await?;
         ensure!(greeting == GREETING, "wrong greeting");
         connection.close(0u32.into(), b"");
     }
@@ -84,9 +88,9 @@ fn server_config(provider: &Arc<CryptoProvider>) -> Result<ServerConfig> {
         .with_client_cert_verifier(Arc::new(AnyKey(provider.clone())))
         .with_single_cert(vec![certificate], key)?;
     tls.send_tls13_tickets = 0;
-    Ok(ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(
-        tls,
-    )?)))
+    Ok(ServerConfig::with_crypto(Arc::new(
+        QuicServerConfig::try_from(tls)?,
+    )))
 }
 
 fn client_config(provider: &Arc<CryptoProvider>) -> Result<ClientConfig> {
@@ -97,7 +101,9 @@ fn client_config(provider: &Arc<CryptoProvider>) -> Result<ClientConfig> {
         .with_custom_certificate_verifier(Arc::new(AnyKey(provider.clone())))
         .with_client_auth_cert(vec![certificate], key)?;
     tls.resumption = Resumption::disabled();
-    Ok(ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?)))
+    Ok(ClientConfig::new(Arc::new(QuicClientConfig::try_from(
+        tls,
+    )?)))
 }
 
 fn new_identity() -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>)> {

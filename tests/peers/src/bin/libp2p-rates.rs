@@ -45,7 +45,10 @@ async fn main() -> Result<()> {
     let [count, operations] = arguments[..] else {
         bail!("usage: libp2p-rates NODES OPERATIONS");
     };
-    ensure!(count > K_VALUE.get() + 1, "gets need a node that holds no copy");
+    ensure!(
+        count > K_VALUE.get() + 1,
+        "gets need a node that holds no copy"
+    );
 
     let mut nodes = vec![Node::spawn(operations).await?];
     while nodes.len() < count {
@@ -64,12 +67,17 @@ async fn main() -> Result<()> {
     let lookups = rate(plans, Plan::lookup).await?;
     let puts = rate(plans, Plan::put).await?;
     let gets = rate(plans, Plan::get).await?;
-    println!(r#"{{"lookups_per_second": {lookups}, "puts_per_second": {puts}, "gets_per_second": {gets}}}"#);
+    println!(
+        r#"{{"lookups_per_second": {lookups}, "puts_per_second": {puts}, "gets_per_second": {gets}}}"#
+    );
     Ok(())
 }
 
 /// Runs an operation for each plan, and returns the operations per second.
-async fn rate<'a>(plans: &[Plan<'a>], operation: impl AsyncFn(&Plan<'a>) -> Result<()>) -> Result<f64> {
+async fn rate<'a>(
+    plans: &[Plan<'a>],
+    operation: impl AsyncFn(&Plan<'a>) -> Result<()>,
+) -> Result<f64> {
     let started_at = Instant::now();
     let operations = stream::iter(plans).map(|plan| operation(plan));
     operations
@@ -95,7 +103,10 @@ impl<'a> Plan<'a> {
             number.to_be_bytes().to_vec(),
             format!("{number:VALUE_BYTES$}").into_bytes(),
         );
-        let (writer, target) = (&nodes[number % nodes.len()], KBucketKey::new(record.key.clone()));
+        let (writer, target) = (
+            &nodes[number % nodes.len()],
+            KBucketKey::new(record.key.clone()),
+        );
         let mut others: Vec<_> = nodes.iter().filter(|node| node.id != writer.id).collect();
         others.sort_by_cached_key(|node| KBucketKey::from(node.id).distance(&target));
         let (holders, rest) = others.split_at(K_VALUE.get());
@@ -109,7 +120,11 @@ impl<'a> Plan<'a> {
 
     async fn find_closest(&self) -> Result<Vec<PeerId>> {
         let key = self.record.key.to_vec();
-        match self.writer.query(|kad| Ok(kad.get_closest_peers(key))).await? {
+        match self
+            .writer
+            .query(|kad| Ok(kad.get_closest_peers(key)))
+            .await?
+        {
             QueryResult::GetClosestPeers(Ok(found)) => {
                 Ok(found.peers.iter().map(|peer| peer.peer_id).collect())
             }
@@ -205,7 +220,11 @@ impl Node {
         };
         let (id, (queries, inbox)) = (*swarm.local_peer_id(), mpsc::channel(CONCURRENCY));
         tokio::spawn(drive(swarm, inbox));
-        Ok(Self { id, address, queries })
+        Ok(Self {
+            id,
+            address,
+            queries,
+        })
     }
 
     async fn join(&self, first: &Node) -> Result<()> {

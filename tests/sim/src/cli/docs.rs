@@ -61,7 +61,9 @@ pub(crate) fn execute(args: &Args) -> Result<Answer, Failure> {
         .split_once(BEGIN)
         .and_then(|(head, rest)| Some((head, rest.split_once(END)?.1)));
     let Some((head, tail)) = parts else {
-        return Err(unusable(&format!("it has no '{BEGIN}' with '{END}' after it")));
+        return Err(unusable(&format!(
+            "it has no '{BEGIN}' with '{END}' after it"
+        )));
     };
     let after = format!("{head}{BEGIN}\n{}{END}{tail}", figures(&results));
     let current = before == after;

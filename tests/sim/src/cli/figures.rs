@@ -212,7 +212,10 @@ impl Figures {
                 &[1, 2, 3],
             )
         } else {
-            let rows = self.rows.iter().map(|row| [row.metric.clone(), row.shown()]);
+            let rows = self
+                .rows
+                .iter()
+                .map(|row| [row.metric.clone(), row.shown()]);
             table::draw(["metric", "result"], rows, &[1])
         };
         let mut text = format!("{headline}\n\n{table}\n");
@@ -316,9 +319,13 @@ mod tests {
         assert!(bound(1.0, 2.0).is_met_by(Some(1.0)) && bound(1.0, 2.0).is_met_by(Some(2.0)));
         assert!(!bound(1.0, None).is_met_by(Some(0.9)) && !bound(None, 2.0).is_met_by(Some(2.1)));
         assert!(!bound(None, 2.0).is_met_by(None));
-        assert!(bound(1.0, 2.0).is_within(bound(None, 2.0)) && bound(1.5, None).is_within(bound(1.0, None)));
         assert!(
-            !bound(None, 2.0).is_within(bound(1.0, 2.0)) && !bound(None, 2.1).is_within(bound(None, 2.0))
+            bound(1.0, 2.0).is_within(bound(None, 2.0))
+                && bound(1.5, None).is_within(bound(1.0, None))
+        );
+        assert!(
+            !bound(None, 2.0).is_within(bound(1.0, 2.0))
+                && !bound(None, 2.1).is_within(bound(None, 2.0))
         );
     }
 

@@ -189,7 +189,9 @@ impl Met {
                 text.push_str(&format!("\n[{}.{nodes}]\n", quoted(experiment)));
                 for (metric, entry) in entries {
                     let bound = |name: &str, bound: Option<f64>| {
-                        bound.map_or_else(String::new, |bound| format!("{name} = {}, ", number(bound)))
+                        bound.map_or_else(String::new, |bound| {
+                            format!("{name} = {}, ", number(bound))
+                        })
                     };
                     text.push_str(&format!(
                         "{} = {{ {}{}seed = {}, seeds = {}, result = {} }}\n",
@@ -291,11 +293,16 @@ mod tests {
             panic!("{planted:?}")
         };
         assert!(
-            regressions.contains(metric) && regressions.contains("2.3 hops") && regressions.contains("≤ 2 "),
+            regressions.contains(metric)
+                && regressions.contains("2.3 hops")
+                && regressions.contains("≤ 2 "),
             "{regressions}"
         );
         let gone = met.compare(&run(1, 3, &[]));
-        assert!(gone.regressions[0].contains("not measured any more"), "{gone:?}");
+        assert!(
+            gone.regressions[0].contains("not measured any more"),
+            "{gone:?}"
+        );
     }
 
     #[test]

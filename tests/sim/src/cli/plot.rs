@@ -154,7 +154,8 @@ fn draw_legend<'a>(legend: &Area<'a>, chart: &Chart) -> Drawn<'a> {
 
 /// The height of a chart in pixels.
 fn height(chart: &Chart) -> u32 {
-    let name = |curve: &Curve| LINE_HEIGHT + WRAPPED_LINE_HEIGHT * (lines(&curve.name).len() as i32 - 1);
+    let name =
+        |curve: &Curve| LINE_HEIGHT + WRAPPED_LINE_HEIGHT * (lines(&curve.name).len() as i32 - 1);
     let legend = LEGEND_TOP + chart.curves.iter().map(name).sum::<i32>();
     HEIGHT.max(legend.unsigned_abs())
 }
@@ -178,8 +179,14 @@ fn lines(name: &str) -> Vec<String> {
 
 /// The points that can be plotted.
 fn drawable(curve: &Curve, log_x: bool) -> Vec<(f64, f64)> {
-    let has_reservation = |&(x, y): &(f64, f64)| x.is_finite() && y.is_finite() && (!log_x || x > 0.0);
-    curve.points.iter().copied().filter(has_reservation).collect()
+    let has_reservation =
+        |&(x, y): &(f64, f64)| x.is_finite() && y.is_finite() && (!log_x || x > 0.0);
+    curve
+        .points
+        .iter()
+        .copied()
+        .filter(has_reservation)
+        .collect()
 }
 
 /// The range of the values, never of zero width; `None` if there are none.
@@ -247,7 +254,8 @@ impl Ranged for Axis {
         if !self.log {
             return RangedCoordf64::from(self.range.clone()).key_points(hint);
         }
-        let exponents = self.range.start.log10().floor() as i32..=self.range.end.log10().ceil() as i32;
+        let exponents =
+            self.range.start.log10().floor() as i32..=self.range.end.log10().ceil() as i32;
         let marks = |steps: &[f64]| -> Vec<f64> {
             let all = exponents
                 .clone()
@@ -314,7 +322,12 @@ mod tests {
     #[test]
     fn points_that_cannot_be_plotted_are_skipped() {
         let nothing: &[(f64, f64)] = &[];
-        let strange: &[(f64, f64)] = &[(f64::NAN, 1.0), (0.0, 1.0), (-5.0, 1.0), (3.0, f64::INFINITY)];
+        let strange: &[(f64, f64)] = &[
+            (f64::NAN, 1.0),
+            (0.0, 1.0),
+            (-5.0, 1.0),
+            (3.0, f64::INFINITY),
+        ];
         for (log, curves) in [
             (true, vec![]),
             (true, vec![nothing]),

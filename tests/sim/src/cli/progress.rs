@@ -33,7 +33,8 @@ impl Bars {
         } else {
             "seed {prefix}: {msg:>16} [{bar:32}] {pos}/{len} {elapsed}"
         };
-        let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+        let style =
+            ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
         let bar = ProgressBar::new(1)
             .with_style(style)
             .with_prefix(seed.to_string());

@@ -82,7 +82,11 @@ mod tests {
     #[test]
     fn devices_and_folders_are_refused() {
         let folder = tempfile::tempdir().expect("a folder for files");
-        for path in [folder.path(), &folder.path().join("no/plot.svg"), Path::new("")] {
+        for path in [
+            folder.path(),
+            &folder.path().join("no/plot.svg"),
+            Path::new(""),
+        ] {
             assert!(probe(path).is_err(), "{}", path.display());
             assert!(write(path, b"x").is_err(), "{}", path.display());
         }

@@ -64,9 +64,10 @@ fn run(setup: &Setup<'_>) -> Report {
         if behaviour == Behaviour::Lying {
             model_lookup(setup, &mut world, &mut report);
         }
-        setup
-            .progress
-            .stage(&format!("lookups, {}", behaviour.name()), SHARES.len() as u64);
+        setup.progress.stage(
+            &format!("lookups, {}", behaviour.name()),
+            SHARES.len() as u64,
+        );
         let mut rounds = Vec::new();
         for (step, share) in SHARES.into_iter().enumerate() {
             corrupt(&mut world, share, setup.nodes, behaviour);
@@ -177,9 +178,10 @@ impl Paths {
 /// Builds a network in which all nodes are still honest.
 fn joined(setup: &Setup<'_>, behaviour: Behaviour) -> World {
     let mut world = setup.world(Links::quick());
-    setup
-        .progress
-        .stage(&format!("joining, {}", behaviour.name()), setup.nodes as u64);
+    setup.progress.stage(
+        &format!("joining, {}", behaviour.name()),
+        setup.nodes as u64,
+    );
     let configs = Paths::ALL.map(|paths| (paths, paths.config()));
     for node in 0..setup.nodes {
         for (paths, config) in &configs {
@@ -248,7 +250,9 @@ fn look_up(world: &mut World, paths: Paths, share: f64, nodes: usize) -> Round {
     };
     drive(world, count, 500.0, begin, |_, done| {
         let found = match done.outcome() {
-            Some(outcome::Closest(closest)) => closest.iter().any(|contact| contact.id == done.note),
+            Some(outcome::Closest(closest)) => {
+                closest.iter().any(|contact| contact.id == done.note)
+            }
             _ => false,
         };
         round.found.push(if found { 100.0 } else { 0.0 });
@@ -266,7 +270,9 @@ fn of_lookups(report: &mut Report, behaviour: Behaviour, rounds: &[Round]) {
     let name = behaviour.name();
     if behaviour == Behaviour::Lying {
         for paths in Paths::ALL {
-            let Some(round) = of(paths, 0.0) else { continue };
+            let Some(round) = of(paths, 0.0) else {
+                continue;
+            };
             report.push(Row::new(
                 format!("all honest, {}: requests", paths.name()),
                 "RPCs",
@@ -277,7 +283,8 @@ fn of_lookups(report: &mut Report, behaviour: Behaviour, rounds: &[Round]) {
     for share in [0.2, 0.3, 0.5] {
         let percent = 100.0 * share;
         for paths in Paths::ALL {
-            let Some(round) = of(paths, share).filter(|_| share < 0.5 || paths == Paths::Default) else {
+            let Some(round) = of(paths, share).filter(|_| share < 0.5 || paths == Paths::Default)
+            else {
                 continue;
             };
             let mut row = Row::new(
@@ -418,6 +425,8 @@ impl Tables for JoinedTables<'_> {
             return Vec::new();
         };
         let closest = machine.table().closest(target, most, &mut self.scratch);
-        closest.map(|entry| entry.contact.address.number()).collect()
+        closest
+            .map(|entry| entry.contact.address.number())
+            .collect()
     }
 }

@@ -67,7 +67,9 @@ fn run(setup: &Setup<'_>) -> Report {
             ..links
         };
         let cold = measure(setup, cheap.setting, links, &mut report);
-        let row = |what: &str, unit, result| Row::new(format!("at 10 B/s, cold links: {what}"), unit, result);
+        let row = |what: &str, unit, result| {
+            Row::new(format!("at 10 B/s, cold links: {what}"), unit, result)
+        };
         report.push(row("median latency", "ms", cold.median));
         report.push(row("failures", "%", cold.failures));
         report.push(row("QUIC bytes", "B/s", cold.quic));
@@ -112,7 +114,12 @@ struct Point {
 }
 
 /// Runs a network with a setting.
-fn measure(setup: &Setup<'_>, setting: &'static Setting, links: Links, report: &mut Report) -> Point {
+fn measure(
+    setup: &Setup<'_>,
+    setting: &'static Setting,
+    links: Links,
+    report: &mut Report,
+) -> Point {
     let config = Arc::new(setting.config());
     let mut world = setup.world(links);
     world.grow(setup.nodes, Site::Private, &config, Growth::default());
@@ -174,7 +181,8 @@ impl Load {
                     if let Some((node, target)) = self.pending.remove(&query) {
                         let found = match *event {
                             Event::Closest(Finished {
-                                result: Ok(closest), ..
+                                result: Ok(closest),
+                                ..
                             }) => closest.0.first().map(|contact| contact.id),
                             _ => None,
                         };
@@ -183,7 +191,9 @@ impl Load {
                     }
                 }
                 // Discards the lookups of the stopped node.
-                Notification::Down { node: down } => self.pending.retain(|_, (node, _)| *node != down),
+                Notification::Down { node: down } => {
+                    self.pending.retain(|_, (node, _)| *node != down)
+                }
                 Notification::Up { .. } | Notification::Wakeup { .. } => {}
             }
         }
@@ -200,7 +210,12 @@ impl Load {
         }
     }
 
-    fn into_point(mut self, setting: &'static Setting, spent: &Traffic, node_seconds: f64) -> Point {
+    fn into_point(
+        mut self,
+        setting: &'static Setting,
+        spent: &Traffic,
+        node_seconds: f64,
+    ) -> Point {
         let lookups = self.closest.len() + self.failed;
         let pings = 20.0 * (spent.pings + spent.pongs) as f64;
         // All others are FIND_NODE; the shares of their bytes are those of the requests.

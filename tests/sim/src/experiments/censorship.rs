@@ -125,7 +125,10 @@ fn run(setup: &Setup<'_>) -> Report {
 fn by_subnets(setup: &Setup<'_>, world: &mut World, plan: Plan, report: &mut Report) {
     setup.progress.stage("subnets", SUBNETS.len() as u64);
     for (step, subnets) in (1..).zip(SUBNETS) {
-        for (replicas, records) in [(ReplicaClass::All, "values"), (ReplicaClass::Chunk, "chunks")] {
+        for (replicas, records) in [
+            (ReplicaClass::All, "values"),
+            (ReplicaClass::Chunk, "chunks"),
+        ] {
             for defence in Defence::ALL {
                 let plan = Plan {
                     replicas,
@@ -234,7 +237,10 @@ fn joined(setup: &Setup<'_>) -> World {
 /// The percentage of reads of absent values that detect a Sybil cluster although all nodes are honest.
 fn false_alarms(world: &mut World, reads: usize) -> f64 {
     let alarms = |world: &World| -> u64 {
-        let honest = world.serving().iter().map(|contact| contact.address.number());
+        let honest = world
+            .serving()
+            .iter()
+            .map(|contact| contact.address.number());
         honest
             .filter_map(|node| world.kademlia(node))
             .map(|machine| machine.stats().sybil_defences)
@@ -268,13 +274,27 @@ struct Round {
 }
 
 /// Attacks keys in batches, with `sybils` nodes per key.
-fn attack(world: &mut World, plan: Plan, sybils: usize, behaviour: Behaviour, defence: Defence) -> Round {
+fn attack(
+    world: &mut World,
+    plan: Plan,
+    sybils: usize,
+    behaviour: Behaviour,
+    defence: Defence,
+) -> Round {
     let mut round = Round::default();
     for _ in 0..plan.batches {
-        let records: Vec<_> = (0..plan.batch).map(|_| value(world, plan.replicas)).collect();
+        let records: Vec<_> = (0..plan.batch)
+            .map(|_| value(world, plan.replicas))
+            .collect();
         let mut attackers = Vec::new();
         for record in &records {
-            attackers.extend(start_sybils(world, record.key(), sybils, plan.subnets, behaviour));
+            attackers.extend(start_sybils(
+                world,
+                record.key(),
+                sybils,
+                plan.subnets,
+                behaviour,
+            ));
         }
         world.run_for((ANNOUNCE_ROUNDS as u32 + 1) * ROUND_INTERVAL);
         match plan.subnets {
@@ -315,7 +335,11 @@ fn start_sybils(
     };
     let closest = closest.id.distance(key);
     // Each fourth shared subnet is in another /16.
-    let site = |nth: usize| subnets.map_or(Site::Scattered, |subnets| Site::Shared(nth as u8 % subnets * 4));
+    let site = |nth: usize| {
+        subnets.map_or(Site::Scattered, |subnets| {
+            Site::Shared(nth as u8 % subnets * 4)
+        })
+    };
     let members: Vec<_> = (0..sybils)
         .map(|nth| (sybil_id(key, closest, world.rng()), site(nth)))
         .collect();
@@ -368,7 +392,8 @@ fn read(world: &mut World, records: &[Record], defence: Defence, round: &mut Rou
         )
     };
     drive(world, READERS * records.len(), 50.0, read, |_, done| {
-        let found = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
+        let found =
+            matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
         round.found.push(if found { 100.0 } else { 0.0 });
         round.requests.push(f64::from(done.query_stats.requests));
     });
@@ -387,7 +412,10 @@ fn distant_node(world: &mut World, key: Key, defence: Defence) -> usize {
 
 /// The total number of records at honest nodes.
 fn held(world: &World) -> u64 {
-    let honest = world.serving().iter().map(|contact| contact.address.number());
+    let honest = world
+        .serving()
+        .iter()
+        .map(|contact| contact.address.number());
     honest.map(|node| world.records_at(node)).sum()
 }
 
@@ -407,7 +435,13 @@ fn of_attack(
     defence: Defence,
     quiet: &Round,
 ) {
-    let name = |what: &str| format!("{sybils} {} sybils{}: {what}", behaviour.name(), defence.name());
+    let name = |what: &str| {
+        format!(
+            "{sybils} {} sybils{}: {what}",
+            behaviour.name(),
+            defence.name()
+        )
+    };
     let found = Row::new(name("values found"), "%", round.found.mean());
     report.push(match (behaviour, defence) {
         (Behaviour::Silent, Defence::Default) => found.target(Target::AtLeast(99.0)),
@@ -415,10 +449,16 @@ fn of_attack(
         (_, Defence::ClosestOnly) if sybils == 45 => found.reference(0.8),
         (_, Defence::ClosestOnly) => found,
     });
-    report.push(Row::new(name("honest holders"), "nodes", round.holders.mean()));
+    report.push(Row::new(
+        name("honest holders"),
+        "nodes",
+        round.holders.mean(),
+    ));
     if defence == Defence::Default {
         let times = round.stores.mean() / quiet.stores.mean();
-        report.push(Row::new(name("stores to undisturbed"), "times", times).target(Target::AtMost(2.5)));
+        report.push(
+            Row::new(name("stores to undisturbed"), "times", times).target(Target::AtMost(2.5)),
+        );
         report.push(Row::new(
             name("requests of a read"),
             "RPCs",

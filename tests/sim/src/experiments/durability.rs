@@ -52,7 +52,10 @@ const FULL: Churn = Churn {
 };
 
 /// The small run loses a similar share of its nodes in a sixth of the time.
-const SMALL: Churn = Churn { hours: 12, gone: 0.8 };
+const SMALL: Churn = Churn {
+    hours: 12,
+    gone: 0.8,
+};
 
 /// The survival of the files in one network.
 #[derive(Default)]
@@ -93,7 +96,10 @@ fn run(setup: &Setup<'_>) -> Report {
         setup.progress.stage(name, churn.hours);
         let survival = simulate(setup, &mut report, churn, repair);
         let row = |what: &str, unit, result| Row::new(format!("{name}: {what}"), unit, result);
-        let holders = survival.alive.last().map_or(f64::NAN, |&(_, holders)| holders);
+        let holders = survival
+            .alive
+            .last()
+            .map_or(f64::NAN, |&(_, holders)| holders);
         report.push(row("first nodes that are gone", "%", 100.0 * survival.gone));
         report.push(row("holders up at the end", "", holders));
         report.push(row("chunks lost", "chunks", survival.lost_chunks as f64));
@@ -123,10 +129,16 @@ fn run(setup: &Setup<'_>) -> Report {
                 bytes / chunk_days,
             ));
             let ratio = bytes / (survival.oracle_moved * COPY_BYTES) as f64;
-            report
-                .push(Row::new("repair: bytes, to an oracle's", "times", ratio).target(Target::AtMost(1.3)));
+            report.push(
+                Row::new("repair: bytes, to an oracle's", "times", ratio)
+                    .target(Target::AtMost(1.3)),
+            );
             let ratio = survival.moved as f64 / survival.oracle_moved as f64;
-            report.push(Row::new("repair: chunks moved, to an oracle's", "times", ratio));
+            report.push(Row::new(
+                "repair: chunks moved, to an oracle's",
+                "times",
+                ratio,
+            ));
         }
         chart.curves.push(Curve {
             name: name.into(),
@@ -153,10 +165,17 @@ fn simulate(setup: &Setup<'_>, report: &mut Report, churn: Churn, repair: bool) 
         config.repair_interval = Duration::from_secs(30 * 86_400);
         world.disable_repair();
     }
-    world.grow(setup.nodes, Site::Private, &Arc::new(config), Growth::default());
+    world.grow(
+        setup.nodes,
+        Site::Private,
+        &Arc::new(config),
+        Growth::default(),
+    );
     world.run_for(Duration::from_secs(300));
     let keys = put_files(&mut world, setup.nodes);
-    let first: Vec<NodeId> = (0..world.len()).map(|node| world.contact(node).id).collect();
+    let first: Vec<NodeId> = (0..world.len())
+        .map(|node| world.contact(node).id)
+        .collect();
     let before = world.traffic();
     world.churn(Sessions::ipfs());
     let mut survival = Survival {

@@ -49,9 +49,15 @@ fn run(setup: &Setup<'_>) -> Report {
     };
     let mut world = setup.world(links);
     setup.progress.stage("joining", setup.nodes as u64);
-    world.grow_with_progress(setup.nodes, Site::Private, &config, Growth::default(), |n| {
-        setup.progress.done(n as u64);
-    });
+    world.grow_with_progress(
+        setup.nodes,
+        Site::Private,
+        &config,
+        Growth::default(),
+        |n| {
+            setup.progress.done(n as u64);
+        },
+    );
     world.run_for(SETTLE_TIME);
 
     setup.progress.stage("static", 1);
@@ -69,7 +75,11 @@ fn run(setup: &Setup<'_>) -> Report {
     let mut spent = TrafficMeter::default();
     for sample in 0..SAMPLES {
         spent.watch(&mut world, measured / SAMPLES);
-        churned.look_up(&mut world, lookups(setup.nodes) / SAMPLES as usize, config.k);
+        churned.look_up(
+            &mut world,
+            lookups(setup.nodes) / SAMPLES as usize,
+            config.k,
+        );
         churned.read_tables(&mut world, config.k);
         setup.progress.done(u64::from(sample) + 2);
     }
@@ -127,7 +137,10 @@ impl Sample {
             let truth = closest_others(world, world.contact(done.node), done.note, k);
             match done.outcome() {
                 Some(outcome::Closest(found)) => {
-                    let right = found.iter().filter(|contact| truth.contains(contact)).count();
+                    let right = found
+                        .iter()
+                        .filter(|contact| truth.contains(contact))
+                        .count();
                     self.overlap.push(100.0 * right as f64 / truth.len() as f64);
                     self.exact.push(percent(found == truth));
                 }
@@ -250,11 +263,30 @@ impl TrafficMeter {
 
 fn of_static(report: &mut Report, without_churn: &Sample) {
     let row = |what: &str, unit, result| Row::new(format!("static: {what}"), unit, result);
-    report.push(row("exact answers", "%", without_churn.exact.mean()).target(Target::AtLeast(99.9)));
+    report
+        .push(row("exact answers", "%", without_churn.exact.mean()).target(Target::AtLeast(99.9)));
     report.push(row("overlap of answers", "%", without_churn.overlap.mean()));
-    report.push(row("requests of a lookup", "RPCs", without_churn.requests.mean()));
-    report.push(row("nodes that know all 20", "%", without_churn.know_all_but(0.0)).reference(61.1));
-    report.push(row("nodes that know 18 of 20", "%", without_churn.know_all_but(2.0)).reference(95.2));
+    report.push(row(
+        "requests of a lookup",
+        "RPCs",
+        without_churn.requests.mean(),
+    ));
+    report.push(
+        row(
+            "nodes that know all 20",
+            "%",
+            without_churn.know_all_but(0.0),
+        )
+        .reference(61.1),
+    );
+    report.push(
+        row(
+            "nodes that know 18 of 20",
+            "%",
+            without_churn.know_all_but(2.0),
+        )
+        .reference(95.2),
+    );
     let fill = 100.0 * without_churn.filled as f64 / without_churn.slots as f64;
     report.push(row("bucket fill", "%", fill).reference(98.0));
 }
@@ -278,7 +310,11 @@ fn of_churn(report: &mut Report, churned: &Sample, spent: &TrafficMeter) {
         "%",
         share(churned.contacts.first().copied().unwrap_or_default()),
     ));
-    report.push(row("dead among the closest 20", "%", share(churned.closest)));
+    report.push(row(
+        "dead among the closest 20",
+        "%",
+        share(churned.closest),
+    ));
     let traffic = &spent.traffic;
     report.push(row(
         "requests of a node",
@@ -311,7 +347,12 @@ const fn prefix(key: Key) -> u64 {
 }
 
 /// The k running nodes closest to `target`, other than `me`.
-fn closest_others(world: &World, me: Contact<SimAddress>, target: Key, k: usize) -> Vec<Contact<SimAddress>> {
+fn closest_others(
+    world: &World,
+    me: Contact<SimAddress>,
+    target: Key,
+    k: usize,
+) -> Vec<Contact<SimAddress>> {
     let mut closest = world.serving().closest(target, k + 1);
     closest.retain(|contact| contact.id != me.id);
     closest.truncate(k);

@@ -73,7 +73,9 @@ fn run(setup: &Setup<'_>) -> Report {
     let up: Vec<usize> = (world.serving().iter())
         .map(|contact| contact.address.number())
         .collect();
-    up.iter().step_by(SITE).for_each(|&number| world.kill(number));
+    up.iter()
+        .step_by(SITE)
+        .for_each(|&number| world.kill(number));
 
     let down = 1.0 - world.serving().len() as f64 / world.len() as f64;
     report.push(Row::new("nodes that are down or gone", "%", 100.0 * down));
@@ -97,7 +99,8 @@ fn run(setup: &Setup<'_>) -> Report {
         let replicas = Config::default().replicas(class);
         let stripes = CHUNKS.div_ceil(data);
         let copies = f64::from(CHUNKS + stripes * parity) * replicas as f64 / f64::from(CHUNKS);
-        let lost = f64::from(stripes) * more_than(parity, data + parity, unreachable[class as usize]);
+        let lost =
+            f64::from(stripes) * more_than(parity, data + parity, unreachable[class as usize]);
         // The index nodes have all replicas.
         let indexes = if index == 0 { 0.0 } else { 2.0 };
         let nines = -(lost + indexes * unreachable[0])
@@ -107,7 +110,11 @@ fn run(setup: &Setup<'_>) -> Report {
             0 => format!("{replicas} replicas"),
             _ => format!("{replicas} replicas, {data}+{parity}"),
         };
-        report.push(Row::new(format!("{name}: stored"), "times its size", copies));
+        report.push(Row::new(
+            format!("{name}: stored"),
+            "times its size",
+            copies,
+        ));
         let row = Row::new(format!("{name}: readable"), "nines", nines);
         report.push(match index {
             0 => {
@@ -135,8 +142,8 @@ fn publish(world: &mut World, class: ReplicaClass, count: usize) -> Vec<Slot> {
         let value = world.rng().key().to_bytes();
         let content = Content::Plain(class);
         let now = world.now().unix;
-        let record =
-            Record::with_content(content, &value, expiry, world.rules(), now).expect("a small value");
+        let record = Record::with_content(content, &value, expiry, world.rules(), now)
+            .expect("a small value");
         let slot = record.slot();
         let command = Command::Store {
             record,
@@ -170,7 +177,9 @@ impl Survival {
         };
         let (mut holders, mut unreachable, mut expected) = (0, 0, 0.0);
         for slot in slots {
-            let of_value: Vec<usize> = (0..world.len()).filter(|&node| world.holds(node, slot)).collect();
+            let of_value: Vec<usize> = (0..world.len())
+                .filter(|&node| world.holds(node, slot))
+                .collect();
             holders += of_value.len();
             unreachable += usize::from(!of_value.iter().any(|&node| is_up[node]));
             expected += down.powi(of_value.len() as i32);
@@ -188,7 +197,9 @@ impl Survival {
 fn more_than(most: u32, chunks: u32, q: f64) -> f64 {
     // Sums the smallest terms first, to limit rounding errors.
     let exactly = |lost: u32| {
-        let ways = (0..lost).fold(1.0, |ways, i| ways * f64::from(chunks - i) / f64::from(i + 1));
+        let ways = (0..lost).fold(1.0, |ways, i| {
+            ways * f64::from(chunks - i) / f64::from(i + 1)
+        });
         ways * q.powi(lost as i32) * (1.0 - q).powi((chunks - lost) as i32)
     };
     (most + 1..=chunks).rev().map(exactly).sum()
@@ -201,7 +212,10 @@ mod tests {
     #[test]
     fn the_chance_of_losing_more_than_parity_makes_up_for() {
         // One of two coins, both, and the example of a die: 1 - (5/6)^4.
-        assert!((more_than(0, 2, 0.5) - 0.75).abs() < 1e-12 && (more_than(1, 2, 0.5) - 0.25).abs() < 1e-12);
+        assert!(
+            (more_than(0, 2, 0.5) - 0.75).abs() < 1e-12
+                && (more_than(1, 2, 0.5) - 0.25).abs() < 1e-12
+        );
         assert!((more_than(0, 4, 1.0 / 6.0) - 0.517_746_9).abs() < 1e-6);
         assert!((more_than(8, 40, 1e-3) / 2.659e-19 - 1.0).abs() < 0.01);
     }

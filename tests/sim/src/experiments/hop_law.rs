@@ -98,13 +98,19 @@ fn run(setup: &Setup<'_>) -> Report {
             let computed = law.computed.iter().find(|&&(size, ..)| size == nodes);
             let mut row = Row::new(named("mean hops"), "hops", mean);
             if let Some(&(_, computed, _)) = computed {
-                row = row.reference(computed).target(Target::AtMost(computed + 0.1));
+                row = row
+                    .reference(computed)
+                    .target(Target::AtMost(computed + 0.1));
             }
             report.push(row);
             let mut row = Row::new(named("p99 of hops"), "hops", greedy.quantile(0.99));
             row.reference = computed.map(|&(.., p99)| p99);
             report.push(row);
-            report.push(Row::new(named("mean hops of lookups"), "hops", lookups.mean()));
+            report.push(Row::new(
+                named("mean hops of lookups"),
+                "hops",
+                lookups.mean(),
+            ));
             report.push(Row::new(
                 named("p99 of hops of lookups"),
                 "hops",
@@ -116,7 +122,8 @@ fn run(setup: &Setup<'_>) -> Report {
             && many > few
         {
             let bits = (many / few).log2() / (last - first);
-            let row = Row::new(format!("k = {}: bits of a hop", law.k), "bits", bits).reference(law.bits);
+            let row =
+                Row::new(format!("k = {}: bits of a hop", law.k), "bits", bits).reference(law.bits);
             // Over less than two decades the sampling noise is more than a hundredth.
             let row = match many / few >= 99.0 {
                 true => row.target(Target::near(law.bits, 0.01 * law.bits)),
@@ -155,12 +162,19 @@ fn sizes(nodes: usize) -> Vec<usize> {
 
 fn join(setup: &Setup<'_>, nodes: usize, config: Config) -> World {
     let mut world = setup.world(Links::quick());
-    setup
-        .progress
-        .stage(&format!("joining {nodes} nodes, k = {}", config.k), nodes as u64);
-    world.grow_with_progress(nodes, Site::Private, &Arc::new(config), Growth::default(), |n| {
-        setup.progress.done(n as u64);
-    });
+    setup.progress.stage(
+        &format!("joining {nodes} nodes, k = {}", config.k),
+        nodes as u64,
+    );
+    world.grow_with_progress(
+        nodes,
+        Site::Private,
+        &Arc::new(config),
+        Growth::default(),
+        |n| {
+            setup.progress.done(n as u64);
+        },
+    );
     world.run_for(Duration::from_secs(600));
     world
 }

@@ -39,7 +39,11 @@ const fn bytes(nodes: usize) -> u64 {
 
 fn run(setup: &Setup<'_>) -> Report {
     let mut report = Report::default();
-    let hours = if setup.nodes < EXPERIMENT.nodes { 3 } else { 72 };
+    let hours = if setup.nodes < EXPERIMENT.nodes {
+        3
+    } else {
+        72
+    };
     let mut world = World::new(
         setup.seed,
         Links {
@@ -86,10 +90,16 @@ fn run(setup: &Setup<'_>) -> Report {
         published as f64 / size,
     ));
     report.push(Row::new("upload a day", "MB", a_day / 1e6).target(Target::AtMost(100.0)));
-    report
-        .push(Row::new("chunks that only the node itself has", "", lost as f64).target(Target::AtMost(0.0)));
+    report.push(
+        Row::new("chunks that only the node itself has", "", lost as f64)
+            .target(Target::AtMost(0.0)),
+    );
     let mean = counts.iter().sum::<usize>() as f64 / counts.len() as f64;
-    report.push(Row::new("other nodes that hold a chunk, up or not", "", mean));
+    report.push(Row::new(
+        "other nodes that hold a chunk, up or not",
+        "",
+        mean,
+    ));
     report.notes.push(format!(
         "{} MiB in {chunks} chunks and parity chunks of 60 KiB, {hours} h, {} other nodes with sessions as in IPFS. \
          The upload includes what the node sends as a holder of other nodes' records.",
@@ -106,7 +116,8 @@ fn publish(world: &mut World, publisher: usize) -> Slot {
     value[..32].copy_from_slice(&world.rng().key().to_bytes());
     let now = world.now().unix;
     let content = Content::CHUNK;
-    let record = Record::with_content(content, &value, now + DAY, world.rules(), now).expect("a chunk");
+    let record =
+        Record::with_content(content, &value, now + DAY, world.rules(), now).expect("a chunk");
     let slot = record.slot();
     let command = Command::Store {
         record,

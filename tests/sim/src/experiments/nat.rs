@@ -63,7 +63,13 @@ fn run(setup: &Setup<'_>) -> Report {
     let mut config = Config::default();
     config.client_mode = true;
     let config = Arc::new(config);
-    let mut world = join(setup, setup.nodes, configured_servers(setup.nodes), None, &config);
+    let mut world = join(
+        setup,
+        setup.nodes,
+        configured_servers(setup.nodes),
+        None,
+        &config,
+    );
     let mut watch = TableScans::default();
     watch.run(&mut world, SETTLE_TIME);
     modes::add_rows(&mut report, &world);
@@ -120,7 +126,10 @@ fn run(setup: &Setup<'_>) -> Report {
 fn few_servers(setup: &Setup<'_>, report: &mut Report, config: &Arc<Config>) {
     for (name, first) in [
         ("at once", None),
-        ("after a minute of checks", Some((4, Duration::from_secs(60)))),
+        (
+            "after a minute of checks",
+            Some((4, Duration::from_secs(60))),
+        ),
     ] {
         let mut world = join(setup, 300, 12, first, config);
         world.run_for(SETTLE_TIME);
@@ -136,7 +145,8 @@ fn configured_servers(nodes: usize) -> usize {
 }
 
 fn shares(mix: &Mix) -> String {
-    let share = |(kind, share): &(Kind, f64)| format!("{} {:.0} %", modes::name(*kind), 100.0 * share);
+    let share =
+        |(kind, share): &(Kind, f64)| format!("{} {:.0} %", modes::name(*kind), 100.0 * share);
     mix.kinds.iter().map(share).collect::<Vec<_>>().join(", ")
 }
 
@@ -168,7 +178,9 @@ fn join(
             world.add_bootstrap_node(number);
         }
         match first {
-            Some((asked, duration)) if !is_bootstrap_node => world.join_after(number, asked, duration),
+            Some((asked, duration)) if !is_bootstrap_node => {
+                world.join_after(number, asked, duration)
+            }
             _ => world.join(number),
         }
         let rate = (world.serving().len() as f64 * JOINS).clamp(1.0, 100.0);
@@ -211,12 +223,19 @@ fn look_up(setup: &Setup<'_>, world: &mut World, report: &mut Report, k: usize) 
         let (node, target) = (random_client(world), world.rng().key());
         (node, Command::FindNode { target }, target)
     };
-    drive(world, lookups(setup.nodes), PER_SECOND, begin, |world, done| {
-        let truth = world.closest_to_others(done.node, done.note, k);
-        let right = matches!(done.outcome(), Some(outcome::Closest(closest)) if closest == truth);
-        exact.push(if right { 100.0 } else { 0.0 });
-        requests.push(f64::from(done.query_stats.requests));
-    });
+    drive(
+        world,
+        lookups(setup.nodes),
+        PER_SECOND,
+        begin,
+        |world, done| {
+            let truth = world.closest_to_others(done.node, done.note, k);
+            let right =
+                matches!(done.outcome(), Some(outcome::Closest(closest)) if closest == truth);
+            exact.push(if right { 100.0 } else { 0.0 });
+            requests.push(f64::from(done.query_stats.requests));
+        },
+    );
     let row = |what: &str, unit, result| Row::new(format!("read-only nodes: {what}"), unit, result);
     let exact = row("exact lookups", "%", exact.mean());
     report.push(at_scale(world, exact, Target::AtLeast(99.9)));
@@ -232,17 +251,26 @@ fn read(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
         let (_, command, slot) = random_put(world, expiry, usize::MAX);
         (random_client(world), command, slot)
     };
-    drive(world, count, PER_SECOND, put, |_, done| slots.push(done.note));
+    drive(world, count, PER_SECOND, put, |_, done| {
+        slots.push(done.note)
+    });
     let (mut found, mut next) = (Samples::default(), 0);
     let get = |world: &mut World| {
         let slot = slots[next % slots.len()];
         next += 1;
         let (key, kind, read) = (slot.key, RecordKind::Immutable, Read::First);
-        (random_client(world), Command::FindValue { key, kind, read }, ())
+        (
+            random_client(world),
+            Command::FindValue { key, kind, read },
+            (),
+        )
     };
     drive(world, count, PER_SECOND, get, |_, done| {
-        let is_there = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
+        let is_there =
+            matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
         found.push(if is_there { 100.0 } else { 0.0 });
     });
-    report.push(Row::new("read-only nodes: values found", "%", found.mean()).target(Target::AtLeast(99.9)));
+    report.push(
+        Row::new("read-only nodes: values found", "%", found.mean()).target(Target::AtLeast(99.9)),
+    );
 }

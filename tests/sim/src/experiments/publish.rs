@@ -43,9 +43,15 @@ fn run(setup: &Setup<'_>) -> Report {
     let mut world = setup.world(links);
     setup.progress.stage("joining", setup.nodes as u64);
     let config = Arc::new(Config::default());
-    world.grow_with_progress(setup.nodes, Site::Private, &config, Growth::default(), |n| {
-        setup.progress.done(n as u64);
-    });
+    world.grow_with_progress(
+        setup.nodes,
+        Site::Private,
+        &config,
+        Growth::default(),
+        |n| {
+            setup.progress.done(n as u64);
+        },
+    );
     world.run_for(Duration::from_secs(900));
     for _ in 0..(setup.nodes as f64 * DEAD) as usize {
         let victim = world.random_server();
@@ -70,16 +76,22 @@ fn run(setup: &Setup<'_>) -> Report {
     };
     for (name, round, p50, p95) in [
         ("10 acknowledgements", &mut few, Some(500.0), None),
-        ("15 acknowledgements", &mut enough, Some(900.0), Some(1500.0)),
+        (
+            "15 acknowledgements",
+            &mut enough,
+            Some(900.0),
+            Some(1500.0),
+        ),
     ] {
-        let mut quantile = |share, name: &str, what: &str, target: Option<f64>, reference: Option<f64>| {
-            let mut row = Row::new(format!("{name}: {what}"), "ms", round.took.quantile(share));
-            row.reference = reference;
-            report.push(match target {
-                Some(target) => at(row, target),
-                None => row,
-            });
-        };
+        let mut quantile =
+            |share, name: &str, what: &str, target: Option<f64>, reference: Option<f64>| {
+                let mut row = Row::new(format!("{name}: {what}"), "ms", round.took.quantile(share));
+                row.reference = reference;
+                report.push(match target {
+                    Some(target) => at(row, target),
+                    None => row,
+                });
+            };
         let ipfs = name.starts_with("15");
         quantile(0.5, name, "p50", p50, ipfs.then_some(870.0));
         quantile(0.9, name, "p90", None, ipfs.then_some(1850.0));
@@ -92,12 +104,20 @@ fn run(setup: &Setup<'_>) -> Report {
         "holders",
         enough.misplaced.mean(),
     ));
-    report.push(Row::new("requests of a put, all in all", "RPCs", enough.requests).reference(classic));
     report.push(
-        Row::new("requests, to the classic way", "share", enough.requests / classic)
-            .target(Target::AtMost(0.5)),
+        Row::new("requests of a put, all in all", "RPCs", enough.requests).reference(classic),
     );
-    report.push(Row::new("puts that succeeded", "%", enough.done.mean()).target(Target::AtLeast(99.9)));
+    report.push(
+        Row::new(
+            "requests, to the classic way",
+            "share",
+            enough.requests / classic,
+        )
+        .target(Target::AtMost(0.5)),
+    );
+    report.push(
+        Row::new("puts that succeeded", "%", enough.done.mean()).target(Target::AtLeast(99.9)),
+    );
     report.push(Row::new("retrieve, p50", "ms", reads.took.quantile(0.5)));
     report.push(Row::new("retrieve, p95", "ms", reads.took.quantile(0.95)));
     report.push(Row::new("retrieved", "%", reads.done.mean()).target(Target::AtLeast(99.9)));
@@ -151,10 +171,11 @@ fn publish(world: &mut World, count: usize, enough: usize) -> Round {
             (node, command, ())
         },
         |_, done| {
-            let succeeded =
-                matches!(done.outcome(), Some(outcome::Stored { holders, .. }) if holders.len() >= enough);
+            let succeeded = matches!(done.outcome(), Some(outcome::Stored { holders, .. }) if holders.len() >= enough);
             round.done.push(if succeeded { 100.0 } else { 0.0 });
-            round.took.push(done.query_stats.elapsed.as_secs_f64() * 1000.0);
+            round
+                .took
+                .push(done.query_stats.elapsed.as_secs_f64() * 1000.0);
         },
     );
     // Lets background work finish.
@@ -163,8 +184,9 @@ fn publish(world: &mut World, count: usize, enough: usize) -> Round {
     round.requests = (sent.requests - sent.pings) as f64 / count as f64;
     for slot in &slots {
         let closest = world.serving().closest(slot.key, 60);
-        let holds =
-            |contact: &&kad_core::Contact<crate::SimAddress>| world.holds(contact.address.number(), slot);
+        let holds = |contact: &&kad_core::Contact<crate::SimAddress>| {
+            world.holds(contact.address.number(), slot)
+        };
         round
             .holders
             .push(closest.iter().take(20).filter(holds).count() as f64);
@@ -196,12 +218,18 @@ fn retrieve(world: &mut World, slots: &[Slot]) -> Round {
         |world| {
             let key: Key = next.next().expect("one for each").key;
             let (kind, read) = (Kind::Immutable, Read::First);
-            (world.random_server(), Command::FindValue { key, kind, read }, ())
+            (
+                world.random_server(),
+                Command::FindValue { key, kind, read },
+                (),
+            )
         },
         |_, done| {
             let found = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
             round.done.push(if found { 100.0 } else { 0.0 });
-            round.took.push(done.query_stats.elapsed.as_secs_f64() * 1000.0);
+            round
+                .took
+                .push(done.query_stats.elapsed.as_secs_f64() * 1000.0);
         },
     );
     round

@@ -71,7 +71,8 @@ fn run(setup: &Setup<'_>) -> Report {
             (node, Command::FindNode { target }, truth)
         },
         |_, done| {
-            let found = matches!(done.outcome(), Some(outcome::Closest(closest)) if closest == done.note);
+            let found =
+                matches!(done.outcome(), Some(outcome::Closest(closest)) if closest == done.note);
             exact.push(if found { 100.0 } else { 0.0 });
             requests.push(f64::from(done.query_stats.requests));
         },
@@ -82,7 +83,8 @@ fn run(setup: &Setup<'_>) -> Report {
     // A small network fits into memory that the process has already allocated.
     if let Some(grown) = grown.filter(|_| nodes >= MIN_NODES_FOR_MEMORY) {
         let each = grown as f64 / nodes as f64;
-        let row = Row::new(format!("memory of a node, k = {k}"), "bytes", each).reference(200_000.0);
+        let row =
+            Row::new(format!("memory of a node, k = {k}"), "bytes", each).reference(200_000.0);
         report.push(wants(row, Target::AtMost(25_000.0)));
         let row = Row::new("memory of the network", "MB", grown as f64 / 1e6);
         report.push(wants(row, Target::AtMost(2_500.0)));
@@ -110,7 +112,9 @@ fn run(setup: &Setup<'_>) -> Report {
         "RPCs",
         traffic.requests as f64 / nodes as f64,
     ));
-    report.push(Row::new("exact lookups afterwards", "%", exact.mean()).target(Target::AtLeast(99.0)));
+    report.push(
+        Row::new("exact lookups afterwards", "%", exact.mean()).target(Target::AtLeast(99.0)),
+    );
     report.push(Row::new("requests of a lookup", "RPCs", requests.mean()));
     let same = if same { 1.0 } else { 0.0 };
     report.push(Row::new("same seed, same hash (1 is yes)", "", same).target(Target::AtLeast(1.0)));

@@ -62,7 +62,12 @@ fn run(setup: &Setup<'_>) -> Report {
             name: format!("{links} links"),
             points: reads.took.distribution(),
         });
-        of_reads(&mut report, &mut reads, links, setup.nodes == EXPERIMENT.nodes);
+        of_reads(
+            &mut report,
+            &mut reads,
+            links,
+            setup.nodes == EXPERIMENT.nodes,
+        );
         of_lookups(&mut report, &mut healthy, &mut dead, links);
         report.close(&world);
     }
@@ -180,7 +185,8 @@ fn look_up(world: &mut World, count: usize) -> Round {
             (node, Command::FindNode { target }, truth)
         },
         |_, done| {
-            let exact = matches!(done.outcome(), Some(outcome::Closest(closest)) if closest == done.note);
+            let exact =
+                matches!(done.outcome(), Some(outcome::Closest(closest)) if closest == done.note);
             round.add(exact, &done.query_stats);
         },
     );
@@ -216,7 +222,8 @@ fn of_reads(report: &mut Report, round: &mut Round, links: &str, full: bool) {
         .target(Target::AtMost(8.0)),
     );
     report.push(
-        Row::new(format!("{links}: values found"), "%", round.good.mean()).target(Target::AtLeast(99.9)),
+        Row::new(format!("{links}: values found"), "%", round.good.mean())
+            .target(Target::AtLeast(99.9)),
     );
 }
 

@@ -55,9 +55,13 @@ fn run(setup: &Setup<'_>) -> Report {
         few.stats.regions_republished as f64,
     );
     report.push(
-        Row::new(format!("lookups of a cycle, {} keys", many.keys), "", lookups)
-            .reference(3_000.0)
-            .target(Target::AtMost(0.25 * setup.nodes as f64)),
+        Row::new(
+            format!("lookups of a cycle, {} keys", many.keys),
+            "",
+            lookups,
+        )
+        .reference(3_000.0)
+        .target(Target::AtMost(0.25 * setup.nodes as f64)),
     );
     report.push(Row::new(
         format!("lookups of a cycle, {} keys", few.keys),
@@ -65,11 +69,20 @@ fn run(setup: &Setup<'_>) -> Report {
         fewer,
     ));
     report.push(
-        Row::new("holders in the end, of the 20 closest", "", many.holders).target(Target::AtLeast(19.0)),
+        Row::new("holders in the end, of the 20 closest", "", many.holders)
+            .target(Target::AtLeast(19.0)),
     );
     let per_key = |total: f64| total / many.keys as f64;
-    report.push(Row::new("keys for each lookup", "", many.keys as f64 / lookups));
-    report.push(Row::new("requests for each key", "RPCs", per_key(many.requests)));
+    report.push(Row::new(
+        "keys for each lookup",
+        "",
+        many.keys as f64 / lookups,
+    ));
+    report.push(Row::new(
+        "requests for each key",
+        "RPCs",
+        per_key(many.requests),
+    ));
     report.push(Row::new(
         "STOREs for each key",
         "RPCs",

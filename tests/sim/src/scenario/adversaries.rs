@@ -90,7 +90,12 @@ fn id_with_prefix(world: &mut World, key: Key, shared: u32) -> NodeId {
     NodeId::from_limbs(limbs)
 }
 
-fn adversary(world: &mut World, group: &Group, members: &[usize], honest: &[usize]) -> Box<dyn Adversary> {
+fn adversary(
+    world: &mut World,
+    group: &Group,
+    members: &[usize],
+    honest: &[usize],
+) -> Box<dyn Adversary> {
     match group.kind {
         Kind::Silent => Box::new(Silent),
         Kind::Lying => Box::new(Lying {
@@ -100,8 +105,17 @@ fn adversary(world: &mut World, group: &Group, members: &[usize], honest: &[usiz
             let mut victims = honest.to_vec();
             world.rng().shuffle(&mut victims);
             victims.truncate(group.victims);
-            let contacts = |numbers: &[usize]| numbers.iter().map(|&number| world.contact(number)).collect();
-            Box::new(Flooding::new(contacts(&victims), contacts(members), group.rate))
+            let contacts = |numbers: &[usize]| {
+                numbers
+                    .iter()
+                    .map(|&number| world.contact(number))
+                    .collect()
+            };
+            Box::new(Flooding::new(
+                contacts(&victims),
+                contacts(members),
+                group.rate,
+            ))
         }
     }
 }

@@ -70,7 +70,9 @@ impl ScenarioError {
 /// The field that an offset in the text belongs to: the last one that begins on its line or before, below its table.
 /// Values of several lines and inline tables count to the field that holds them.
 fn field(text: &str, offset: usize) -> Option<String> {
-    let end = text[offset..].find('\n').map_or(text.len(), |end| offset + end);
+    let end = text[offset..]
+        .find('\n')
+        .map_or(text.len(), |end| offset + end);
     let (mut table, mut name) = (String::new(), None);
     for line in text[..end].lines() {
         let bare = line.split('#').next().unwrap_or(line).trim();

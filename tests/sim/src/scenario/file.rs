@@ -31,7 +31,8 @@ pub(super) struct File {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct NetworkTable {
-    pub(super) nodes: Option<Between<{ Scenario::MIN_NODES as i64 }, { SimAddress::MAX_NUMBER as i64 }>>,
+    pub(super) nodes:
+        Option<Between<{ Scenario::MIN_NODES as i64 }, { SimAddress::MAX_NUMBER as i64 }>>,
     pub(super) site: SiteName,
     pub(super) joins_per_second: Option<Count>,
     pub(super) settle: Option<HumanDuration>,
@@ -156,9 +157,16 @@ pub(super) enum Like {
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) enum SpanTable {
-    Exponential { mean: HumanDuration },
-    Weibull { shape: Positive, scale: HumanDuration },
-    Fixed { span: HumanDuration },
+    Exponential {
+        mean: HumanDuration,
+    },
+    Weibull {
+        shape: Positive,
+        scale: HumanDuration,
+    },
+    Fixed {
+        span: HumanDuration,
+    },
 }
 
 #[derive(Debug, Clone, Copy, Deserialize)]

@@ -67,7 +67,8 @@ impl Tally {
         self.requests.push(query_stats.requests.into());
         self.failures.push(query_stats.failures.into());
         if succeeded {
-            self.milliseconds.push(query_stats.elapsed.as_secs_f64() * 1000.0);
+            self.milliseconds
+                .push(query_stats.elapsed.as_secs_f64() * 1000.0);
         }
     }
 
@@ -75,8 +76,9 @@ impl Tally {
         if self.ended + self.abandoned == 0 {
             return;
         }
-        let mut row =
-            |what: &str, unit, result| report.push(Row::new(format!("{name}, {what}"), unit, result));
+        let mut row = |what: &str, unit, result| {
+            report.push(Row::new(format!("{name}, {what}"), unit, result))
+        };
         row("ended", "", self.ended as f64);
         row("asker went down", "", self.abandoned as f64);
         row(
@@ -156,7 +158,11 @@ impl Driver {
 
     pub(super) fn lookup(&mut self, world: &mut World) {
         let target = world.rng().key();
-        self.ask(world, QueryKind::Lookup(target), Command::FindNode { target });
+        self.ask(
+            world,
+            QueryKind::Lookup(target),
+            Command::FindNode { target },
+        );
     }
 
     pub(super) fn put(&mut self, world: &mut World) {
@@ -178,7 +184,9 @@ impl Driver {
     pub(super) fn get(&mut self, world: &mut World) {
         // Skips values that are about to expire; the oldest come first.
         let now = world.now().monotonic;
-        let old = |&(_, stored): &(Key, Instant)| now.since(stored) + Duration::from_secs(3600) > LIFETIME;
+        let old = |&(_, stored): &(Key, Instant)| {
+            now.since(stored) + Duration::from_secs(3600) > LIFETIME
+        };
         let first = self.stored.partition_point(old);
         if first == self.stored.len() {
             return;
@@ -199,7 +207,14 @@ impl Driver {
         let node = world.random_server();
         let query = world.command(node, command);
         let measured = self.measuring;
-        self.asked.insert(query, PendingQuery { node, what, measured });
+        self.asked.insert(
+            query,
+            PendingQuery {
+                node,
+                what,
+                measured,
+            },
+        );
     }
 
     pub(super) fn on(&mut self, world: &World, notification: Notification) {
@@ -250,7 +265,10 @@ impl Driver {
                 truth.retain(|contact| contact.id != me);
                 truth.truncate(self.k);
                 self.exact += u64::from(found == truth);
-                let hits = truth.iter().filter(|contact| found.contains(contact)).count();
+                let hits = truth
+                    .iter()
+                    .filter(|contact| found.contains(contact))
+                    .count();
                 self.overlap.push(hits as f64 / truth.len().max(1) as f64);
             }
             QueryKind::Lookup(_) => {}

@@ -22,7 +22,8 @@ type FieldError = (usize, String);
 
 /// Reads the text of a scenario.
 pub(super) fn parse(path: &Path, text: &str) -> Result<Scenario, ScenarioError> {
-    let file: File = toml::from_str(text).map_err(|error| ScenarioError::parsing(path, text, &error))?;
+    let file: File =
+        toml::from_str(text).map_err(|error| ScenarioError::parsing(path, text, &error))?;
     let at = |(offset, what): FieldError| ScenarioError::at(path, text, offset, what);
     let churn = match &file.sessions {
         None => Churn::Still,
@@ -53,7 +54,10 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Scenario, ScenarioError> 
         Members::Sybils { .. } => 0.0,
     };
     if adversaries.iter().map(turned).sum::<f64>() + file.network.dead.0 > 0.95 {
-        let offset = file.adversaries.first().map_or(0, |first| first.span().start);
+        let offset = file
+            .adversaries
+            .first()
+            .map_or(0, |first| first.span().start);
         return Err(at((
             offset,
             "the shares of all adversaries and of the dead are 0.95 at most in sum".to_owned(),
@@ -83,7 +87,9 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Scenario, ScenarioError> 
                 most: most.get() as f64,
                 ..Growth::default()
             }),
-        settle: network.settle.map_or(Duration::from_secs(600), |span| span.0),
+        settle: network
+            .settle
+            .map_or(Duration::from_secs(600), |span| span.0),
         dead: network.dead.0,
         config: Arc::new(config),
         links: links(&file.links),
@@ -113,17 +119,26 @@ fn config(table: &ConfigTable) -> Config {
     if let Peers::Own = table.network_kind {
         config.network_kind = NetworkKind::Own;
     }
-    set(&mut config.tuning.max_paths, table.max_paths.map(Between::get));
+    set(
+        &mut config.tuning.max_paths,
+        table.max_paths.map(Between::get),
+    );
     set(&mut config.tuning.sybil_defence, table.sybil_defence);
     set(&mut config.refresh_interval, span(table.refresh_interval));
     set(&mut config.repair_interval, span(table.repair_interval));
-    set(&mut config.republish_interval, span(table.republish_interval));
+    set(
+        &mut config.republish_interval,
+        span(table.republish_interval),
+    );
     set(&mut config.max_queries, count(table.max_queries));
     set(
         &mut config.tuning.max_pending_requests,
         count(table.max_pending_requests),
     );
-    set(&mut config.tuning.rewrite_interval, span(table.rewrite_interval));
+    set(
+        &mut config.tuning.rewrite_interval,
+        span(table.rewrite_interval),
+    );
     set(
         &mut config.tuning.failed_peer_timeout,
         span(table.failed_peer_timeout),
@@ -152,9 +167,15 @@ fn config(table: &ConfigTable) -> Config {
     if let Groups::Unlimited = table.table.groups {
         config.table.groups = GroupLimits::NONE;
     }
-    set(&mut config.tuning.timeouts.floor, span(table.timeouts.floor));
+    set(
+        &mut config.tuning.timeouts.floor,
+        span(table.timeouts.floor),
+    );
     set(&mut config.tuning.timeouts.cap, span(table.timeouts.cap));
-    set(&mut config.tuning.timeouts.initial, span(table.timeouts.initial));
+    set(
+        &mut config.tuning.timeouts.initial,
+        span(table.timeouts.initial),
+    );
     set(
         &mut config.tuning.timeouts.store_floor,
         span(table.timeouts.store_floor),
@@ -294,7 +315,9 @@ fn group(table: &Spanned<GroupTable>, config: &Config, load: &Load) -> Result<Gr
     let wrong = |what: &str| Err((table.span().start, what.to_owned()));
     let table = table.get_ref();
     let members = match (table.share, table.count) {
-        (Some(share), None) if table.near.is_none() && table.sites.is_none() => Members::Share(share.0),
+        (Some(share), None) if table.near.is_none() && table.sites.is_none() => {
+            Members::Share(share.0)
+        }
         (Some(_), None) => {
             return wrong("near and sites are for adversaries with a count, which join for it");
         }

@@ -136,7 +136,12 @@ struct Up {
 }
 
 /// Runs the warm-up and the measurement, and waits for the last measured query.
-fn under_load(world: &mut World, scenario: &Scenario, driver: &mut Driver, setup: &Setup<'_>) -> Up {
+fn under_load(
+    world: &mut World,
+    scenario: &Scenario,
+    driver: &mut Driver,
+    setup: &Setup<'_>,
+) -> Up {
     let Load {
         warm_up, duration, ..
     } = scenario.load;
@@ -254,9 +259,21 @@ impl Driver {
         let (traffic, seconds) = self.traffic();
         let each = |bytes: u64| bytes as f64 / (seconds * up);
         report.push(Row::new("nodes up, mean", "", up));
-        report.push(Row::new("traffic, frames", "B/node/s", each(traffic.frame_bytes)));
-        report.push(Row::new("traffic, QUIC", "B/node/s", each(traffic.quic_bytes())));
-        report.push(Row::new("traffic, requests", "/node/s", each(traffic.requests)));
+        report.push(Row::new(
+            "traffic, frames",
+            "B/node/s",
+            each(traffic.frame_bytes),
+        ));
+        report.push(Row::new(
+            "traffic, QUIC",
+            "B/node/s",
+            each(traffic.quic_bytes()),
+        ));
+        report.push(Row::new(
+            "traffic, requests",
+            "/node/s",
+            each(traffic.requests),
+        ));
     }
 
     /// The values that are stored first, as records of this moment.

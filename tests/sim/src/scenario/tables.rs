@@ -70,7 +70,11 @@ pub(super) fn report(world: &World, k: usize, report: &mut Report) {
     let percent = |part: usize, whole: usize| 100.0 * part as f64 / whole as f64;
     let sum = |count: fn(&Bucket) -> usize| buckets.iter().map(count).sum::<usize>();
     let contacts = sum(|bucket| bucket.contacts);
-    report.push(Row::new("tables, contacts", "", contacts as f64 / tables as f64));
+    report.push(Row::new(
+        "tables, contacts",
+        "",
+        contacts as f64 / tables as f64,
+    ));
     report.push(Row::new(
         "tables that know all their k closest",
         "%",
@@ -88,7 +92,11 @@ pub(super) fn report(world: &World, k: usize, report: &mut Report) {
         percent(known, tables * closest),
     ));
     if slots > 0 {
-        report.push(Row::new("tables, far buckets full", "%", percent(filled, slots)));
+        report.push(Row::new(
+            "tables, far buckets full",
+            "%",
+            percent(filled, slots),
+        ));
     }
     report.push(Row::new(
         "tables, dead",

@@ -58,8 +58,9 @@ fn a_healthy_network_answers_all_queries() {
 
 #[test]
 fn the_same_seed_gives_the_same_hash_and_another_seed_another() {
-    let scenario =
-        with("[sessions]\nup = { exponential = { mean = \"2m\" } }\ndown = { fixed = { span = \"10s\" } }");
+    let scenario = with(
+        "[sessions]\nup = { exponential = { mean = \"2m\" } }\ndown = { fixed = { span = \"10s\" } }",
+    );
     let scenario = scenario.expect("it is a scenario");
     let first = run(&scenario, 1);
     assert_eq!(first, run(&scenario, 1));
@@ -111,7 +112,10 @@ fn a_session_trace_lies_beside_the_scenario() {
     let wrong = Scenario::parse(&file, text)
         .expect_err("line 5 of the trace is wrong")
         .to_string();
-    assert!(wrong.contains("up.txt") && wrong.contains("line 5"), "{wrong}");
+    assert!(
+        wrong.contains("up.txt") && wrong.contains("line 5"),
+        "{wrong}"
+    );
     fs::write(&trace, "0 0 30\n1 0 1000\n2 0 1000\n3 45 1000\n").expect("it can be written");
     let scenario = Scenario::parse(&file, text).expect("it is one");
     assert_eq!(scenario.nodes(), 4);
@@ -158,14 +162,24 @@ fn errors_name_the_file_line_and_field() {
             "sessions",
             "one of three ways",
         ),
-        ("[sessions]\nlike = \"bittorrent\"", 2, "sessions.like", "ipfs"),
+        (
+            "[sessions]\nlike = \"bittorrent\"",
+            2,
+            "sessions.like",
+            "ipfs",
+        ),
         (
             "[[adversaries]]\nkind = \"rude\"",
             2,
             "adversaries.kind",
             "silent",
         ),
-        ("[[adversaries]]\nkind = \"silent\"", 1, "adversaries", "share"),
+        (
+            "[[adversaries]]\nkind = \"silent\"",
+            1,
+            "adversaries",
+            "share",
+        ),
         (
             "[[adversaries]]\nkind = \"silent\"\nshare = 0.1\nnear = \"first-value\"",
             1,
@@ -214,7 +228,10 @@ fn errors_name_the_file_line_and_field() {
     for (text, words) in [
         ("[network]\nnodes = 5", "load"),
         ("[load]\nduration = \"1m\"", "network.nodes is missing"),
-        ("[network]\nnodes = 1\n[load]\nduration = \"1m\"", "from 2 to"),
+        (
+            "[network]\nnodes = 1\n[load]\nduration = \"1m\"",
+            "from 2 to",
+        ),
         ("[network]\nnodes = 5\n[load]\nduration = \"0\"", "a second"),
         (
             "[network]\nnodes = 5\n[load]\nduration = \"1m\"\ngets = 1",
@@ -224,7 +241,10 @@ fn errors_name_the_file_line_and_field() {
         ("", "load"),
     ] {
         let message = parse(text).expect_err(text).to_string();
-        assert!(message.contains(words) && !message.contains('\n'), "{message}");
+        assert!(
+            message.contains(words) && !message.contains('\n'),
+            "{message}"
+        );
     }
 }
 

@@ -176,11 +176,17 @@ mod tests {
             ..Links::quick()
         };
         let mut world = World::new(1, links);
-        world.grow(60, Site::Private, &Arc::new(Config::default()), Growth::default());
+        world.grow(
+            60,
+            Site::Private,
+            &Arc::new(Config::default()),
+            Growth::default(),
+        );
         world.run_for(Duration::from_secs(60));
         let (node, now) = (world.random_server(), world.now().unix);
         let expiry = now + Duration::from_secs(3600);
-        let record = Record::immutable(&[7; 60_000], expiry, world.rules(), now).expect("it is short");
+        let record =
+            Record::immutable(&[7; 60_000], expiry, world.rules(), now).expect("it is short");
         let store = Command::Store {
             record,
             expected: None,

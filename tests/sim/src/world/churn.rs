@@ -111,8 +111,13 @@ impl World {
     /// Schedules another join for a node without contacts.
     pub(super) fn rejoin(&mut self, number: u32) {
         let epoch = self.nodes[number as usize].epoch;
-        self.queue
-            .push(self.now + RETRY_DELAY, SimEvent::Join { node: number, epoch });
+        self.queue.push(
+            self.now + RETRY_DELAY,
+            SimEvent::Join {
+                node: number,
+                epoch,
+            },
+        );
     }
 
     /// Starts churn, with each running node partway through a session. The bootstrap nodes are a few running nodes,
@@ -122,8 +127,13 @@ impl World {
             if self.nodes[number as usize].kademlia().is_some() {
                 let left = sessions.up.sample_residual(&mut self.rng);
                 let epoch = self.nodes[number as usize].epoch;
-                self.queue
-                    .push(self.now + left, SimEvent::Down { node: number, epoch });
+                self.queue.push(
+                    self.now + left,
+                    SimEvent::Down {
+                        node: number,
+                        epoch,
+                    },
+                );
             }
         }
         self.sessions = Some(sessions);
@@ -188,12 +198,16 @@ impl World {
         self.replace_bootstrap_nodes();
         self.join(node as usize);
         if let Some(sessions) = &self.sessions {
-            let (duration, epoch) = (sessions.up.sample(&mut self.rng), self.nodes[node as usize].epoch);
+            let (duration, epoch) = (
+                sessions.up.sample(&mut self.rng),
+                self.nodes[node as usize].epoch,
+            );
             self.queue
                 .push(self.now + duration, SimEvent::Down { node, epoch });
         }
-        self.notifications
-            .push_back(Notification::Up { node: node as usize });
+        self.notifications.push_back(Notification::Up {
+            node: node as usize,
+        });
     }
 
     pub(super) fn on_down(&mut self, node: u32) {
@@ -203,8 +217,9 @@ impl World {
             let duration = sessions.down.sample(&mut self.rng);
             self.queue.push(self.now + duration, SimEvent::Up { node });
         }
-        self.notifications
-            .push_back(Notification::Down { node: node as usize });
+        self.notifications.push_back(Notification::Down {
+            node: node as usize,
+        });
     }
 
     fn stop(&mut self, number: u32) {

@@ -63,7 +63,8 @@ impl World {
                     colluders: &self.colluders,
                     rng: &mut self.rng,
                 };
-                let answer = self.adversaries[group as usize].answer(&mut view, &to, &from, &request);
+                let answer =
+                    self.adversaries[group as usize].answer(&mut view, &to, &from, &request);
                 match answer {
                     Some(response) => self.respond(call, to.address, response),
                     None => drop(self.calls.close(call)),
@@ -73,7 +74,9 @@ impl World {
     }
 
     pub(super) fn on_response(&mut self, id: CallId, response: Response<SimAddress>) {
-        let Some(call) = self.calls.close(id) else { return };
+        let Some(call) = self.calls.close(id) else {
+            return;
+        };
         if !self.admits_answer(&call) {
             return;
         }
@@ -97,7 +100,13 @@ impl World {
     }
 
     /// Sends a request of a node: it arrives, or is lost between two sides of a partition.
-    pub(super) fn send(&mut self, number: u32, id: RequestId, to: Contact<SimAddress>, request: Request) {
+    pub(super) fn send(
+        &mut self,
+        number: u32,
+        id: RequestId,
+        to: Contact<SimAddress>,
+        request: Request,
+    ) {
         let node = &self.nodes[number as usize];
         let (from, client_mode, epoch) = (node.contact(), node.client_mode, node.epoch);
         let peer = to.address.number() as u32;
@@ -151,10 +160,18 @@ impl World {
         self.transmit(leaves, (number, peer), transit, bytes, event);
     }
 
-    pub(super) fn respond(&mut self, call: CallId, from: SimAddress, response: Response<SimAddress>) {
+    pub(super) fn respond(
+        &mut self,
+        call: CallId,
+        from: SimAddress,
+        response: Response<SimAddress>,
+    ) {
         self.traffic.response(&response);
         let bytes = self.bytes(|| response_bytes(&response));
-        self.send_back(call, from, bytes, |call| SimEvent::Response { call, response });
+        self.send_back(call, from, bytes, |call| SimEvent::Response {
+            call,
+            response,
+        });
     }
 
     pub(super) fn fail(&mut self, call: CallId, from: SimAddress, failure: Failure) {
@@ -168,7 +185,9 @@ impl World {
         bytes: usize,
         event: impl FnOnce(CallId) -> SimEvent,
     ) {
-        let Some(call) = self.calls.get(id) else { return };
+        let Some(call) = self.calls.get(id) else {
+            return;
+        };
         let by = call.by;
         if by == NO_NODE || self.is_partitioned(from.number() as u32, by) {
             self.calls.close(id);
@@ -186,8 +205,12 @@ impl World {
     }
 
     pub(super) fn one_way(&mut self, from: SimAddress, to: SimAddress) -> Duration {
-        let position =
-            |address: SimAddress| self.positions.get(address.number()).copied().unwrap_or_default();
+        let position = |address: SimAddress| {
+            self.positions
+                .get(address.number())
+                .copied()
+                .unwrap_or_default()
+        };
         let (from, to) = (position(from), position(to));
         self.links.one_way(from, to, &mut self.link_rng)
     }

@@ -1,6 +1,8 @@
 //! Drives each node's core in virtual time, following the driver contract of `kad-core`.
 
-use kad_core::raw::{Command, Difference, Event, Finished, Input, Outbox, Output, StoreOp, StoreReply};
+use kad_core::raw::{
+    Command, Difference, Event, Finished, Input, Outbox, Output, StoreOp, StoreReply,
+};
 use kad_core::{Instant, Now, QueryId};
 
 use super::calls::CallId;
@@ -63,7 +65,8 @@ impl World {
             Output::Request { id, to, request } => {
                 let waits = self.waits_for_uplink(&request);
                 self.send(number, id, to, request);
-                if waits && let Handler::Honest(kademlia) = &mut self.nodes[number as usize].handler {
+                if waits && let Handler::Honest(kademlia) = &mut self.nodes[number as usize].handler
+                {
                     kademlia.handle(now, Input::Progress { id, sent: false }, outbox);
                 }
             }
@@ -106,7 +109,12 @@ impl World {
         if event == Event::Isolated {
             return self.rejoin(number);
         }
-        let Some(Finished { query, result, stats }) = event.ended() else {
+        let Some(Finished {
+            query,
+            result,
+            stats,
+        }) = event.ended()
+        else {
             return;
         };
         let Some(query) = self.queries.remove(&(number, query)) else {

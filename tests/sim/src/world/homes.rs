@@ -82,7 +82,11 @@ impl World {
     /// If nodes are not settled in the order of their numbers, if there are too many, or if the world's links have no
     /// connections: bugs of the experiment.
     pub fn settle(&mut self, number: usize, front: Front, policy: ModePolicy) {
-        assert_eq!(number, self.homes.len(), "nodes are settled one after the other");
+        assert_eq!(
+            number,
+            self.homes.len(),
+            "nodes are settled one after the other"
+        );
         assert!((number as u32) < MAX_HOSTS, "there are {MAX_HOSTS} hosts");
         assert!(!self.pools.is_empty(), "nodes behind NATs have connections");
         let home = self.make_home(number as u32, front, policy);
@@ -111,7 +115,9 @@ impl World {
     /// The NAT or firewall of a node; open by default.
     #[must_use]
     pub fn front(&self, number: usize) -> Front {
-        self.homes.get(number).map_or(Front::OPEN, |home| home.front)
+        self.homes
+            .get(number)
+            .map_or(Front::OPEN, |home| home.front)
     }
 
     /// The current mode of a node: server or client.
@@ -126,7 +132,10 @@ impl World {
     /// The history of a node as a server and relay.
     #[must_use]
     pub fn served(&self, number: usize) -> Served {
-        self.homes.get(number).map(|home| home.served).unwrap_or_default()
+        self.homes
+            .get(number)
+            .map(|home| home.served)
+            .unwrap_or_default()
     }
 
     /// The relay statistics of a node.
@@ -153,9 +162,9 @@ impl World {
     /// The NAT mapping behaviour that a node has detected.
     #[must_use]
     pub fn nat_mapping(&self, number: usize) -> NatMapping {
-        self.homes
-            .get(number)
-            .map_or(NatMapping::Unknown, |home| home.agent.nat_mapping(Family::V4))
+        self.homes.get(number).map_or(NatMapping::Unknown, |home| {
+            home.agent.nat_mapping(Family::V4)
+        })
     }
 
     /// All connection attempts, with their outcomes so far.
@@ -213,7 +222,10 @@ impl World {
     /// Arms the one timer of a node for its agent, its relay, its requests and its hole punching.
     fn arm_home(&mut self, number: u32) {
         let home = &mut self.homes[number as usize];
-        let attempts = home.attempts.values().filter_map(PunchAttempt::poll_timeout);
+        let attempts = home
+            .attempts
+            .values()
+            .filter_map(PunchAttempt::poll_timeout);
         let requests = home.pending.values().map(|request| request.until);
         let machines = [home.agent.poll_timeout(), home.relay.poll_timeout()];
         let machines = machines.into_iter().flatten();
@@ -273,7 +285,12 @@ impl Home {
             nat: nat(front, number),
             front,
             policy,
-            agent: Agent::new(config, links.idle, vec![SocketAddr::from(([0; 4], PORT))], &seed),
+            agent: Agent::new(
+                config,
+                links.idle,
+                vec![SocketAddr::from(([0; 4], PORT))],
+                &seed,
+            ),
             relay: Relay::new(relay, &seed),
             contacted: ContactedHosts::default(),
             network: local_network(front, number),

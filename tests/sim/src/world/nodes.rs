@@ -93,7 +93,11 @@ impl World {
     }
 
     /// Adds the nodes of an adversary and starts it. They are in no honest node's routing table yet.
-    pub fn add_adversary(&mut self, members: &[(NodeId, Site)], adversary: Box<dyn Adversary>) -> Vec<usize> {
+    pub fn add_adversary(
+        &mut self,
+        members: &[(NodeId, Site)],
+        adversary: Box<dyn Adversary>,
+    ) -> Vec<usize> {
         let group = self.adversaries.len() as u32;
         self.adversaries.push(adversary);
         let config = Arc::new(Config::default());
@@ -136,7 +140,13 @@ impl World {
         }
     }
 
-    fn add_node(&mut self, id: NodeId, site: Site, config: &Arc<Config>, handler: Handler) -> usize {
+    fn add_node(
+        &mut self,
+        id: NodeId,
+        site: Site,
+        config: &Arc<Config>,
+        handler: Handler,
+    ) -> usize {
         let number = self.nodes.len();
         self.nodes.push(Node {
             id,
@@ -253,7 +263,12 @@ impl World {
 
     /// The `n` servers closest to `target`, excluding `node`: the correct result of its lookup.
     #[must_use]
-    pub fn closest_to_others(&self, node: usize, target: Key, n: usize) -> Vec<Contact<SimAddress>> {
+    pub fn closest_to_others(
+        &self,
+        node: usize,
+        target: Key,
+        n: usize,
+    ) -> Vec<Contact<SimAddress>> {
         let me = self.contact(node).id;
         let mut closest = self.serving.closest(target, n + 1);
         closest.retain(|contact| contact.id != me);
@@ -275,7 +290,9 @@ impl World {
         assert!(!self.serving.is_empty(), "no server is running");
         loop {
             let number = self.rng.below(self.nodes.len());
-            if self.serving.contains(self.nodes[number].id) && self.nodes[number].kademlia().is_some() {
+            if self.serving.contains(self.nodes[number].id)
+                && self.nodes[number].kademlia().is_some()
+            {
                 return number;
             }
         }

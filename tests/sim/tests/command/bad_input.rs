@@ -21,7 +21,11 @@ fn refused(folder: &Path, arguments: &[&str], words: &[&str]) {
 
 #[track_caller]
 fn is_refused(outcome: &Outcome, words: &[&str]) {
-    assert_eq!((outcome.code(), outcome.out()), (2, String::new()), "{outcome:?}");
+    assert_eq!(
+        (outcome.code(), outcome.out()),
+        (2, String::new()),
+        "{outcome:?}"
+    );
     let err = outcome.err();
     assert!(err.starts_with("error: "), "{err}");
     for word in words {
@@ -90,12 +94,19 @@ fn seeds_and_threads_that_cannot_be_are_refused() {
 fn an_unwritable_plot_is_refused_before_the_run_and_leaves_nothing_behind() {
     let folder = tempfile::tempdir().expect("a folder for files");
     fs::create_dir(folder.path().join("folder")).expect("it can be made");
-    for plot in ["no/such/folder/plot.svg", "folder", "/dev/null", "/proc/plot.svg"] {
+    for plot in [
+        "no/such/folder/plot.svg",
+        "folder",
+        "/dev/null",
+        "/proc/plot.svg",
+    ] {
         // This run would take minutes if it were not rejected at once.
         let run = ["run", EXPERIMENT, "--nodes", "200000", "--plot", plot];
         refused(folder.path(), &run, &[plot, "cannot be written", "--plot"]);
     }
-    let left: Vec<_> = fs::read_dir(folder.path()).expect("it can be listed").collect();
+    let left: Vec<_> = fs::read_dir(folder.path())
+        .expect("it can be listed")
+        .collect();
     assert_eq!(left.len(), 1, "{left:?}");
 }
 
@@ -149,7 +160,11 @@ fn scenario_files_that_cannot_be_used_are_told_with_file_line_and_field() {
         &["too few", "--nodes"],
     );
     fs::write(folder.path().join("s.toml"), [0xff, 0xfe]).expect("it can be written");
-    refused(folder.path(), &["run", "s.toml"], &["s.toml", "cannot be used"]);
+    refused(
+        folder.path(),
+        &["run", "s.toml"],
+        &["s.toml", "cannot be used"],
+    );
 }
 
 #[test]

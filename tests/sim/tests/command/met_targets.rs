@@ -9,9 +9,12 @@ use crate::command::process::{EXPERIMENT, NODES, run_in};
 /// The name and the result of a row of the experiment.
 fn figure() -> (String, f64) {
     let folder = tempfile::tempdir().expect("a folder for files");
-    let object = run_in(folder.path(), &["run", EXPERIMENT, "--nodes", NODES, "--json"])
-        .done()
-        .json();
+    let object = run_in(
+        folder.path(),
+        &["run", EXPERIMENT, "--nodes", NODES, "--json"],
+    )
+    .done()
+    .json();
     let measured = |row: &&Value| row["result"].is_f64();
     let rows = object["rows"].as_array().expect("a list");
     let row = rows.iter().find(measured).expect("something was measured");
@@ -68,7 +71,8 @@ fn targets_are_recorded_once_and_the_file_stays_as_it_is() {
     let folder = tempfile::tempdir().expect("a folder for files");
     let met = folder.path().join("met.toml");
     let run = [
-        "run", EXPERIMENT, "--nodes", NODES, "--seeds", "2", "--met", "met.toml", "--record", "--json",
+        "run", EXPERIMENT, "--nodes", NODES, "--seeds", "2", "--met", "met.toml", "--record",
+        "--json",
     ];
     let object = run_in(folder.path(), &run).done().json();
     let rows = object["rows"].as_array().expect("a list").iter();
@@ -79,7 +83,10 @@ fn targets_are_recorded_once_and_the_file_stays_as_it_is() {
     }
     let text = fs::read_to_string(&met).expect("it was written");
     for row in kept {
-        assert!(text.contains(row["metric"].as_str().expect("a name")), "{text}");
+        assert!(
+            text.contains(row["metric"].as_str().expect("a name")),
+            "{text}"
+        );
     }
     assert!(text.contains("seed = 1, seeds = 2"), "{text}");
     run_in(folder.path(), &run).done();

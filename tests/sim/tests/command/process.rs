@@ -23,7 +23,9 @@ pub(crate) fn run_in(folder: &Path, arguments: &[&str]) -> Outcome {
 
 /// A file of the checkout.
 pub(crate) fn checkout(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .join(path)
 }
 
 /// The experiment with which the tests run the command, and as few nodes as it takes.
@@ -57,7 +59,12 @@ impl Outcome {
     /// Asserts that the command succeeded without error output.
     #[track_caller]
     pub(crate) fn done(self) -> Self {
-        assert_eq!((self.code(), self.err()), (0, String::new()), "{}", self.out());
+        assert_eq!(
+            (self.code(), self.err()),
+            (0, String::new()),
+            "{}",
+            self.out()
+        );
         self
     }
 }

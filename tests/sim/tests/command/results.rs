@@ -4,8 +4,7 @@ use std::fs;
 
 use crate::command::process::{EXPERIMENT, NODES, run_in};
 
-const DOCUMENT: &str =
-    "before\n<!-- figures: 'kad-sim docs' writes from here -->\nold\n<!-- figures: to here -->\nafter\n";
+const DOCUMENT: &str = "before\n<!-- figures: 'kad-sim docs' writes from here -->\nold\n<!-- figures: to here -->\nafter\n";
 
 #[test]
 fn kept_figures_are_shown_in_the_document_until_they_change() {
@@ -24,7 +23,9 @@ fn kept_figures_are_shown_in_the_document_until_they_change() {
         "--json",
     ];
     let object = run_in(folder.path(), &save).done().json();
-    let kept = folder.path().join(format!("kept/{EXPERIMENT}-{NODES}.json"));
+    let kept = folder
+        .path()
+        .join(format!("kept/{EXPERIMENT}-{NODES}.json"));
     let saved: serde_json::Value =
         serde_json::from_slice(&fs::read(&kept).expect("it was kept")).expect("it is JSON");
     assert_eq!(saved["trace_hash"], object["trace_hash"]);

@@ -77,7 +77,8 @@ fn people_get_a_table_and_what_it_took() {
 }
 
 /// A scenario that is over at once.
-const QUICK: &str = "[network]\nnodes = 30\nsettle = \"1m\"\n[load]\nlookups = 0.05\nduration = \"1m\"\n";
+const QUICK: &str =
+    "[network]\nnodes = 30\nsettle = \"1m\"\n[load]\nlookups = 0.05\nduration = \"1m\"\n";
 
 fn quick(arguments: &[&str]) -> Value {
     let folder = tempfile::tempdir().expect("a folder for files");
@@ -102,10 +103,16 @@ fn nothing_depends_on_how_many_seeds_run_at_a_time() {
     assert_eq!(one["rows"], three["rows"]);
     let seeds = three["per_seed"].as_array().expect("a list");
     assert_eq!(
-        seeds.iter().map(|seed| seed["seed"].clone()).collect::<Vec<_>>(),
+        seeds
+            .iter()
+            .map(|seed| seed["seed"].clone())
+            .collect::<Vec<_>>(),
         [2, 3, 4, 5, 6]
     );
-    assert_eq!(seeds[3]["trace_hash"], quick(&["--seed", "5"])["trace_hash"]);
+    assert_eq!(
+        seeds[3]["trace_hash"],
+        quick(&["--seed", "5"])["trace_hash"]
+    );
     let mut mean = 0.0;
     for seed in seeds {
         mean += seed["results"][0]["result"].as_f64().expect("a number") / 5.0;
@@ -119,9 +126,13 @@ fn nothing_depends_on_how_many_seeds_run_at_a_time() {
 #[test]
 fn the_scenarios_that_come_with_it_run() {
     for name in ["cut", "evening", "sybils"] {
-        let file = checkout("tests/sim/scenarios").join(name).with_extension("toml");
+        let file = checkout("tests/sim/scenarios")
+            .join(name)
+            .with_extension("toml");
         let file = file.to_str().expect("its path is text");
-        let object = kad_sim(&["run", file, "--nodes", "120", "--json"]).done().json();
+        let object = kad_sim(&["run", file, "--nodes", "120", "--json"])
+            .done()
+            .json();
         assert_eq!(
             (&object["experiment"], &object["nodes"]),
             (&name.into(), &120.into())
@@ -164,6 +175,8 @@ fn a_plot_shows_the_charts_of_the_first_seed() {
     ] {
         assert!(svg.contains(words), "{words} is missing");
     }
-    let files = fs::read_dir(folder.path()).expect("it can be listed").count();
+    let files = fs::read_dir(folder.path())
+        .expect("it can be listed")
+        .count();
     assert_eq!(files, 2, "only the scenario and the plot are there");
 }

@@ -26,7 +26,11 @@ fn each_pair_of_nats_behaves_like_linux_routers() {
                 let elapsed = Pair::new([one, other], swap, 1)
                     .ok()
                     .and_then(|mut pair| pair.run(200 * SECOND));
-                assert_eq!(elapsed.is_some(), works(one, other), "{one:?} {other:?} {swap}");
+                assert_eq!(
+                    elapsed.is_some(),
+                    works(one, other),
+                    "{one:?} {other:?} {swap}"
+                );
                 assert!(
                     elapsed.is_none_or(|elapsed| elapsed < SECOND),
                     "{one:?} {other:?}: {elapsed:?}"
@@ -50,22 +54,36 @@ fn ports_occupied_by_a_late_start_are_free_after_a_silence() {
     pair.late = SECOND / 2;
     let elapsed = pair.run(200 * SECOND).expect("the second round is in step");
     assert_eq!(pair.failed_rounds, 1);
-    assert!(elapsed > 35 * SECOND && elapsed < 45 * SECOND, "{elapsed:?}");
+    assert!(
+        elapsed > 35 * SECOND && elapsed < 45 * SECOND,
+        "{elapsed:?}"
+    );
 }
 
 #[test]
 fn without_delay_two_leaky_routers_never_connect_and_attempts_become_rare() {
     let mut pair = Pair::new([Leaky, Leaky], false, 1).unwrap();
     // One side always starts first, and its packet arrives before the other side sends.
-    (pair.delay, pair.late, pair.late_rounds) = (Duration::ZERO, Duration::from_millis(1), usize::MAX);
+    (pair.delay, pair.late, pair.late_rounds) =
+        (Duration::ZERO, Duration::from_millis(1), usize::MAX);
     assert_eq!(pair.run(3600 * SECOND), None);
     // Three rounds, ten minutes of pause, repeated.
-    assert!((14..=18).contains(&pair.failed_rounds), "{}", pair.failed_rounds);
+    assert!(
+        (14..=18).contains(&pair.failed_rounds),
+        "{}",
+        pair.failed_rounds
+    );
 }
 
 #[test]
 fn a_late_start_matters_only_for_leaky_routers() {
-    for pair in [[Cone, Cone], [Fw, Cone], [Full, Sym], [Open, Leaky], [Addr, Sym]] {
+    for pair in [
+        [Cone, Cone],
+        [Fw, Cone],
+        [Full, Sym],
+        [Open, Leaky],
+        [Addr, Sym],
+    ] {
         let mut pair = Pair::new(pair, false, 1).unwrap();
         pair.late = SECOND;
         assert!(pair.run(4 * SECOND).is_some());

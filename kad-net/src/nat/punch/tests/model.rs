@@ -180,7 +180,12 @@ impl Pair {
 
     fn perform(&mut self, step: Step) {
         match step {
-            Step::Sync { end } => self.feed(end, Event::Sync { wait: Duration::ZERO }),
+            Step::Sync { end } => self.feed(
+                end,
+                Event::Sync {
+                    wait: Duration::ZERO,
+                },
+            ),
             Step::Resend { end, to, after } if self.ends[end].dialling => {
                 self.send(end, to, Packet::Initial);
                 let after_next = after * 2;
@@ -230,7 +235,12 @@ impl Pair {
                         self.feed(at, Event::Connected { by: Dialler::Local });
                     }
                     Packet::Answer => {}
-                    Packet::Finished => self.feed(at, Event::Connected { by: Dialler::Remote }),
+                    Packet::Finished => self.feed(
+                        at,
+                        Event::Connected {
+                            by: Dialler::Remote,
+                        },
+                    ),
                 }
             }
         }

@@ -16,7 +16,10 @@ fn a_silent_or_repeatedly_refusing_helper_is_not_asked_for_a_minute() {
                 }
             }
         }
-        assert!(asked.len() > 5 && asked[1].since(asked[0]) >= first, "{asked:?}");
+        assert!(
+            asked.len() > 5 && asked[1].since(asked[0]) >= first,
+            "{asked:?}"
+        );
         let mut later = asked[1..].windows(2);
         assert!(
             later.all(|two| two[1].since(two[0]) >= HELPER_BACKOFF),
@@ -100,9 +103,18 @@ fn in_one_subnet(helpers: u8, target: impl Fn(u64) -> [u8; 4], until: Instant) -
 #[test]
 fn if_all_servers_are_in_one_subnet_three_hosts_are_a_proof() {
     let beside = |n: u64| [20, 0, 0, 100 + (n % 100) as u8];
-    assert_eq!(in_one_subnet(4, beside, at(60)).machine.reachable().count(), 1);
+    assert_eq!(
+        in_one_subnet(4, beside, at(60)).machine.reachable().count(),
+        1
+    );
     // With two known servers, the node cannot tell that all are in one subnet.
-    assert_eq!(in_one_subnet(2, beside, at(600)).machine.reachable().count(), 0);
+    assert_eq!(
+        in_one_subnet(2, beside, at(600))
+            .machine
+            .reachable()
+            .count(),
+        0
+    );
     // Repeated probes from one host are one proof.
     assert_eq!(
         in_one_subnet(4, |_| [20, 0, 0, 100], at(600))
@@ -157,7 +169,10 @@ fn a_helper_that_cannot_complete_the_proof_is_not_asked_again() {
     assert_eq!(node.machine.reachable().count(), 0);
     // Three targets are enough; a helper in another subnet is missing.
     assert_eq!(node.checks, 3);
-    assert_eq!(node.machine.probe_progress(at(120)), ProbeProgress::TooFewProbes);
+    assert_eq!(
+        node.machine.probe_progress(at(120)),
+        ProbeProgress::TooFewProbes
+    );
     let ip = [20, 9, 0, 1].into();
     node.add_helper(id(9), ip);
     node.run(at(121), OPEN);
@@ -176,7 +191,10 @@ fn assumed_reachable(callers: &[&str]) -> Node {
 #[test]
 fn a_connection_to_the_internet_ends_assumed_reachability() {
     let mut node = assumed_reachable(&["192.168.1.8:4001"]);
-    assert_eq!((node.machine.mode(), &node.modes[..]), (Mode::Server, &[][..]));
+    assert_eq!(
+        (node.machine.mode(), &node.modes[..]),
+        (Mode::Server, &[][..])
+    );
     node.enter_global_scope();
     assert_eq!(node.modes, [(at(0), Mode::Client)]);
     assert_eq!(node.machine.scope, Scope::Global);
@@ -234,7 +252,10 @@ fn after_a_refusal_another_helper_is_asked_at_once() {
     while asked.len() < 3 {
         node.now = node.machine.poll_timeout().unwrap();
         for CheckRequest { helper, nonce, .. } in node.timeout() {
-            assert!(!asked.contains(&helper), "a refusing helper is not asked again");
+            assert!(
+                !asked.contains(&helper),
+                "a refusing helper is not asked again"
+            );
             asked.push(helper);
             node.answer(nonce, false);
         }
@@ -242,7 +263,10 @@ fn after_a_refusal_another_helper_is_asked_at_once() {
     assert!(node.now < at(1), "{:?}", node.now);
     node.run(at(1), OPEN);
     // The remaining helper is in one subnet only.
-    assert_eq!((node.checks > 0, node.machine.reachable().count()), (true, 0));
+    assert_eq!(
+        (node.checks > 0, node.machine.reachable().count()),
+        (true, 0)
+    );
     // The refusing helpers are asked again after the short backoff.
     node.run(at(3), OPEN);
     assert_eq!(node.machine.reachable().count(), 1);
@@ -274,7 +298,13 @@ fn probe_progress_follows_the_checks() {
     }
     let now = reached.now;
     assert_eq!(reached.machine.reachable().count(), 0);
-    assert_eq!(reached.machine.probe_progress(now), ProbeProgress::Confirmed);
+    assert_eq!(
+        reached.machine.probe_progress(now),
+        ProbeProgress::Confirmed
+    );
     reached.run(at(2), OPEN);
-    assert_eq!(reached.machine.probe_progress(at(2)), ProbeProgress::Confirmed);
+    assert_eq!(
+        reached.machine.probe_progress(at(2)),
+        ProbeProgress::Confirmed
+    );
 }

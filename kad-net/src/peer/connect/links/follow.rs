@@ -64,10 +64,18 @@ async fn keep_connection(network: &PeerNetwork, link: &Link, path: &Path) {
 async fn connect(network: &PeerNetwork, link: &Link, to: SocketAddr) -> Result<(), QuicError> {
     let (transport, peer) = (&network.transport, link.session().peer);
     if !is_virtual(to.ip()) {
-        return dial::dial(transport, &to.into(), Some(peer)).await.map(drop);
+        return dial::dial(transport, &to.into(), Some(peer))
+            .await
+            .map(drop);
     }
     let config = endpoint::relayed_dht_config(&transport.setup);
-    let handshake = dial::handshake(transport, network.relayed_endpoint(), &config, to, Some(peer));
+    let handshake = dial::handshake(
+        transport,
+        network.relayed_endpoint(),
+        &config,
+        to,
+        Some(peer),
+    );
     let (connection, _) = dial::within_limits(transport, false, handshake).await?;
     dial::add_to_pool(transport, connection, peer).map(drop)
 }

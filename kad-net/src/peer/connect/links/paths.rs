@@ -54,7 +54,10 @@ enum Attempt {
 
 /// Dials the known addresses and opens circuits while there is no healthy path. Returns when the link is unused.
 pub(super) async fn search(network: &Arc<PeerNetwork>, link: &Arc<Link>) {
-    let (mut healthy, mut changes) = (link.session().healthy(), network.connector.changes.subscribe());
+    let (mut healthy, mut changes) = (
+        link.session().healthy(),
+        network.connector.changes.subscribe(),
+    );
     let (mut attempts, mut running) = (FuturesUnordered::new(), HashSet::new());
     let (mut lost, mut due) = (Instant::now(), Instant::now());
     loop {
@@ -102,8 +105,9 @@ pub(super) async fn retry_direct(network: &Arc<PeerNetwork>, link: &Link) {
 /// Dials an address that would give a better path than the best one, as after a discovery by mDNS.
 pub(super) fn dial_if_better(network: &Arc<PeerNetwork>, link: &Arc<Link>, address: SocketAddr) {
     let best = link.session().best().borrow().clone();
-    let is_better =
-        best.is_some_and(|best| best.target() != address && PathKind::of_address(address) < best.kind());
+    let is_better = best.is_some_and(|best| {
+        best.target() != address && PathKind::of_address(address) < best.kind()
+    });
     if is_better && !is_virtual(address.ip()) {
         let (tasks, network, link) = (&network.transport.tasks, network.clone(), link.clone());
         tasks.spawn(async move { dial(&network, &link, address).await });
@@ -130,13 +134,23 @@ async fn dial(network: &Arc<PeerNetwork>, link: &Link, address: SocketAddr) {
         Err(QuicError::WrongIdentity { found, .. }) => {
             drop(get_or_dial(&network.transport, &Contact::new(found, address.into())).await);
         }
-        Err(error) => tracing::debug!(peer = %session.peer, %address, %error, "a path could not be opened"),
+        Err(error) => {
+            tracing::debug!(peer = %session.peer, %address, %error, "a path could not be opened")
+        }
     }
 }
 
-async fn open_circuit(network: &Arc<PeerNetwork>, link: &Link, relay: Arc<PooledConnection>, rank: u32) {
+async fn open_circuit(
+    network: &Arc<PeerNetwork>,
+    link: &Link,
+    relay: Arc<PooledConnection>,
+    rank: u32,
+) {
     sleep(FIRST_RELAY_DELAY + NEXT_RELAY_DELAY * rank).await;
-    let (session, relay) = (link.session(), Contact::new(relay.peer, relay.address.into()));
+    let (session, relay) = (
+        link.session(),
+        Contact::new(relay.peer, relay.address.into()),
+    );
     if !session.is_healthy()
         && let Err(error) = relayed::open(network, session, &relay).await
     {

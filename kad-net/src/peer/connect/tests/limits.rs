@@ -40,7 +40,10 @@ async fn addresses_in_a_peer_record_are_dialled_within_the_rate_limits() {
     let sent = one.quic_stats().socket.sent;
     let refused = soon(direct::attempt(&one.peers, victim, key(161).node_id())).await;
     let refused = refused.unwrap_err();
-    assert!(refused.to_string().contains("dialled too often"), "{refused}");
+    assert!(
+        refused.to_string().contains("dialled too often"),
+        "{refused}"
+    );
     assert_eq!(one.quic_stats().socket.sent, sent);
 }
 
@@ -56,7 +59,10 @@ async fn relays_in_a_peer_record_are_dialled_within_the_rate_limits() {
 async fn hole_punching_attempts_begin_within_the_rate_limits() {
     let one = in_the_internet(163);
     let begin = |targets: &[&str]| {
-        let targets = targets.iter().map(|target| target.parse().unwrap()).collect();
+        let targets = targets
+            .iter()
+            .map(|target| target.parse().unwrap())
+            .collect();
         let granted = hole_punch::within_rate_limits(&one.peers, targets)?;
         Some(granted.iter().map(ToString::to_string).collect::<Vec<_>>())
     };

@@ -93,7 +93,9 @@ async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
     let topology = Topology::new(240, generous_relay()).await;
     topology.block_direct_path();
     let attacker = Attacker::new(243);
-    let connection = topology.connect_by(&topology.peer_record_behind_nat()).await;
+    let connection = topology
+        .connect_by(&topology.peer_record_behind_nat())
+        .await;
     topology
         .one
         .peers
@@ -137,7 +139,10 @@ async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
     .await;
     let before = stats();
     attacker.replay(&punch, &topology.one);
-    eventually("they are strays", || stats().strays >= before.strays + REPLAYS).await;
+    eventually("they are strays", || {
+        stats().strays >= before.strays + REPLAYS
+    })
+    .await;
     assert_eq!(stats().punches, before.punches);
     assert!(!has_sent(&topology.one));
     attacker.assert_received_nothing();
@@ -148,11 +153,17 @@ async fn replayed_relay_packets_are_forwarded_only_from_an_end_of_an_open_circui
     let topology = Topology::new(244, generous_relay()).await;
     topology.block_direct_path();
     let attacker = Attacker::new(247);
-    let connection = topology.connect_by(&topology.peer_record_behind_nat()).await;
+    let connection = topology
+        .connect_by(&topology.peer_record_behind_nat())
+        .await;
     echo(&connection, 100_000).await;
     let relay = || topology.relay.quic_stats();
     let packets = captured_packets(&topology.other, socket_of(&topology.relay), RELAY);
-    let packet = packets.iter().find(|packet| packet.len() > 60).unwrap().clone();
+    let packet = packets
+        .iter()
+        .find(|packet| packet.len() > 60)
+        .unwrap()
+        .clone();
     let before = relay();
     attacker.replay(&packet, &topology.relay);
     eventually("they are strays", || {
@@ -197,7 +208,9 @@ async fn replayed_probes_prove_nothing() {
         }
     }
     eventually("they have exchanged HELLO", || {
-        servers.iter().all(|server| server.quic_stats().nat_requests >= 3)
+        servers
+            .iter()
+            .all(|server| server.quic_stats().nat_requests >= 3)
     })
     .await;
     let subject = node(254, config(ModePolicy::Auto));

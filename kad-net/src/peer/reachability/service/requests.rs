@@ -23,7 +23,10 @@ impl Service {
                 self.refuse(inbound, &request, NatRefusal::AddressChanged);
             }
             Ok(request) => self.on_request(inbound, &request),
-            Err(error) => self.reply(inbound, NatResponse::refusal(NatRefusal::of_error(&error)).ok()),
+            Err(error) => self.reply(
+                inbound,
+                NatResponse::refusal(NatRefusal::of_error(&error)).ok(),
+            ),
         }
     }
 
@@ -89,7 +92,11 @@ impl Service {
     }
 
     /// Accepts a circuit that a peer has opened, if its relay is a member or has a reservation of this node.
-    fn accept_circuit(&self, pooled: &ConnectionGuard, info: CircuitInfo) -> Result<(), NatRefusal> {
+    fn accept_circuit(
+        &self,
+        pooled: &ConnectionGuard,
+        info: CircuitInfo,
+    ) -> Result<(), NatRefusal> {
         if self.network.links.is_none() && !self.relays.contains_key(&pooled.peer) {
             return Err(NatRefusal::NoReservation);
         }
@@ -132,11 +139,20 @@ impl Service {
     }
 
     /// Asks the target to probe the client, and reports to the client whether it does.
-    fn delegate(&self, inbound: Request, request: NatRequest, target: NodeId, dial_back: NatRequest) {
+    fn delegate(
+        &self,
+        inbound: Request,
+        request: NatRequest,
+        target: NodeId,
+        dial_back: NatRequest,
+    ) {
         if self.is_full() {
             return self.refuse(inbound, &request, NatRefusal::Busy);
         }
-        let (network, pooled) = (self.network.clone(), self.network.transport.pool.get(&target));
+        let (network, pooled) = (
+            self.network.clone(),
+            self.network.transport.pool.get(&target),
+        );
         self.pending.push(Box::pin(async move {
             let answer = match pooled {
                 Some(pooled) => ask(&network, &pooled, &dial_back, REQUEST_TIMEOUT).await,
@@ -166,7 +182,10 @@ impl Service {
     /// tasks.
     fn reply(&self, inbound: Request, frame: Option<Bytes>) {
         if let Some(frame) = frame {
-            self.network.transport.tasks.spawn(inbound.reply.send(frame));
+            self.network
+                .transport
+                .tasks
+                .spawn(inbound.reply.send(frame));
         }
     }
 }

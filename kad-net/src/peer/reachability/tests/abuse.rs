@@ -55,7 +55,14 @@ async fn a_check_that_is_smaller_than_what_it_causes_is_refused() {
     let request = check(socket_of(&client));
     let whole = request.encode().unwrap();
     // The request without its padding: the list of bytes is empty, and only the extensions follow.
-    let used = whole.len() - 1 - whole.iter().rev().skip(1).take_while(|byte| **byte == 0).count();
+    let used = whole.len()
+        - 1
+        - whole
+            .iter()
+            .rev()
+            .skip(1)
+            .take_while(|byte| **byte == 0)
+            .count();
     let mut small = whole[..used - 1].to_vec();
     small.extend([0, 0]);
     let small = Bytes::from(small);
@@ -115,7 +122,8 @@ async fn a_peer_has_eight_requests_under_way_and_others_have_theirs() {
     }
     let request = check(socket_of(&hog));
     let pooled = connect(&hog, &to).await;
-    let asked = futures::future::join_all((0..12).map(|_| ask(&hog.peers, &pooled, &request, TIMEOUT)));
+    let asked =
+        futures::future::join_all((0..12).map(|_| ask(&hog.peers, &pooled, &request, TIMEOUT)));
     let answers = soon(asked).await;
     let busy = answers
         .iter()

@@ -57,7 +57,10 @@ async fn two_clients_share_a_circuit_at_a_relay() {
         (other_at, one_at.ip())
     );
     assert_eq!(opened.info.limits, arrived.info.limits);
-    assert_eq!(opened.info.limits.bytes, RelayConfig::default().circuit_bytes);
+    assert_eq!(
+        opened.info.limits.bytes,
+        RelayConfig::default().circuit_bytes
+    );
 
     // What one sends to the virtual address comes to the other.
     one.peers
@@ -79,7 +82,10 @@ async fn two_clients_share_a_circuit_at_a_relay() {
     })
     .await;
     let circuit = opened.info.id;
-    for request in [NatRequest::SyncRequest { circuit }, NatRequest::Close { circuit }] {
+    for request in [
+        NatRequest::SyncRequest { circuit },
+        NatRequest::Close { circuit },
+    ] {
         let answer = request_once(&outsider, &relay.local(), &request).await;
         match request {
             NatRequest::Close { .. } => assert_eq!(answer, Ok(NatResponse::Done)),
@@ -159,9 +165,13 @@ async fn a_circuit_closes_when_an_end_or_the_relay_shuts_down() {
     drop(opened);
 
     let third = node(103, config(ModePolicy::Client));
-    let opened = soon(Circuit::open(&third.peers, &relay.local(), other.local().id))
-        .await
-        .unwrap();
+    let opened = soon(Circuit::open(
+        &third.peers,
+        &relay.local(),
+        other.local().id,
+    ))
+    .await
+    .unwrap();
     let arrived = arrival(&mut arrivals).await;
     soon(relay.close()).await;
     soon(opened.closed()).await;
@@ -190,23 +200,35 @@ async fn no_circuit_opens_to_a_peer_that_has_no_reservation_or_accepts_no_circui
     let mut opened = Vec::new();
     for _ in 0..2 {
         opened.push(
-            soon(Circuit::open(&outsider.peers, &relay.local(), other.local().id))
-                .await
-                .unwrap(),
+            soon(Circuit::open(
+                &outsider.peers,
+                &relay.local(),
+                other.local().id,
+            ))
+            .await
+            .unwrap(),
         );
     }
     assert_eq!(
-        soon(Circuit::open(&outsider.peers, &relay.local(), other.local().id))
-            .await
-            .unwrap_err(),
+        soon(Circuit::open(
+            &outsider.peers,
+            &relay.local(),
+            other.local().id
+        ))
+        .await
+        .unwrap_err(),
         RelayError::Refused(NatRefusal::Full)
     );
     drop(opened);
     eventually("they are gone", || relay.quic_stats().relay.circuits == 0).await;
     drop(
-        soon(Circuit::open(&outsider.peers, &relay.local(), other.local().id))
-            .await
-            .unwrap(),
+        soon(Circuit::open(
+            &outsider.peers,
+            &relay.local(),
+            other.local().id,
+        ))
+        .await
+        .unwrap(),
     );
 }
 

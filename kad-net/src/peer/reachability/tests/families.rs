@@ -16,7 +16,9 @@ fn of_both(n: u8) -> Arc<QuicTransport> {
 fn socket(node: &QuicTransport, family: Family) -> SocketAddr {
     let address = node.local().address;
     let mut sockets = address.sockets().iter();
-    *sockets.find(|socket| Family::of(socket.ip()) == family).unwrap()
+    *sockets
+        .find(|socket| Family::of(socket.ip()) == family)
+        .unwrap()
 }
 
 /// The contact of a node in one family.
@@ -36,7 +38,9 @@ async fn a_server_dials_the_claimed_address_of_a_peer_in_the_other_family() {
         subject.state.address_book.get(now, &known.id, Family::V6) == Some(v6)
     };
     eventually("the other address was dialled", reached).await;
-    let met = subject.state.with_other_family(&known.id, known.address.clone());
+    let met = subject
+        .state
+        .with_other_family(&known.id, known.address.clone());
     assert_eq!(met, other.local().address);
 }
 
@@ -89,10 +93,16 @@ async fn dual_stack_peers_are_dialled_in_both_families() {
     let mut met = Vec::new();
     for n in 209..217 {
         let peer = of_both(n);
-        let address = connect(&subject, &peer.local()).await.connection.remote_address();
+        let address = connect(&subject, &peer.local())
+            .await
+            .connection
+            .remote_address();
         let first = dual_stack::preferred_family(subject.local().id, peer.local().id);
         assert_eq!(Family::of(address.ip()), first);
         met.push(first);
     }
-    assert!(met.contains(&Family::V4) && met.contains(&Family::V6), "{met:?}");
+    assert!(
+        met.contains(&Family::V4) && met.contains(&Family::V6),
+        "{met:?}"
+    );
 }

@@ -63,7 +63,14 @@ async fn a_passive_node_asks_no_peer_even_if_it_cannot_be_reached() {
     })
     .await;
     assert_eq!(unasked.quic_stats().nat_requests, 0);
-    assert!(passive.reachability().network_report().borrow().relays.is_empty());
+    assert!(
+        passive
+            .reachability()
+            .network_report()
+            .borrow()
+            .relays
+            .is_empty()
+    );
 }
 
 #[tokio::test]
@@ -78,9 +85,13 @@ async fn unsolicited_connections_put_a_node_into_server_mode() {
         dial(dialler, &subject).await;
     }
     // Twice from one host is once.
-    let again = Arc::new(QuicTransport::bind(QuicConfig::new(key(14), network(), vec![host(11)])).unwrap());
+    let again =
+        Arc::new(QuicTransport::bind(QuicConfig::new(key(14), network(), vec![host(11)])).unwrap());
     dial(&again, &subject).await;
-    assert_eq!(subject.reachability().network_report().borrow().reachable, []);
+    assert_eq!(
+        subject.reachability().network_report().borrow().reachable,
+        []
+    );
     dial(&diallers[2], &subject).await;
     let network_report = wait_for_report(&subject, "enters server mode", |network_report| {
         network_report.mode == Mode::Server
@@ -126,10 +137,19 @@ async fn connections_from_contacted_hosts_prove_no_reachability() {
     dial(&last, &subject).await;
     let hello = request_once(&last, &subject.local(), &NatRequest::Hello).await;
     assert!(
-        matches!(hello, Ok(NatResponse::Hello { is_server: false, .. })),
+        matches!(
+            hello,
+            Ok(NatResponse::Hello {
+                is_server: false,
+                ..
+            })
+        ),
         "{hello:?}"
     );
-    assert_eq!(subject.reachability().network_report().borrow().reachable, []);
+    assert_eq!(
+        subject.reachability().network_report().borrow().reachable,
+        []
+    );
 }
 
 #[tokio::test]
@@ -166,14 +186,20 @@ async fn a_node_behind_a_firewall_is_a_client_with_three_reservations() {
     .await;
     assert_eq!(network_report.mode, Mode::Client);
     // The firewall has dropped the probes of two checks; it is still no server.
-    eventually("probes were sent", || subject.quic_stats().socket.strays >= 6).await;
+    eventually("probes were sent", || {
+        subject.quic_stats().socket.strays >= 6
+    })
+    .await;
     let network_report = subject.reachability().network_report().borrow().clone();
     assert_eq!(
         (network_report.mode, network_report.reachable.len()),
         (Mode::Client, 0)
     );
     let peer_record = network_report.peer_record();
-    assert_eq!((peer_record.is_server, peer_record.relays.len()), (false, 3));
+    assert_eq!(
+        (peer_record.is_server, peer_record.relays.len()),
+        (false, 3)
+    );
     for relay in &peer_record.relays {
         let contact = helpers
             .iter()
@@ -227,7 +253,9 @@ async fn another_network_voids_what_was_proven_in_the_old_one() {
 #[tokio::test]
 async fn a_port_mapping_is_reported_as_such() {
     let subject = node(55, NatConfig::default());
-    let mapped: Vec<SocketAddr> = (1..=40).map(|port| ([8, 8, 8, 8], 4000 + port).into()).collect();
+    let mapped: Vec<SocketAddr> = (1..=40)
+        .map(|port| ([8, 8, 8, 8], 4000 + port).into())
+        .collect();
     subject.reachability().set_mapped(mapped.clone());
     let network_report = wait_for_report(&subject, "is mapped", |network_report| {
         !network_report.mapped.is_empty()
@@ -300,7 +328,10 @@ async fn a_relay_that_becomes_a_client_drops_its_reservations() {
         "{reserved:?}"
     );
     let kept = request_once(&diallers[0], &relay.local(), &NatRequest::Refresh).await;
-    assert!(matches!(kept, Ok(NatResponse::Refreshed { .. })), "{kept:?}");
+    assert!(
+        matches!(kept, Ok(NatResponse::Refreshed { .. })),
+        "{kept:?}"
+    );
     relay.reachability().network_changed(vec![host(184).ip()]);
     wait_for_report(&relay, "enters client mode", |network_report| {
         network_report.mode == Mode::Client

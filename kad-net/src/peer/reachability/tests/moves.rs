@@ -55,7 +55,10 @@ impl Router {
     }
 
     fn contact(&self, server: &QuicTransport) -> Contact<QuicAddress> {
-        Contact::new(server.id, QuicAddress::from(self.inside.local_addr().unwrap()))
+        Contact::new(
+            server.id,
+            QuicAddress::from(self.inside.local_addr().unwrap()),
+        )
     }
 
     fn outside(&self) -> Arc<UdpSocket> {
@@ -123,7 +126,10 @@ impl Router {
         let mut buffer = vec![0; 70_000];
         let mut all = Vec::new();
         while let Ok((size, from)) = self.victim.try_recv_from(&mut buffer) {
-            assert_eq!(from, self.server, "another node learned the victim's address");
+            assert_eq!(
+                from, self.server,
+                "another node learned the victim's address"
+            );
             all.push(buffer[..size].to_vec());
         }
         all
@@ -271,7 +277,10 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
 
     // All that the victim was sent are packets of the connection itself, and not more than QUIC allows for each move.
     received.extend(router.at_victim());
-    let ours: Vec<_> = received.iter().filter(|packet| packet[0] & 0x40 == 0).collect();
+    let ours: Vec<_> = received
+        .iter()
+        .filter(|packet| packet[0] & 0x40 == 0)
+        .collect();
     assert!(ours.is_empty(), "the victim was sent {ours:?}");
     let [packets, bytes] = [0, 1].map(|n| router.spoofed[n].load(Ordering::Relaxed));
     let sent: usize = received.iter().map(Vec::len).sum();
@@ -313,7 +322,12 @@ async fn a_peer_that_moves_connects_again_and_keeps_its_circuits() {
     let arrived = arrival(&mut arrivals).await;
     for n in [226, 227, 228] {
         router.rebind(n).await;
-        let second = soon(Circuit::open(&client.peers, &router.contact(relay), other.id)).await;
+        let second = soon(Circuit::open(
+            &client.peers,
+            &router.contact(relay),
+            other.id,
+        ))
+        .await;
         let second = second.expect("it connects again and repeats its request");
         assert_eq!(second.info.observed, router.address());
         assert_eq!(topology.pooled_at_relay().address, router.address());
@@ -327,7 +341,10 @@ async fn a_peer_that_moves_connects_again_and_keeps_its_circuits() {
         .await;
     }
     let over = tokio::time::timeout(Duration::from_secs(2), arrived.closed());
-    assert!(over.await.is_err(), "the circuit ended with the old connection");
+    assert!(
+        over.await.is_err(),
+        "the circuit ended with the old connection"
+    );
 }
 
 #[tokio::test]
@@ -349,7 +366,10 @@ async fn a_circuit_end_follows_its_peer_without_a_request() {
         topology.client.quic_stats().socket.relayed > relayed_before
     })
     .await;
-    assert_eq!(topology.pooled_at_relay().address, topology.router.address());
+    assert_eq!(
+        topology.pooled_at_relay().address,
+        topology.router.address()
+    );
 }
 
 #[tokio::test]

@@ -45,7 +45,10 @@ async fn a_relay_that_falls_silent_is_replaced_by_another() {
     })
     .await;
     let lost = relays(&before)[2];
-    let silent = servers.iter().find(|server| server.local().id == lost).unwrap();
+    let silent = servers
+        .iter()
+        .find(|server| server.local().id == lost)
+        .unwrap();
     silent.blackhole();
     wait_for_report(&client, "has another", |network_report| {
         network_report.relays.len() == 3 && !relays(network_report).contains(&lost)
@@ -102,7 +105,10 @@ async fn a_relay_that_is_busy_for_a_while_is_kept() {
         network_report.relays.len() == 1
     })
     .await;
-    eventually("four refreshes have arrived", || refreshes.load(Relaxed) >= 4).await;
+    eventually("four refreshes have arrived", || {
+        refreshes.load(Relaxed) >= 4
+    })
+    .await;
     assert_eq!(
         client.reachability().network_report().borrow().relays,
         network_report.relays

@@ -84,7 +84,9 @@ pub enum ConnectionError {
 impl From<ConnectionError> for io::Error {
     fn from(error: ConnectionError) -> Self {
         let kind = match error {
-            ConnectionError::ClosedByPeer | ConnectionError::Reset => io::ErrorKind::ConnectionReset,
+            ConnectionError::ClosedByPeer | ConnectionError::Reset => {
+                io::ErrorKind::ConnectionReset
+            }
             ConnectionError::LocallyClosed | ConnectionError::TransportClosed => {
                 io::ErrorKind::ConnectionAborted
             }

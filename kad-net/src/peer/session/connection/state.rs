@@ -119,7 +119,9 @@ impl ConnectionState {
     /// Ends the connection after an error of QUIC. Returns the first reason.
     pub(crate) fn on_quic_error(&self, error: &quinn::ConnectionError) -> ConnectionError {
         let by_quic = match error {
-            quinn::ConnectionError::ApplicationClosed(close) if close.error_code != code::SHUTDOWN => {
+            quinn::ConnectionError::ApplicationClosed(close)
+                if close.error_code != code::SHUTDOWN =>
+            {
                 ConnectionError::ClosedByPeer
             }
             quinn::ConnectionError::LocallyClosed => ConnectionError::LocallyClosed,
@@ -176,7 +178,11 @@ impl ConnectionState {
     }
 
     /// Moves the connection to the best path until it ends. An inbound one goes to `listener`.
-    pub(crate) async fn run(self: Arc<Self>, alive: TaskToken, listener: Option<Sender<Connection>>) {
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        alive: TaskToken,
+        listener: Option<Sender<Connection>>,
+    ) {
         let mut migrating = None;
         let ended = tokio::select! {
             ended = self.follow_paths(&mut migrating, listener) => ended,
@@ -253,7 +259,9 @@ impl ConnectionState {
             }
             first.take_if(|first| self.is_confirmed() || first.path.is_closed());
             is_unconfirmed = first.is_some();
-            if let (Some(migrating), Some(current), false) = (&mut *migrating, &current, is_unconfirmed) {
+            if let (Some(migrating), Some(current), false) =
+                (&mut *migrating, &current, is_unconfirmed)
+            {
                 migrating.migrate(current.path.target());
             }
         }
@@ -267,15 +275,21 @@ impl ConnectionState {
         listener: Option<Sender<Connection>>,
     ) -> Result<(), ConnectionError> {
         if let Some(connecting) = connecting {
-            let quic = connecting.await.map_err(|error| self.on_quic_error(&error))?;
+            let quic = connecting
+                .await
+                .map_err(|error| self.on_quic_error(&error))?;
             self.authenticate(&quic).await?;
             self.set_quic(quic);
         }
-        let established = tokio::time::timeout(self.session.all.limits.stream_deadline, self.quic());
-        let quic = established.await.map_err(|_| ConnectionError::ClosedByPeer)??;
+        let established =
+            tokio::time::timeout(self.session.all.limits.stream_deadline, self.quic());
+        let quic = established
+            .await
+            .map_err(|_| ConnectionError::ClosedByPeer)??;
         if let Some(listener) = listener {
             // The queue had space at the request, but other connections may have arrived since.
-            let space = tokio::time::timeout(self.session.all.limits.stream_deadline, listener.reserve());
+            let space =
+                tokio::time::timeout(self.session.all.limits.stream_deadline, listener.reserve());
             let space = space.await.ok().and_then(Result::ok);
             space
                 .ok_or(ConnectionError::LocallyClosed)?
@@ -314,7 +328,9 @@ impl ConnectionState {
     }
 
     pub(super) fn raise_stream_limit(&self, streams: u16) {
-        let before = self.max_streams.fetch_max(streams.into(), Ordering::Relaxed);
+        let before = self
+            .max_streams
+            .fetch_max(streams.into(), Ordering::Relaxed);
         let Some(added) = usize::from(streams).checked_sub(before) else {
             return;
         };
@@ -365,7 +381,11 @@ impl ConnectionState {
     /// Waits until the peer's node knows of all completely read streams.
     pub(crate) async fn reads_reported(&self) {
         // `self` holds the sender.
-        let _ = self.unreported.subscribe().wait_for(|count| *count == 0).await;
+        let _ = self
+            .unreported
+            .subscribe()
+            .wait_for(|count| *count == 0)
+            .await;
     }
 
     /// A stream was shut down. Waits until the peer's application has read it, or makes no progress. An empty stream
@@ -433,13 +453,21 @@ impl ConnectionState {
     /// Whether the peer has read every stream that was shut down.
     pub(crate) fn has_delivered(&self) -> bool {
         !self.has_lost_data.load(Ordering::Acquire)
-            && !self.undelivered.borrow().values().any(|has_bytes| *has_bytes)
+            && !self
+                .undelivered
+                .borrow()
+                .values()
+                .any(|has_bytes| *has_bytes)
     }
 
     /// Waits until the peer has read every stream that was shut down, or makes no progress.
     pub(crate) async fn all_delivered(&self) {
         // `self` holds the sender.
-        let _ = self.undelivered.subscribe().wait_for(HashMap::is_empty).await;
+        let _ = self
+            .undelivered
+            .subscribe()
+            .wait_for(HashMap::is_empty)
+            .await;
     }
 }
 

@@ -114,7 +114,9 @@ impl Stream {
         async move {
             match stopped.await {
                 Ok(None) => Ok(()),
-                Err(quinn::StoppedError::ConnectionLost(error)) => Err(state.on_quic_error(&error).into()),
+                Err(quinn::StoppedError::ConnectionLost(error)) => {
+                    Err(state.on_quic_error(&error).into())
+                }
                 _ => Err(StreamError::Stopped),
             }
         }
@@ -161,7 +163,11 @@ impl AsyncRead for Stream {
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         if self.is_shut_down {
             return Poll::Ready(Err(StreamError::ShutDown.into()));
         }

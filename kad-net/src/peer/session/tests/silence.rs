@@ -98,9 +98,16 @@ async fn a_reader_detects_a_silent_path_as_soon_as_a_writer() {
     proxy.mute.store(true, Ordering::Relaxed);
     let muted = tokio::time::Instant::now();
     soon(healthy.wait_for(|healthy| !*healthy)).await.unwrap();
-    assert!(silences.has_changed().unwrap(), "the silent path is not reported");
+    assert!(
+        silences.has_changed().unwrap(),
+        "the silent path is not reported"
+    );
     // The keep-alive of the dialling end is due after 5 s, and its absence would be detected a second later.
-    assert!(muted.elapsed() < Duration::from_secs(6), "{:?}", muted.elapsed());
+    assert!(
+        muted.elapsed() < Duration::from_secs(6),
+        "{:?}",
+        muted.elapsed()
+    );
     // The path is healthy again with the next packet.
     proxy.mute.store(false, Ordering::Relaxed);
     soon(healthy.wait_for(|healthy| *healthy)).await.unwrap();

@@ -44,14 +44,20 @@ impl Events {
     }
 
     /// The next event with this name; `None` once the node has stopped. Warns of the first problem until then.
-    pub(crate) async fn next<T: DeserializeOwned>(&mut self, wanted: &str) -> Result<Option<T>, Failure> {
+    pub(crate) async fn next<T: DeserializeOwned>(
+        &mut self,
+        wanted: &str,
+    ) -> Result<Option<T>, Failure> {
         let (mut name, mut has_warned) = (String::new(), false);
         while let Some(line) = self.line().await {
             match line.split_once(": ") {
                 Some(("event", value)) => value.clone_into(&mut name),
                 Some(("data", json)) if name == wanted => return decode(json.as_bytes()).map(Some),
                 Some(("data", json)) if name == "problem" && !has_warned => {
-                    warn(&format!("{}; trying again", decode::<Problem>(json.as_bytes())?));
+                    warn(&format!(
+                        "{}; trying again",
+                        decode::<Problem>(json.as_bytes())?
+                    ));
                     has_warned = true;
                 }
                 _ => {}
@@ -95,7 +101,8 @@ impl<'a> Watch<'a> {
         loop {
             sleep(RECONNECT_DELAY).await;
             match Events::open(self.client, &self.url).await {
-                Err(failure) if matches!(failure.code(), Some(Code::NotRunning | Code::Unavailable)) => {}
+                Err(failure)
+                    if matches!(failure.code(), Some(Code::NotRunning | Code::Unavailable)) => {}
                 opened => return opened,
             }
         }

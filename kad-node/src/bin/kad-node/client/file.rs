@@ -44,7 +44,9 @@ pub(crate) struct RemoteArchive {
 impl RemoteFile {
     /// Downloads from an offset within the file to its end.
     pub(crate) async fn download(&self, offset: u64) -> Result<Download, Failure> {
-        let response = self.read((offset > 0).then(|| format!("{offset}-"))).await?;
+        let response = self
+            .read((offset > 0).then(|| format!("{offset}-")))
+            .await?;
         let length: u64 = read_header(&response, CONTENT_LENGTH, |length| length.parse().ok())?;
         Ok(Download {
             file: self.clone(),
@@ -92,9 +94,10 @@ impl RemoteFile {
             url + "/" + &segment(name)
         });
         let reference = self.reference.reveal();
-        self.client
-            .get(url + suffix)
-            .header(SECRET_HEADER, reference.split_once('#').map(|(_, secret)| secret))
+        self.client.get(url + suffix).header(
+            SECRET_HEADER,
+            reference.split_once('#').map(|(_, secret)| secret),
+        )
     }
 }
 

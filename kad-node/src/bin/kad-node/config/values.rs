@@ -9,7 +9,9 @@ use std::time::Duration;
 use kad_node::files::Parity;
 use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer, de};
 
-use crate::parse::{parse_duration, parse_external_address, parse_max_storage, parse_parity, parse_rate};
+use crate::parse::{
+    parse_duration, parse_external_address, parse_max_storage, parse_parity, parse_rate,
+};
 
 pub(crate) fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
     parse_duration(&String::deserialize(deserializer)?).map_err(de::Error::custom)
@@ -23,8 +25,9 @@ pub(crate) fn optional_duration<'de, D: Deserializer<'de>>(
 
 /// The error of the parser would repeat a misplaced URL, which may contain a password.
 pub(crate) fn store<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
-    bool::deserialize(deserializer)
-        .map_err(|_| de::Error::custom("store must be true or false; the key for --store is store_url"))
+    bool::deserialize(deserializer).map_err(|_| {
+        de::Error::custom("store must be true or false; the key for --store is store_url")
+    })
 }
 
 pub(crate) fn external_address<'de, D: Deserializer<'de>>(
@@ -37,7 +40,9 @@ pub(crate) fn external_address<'de, D: Deserializer<'de>>(
 }
 
 /// A text with a unit, or a number of bytes.
-pub(crate) fn max_storage<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+pub(crate) fn max_storage<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<u64>, D::Error> {
     let text = match toml::Value::deserialize(deserializer)? {
         toml::Value::String(text) => text,
         toml::Value::Integer(bytes) => bytes.to_string(),
@@ -49,13 +54,17 @@ pub(crate) fn max_storage<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
         .map_err(|error| de::Error::custom(format!("max_storage: {error}")))
 }
 
-pub(crate) fn parity<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Parity>, D::Error> {
+pub(crate) fn parity<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Parity>, D::Error> {
     parse_parity(&String::deserialize(deserializer)?)
         .map(Some)
         .map_err(de::Error::custom)
 }
 
-pub(crate) fn rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<NonZeroU64>, D::Error> {
+pub(crate) fn rate<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<NonZeroU64>, D::Error> {
     let rate = parse_rate(&String::deserialize(deserializer)?);
     rate.map(Some).map_err(de::Error::custom)
 }
@@ -70,7 +79,10 @@ where
     items.collect::<Result<_, _>>().map_err(de::Error::custom)
 }
 
-pub(crate) fn duration_text<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn duration_text<S: Serializer>(
+    duration: &Duration,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     serializer.collect_str(&humantime::format_duration(*duration))
 }
 
@@ -78,9 +90,15 @@ pub(crate) fn optional_text<S: Serializer>(
     value: &Option<impl Display>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    value.as_ref().map(ToString::to_string).serialize(serializer)
+    value
+        .as_ref()
+        .map(ToString::to_string)
+        .serialize(serializer)
 }
 
-pub(crate) fn texts<S: Serializer>(values: &[impl Display], serializer: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn texts<S: Serializer>(
+    values: &[impl Display],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(values.iter().map(ToString::to_string))
 }

@@ -44,8 +44,9 @@ impl From<JoinError> for Failure {
 
 impl From<SpawnError> for Failure {
     fn from(error: SpawnError) -> Self {
-        if let SpawnError::Store(error @ (StoreError::ObsoleteFormat | StoreError::NewerFormat { .. })) =
-            error
+        if let SpawnError::Store(
+            error @ (StoreError::ObsoleteFormat | StoreError::NewerFormat { .. }),
+        ) = error
         {
             return error.into();
         }
@@ -58,7 +59,9 @@ impl From<SpawnError> for Failure {
             SpawnError::OtherMember { .. } => {
                 "; give another directory with --data, or start once with --reassign-store"
             }
-            SpawnError::NeedsMembership { .. } => "; give that file with --join, or use an empty store",
+            SpawnError::NeedsMembership { .. } => {
+                "; give that file with --join, or use an empty store"
+            }
             SpawnError::Store(_) => "; move it away, or give another directory with --data",
             SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => io_hint(source),
             SpawnError::Key(
@@ -108,9 +111,8 @@ impl From<GetFileError> for Failure {
             GetFileError::TooLarge { .. } => {
                 Self::new(Code::TooLarge, error).with_hint("raise the limit with --max-bytes")
             }
-            GetFileError::DiskFull { .. } => {
-                Self::new(Code::LocalFile, error).with_hint("make space there, or give another file with -o")
-            }
+            GetFileError::DiskFull { .. } => Self::new(Code::LocalFile, error)
+                .with_hint("make space there, or give another file with -o"),
             GetFileError::Target { .. } | GetFileError::Write(_) => {
                 Self::new(Code::LocalFile, error).with_hint("give another file with -o")
             }
@@ -153,7 +155,9 @@ impl From<ExtractError> for Failure {
             ExtractError::NotFound(_) => {
                 Self::new(Code::NoSuchEntry, error).with_hint("'kad-node ls' lists the entries")
             }
-            _ => Self::new(Code::LocalFile, error).with_hint("give another directory with --extract"),
+            _ => {
+                Self::new(Code::LocalFile, error).with_hint("give another directory with --extract")
+            }
         }
     }
 }
@@ -204,7 +208,10 @@ mod tests {
             path: "/data/records.redb".into(),
             source: io::ErrorKind::PermissionDenied.into(),
         });
-        assert!(records.to_string().contains("/data/records.redb"), "{records:?}");
+        assert!(
+            records.to_string().contains("/data/records.redb"),
+            "{records:?}"
+        );
         assert!(
             records.to_string().contains("run the node as its owner"),
             "{records:?}"
@@ -222,7 +229,12 @@ mod tests {
         assert_eq!(lost.status, EXIT_USAGE);
         assert!(lost.to_string().contains("--bootstrap"));
         let mut copies = CopyCount::default();
-        (copies.copies, copies.wanted, copies.full, copies.unreachable) = (1, 3, 1, 1);
+        (
+            copies.copies,
+            copies.wanted,
+            copies.full,
+            copies.unreachable,
+        ) = (1, 3, 1, 1);
         let few = Failure::from(NodeError::TooFewCopies { copies, needed: 2 });
         assert_eq!(few.status, EXIT_FAILURE);
         for remedy in ["--max-storage", "kad-node forget ID", "--min-copies 1"] {
@@ -230,6 +242,9 @@ mod tests {
         }
         let lines: Vec<String> = few.lines();
         assert!(lines[0].starts_with("error: too few copies"), "{lines:?}");
-        assert_eq!(lines[3..], ["hint: or accept fewer copies with --min-copies 1"]);
+        assert_eq!(
+            lines[3..],
+            ["hint: or accept fewer copies with --min-copies 1"]
+        );
     }
 }

@@ -23,11 +23,15 @@ impl Sink {
     /// Reports the usual mistakes before the first request. Without a path, the sink is standard output.
     pub(super) fn check(path: Option<&Path>) -> Result<(), Failure> {
         match path {
-            None if is_json() => Err(Failure::usage("with --json, standard output has the JSON object")
-                .with_hint("give a file for the data with -o FILE")),
+            None if is_json() => Err(Failure::usage(
+                "with --json, standard output has the JSON object",
+            )
+            .with_hint("give a file for the data with -o FILE")),
             None => Ok(()),
-            Some(path) if path.is_dir() => Err(failure(Some(path), io::Error::other("it is a directory"))
-                .with_hint("or restore a stored directory with --extract DIR")),
+            Some(path) if path.is_dir() => {
+                Err(failure(Some(path), io::Error::other("it is a directory"))
+                    .with_hint("or restore a stored directory with --extract DIR"))
+            }
             Some(path) => path
                 .with_file_name(".")
                 .metadata()
@@ -39,7 +43,9 @@ impl Sink {
     pub(super) async fn open(path: Option<&Path>, file: &RemoteFile) -> Result<Self, Failure> {
         let stream = match path {
             None => stdout(),
-            Some(path) if path.exists() && !path.is_file() => File::options().write(true).open(path).await,
+            Some(path) if path.exists() && !path.is_file() => {
+                File::options().write(true).open(path).await
+            }
             Some(path) => {
                 return Ok(Self::File(Box::new(
                     ResumableFile::open(path, &file.reference, &file.path).await?,
@@ -69,7 +75,9 @@ impl Sink {
         let stdout = Path::new("/proc/self/fd/1");
         match self {
             Self::File(file) => file.max_size().await,
-            Self::Stream(_, None) if stdout.is_file() => DiskSpace::of(stdout).map(|disk| disk.free),
+            Self::Stream(_, None) if stdout.is_file() => {
+                DiskSpace::of(stdout).map(|disk| disk.free)
+            }
             Self::Stream(..) => None,
         }
     }
@@ -97,7 +105,9 @@ impl Sink {
 
 fn failure(path: Option<&Path>, error: io::Error) -> Failure {
     match path {
-        Some(path) => Failure::unwritable(path.display(), error).with_hint("give another file with -o"),
+        Some(path) => {
+            Failure::unwritable(path.display(), error).with_hint("give another file with -o")
+        }
         None => stdout_failure(error),
     }
 }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use indicatif::DecimalBytes;
 use kad_node::Name;
-use kad_node::api::types::{AddPinQuery, Code, FollowQuery, NameVersion, Pin, PinState, Pins, RestoreQuery};
+use kad_node::api::types::{
+    AddPinQuery, Code, FollowQuery, NameVersion, Pin, PinState, Pins, RestoreQuery,
+};
 use tokio::time::sleep;
 
 use super::list::{Filter, pins, table};
@@ -82,7 +84,9 @@ pub(super) async fn execute(args: Args) -> CommandResult {
             .with_hint("give NAME@OWNER_ID, or leave out --follow")),
         (Target::Name(name), true) => follow(&client, name, &args).await,
         // A second pin with the name as its label would outlast the name.
-        (Target::Name(name), false) if args.label.is_none() && belongs_to_network(&client, &name).await => {
+        (Target::Name(name), false)
+            if args.label.is_none() && belongs_to_network(&client, &name).await =>
+        {
             follow(&client, name, &args).await
         }
         (target, false) => add(&client, &target, &args).await,
@@ -97,7 +101,12 @@ async fn restore(args: &Args) -> Result<Option<Output>, Failure> {
     let query = RestoreQuery {
         label: without_secret(&args.target).to_owned(),
     };
-    match client.post("/v1/restorations").query(&query).json::<Pins>().await {
+    match client
+        .post("/v1/restorations")
+        .query(&query)
+        .json::<Pins>()
+        .await
+    {
         Ok(restored) => {
             let text = format!(
                 "restored {}\n{}",
@@ -106,7 +115,9 @@ async fn restore(args: &Args) -> Result<Option<Output>, Failure> {
             );
             Ok(Some(Output::new(restored, text)))
         }
-        Err(failure) if matches!(failure.code(), Some(Code::NotPinned | Code::NotRunning)) => Ok(None),
+        Err(failure) if matches!(failure.code(), Some(Code::NotPinned | Code::NotRunning)) => {
+            Ok(None)
+        }
         Err(failure) => Err(failure),
     }
 }
@@ -185,7 +196,10 @@ async fn with_progress<T>(client: &Client, filter: &Filter, request: impl Future
             sleep(POLL_INTERVAL).await;
             // The request reports any failure.
             let pins = pins(client, filter).await.unwrap_or_default();
-            if let Some((done, total)) = pins.iter().find_map(|pin| Some((pin.pinned_bytes?, pin.bytes))) {
+            if let Some((done, total)) = pins
+                .iter()
+                .find_map(|pin| Some((pin.pinned_bytes?, pin.bytes)))
+            {
                 progress.set_bytes(done, total);
             }
         }

@@ -171,7 +171,10 @@ pub(super) fn kind(pin: &Pin) -> String {
 fn state(pin: &Pin) -> String {
     match pin.state {
         PinState::Queued => "queued".to_owned(),
-        PinState::Pinning => format!("fetched {}", DecimalBytes(pin.pinned_bytes.unwrap_or_default())),
+        PinState::Pinning => format!(
+            "fetched {}",
+            DecimalBytes(pin.pinned_bytes.unwrap_or_default())
+        ),
         PinState::Pinned => "pinned".to_owned(),
         PinState::Failed => "retrying".to_owned(),
     }

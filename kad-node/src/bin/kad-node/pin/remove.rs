@@ -80,10 +80,12 @@ pub(super) async fn execute(args: Args) -> CommandResult {
         }
     }
     let mut text = format!("removed {}", counted(total.pins, "pin"));
-    text.extend(
-        (total.freed_bytes > 0)
-            .then(|| format!(", and freed {} on this node", DecimalBytes(total.freed_bytes))),
-    );
+    text.extend((total.freed_bytes > 0).then(|| {
+        format!(
+            ", and freed {} on this node",
+            DecimalBytes(total.freed_bytes)
+        )
+    }));
     match total.expires {
         Some(time) => {
             text += &format!(
@@ -102,10 +104,12 @@ pub(super) async fn execute(args: Args) -> CommandResult {
 async fn plan(client: &Client, selector: &str) -> Result<Removal, Failure> {
     let pins = select(client, selector).await?;
     match &pins[..] {
-        [first, ..] if first.key.eq_ignore_ascii_case(without_secret(selector)) => Ok(Removal::Key {
-            key: first.key.clone(),
-            label: None,
-        }),
+        [first, ..] if first.key.eq_ignore_ascii_case(without_secret(selector)) => {
+            Ok(Removal::Key {
+                key: first.key.clone(),
+                label: None,
+            })
+        }
         [first, ..] if pins.iter().all(|pin| pin.kind == PinKind::Version) => {
             Ok(Removal::Name(first.label.clone()))
         }

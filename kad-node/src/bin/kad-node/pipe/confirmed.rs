@@ -137,9 +137,13 @@ async fn read_frame<'a>(
     Ok((kind, payload))
 }
 
-async fn write_frame(to: &mut (impl AsyncWrite + Unpin), kind: u8, payload: &[u8]) -> Result<(), Error> {
-    let length =
-        u16::try_from(payload.len()).expect("reads and the messages of the operating system are shorter");
+async fn write_frame(
+    to: &mut (impl AsyncWrite + Unpin),
+    kind: u8,
+    payload: &[u8],
+) -> Result<(), Error> {
+    let length = u16::try_from(payload.len())
+        .expect("reads and the messages of the operating system are shorter");
     let frame = [&[kind], &length.to_be_bytes()[..], payload].concat();
     to.write_all(&frame).await.map_err(|_| Error::Unconfirmed)
 }
@@ -156,7 +160,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_terminal_ends_with_the_input_of_the_peer_and_other_inputs_do_not() {
         for (is_terminal, expected) in [(true, &b""[..]), (false, b"late")] {
-            let ((one, other), (mut writer, silent), log) = (duplex(1000), duplex(100), PathLog::new());
+            let ((one, other), (mut writer, silent), log) =
+                (duplex(1000), duplex(100), PathLog::new());
             let (photos, mut near, mut far) = (vec![7; 90_000], Vec::new(), Vec::new());
             tokio::spawn(async move {
                 sleep(Duration::from_secs(3600)).await;

@@ -53,11 +53,20 @@ pub(super) fn announce(
             &everywhere
         },
     );
-    let texts = |addresses: Vec<SocketAddr>| addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
-    let is_in_mainline = settings.mainline && settings.peer_record && settings.mode != ModeSetting::Client;
+    let texts = |addresses: Vec<SocketAddr>| {
+        addresses
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+    };
+    let is_in_mainline =
+        settings.mainline && settings.peer_record && settings.mode != ModeSetting::Client;
     let started = Started {
         id: node.id().to_string(),
-        member: node.members().name_of(node.id()).map(|name| name.to_string()),
+        member: node
+            .members()
+            .name_of(node.id())
+            .map(|name| name.to_string()),
         addresses: texts(reachable(requested, sockets, &own_addresses())),
         listen: texts(bound(requested, sockets)),
         network: settings.network().to_owned(),
@@ -82,7 +91,10 @@ fn describe(started: &Started) -> String {
     text.field("node id", &started.id);
     text.field("address", started.addresses.join(", "));
     text.field("listens", started.listen.join(", "));
-    text.field("network", format!("{} ({})", started.network, started.network_id));
+    text.field(
+        "network",
+        format!("{} ({})", started.network, started.network_id),
+    );
     text.fields("external", started.external_address);
     text.fields(
         "join it",
@@ -123,13 +135,20 @@ fn own_addresses() -> Vec<IpAddr> {
 }
 
 /// The addresses of a node. A socket that listens on all interfaces has those of the machine, if there are any.
-fn reachable(requested: &[SocketAddr], sockets: &[SocketAddr], machine: &[IpAddr]) -> Vec<SocketAddr> {
+fn reachable(
+    requested: &[SocketAddr],
+    sockets: &[SocketAddr],
+    machine: &[IpAddr],
+) -> Vec<SocketAddr> {
     let mut reachable = Vec::new();
     for socket in sockets {
         let is_same = |ip: &IpAddr| ip.is_ipv4() == socket.is_ipv4();
         let mut requested = requested.iter().map(SocketAddr::ip).filter(is_same);
         let everywhere = requested.any(|ip| ip.is_unspecified());
-        let own = machine.iter().copied().filter(|ip| everywhere && is_same(ip));
+        let own = machine
+            .iter()
+            .copied()
+            .filter(|ip| everywhere && is_same(ip));
         let before = reachable.len();
         reachable.extend(own.map(|ip| SocketAddr::new(ip, socket.port())));
         if reachable.len() == before {
@@ -161,7 +180,11 @@ mod tests {
         let everywhere = [at("0.0.0.0:5000"), at("[::]:6000")];
         assert_eq!(
             reachable(&everywhere, &sockets, &machine),
-            [at("10.0.0.7:5000"), at("192.168.1.7:5000"), at("[::1]:6000")]
+            [
+                at("10.0.0.7:5000"),
+                at("192.168.1.7:5000"),
+                at("[::1]:6000")
+            ]
         );
         let here = [at("127.0.0.1:5000"), at("[::1]:6000")];
         assert_eq!(reachable(&here, &sockets, &machine), here);
@@ -172,7 +195,10 @@ mod tests {
         let at = |text: &str| -> SocketAddr { text.parse().unwrap() };
         let sockets = [at("127.0.0.1:5000"), at("[::1]:6000")];
         let requested = [at("0.0.0.0:0"), at("[::]:0")];
-        assert_eq!(bound(&requested, &sockets), [at("0.0.0.0:5000"), at("[::]:6000")]);
+        assert_eq!(
+            bound(&requested, &sockets),
+            [at("0.0.0.0:5000"), at("[::]:6000")]
+        );
         assert_eq!(bound(&requested, &sockets[..1]), [at("0.0.0.0:5000")]);
     }
 }

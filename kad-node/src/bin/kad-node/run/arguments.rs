@@ -15,7 +15,9 @@ use crate::external_store::ExternalStore;
 use crate::failure::Failure;
 use crate::key::read_key;
 use crate::log::LogFormat;
-use crate::parse::{parse_duration, parse_external_address, parse_listen, parse_max_storage, parse_rate};
+use crate::parse::{
+    parse_duration, parse_external_address, parse_listen, parse_max_storage, parse_rate,
+};
 use crate::{member_files, system_service};
 
 /// The UDP port without `--listen`.
@@ -173,7 +175,11 @@ impl Args {
             .peer_record(settings.peer_record)
             .relay(settings.relay)
             .port_mapping(settings.port_mapping);
-        builder = settings.listen.iter().copied().fold(builder, Builder::listen);
+        builder = settings
+            .listen
+            .iter()
+            .copied()
+            .fold(builder, Builder::listen);
         builder = settings
             .external_address
             .into_iter()

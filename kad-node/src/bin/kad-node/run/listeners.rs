@@ -34,8 +34,9 @@ struct Port {
 
 impl Listeners {
     pub(super) fn bind(settings: &Settings, data: Option<&DataDirectory>) -> Result<Self, Failure> {
-        let bind =
-            |address: Option<SocketAddr>, flag| address.map(|address| Port::bind(address, flag)).transpose();
+        let bind = |address: Option<SocketAddr>, flag| {
+            address.map(|address| Port::bind(address, flag)).transpose()
+        };
         let with_access = |port: Port| port.access(settings, data).map(|access| (port, access));
         Ok(Self {
             api: bind(settings.api, "--api")?.map(with_access).transpose()?,
@@ -45,7 +46,12 @@ impl Listeners {
     }
 
     /// Starts a task for each listener.
-    pub(super) fn serve(self, api: &Api, settings: &Settings, tasks: &mut JoinSet<()>) -> HttpAddresses {
+    pub(super) fn serve(
+        self,
+        api: &Api,
+        settings: &Settings,
+        tasks: &mut JoinSet<()>,
+    ) -> HttpAddresses {
         let mut spawn = |router, port: Port| {
             tasks.spawn(serve(port.listener, router));
             port.address

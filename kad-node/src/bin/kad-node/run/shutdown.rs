@@ -23,7 +23,10 @@ pub(super) async fn shut_down(
         true => Some(0),
         false => {
             let counted = tokio::time::timeout(COUNT_TIMEOUT, node.copies()).await;
-            counted.ok().and_then(Result::ok).map(|copies| copies.only_here)
+            counted
+                .ok()
+                .and_then(Result::ok)
+                .map(|copies| copies.only_here)
         }
     };
     let stats = node.stats().await?.core;
@@ -48,8 +51,10 @@ pub(super) async fn shut_down(
             "\nno other node holds {} of this node; 'kad-node leave' hands chunks over before a node stops",
             counted(chunks, "chunk")
         ),
-        None => "\nit is not known whether other nodes hold all of its chunks: not all answered in time"
-            .to_owned(),
+        None => {
+            "\nit is not known whether other nodes hold all of its chunks: not all answered in time"
+                .to_owned()
+        }
     };
     let fields = json!({
         "stopped": true,

@@ -45,7 +45,9 @@ pub(super) fn report_stopping() {
 }
 
 fn interval() -> Duration {
-    let period = env::var("WATCHDOG_USEC").ok().and_then(|text| text.parse().ok());
+    let period = env::var("WATCHDOG_USEC")
+        .ok()
+        .and_then(|text| text.parse().ok());
     period
         .filter(|micros| *micros > 0)
         .map_or(MAX_INTERVAL, |micros| {

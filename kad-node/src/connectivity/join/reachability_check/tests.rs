@@ -66,7 +66,10 @@ async fn network(first: u8) -> (Vec<Arc<QuicTransport>>, Vec<Node>) {
     }
     // Waits until each has greeted the nodes that it dialled, which makes them available for probes.
     let end = tokio::time::Instant::now() + TIMEOUT;
-    while transports.iter().any(|one| one.quic_stats().nat_requests < 5) {
+    while transports
+        .iter()
+        .any(|one| one.quic_stats().nat_requests < 5)
+    {
         assert!(tokio::time::Instant::now() < end, "greetings are missing");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -105,7 +108,8 @@ async fn a_reachable_node_becomes_a_server_although_joining_contacts_all_others(
     let newcomer = newcomer(90, &transport, &transports[0], TIMEOUT).await;
     newcomer.joined().await.unwrap();
     let mut mode = newcomer.mode();
-    let is_server = tokio::time::timeout(TIMEOUT, mode.wait_for(|mode| *mode == Mode::Server)).await;
+    let is_server =
+        tokio::time::timeout(TIMEOUT, mode.wait_for(|mode| *mode == Mode::Server)).await;
     assert!(
         is_server.is_ok(),
         "still a client: {:?}",
@@ -127,7 +131,10 @@ async fn a_node_without_a_proof_joins_after_the_timeout_in_client_mode() {
     newcomer.joined().await.unwrap();
     assert!(began.elapsed() >= Duration::from_secs(2), "it did not wait");
     assert_eq!(*newcomer.mode().borrow(), Mode::Client);
-    assert_eq!(transport.reachability().network_report().borrow().reachable, []);
+    assert_eq!(
+        transport.reachability().network_report().borrow().reachable,
+        []
+    );
     assert!(transport.quic_stats().socket.probes > 0);
     drop(nodes);
 }

@@ -38,7 +38,12 @@ impl Gateway {
         /// PCP has a fixed port, so each router needs an address of its own in 127/8.
         static NEXT: AtomicU8 = AtomicU8::new(1);
         let [high, low] = (std::process::id() as u16).to_be_bytes();
-        let ip = Ipv4Addr::new(127, 64 | high & 31, low, NEXT.fetch_add(1, Ordering::Relaxed));
+        let ip = Ipv4Addr::new(
+            127,
+            64 | high & 31,
+            low,
+            NEXT.fetch_add(1, Ordering::Relaxed),
+        );
         let mapped = Mapped::default();
         let mut tasks = JoinSet::new();
         let mut ssdp = SocketAddr::from((ip, 1900));
@@ -154,7 +159,11 @@ fn nat_pmp(request: &[u8], mapped: &Mapped) -> Vec<u8> {
         return answer;
     }
     let is_kept = request[8..12] != [0; 4];
-    note(mapped, u16::from_be_bytes([request[4], request[5]]), is_kept);
+    note(
+        mapped,
+        u16::from_be_bytes([request[4], request[5]]),
+        is_kept,
+    );
     answer.extend(&request[4..6]);
     answer.extend(if is_kept { &request[6..8] } else { &[0, 0] });
     answer.extend(if is_kept { LIFETIME } else { 0 }.to_be_bytes());
@@ -220,9 +229,13 @@ fn answer(request: &str, mapped: &Mapped) -> String {
         "/actions.xml" => {
             let action = |name: &str, arguments: &[&str]| {
                 let arguments: String = (arguments.iter())
-                    .map(|name| format!("<argument><name>{name}</name><direction>in</direction></argument>"))
+                    .map(|name| {
+                        format!("<argument><name>{name}</name><direction>in</direction></argument>")
+                    })
                     .collect();
-                format!("<action><name>{name}</name><argumentList>{arguments}</argumentList></action>")
+                format!(
+                    "<action><name>{name}</name><argumentList>{arguments}</argumentList></action>"
+                )
             };
             let key = ["NewRemoteHost", "NewExternalPort", "NewProtocol"];
             let rest = [
@@ -240,7 +253,11 @@ fn answer(request: &str, mapped: &Mapped) -> String {
             )
         }
         _ if request.contains("AddPortMapping") => {
-            note(mapped, element("NewInternalPort").unwrap().parse().unwrap(), true);
+            note(
+                mapped,
+                element("NewInternalPort").unwrap().parse().unwrap(),
+                true,
+            );
             soap("AddPortMappingResponse", "")
         }
         _ if request.contains("DeletePortMapping") => {

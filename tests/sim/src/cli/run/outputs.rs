@@ -25,7 +25,11 @@ impl Outputs {
     ///
     /// # Errors
     /// If a path is not writable or the file of met targets is invalid.
-    pub(super) fn prepare(args: &Args, selection: &Selection, nodes: usize) -> Result<Self, Failure> {
+    pub(super) fn prepare(
+        args: &Args,
+        selection: &Selection,
+        nodes: usize,
+    ) -> Result<Self, Failure> {
         if let Selection::Scenario(_) = selection
             && (args.save || args.record)
         {
@@ -99,12 +103,21 @@ impl Outputs {
     }
 }
 
-fn draw(path: &Path, selection: &Selection, figures: &Figures, charts: &[Chart]) -> io::Result<String> {
+fn draw(
+    path: &Path,
+    selection: &Selection,
+    figures: &Figures,
+    charts: &[Chart],
+) -> io::Result<String> {
     let shown = path.display();
     if charts.is_empty() {
         return Ok(format!("there is no chart, so {shown} was not written"));
     }
-    let mut about = format!("{} nodes, seed {}", grouped(figures.nodes as u64), figures.seed);
+    let mut about = format!(
+        "{} nodes, seed {}",
+        grouped(figures.nodes as u64),
+        figures.seed
+    );
     if figures.seeds > 1 {
         about.push_str(&format!(", the first of {}", figures.seeds));
     }

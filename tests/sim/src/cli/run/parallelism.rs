@@ -49,9 +49,14 @@ mod tests {
     #[test]
     fn no_more_runs_at_a_time_than_there_is_memory_for() {
         assert_eq!(threads(GIB, 8, Some(4), Some(9 * GIB)), Ok(4));
-        assert_eq!(threads(GIB, 2, Some(4), Some(2 * GIB)), Ok(2), "only two seeds");
-        let message =
-            |failure: Result<usize, Failure>| format!("{:?}", failure.expect_err("there is no room"));
+        assert_eq!(
+            threads(GIB, 2, Some(4), Some(2 * GIB)),
+            Ok(2),
+            "only two seeds"
+        );
+        let message = |failure: Result<usize, Failure>| {
+            format!("{:?}", failure.expect_err("there is no room"))
+        };
         let refused = message(threads(3 * GIB, 1, None, Some(2 * GIB)));
         for words in ["3.0 GiB", "2.0 GiB", "--nodes"] {
             assert!(refused.contains(words), "{refused}");

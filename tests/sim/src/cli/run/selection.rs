@@ -22,8 +22,8 @@ impl Selection {
             .extension()
             .is_some_and(|extension| extension == "toml")
         {
-            let scenario =
-                Scenario::read(Path::new(name)).map_err(|error| Failure::usage(error.to_string()))?;
+            let scenario = Scenario::read(Path::new(name))
+                .map_err(|error| Failure::usage(error.to_string()))?;
             return Ok(Self::Scenario(Box::new(scenario)));
         }
         experiments::find(name).map(Self::Experiment).ok_or_else(|| {
@@ -45,7 +45,9 @@ impl Selection {
     /// The number of nodes to run with, checked against the subject's limits.
     pub(super) fn nodes(&self, requested: Option<u64>, small: bool) -> Result<usize, Failure> {
         let (full, few, fewest, most) = match self {
-            Self::Experiment(experiment) => (experiment.nodes, experiment.small, MIN_NODES, MAX_NODES),
+            Self::Experiment(experiment) => {
+                (experiment.nodes, experiment.small, MIN_NODES, MAX_NODES)
+            }
             Self::Scenario(scenario) => (
                 scenario.nodes(),
                 scenario.nodes().min(SMALL_SCENARIO),
@@ -84,7 +86,9 @@ impl Selection {
     /// The title and the source of the references.
     pub(super) fn headline(&self) -> String {
         match self {
-            Self::Experiment(experiment) => format!("{}\nreferences: {}", self.title(), experiment.source),
+            Self::Experiment(experiment) => {
+                format!("{}\nreferences: {}", self.title(), experiment.source)
+            }
             Self::Scenario(_) => self.title(),
         }
     }

@@ -77,7 +77,10 @@ impl<'k> Perfect<'k> {
             }
             table
         };
-        let tables = keys.iter().map(|key| table(key.to_limbs()[0], rng)).collect();
+        let tables = keys
+            .iter()
+            .map(|key| table(key.to_limbs()[0], rng))
+            .collect();
         Self { keys, tables }
     }
 }
@@ -106,7 +109,12 @@ mod tests {
         let mut rng = SimRng::new(1);
         let keys: Vec<_> = (0..10_000).map(|_| rng.key()).collect();
         let mut tables = Perfect::new(&keys, 16, &mut rng);
-        for (paths, share, published) in [(4, 0.2, 98.5), (4, 0.4, 85.5), (8, 0.3, 99.5), (8, 0.5, 88.3)] {
+        for (paths, share, published) in [
+            (4, 0.2, 98.5),
+            (4, 0.4, 85.5),
+            (8, 0.3, 99.5),
+            (8, 0.5, 88.3),
+        ] {
             let lost: Vec<bool> = (0..keys.len()).map(|_| rng.chance(share)).collect();
             let (mut tries, mut arrived) = (0, 0);
             while tries < 2000 {

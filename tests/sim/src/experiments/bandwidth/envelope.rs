@@ -18,7 +18,10 @@ fn best(points: &[Point], most: f64, figure: fn(&Point) -> f64) -> Option<&Point
 
 /// The points that no other beats in both bytes and a figure, by increasing bandwidth.
 fn envelope(points: &[Point], figure: fn(&Point) -> f64) -> Vec<(f64, f64)> {
-    let mut all: Vec<_> = points.iter().map(|point| (point.bytes, figure(point))).collect();
+    let mut all: Vec<_> = points
+        .iter()
+        .map(|point| (point.bytes, figure(point)))
+        .collect();
     all.sort_by(|one, other| one.0.total_cmp(&other.0));
     let mut lowest = f64::INFINITY;
     all.retain(|&(_, figure)| {
@@ -70,7 +73,11 @@ pub(super) fn rows(report: &mut Report, points: &[Point], full: bool) {
         of(fastest, |p| p.quic),
     ));
     let safest = best(points, HIGH_BANDWIDTH, |point| point.failures);
-    let row = Row::new(at("failures", HIGH_BANDWIDTH), "%", of(safest, |p| p.failures));
+    let row = Row::new(
+        at("failures", HIGH_BANDWIDTH),
+        "%",
+        of(safest, |p| p.failures),
+    );
     report.push(aim(row, 0.5));
     let fastest = best(points, HIGH_BANDWIDTH, |point| point.median);
     report.push(Row::new(
@@ -116,7 +123,10 @@ pub(super) fn notes(report: &mut Report, points: &[Point]) {
 /// Latency and failures against bytes.
 pub(super) fn charts(points: &[Point]) -> Vec<Chart> {
     let chart = |title: String, y: &str, figure: fn(&Point) -> f64| {
-        let mut all: Vec<_> = points.iter().map(|point| (point.bytes, figure(point))).collect();
+        let mut all: Vec<_> = points
+            .iter()
+            .map(|point| (point.bytes, figure(point)))
+            .collect();
         all.sort_by(|one, other| one.0.total_cmp(&other.0));
         let curve = |name: &str, points| Curve {
             name: name.into(),
@@ -145,7 +155,10 @@ pub(super) fn charts(points: &[Point]) -> Vec<Chart> {
         });
     }
     let title = format!("Lookups that fail within {} s", LOOKUP_TIMEOUT.as_secs());
-    vec![latency, chart(title, "% of lookups", |point| point.failures)]
+    vec![
+        latency,
+        chart(title, "% of lookups", |point| point.failures),
+    ]
 }
 
 #[cfg(test)]

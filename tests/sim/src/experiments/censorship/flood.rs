@@ -62,7 +62,13 @@ struct Captured {
     share: f64,
 }
 
-fn capture(setup: &Setup<'_>, nodes: usize, limits: bool, fresh: bool, report: &mut Report) -> Captured {
+fn capture(
+    setup: &Setup<'_>,
+    nodes: usize,
+    limits: bool,
+    fresh: bool,
+    report: &mut Report,
+) -> Captured {
     let mut config = Config::default();
     if !limits {
         config.table.groups = GroupLimits::NONE;

@@ -48,9 +48,10 @@ impl Adversary for Sybils {
         request: &Request,
     ) -> Option<Response<SimAddress>> {
         match (self.behaviour, request) {
-            (Behaviour::Silent, Request::FindNode { .. } | Request::FindValue(_) | Request::Store { .. }) => {
-                None
-            }
+            (
+                Behaviour::Silent,
+                Request::FindNode { .. } | Request::FindValue(_) | Request::Store { .. },
+            ) => None,
             (Behaviour::Silent | Behaviour::Lying, _) => Lying {
                 contacts_per_response: MAX_CLOSER,
             }

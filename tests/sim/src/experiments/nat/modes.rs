@@ -126,7 +126,8 @@ pub(super) fn add_lost_rows(report: &mut Report, world: &World, lost: &Lost) {
                 times.push(at.since(lost.at).as_secs_f64() / 60.0);
             }
         }
-        let row = |what: &str, unit, result| Row::new(format!("lost, {name}: {what}"), unit, result);
+        let row =
+            |what: &str, unit, result| Row::new(format!("lost, {name}: {what}"), unit, result);
         let asks = row("nodes that only ask in the end", "%", asks.mean());
         let target = Target::AtLeast(100.0);
         report.push(if is_notified {
@@ -134,8 +135,16 @@ pub(super) fn add_lost_rows(report: &mut Report, world: &World, lost: &Lost) {
         } else {
             at_scale(world, asks, target)
         });
-        report.push(row("p50 of the time until then", "min", times.quantile(0.5)));
-        report.push(row("p99 of the time until then", "min", times.quantile(0.99)));
+        report.push(row(
+            "p50 of the time until then",
+            "min",
+            times.quantile(0.5),
+        ));
+        report.push(row(
+            "p99 of the time until then",
+            "min",
+            times.quantile(0.99),
+        ));
     }
     report.push(Row::new(
         "modes: reachable nodes that serve in the end",

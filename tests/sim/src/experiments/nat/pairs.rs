@@ -40,7 +40,8 @@ fn add_rows(world: &World, report: &mut Report) {
     let percent = |whether: bool| if whether { 100.0 } else { 0.0 };
     let mut all = Totals::default();
     let mut cells: BTreeMap<(Kind, Kind), Totals> = BTreeMap::new();
-    let (mut first, mut trips, mut direct) = (Samples::default(), Samples::default(), Samples::default());
+    let (mut first, mut trips, mut direct) =
+        (Samples::default(), Samples::default(), Samples::default());
     let (mut punched, mut at_once, mut odd) = (Samples::default(), Samples::default(), 0);
     for meeting in world.meetings() {
         let (one, other) = (front(meeting.from), front(meeting.to));
@@ -70,7 +71,11 @@ fn add_rows(world: &World, report: &mut Report) {
     let row = |what: &str, unit, result| Row::new(format!("pairs: {what}"), unit, result);
     report.push(row("connected", "%", all.share(all.connected)).target(Target::AtLeast(99.9)));
     report.push(row("direct", "%", all.share(all.direct)));
-    report.push(row("only relayed", "%", all.share(all.connected - all.direct)));
+    report.push(row(
+        "only relayed",
+        "%",
+        all.share(all.connected - all.direct),
+    ));
     let odd = all.share(odd);
     report.push(row("other than in the laboratory", "%", odd).target(Target::AtMost(1.0)));
     report.push(row("neither reachable: direct", "%", punched.mean()).reference(70.0));
@@ -93,7 +98,11 @@ fn add_rows(world: &World, report: &mut Report) {
         } else {
             trips
         });
-        report.push(row(&format!("{what} of that time"), "ms", first.quantile(share)));
+        report.push(row(
+            &format!("{what} of that time"),
+            "ms",
+            first.quantile(share),
+        ));
         let direct = row(
             &format!("{what} of the time to a direct path by punching"),
             "ms",

@@ -12,7 +12,8 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
         .filter(|&node| world.mode(node) == Mode::Server)
         .collect();
     let clients = (0..world.len()).filter(|&node| {
-        world.mode(node) == Mode::Client && world.front(node).kind != kad_net::nat::model::Kind::Block
+        world.mode(node) == Mode::Client
+            && world.front(node).kind != kad_net::nat::model::Kind::Block
     });
     let mut placed = Samples::default();
     for client in clients {
@@ -21,7 +22,8 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
     let row = |what: &str, unit, result| Row::new(format!("relays: {what}"), unit, result);
     let all = 100.0 * placed.share_from(3.0);
     report.push(row("clients with three reservations", "%", all).target(Target::AtLeast(99.0)));
-    let of = |what: &dyn Fn(usize) -> f64| servers.iter().map(|&node| what(node)).collect::<Vec<_>>();
+    let of =
+        |what: &dyn Fn(usize) -> f64| servers.iter().map(|&node| what(node)).collect::<Vec<_>>();
     let reservations = of(&|node| world.served(node).most_reservations as f64);
     let at_a_time = of(&|node| world.served(node).most_circuits as f64);
     let circuits = of(&|node| f64::from(world.served(node).circuits));
@@ -34,9 +36,17 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
     ] {
         let mut samples = Samples::default();
         loads.iter().for_each(|&load| samples.push(load));
-        report.push(row(&format!("{what} of a server, mean"), unit, samples.mean()));
+        report.push(row(
+            &format!("{what} of a server, mean"),
+            unit,
+            samples.mean(),
+        ));
         report.push(row(&format!("{what}, p99"), unit, samples.quantile(0.99)));
-        let busiest = row(&format!("{what} of the busiest server"), unit, largest(loads));
+        let busiest = row(
+            &format!("{what} of the busiest server"),
+            unit,
+            largest(loads),
+        );
         let uneven = row(&format!("{what}, Gini coefficient"), "", gini(loads));
         if what == "reservations" {
             report.push(busiest.target(Target::AtMost(MAX_RESERVATIONS)));
@@ -58,8 +68,14 @@ pub(super) fn add_rows(report: &mut Report, world: &World) {
         largest(&at_a_time),
     );
     report.push(most.target(Target::AtMost(16.0)));
-    let dropped: u64 = servers.iter().map(|&node| world.relayed(node).dropped).sum();
-    let forwarded: u64 = servers.iter().map(|&node| world.relayed(node).forwarded).sum();
+    let dropped: u64 = servers
+        .iter()
+        .map(|&node| world.relayed(node).dropped)
+        .sum();
+    let forwarded: u64 = servers
+        .iter()
+        .map(|&node| world.relayed(node).forwarded)
+        .sum();
     let share = 100.0 * dropped as f64 / (dropped + forwarded).max(1) as f64;
     report.push(row("datagrams that were dropped", "%", share));
 }

@@ -54,7 +54,8 @@ impl TableScans {
                 }
                 let pair = (owner as u32, contact as u32);
                 self.silent = self.silent.max(now.since(entry.last_seen));
-                self.bad.insert(pair, before.get(&pair).copied().unwrap_or(now));
+                self.bad
+                    .insert(pair, before.get(&pair).copied().unwrap_or(now));
             }
         }
         for (pair, since) in before {
@@ -70,7 +71,9 @@ impl TableScans {
     }
 
     pub(super) fn add_rows(mut self, report: &mut Report, world: &World, refresh: Duration) {
-        let row = |what: &str, unit, result| Row::new(format!("tables, servers lost: {what}"), unit, result);
+        let row = |what: &str, unit, result| {
+            Row::new(format!("tables, servers lost: {what}"), unit, result)
+        };
         for (what, share) in [("p50", 0.5), ("p99", 0.99), ("the longest", 1.0)] {
             let what = format!("{what} of the time that one stayed");
             report.push(row(&what, "min", self.durations.quantile(share)));

@@ -66,8 +66,13 @@ impl World {
 
     pub(super) fn schedule_tick(&mut self, number: u32, after: Duration) {
         let epoch = self.nodes[number as usize].epoch;
-        self.queue
-            .push(self.now + after, SimEvent::Tick { node: number, epoch });
+        self.queue.push(
+            self.now + after,
+            SimEvent::Tick {
+                node: number,
+                epoch,
+            },
+        );
     }
 
     /// The connection of a node to a peer that it sees at this address.
@@ -102,7 +107,13 @@ impl World {
     pub(super) fn on_inbound_connection(&mut self, to: u32, by: u32) {
         let from = SocketAddr::from((host(by), PORT));
         let is_unsolicited = self.is_unsolicited(to, from);
-        self.feed_agent(to, Event::InboundConnection { from, is_unsolicited });
+        self.feed_agent(
+            to,
+            Event::InboundConnection {
+                from,
+                is_unsolicited,
+            },
+        );
     }
 
     pub(super) fn record_contacted(&mut self, from: u32, to: u32) {
@@ -129,7 +140,9 @@ impl World {
     fn perform(&mut self, number: u32, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Request { peer, request } => self.request(number, peer, request, Requester::Agent),
+                Action::Request { peer, request } => {
+                    self.request(number, peer, request, Requester::Agent)
+                }
                 Action::Reserve { relay, .. } => {
                     self.request(number, relay, NatRequest::Reserve, Requester::Agent);
                 }
@@ -168,7 +181,13 @@ impl World {
     }
 
     /// Sends a request to a peer, at the source port of its latest packet.
-    pub(super) fn request(&mut self, by: u32, peer: NodeId, request: NatRequest, requester: Requester) {
+    pub(super) fn request(
+        &mut self,
+        by: u32,
+        peer: NodeId,
+        request: NatRequest,
+        requester: Requester,
+    ) {
         let timeout = match request {
             NatRequest::Check { .. } | NatRequest::Reserve => LONG_REQUEST_TIMEOUT,
             _ => REQUEST_TIMEOUT,
@@ -196,13 +215,20 @@ impl World {
     /// Ends the requests of a node that had no answer in time.
     pub(super) fn expire_requests(&mut self, number: u32) {
         let pending = &self.homes[number as usize].pending;
-        let due = pending.iter().filter(|(_, request)| request.until <= self.now);
+        let due = pending
+            .iter()
+            .filter(|(_, request)| request.until <= self.now);
         for id in due.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.end_request(number, id, Err(NoAnswer::NoResponse));
         }
     }
 
-    pub(super) fn end_request(&mut self, number: u32, id: u64, answer: Result<NatResponse, NoAnswer>) {
+    pub(super) fn end_request(
+        &mut self,
+        number: u32,
+        id: u64,
+        answer: Result<NatResponse, NoAnswer>,
+    ) {
         let Some(ended) = self.homes[number as usize].pending.remove(&id) else {
             return;
         };
@@ -255,9 +281,9 @@ impl World {
                 let (mut out, from_peer) = (Vec::new(), self.connection(to, from, observed));
                 let home = &mut self.homes[to as usize];
                 let relay = Some(&mut home.relay);
-                let response = home
-                    .agent
-                    .answer(self.now, relay, &from_peer, request, CHECK_BYTES, &mut out);
+                let response =
+                    home.agent
+                        .answer(self.now, relay, &from_peer, request, CHECK_BYTES, &mut out);
                 if let Response::Ready(NatResponse::Opened { circuit, .. }) = response {
                     self.record_circuit(from, id, to, circuit);
                 }

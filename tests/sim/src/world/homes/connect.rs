@@ -97,7 +97,8 @@ impl World {
             observed: [None; 2],
         };
         let verified = peer_record.agent.reachable().next();
-        let chosen = (self.mode(to) == Mode::Server).then(|| SocketAddr::from((host(to as u32), PORT)));
+        let chosen =
+            (self.mode(to) == Mode::Server).then(|| SocketAddr::from((host(to as u32), PORT)));
         let reserved = self.homes[from].relay.address_of(self.nodes[to].id);
         let number = self.meetings.len();
         self.meetings.push(Meeting {
@@ -140,7 +141,12 @@ impl World {
             state.asked += 1;
             if relay != from {
                 let to = self.nodes[to as usize].id;
-                self.request_node(from, relay, NatRequest::Open { to }, Requester::Meeting(meeting));
+                self.request_node(
+                    from,
+                    relay,
+                    NatRequest::Open { to },
+                    Requester::Meeting(meeting),
+                );
                 self.schedule(meeting, 2 * DIRECT_HEAD_START, ConnectStep::TryNextRelay);
                 return;
             }
@@ -173,7 +179,10 @@ impl World {
             }
             ConnectStep::Redial { node, to, after } => {
                 let attempts = &self.homes[node as usize].attempts;
-                if attempts.get(&meeting).is_some_and(|attempt| attempt.dialling) {
+                if attempts
+                    .get(&meeting)
+                    .is_some_and(|attempt| attempt.dialling)
+                {
                     self.send_packet_to(node, to, Packet::Initial { meeting });
                     let after = after * 2;
                     self.schedule(meeting, after, ConnectStep::Redial { node, to, after });
@@ -182,21 +191,32 @@ impl World {
             ConnectStep::Data { left } => {
                 if self.meetings[meeting as usize].direct.is_none() && left > 0 {
                     self.send_flight(from, meeting, Flight::Data);
-                    self.schedule(meeting, DATAGRAM_INTERVAL, ConnectStep::Data { left: left - 1 });
+                    self.schedule(
+                        meeting,
+                        DATAGRAM_INTERVAL,
+                        ConnectStep::Data { left: left - 1 },
+                    );
                 }
             }
             ConnectStep::Close => {
                 for end in [from, to] {
                     self.homes[end as usize].attempts.remove(&meeting);
                 }
-                if let Some((relay, circuit)) = self.connect_states[meeting as usize].circuit.take() {
+                if let Some((relay, circuit)) = self.connect_states[meeting as usize].circuit.take()
+                {
                     self.request_node(from, relay, NatRequest::Close { circuit }, Requester::Agent);
                 }
             }
         }
     }
 
-    pub(super) fn request_node(&mut self, by: u32, to: u32, request: NatRequest, requester: Requester) {
+    pub(super) fn request_node(
+        &mut self,
+        by: u32,
+        to: u32,
+        request: NatRequest,
+        requester: Requester,
+    ) {
         let peer = self.nodes[to as usize].id;
         self.request(by, peer, request, requester);
     }
@@ -207,7 +227,12 @@ impl World {
     }
 
     /// Handles a relay's notification of a circuit, with the observed addresses of the peer and of the node.
-    pub(super) fn on_circuit(&mut self, relay: u32, circuit: CircuitId, observed: (IpAddr, SocketAddr)) {
+    pub(super) fn on_circuit(
+        &mut self,
+        relay: u32,
+        circuit: CircuitId,
+        observed: (IpAddr, SocketAddr),
+    ) {
         if let Some(meeting) = self.meeting_at(relay, circuit) {
             self.connect_states[meeting as usize].observed[1] = Some(observed);
         }
@@ -291,14 +316,22 @@ impl World {
                     self.send_packet_to(to, other, packet);
                 }
             }
-            Packet::Punch { meeting } => self.feed_punch(to, meeting, Event::PunchReceived { from: source }),
+            Packet::Punch { meeting } => {
+                self.feed_punch(to, meeting, Event::PunchReceived { from: source })
+            }
             Packet::Initial { meeting } => {
                 self.feed_punch(to, meeting, Event::HandshakeReceived);
                 self.send_packet_to(to, source, Packet::Answer { meeting });
             }
             Packet::Answer { meeting } => self.on_answer(source, to, meeting),
             Packet::Finished { meeting } => {
-                self.feed_punch(to, meeting, Event::Connected { by: Dialler::Remote });
+                self.feed_punch(
+                    to,
+                    meeting,
+                    Event::Connected {
+                        by: Dialler::Remote,
+                    },
+                );
             }
             _ => {}
         }
@@ -334,7 +367,11 @@ impl World {
                 if it.first_byte.is_none() {
                     (it.first_byte, it.relayed) = (Some(self.now), true);
                 }
-                self.schedule(meeting, DATAGRAM_INTERVAL, ConnectStep::Data { left: DATAGRAMS });
+                self.schedule(
+                    meeting,
+                    DATAGRAM_INTERVAL,
+                    ConnectStep::Data { left: DATAGRAMS },
+                );
                 if self.start_punch(node, meeting, true) {
                     self.request_sync(node, meeting);
                 }

@@ -25,7 +25,13 @@ impl World {
     }
 
     /// Passes an inbound packet to the receiver's NAT and returns whether it is admitted.
-    pub(in crate::world) fn is_admitted(&mut self, from: u32, source: u16, to: u32, port: u16) -> bool {
+    pub(in crate::world) fn is_admitted(
+        &mut self,
+        from: u32,
+        source: u16,
+        to: u32,
+        port: u16,
+    ) -> bool {
         if self.homes.is_empty() || from == NO_NODE {
             return true;
         }
@@ -78,7 +84,10 @@ impl World {
         let Some(source) = self.leaves(from, to, port) else {
             return;
         };
-        let (one, other) = (self.nodes[from as usize].address, self.nodes[to as usize].address);
+        let (one, other) = (
+            self.nodes[from as usize].address,
+            self.nodes[to as usize].address,
+        );
         let one_way = self.one_way(one, other);
         let mut leaves = self.now;
         if matches!(packet, Packet::Request { .. })
@@ -108,7 +117,14 @@ impl World {
         }
     }
 
-    pub(in crate::world) fn on_packet(&mut self, from: u32, source: u16, to: u32, port: u16, packet: Packet) {
+    pub(in crate::world) fn on_packet(
+        &mut self,
+        from: u32,
+        source: u16,
+        to: u32,
+        port: u16,
+        packet: Packet,
+    ) {
         if matches!(self.nodes[to as usize].handler, Handler::Down)
             || !self.is_admitted(from, source, to, port)
         {
@@ -119,7 +135,9 @@ impl World {
         }
         let observed = SocketAddr::from((host(from), source));
         match packet {
-            Packet::Request { id, request } => self.on_request_for_agent(from, observed, to, id, &request),
+            Packet::Request { id, request } => {
+                self.on_request_for_agent(from, observed, to, id, &request)
+            }
             Packet::Response { id, answer } => {
                 self.record_dialled(to, from);
                 let answer = match *answer {

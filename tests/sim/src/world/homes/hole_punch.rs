@@ -48,7 +48,11 @@ impl World {
     /// Starts hole punching at one end, which has the peer's candidates. Returns whether it can succeed.
     pub(super) fn start_punch(&mut self, node: u32, meeting: u32, is_initiator: bool) -> bool {
         let [from, to] = self.ends(meeting);
-        let (peer, this, that) = if is_initiator { (to, 0, 1) } else { (from, 1, 0) };
+        let (peer, this, that) = if is_initiator {
+            (to, 0, 1)
+        } else {
+            (from, 1, 0)
+        };
         let observed = &self.connect_states[meeting as usize].observed;
         let (Some((peer_host, own)), Some((_, peer_own))) = (observed[this], observed[that]) else {
             return false;
@@ -112,7 +116,8 @@ impl World {
 
     pub(super) fn on_punch_timeouts(&mut self, number: u32) {
         let attempts = self.homes[number as usize].attempts.iter();
-        let due = attempts.filter(|(_, attempt)| attempt.poll_timeout().is_some_and(|at| at <= self.now));
+        let due =
+            attempts.filter(|(_, attempt)| attempt.poll_timeout().is_some_and(|at| at <= self.now));
         for meeting in due.map(|(&meeting, _)| meeting).collect::<Vec<_>>() {
             self.feed_punch(number, meeting, Event::Timeout);
         }
@@ -124,10 +129,13 @@ impl World {
             return;
         };
         attempt.machine.handle(self.now, event, &mut out);
-        let is_new_path = matches!(event, Event::Connected { by } if attempt.machine.direct() == Some(by));
+        let is_new_path =
+            matches!(event, Event::Connected { by } if attempt.machine.direct() == Some(by));
         let is_initiator = self.ends(meeting)[0] == number;
         if is_initiator && is_new_path {
-            self.meetings[meeting as usize].direct.get_or_insert(self.now);
+            self.meetings[meeting as usize]
+                .direct
+                .get_or_insert(self.now);
             self.schedule(meeting, DRAIN_DELAY, ConnectStep::Close);
         }
         for action in out {
