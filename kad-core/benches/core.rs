@@ -48,7 +48,8 @@ fn full(rng: &mut Rng) -> Kademlia<u32> {
     let mut outbox = Outbox::new();
     for n in 0..100_000 {
         let from = Contact::new(rng.key().to_node_id(), n);
-        let (reply_to, request) = (ReplyId(n.into()), Request::Ping);
+        let reply_to = ReplyId(n.into());
+        let request = Request::Ping;
         let asked = Input::Request {
             from,
             client_mode: false,
@@ -89,7 +90,8 @@ fn closest(c: &mut Criterion) {
         );
     }
     let targets: Vec<Key> = (0..1024).map(|_| rng.key()).collect();
-    let (mut scratch, mut turn) = (ClosestScratch::default(), 0);
+    let mut scratch = ClosestScratch::default();
+    let mut turn = 0;
     c.bench_function("closest 20 of 266", |b| {
         b.iter(|| {
             turn = (turn + 1) % targets.len();
@@ -134,13 +136,11 @@ fn serve(c: &mut Criterion) {
     c.bench_function("FIND_NODE served", |b| {
         b.iter(|| {
             reply += 1;
-            let (reply_to, request) = (
-                ReplyId(reply),
-                Request::FindNode {
-                    target: rng.key(),
-                    peer_record: false,
-                },
-            );
+            let reply_to = ReplyId(reply);
+            let request = Request::FindNode {
+                target: rng.key(),
+                peer_record: false,
+            };
             let asked = Input::Request {
                 from,
                 client_mode: false,

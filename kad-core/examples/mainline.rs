@@ -88,7 +88,8 @@ impl Driver {
     }
 
     fn announce(&mut self, topic: &str, port: &str) -> Result<String> {
-        let (info_hash, port) = (Id::sha1(&[topic.as_bytes()]), port.parse()?);
+        let info_hash = Id::sha1(&[topic.as_bytes()]);
+        let port = port.parse()?;
         let closest = self.run(|client, now| client.get_peers(now, info_hash))?;
         let holders =
             self.run(|client, now| client.announce(now, info_hash, Some(port), &closest))?;
@@ -144,7 +145,8 @@ fn main() -> Result<()> {
     let mut driver = Driver::new(entry)?;
     driver.run(|client, now| client.bootstrap(now, &[entry]))?;
     for line in std::io::stdin().lines() {
-        let (line, began) = (line?, Instant::now());
+        let line = line?;
+        let began = Instant::now();
         let result = match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["announce", topic, port] => driver.announce(topic, port),
             ["peers", topic] => driver.peers(topic),

@@ -24,7 +24,8 @@ impl Node {
         let keypair = Keypair::from_secret(&[secret; 32]); // A real node reads a random secret from a file.
         let config = Config::builder("example").max_frame(1200).scope(Scope::Any);
         let store = Store::in_memory(Limits::default());
-        let (start, seed) = (Instant::now(), RandomState::new().hash_one(secret));
+        let start = Instant::now();
+        let seed = RandomState::new().hash_one(secret);
         let dht = Endpoint::new(keypair, config.build()?, store, seed, Now::system(start));
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         let mut node = Self { dht, socket, start };

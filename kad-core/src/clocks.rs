@@ -108,7 +108,8 @@ impl Clocks {
 
     /// Stores the wall clock of a contact at an instant of this node's monotonic clock.
     pub(crate) fn read(&mut self, peer: NodeId, subnet: Option<u64>, unix: UnixTime, at: Instant) {
-        let ([peer, ..], subnet) = (peer.to_limbs(), subnet.unwrap_or_default());
+        let [peer, ..] = peer.to_limbs();
+        let subnet = subnet.unwrap_or_default();
         let skew = millis(unix).saturating_sub(monotonic_millis(at));
         self.readings
             .retain(|reading| reading.peer != peer && (subnet == 0 || reading.subnet != subnet));

@@ -125,12 +125,14 @@ impl<A: Address> Checked<A> {
     /// If the input or an output breaks the contract.
     pub fn handle(&mut self, now: Now, input: Input<A>, out: &mut Outbox<A>) {
         self.check_clock(now);
-        let (before, is_timeout) = (out.len(), matches!(input, Input::Timeout));
+        let before = out.len();
+        let is_timeout = matches!(input, Input::Timeout);
         self.track_input(&input);
         self.machine.handle(now, input, out);
         self.check(out, before);
         if is_timeout {
-            let (last, next) = (out.iter().skip(before).last(), self.deadline);
+            let last = out.iter().skip(before).last();
+            let next = self.deadline;
             assert_eq!(
                 last,
                 Some(&Output::Deadline(next)),

@@ -46,11 +46,9 @@ impl<'a, A: Address> Density<'a, A> {
     }
 
     fn local(&self) -> Option<NetworkSize> {
-        let (k, own, mut scratch) = (
-            self.config.k,
-            self.table.local().to_key(),
-            ClosestScratch::default(),
-        );
+        let k = self.config.k;
+        let own = self.table.local().to_key();
+        let mut scratch = ClosestScratch::default();
         let last = self
             .table
             .closest(own, k, &mut scratch)

@@ -144,7 +144,8 @@ impl Key {
     /// The distance between two keys.
     #[must_use]
     pub const fn distance(self, other: Self) -> Distance {
-        let (a, b) = (self.0, other.0);
+        let a = self.0;
+        let b = other.0;
         Distance([a[0] ^ b[0], a[1] ^ b[1], a[2] ^ b[2], a[3] ^ b[3]])
     }
 

@@ -211,7 +211,8 @@ impl<A> Command<A> {
     /// Reads an immutable value.
     #[must_use]
     pub const fn get(key: Key) -> Self {
-        let (kind, read) = (Kind::Immutable, Read::First);
+        let kind = Kind::Immutable;
+        let read = Read::First;
         Self::FindValue { key, kind, read }
     }
 

@@ -375,7 +375,8 @@ impl<A: Address> Lookup<A> {
         let depth = referrer_hint.depth.saturating_add(1);
         // A peer lists the contacts that it reaches fastest first. The estimate from here is half of its own round
         // trip, and more for each later contact, up to twice the median for the last.
-        let (mut rtt, step) = (referrer_hint.rtt / 2, micros(self.config.median_rtt) / 10);
+        let mut rtt = referrer_hint.rtt / 2;
+        let step = micros(self.config.median_rtt) / 10;
         for contact in closer {
             self.shortlist
                 .insert(contact, referrer, path, Hint { rtt, depth });

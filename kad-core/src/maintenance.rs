@@ -104,7 +104,8 @@ impl Maintenance {
         let is_filled =
             self.is_filling() && !self.is_refreshing && self.next_filling(table, k).is_none();
         if is_filled {
-            (self.filling, self.is_urgent) = (None, false);
+            self.filling = None;
+            self.is_urgent = false;
         }
         is_filled
     }
@@ -115,7 +116,8 @@ impl Maintenance {
 
     /// Fills the buckets without pauses, now or at the end of a running bootstrap.
     pub(crate) fn hurry(&mut self, now: Instant) {
-        (self.is_urgent, self.paused_until) = (true, now);
+        self.is_urgent = true;
+        self.paused_until = now;
     }
 
     /// Pauses after a lookup that ran from `started` until `now`.

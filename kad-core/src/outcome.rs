@@ -25,7 +25,8 @@ pub struct Finished<T> {
 impl<T> Finished<T> {
     /// Combines the id and the cost of this query with a result of another type.
     pub(crate) fn with<U>(&self, result: Result<U, QueryError>) -> Finished<U> {
-        let (query, stats) = (self.query, self.stats);
+        let query = self.query;
+        let stats = self.stats;
         Finished {
             query,
             result,

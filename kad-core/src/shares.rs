@@ -67,7 +67,8 @@ impl Shares {
     /// The amount that a group would get for new records, one after another.
     #[must_use]
     pub fn available(&self, source: Source, capacity: u64) -> u64 {
-        let (mut admitted, mut most) = (0, capacity);
+        let mut admitted = 0;
+        let mut most = capacity;
         while admitted < most {
             let amount = admitted + (most - admitted).div_ceil(2);
             match self.fits(source, amount, capacity)
@@ -123,7 +124,8 @@ impl Shares {
 /// Groups are compared from wide to narrow: IPv4 /16, /24 and /32, IPv6 /32, /48, /56 and /64. So an attacker with a
 /// whole prefix has the share of one group. Members without a sender count only if they are more than half of all.
 pub fn eviction_victim<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clone) -> Option<T> {
-    let (mut total, mut counts) = (0, BTreeMap::<u64, u64>::new());
+    let mut total = 0;
+    let mut counts = BTreeMap::<u64, u64>::new();
     for (_, source, _) in all.clone() {
         total += 1;
         source
@@ -131,7 +133,8 @@ pub fn eviction_victim<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Cl
             .for_each(|group| *counts.entry(group).or_default() += 1);
     }
     let counts_of = |source: Source| -> [u64; 4] {
-        let (mut groups, mut count) = (source.groups(), 0);
+        let mut groups = source.groups();
+        let mut count = 0;
         array::from_fn(|_| {
             count = groups.next().map_or(count, |group| counts[&group]);
             let is_small = source.is_unknown() && count <= total / 2;
@@ -155,7 +158,9 @@ pub fn is_within_share(
     newcomer: Source,
     capacity: usize,
 ) -> bool {
-    let (mut free, mut of_group, mut of_sender) = (capacity, 0, 0);
+    let mut free = capacity;
+    let mut of_group = 0;
+    let mut of_sender = 0;
     for source in held {
         free = free.saturating_sub(1);
         of_group += usize::from(source.groups().next() == newcomer.groups().next());
@@ -210,7 +215,8 @@ mod tests {
 
         #[test]
         fn n_groups_in_any_order_leave_about_one_part_in_n_free(order in prop::collection::vec(1..=60u64, 0..3000)) {
-            let (mut shares, capacity) = (Shares::default(), 1_000_000);
+            let mut shares = Shares::default();
+            let capacity = 1_000_000;
             for group in order.into_iter().chain(1..=60).map(Source::new) {
                 let amount = shares.available(group, capacity).min(if shares.total() % 2 == 0 { 777 } else { capacity });
                 prop_assert!(amount == 0 || shares.admits(group, amount, capacity));

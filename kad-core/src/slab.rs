@@ -77,7 +77,8 @@ impl<T> Slab<T> {
         let entry = self.entries.get_mut(handle.index as usize)?;
         let (_, value) = entry.take_if(|(generation, _)| *generation == handle.generation)?;
         if self.len() == 1 {
-            (self.entries, self.free) = (Vec::new(), Vec::new());
+            self.entries = Vec::new();
+            self.free = Vec::new();
         } else {
             self.free.push(handle.index);
         }

@@ -343,7 +343,8 @@ impl Fingerprint {
         for (bytes, position) in marks.iter_mut().zip(positions) {
             bytes.copy_from_slice(&position.mark().to_be_bytes()[..MARK_BYTES]);
         }
-        let (count, marks) = (positions.len() as u32, marks.as_flattened());
+        let count = positions.len() as u32;
+        let marks = marks.as_flattened();
         let hash = match positions.len() {
             0 | 1 => core::array::from_fn(|byte| marks[byte]),
             length => hash(
@@ -451,7 +452,8 @@ mod tests {
         fn positions_sort_by_key_and_mark_and_split_at_their_first_different_bit(
             a in (any::<u64>(), mark()), b in (any::<u64>(), mark()), bit in 0u8..160,
         ) {
-            let (left, right) = (Position::new(a.0, a.1), Position::new(b.0, b.1));
+            let left = Position::new(a.0, a.1);
+            let right = Position::new(b.0, b.1);
             prop_assert_eq!((left.key(), left.mark()), a);
             prop_assert_eq!(left.cmp(&right), a.cmp(&b));
             let mut near = left;
@@ -467,7 +469,8 @@ mod tests {
     #[test]
     fn sets_whose_marks_have_the_same_sum_have_different_fingerprints() {
         let of = |marks: [u128; 3]| Fingerprint::of(marks.map(|mark| (7, mark << 32)));
-        let (holder, newcomer) = ([5, 9, 20], [1, 13, 20]);
+        let holder = [5, 9, 20];
+        let newcomer = [1, 13, 20];
         assert_eq!(holder.iter().sum::<u128>(), newcomer.iter().sum::<u128>());
         assert_ne!(of(holder), of(newcomer));
     }

@@ -373,11 +373,9 @@ impl<A: Address> RoutingTable<A> {
                 .filter(|other| group(other) == group(&groups))
                 .count()
         };
-        let (bucket, table, limits) = (
-            self.live.bucket(index),
-            self.live.all(),
-            &self.config.groups,
-        );
+        let bucket = self.live.bucket(index);
+        let table = self.live.all();
+        let limits = &self.config.groups;
         count(bucket, |groups| groups.narrow) < limits.narrow_per_bucket
             && count(table, |groups| groups.narrow) < limits.narrow_per_table
             && count(bucket, |groups| groups.wide) < limits.wide_per_bucket

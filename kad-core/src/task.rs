@@ -105,7 +105,8 @@ pub(crate) enum QueryAction<A> {
 impl<A: Address> QueryAction<A> {
     /// Asks a peer for the contacts closest to the target of a lookup.
     pub(crate) fn find_node(contact: Contact<A>, lookup: &Lookup<A>) -> Self {
-        let (target, peer_record) = (lookup.target(), false);
+        let target = lookup.target();
+        let peer_record = false;
         Self::Ask(
             contact,
             Request::FindNode {

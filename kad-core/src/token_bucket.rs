@@ -82,7 +82,8 @@ mod tests {
         ) {
             const RATE: u64 = 1000;
             let mut bucket = TokenBucket::new(RATE, RATE, SECOND);
-            let (mut micros, mut granted) = (0, Vec::new());
+            let mut micros = 0;
+            let mut granted = Vec::new();
             for (wait, bytes) in asks {
                 micros += wait;
                 let now = Instant::from_micros(micros);

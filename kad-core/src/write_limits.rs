@@ -83,7 +83,9 @@ mod tests {
     fn a_slot_takes_as_many_versions_as_a_bucket_of_tokens_has() {
         // The oracle counts tokens in thousandths.
         let mut state = 1u64;
-        let (mut write_limits, mut tokens, mut before) = (WriteLimits::new(16, SECOND), 16_000, 0);
+        let mut write_limits = WriteLimits::new(16, SECOND);
+        let mut tokens = 16_000;
+        let mut before = 0;
         for _ in 0..10_000 {
             state = state
                 .wrapping_mul(6_364_136_223_846_793_005)

@@ -130,7 +130,8 @@ fn member(n: u32) -> Contact<u32> {
 
 /// A peer sends a request, so the state machine learns of it.
 fn send_request(driven: &mut Driven, from: Contact<u32>) -> Vec<Output<u32>> {
-    let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
+    let reply_to = ReplyId(driven.next_id());
+    let request = Request::Ping;
     driven.feed(Input::Request {
         from,
         client_mode: false,
@@ -141,7 +142,8 @@ fn send_request(driven: &mut Driven, from: Contact<u32>) -> Vec<Output<u32>> {
 
 /// How long each contact has been idle.
 fn idle_times(driven: &Driven) -> impl Iterator<Item = (u32, Duration)> {
-    let (now, table) = (driven.now.monotonic, driven.machine.machine().table());
+    let now = driven.now.monotonic;
+    let table = driven.machine.machine().table();
     table
         .contacts()
         .map(move |entry| (entry.contact.address, now.since(entry.last_seen)))
@@ -171,7 +173,8 @@ fn no_contact_is_silent_for_a_refresh_however_large_the_table_is() {
     let refresh = Config::default().refresh_interval;
     // All contacts were seen at almost the same time, and no other requests go to them.
     let mut driven = with_contacts(400);
-    let (mut longest, mut most) = (Duration::ZERO, 0);
+    let mut longest = Duration::ZERO;
+    let mut most = 0;
     while driven.now.monotonic < Instant::ZERO + 24 * refresh {
         let mut outputs_left = tick(&mut driven);
         most = most.max(pings(&outputs_left));
@@ -222,7 +225,8 @@ fn contacts_that_only_refuse_are_gone_after_a_refresh_and_a_quarter() {
         while let Some(output) = outputs_left.pop() {
             match output {
                 Output::Request { id, to, .. } if refuses(to.address) => {
-                    let (response, rtt) = (Response::Rejected(Rejection::Busy), None);
+                    let response = Response::Rejected(Rejection::Busy);
+                    let rtt = None;
                     outputs_left.extend(driven.feed(Input::Response { id, response, rtt }));
                 }
                 other => answer_all(&mut driven, &mut vec![other], |n| !refuses(n)),
@@ -277,7 +281,8 @@ fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
     let refresh = Config::default().refresh_interval;
     let mut driven = with_contacts(30);
     let contact = member(7);
-    let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
+    let reply_to = ReplyId(driven.next_id());
+    let request = Request::Ping;
     let _ = driven.feed(Input::Request {
         from: Contact::new(contact.id, 9007),
         client_mode: true,
@@ -292,7 +297,8 @@ fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
             answer_except(&mut driven, &mut outputs_left, |_| true, |to| to == contact).pop()
         {
             // The transport uses the connection to the new address.
-            let (response, rtt) = (Response::Rejected(Rejection::ClientMode), None);
+            let response = Response::Rejected(Rejection::ClientMode);
+            let rtt = None;
             outputs_left = driven.feed(Input::Response { id, response, rtt });
         }
     }
@@ -404,7 +410,8 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
         now,
         ids: 0,
     };
-    let (old, new) = (RECORDS[1].clone(), RECORDS[2].clone());
+    let old = RECORDS[1].clone();
+    let new = RECORDS[2].clone();
     let mut repairs = 0;
     for round in 0..20 {
         // Two holders, one of which has the older version and never answers when it is sent the newer one.
@@ -420,7 +427,9 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
             reply_to,
             request,
         });
-        let (key, kind, read) = (old.key(), Kind::Mutable, Read::Quorum(2));
+        let key = old.key();
+        let kind = Kind::Mutable;
+        let read = Read::Quorum(2);
         outputs_left.extend(driven.query(Command::FindValue { key, kind, read }));
         while let Some(output) = outputs_left.pop() {
             let input = match output {

@@ -159,7 +159,8 @@ fn closest_allocates_nothing_and_an_answer_one_list() {
             target: key(),
             peer_record: false,
         };
-        let (client_mode, reply_to) = (false, ReplyId(n));
+        let client_mode = false;
+        let reply_to = ReplyId(n);
         machine.handle(
             now(2_000_000),
             Input::Request {

@@ -191,10 +191,8 @@ fn a_record_from_the_future_is_refused() {
 
 #[test]
 fn nothing_lives_longer_than_the_network_allows() {
-    let (long, err) = (
-        NOW + WEEK + Duration::from_secs(1),
-        Err(RecordError::BadLifetime),
-    );
+    let long = NOW + WEEK + Duration::from_secs(1);
+    let err = Err(RecordError::BadLifetime);
     assert_eq!(Record::immutable(b"v", long, &rules(), NOW), err);
     let mut greedy = version(1, Some(b"v"));
     greedy.expiry = long;
@@ -226,12 +224,14 @@ fn a_tombstone_lives_as_long_as_anything_it_must_outlive() {
 
 #[test]
 fn what_is_too_large_is_refused() {
-    let (largest, large) = (vec![7; MAX_VALUE], vec![7; MAX_VALUE + 1]);
+    let largest = vec![7; MAX_VALUE];
+    let large = vec![7; MAX_VALUE + 1];
     let err = Err(RecordError::TooLarge);
     let record = Record::immutable(&largest, NOW + DAY, &rules(), NOW).expect("the largest record");
     assert_eq!(record.as_bytes().len(), MAX_RECORD);
     assert_eq!(Record::immutable(&large, NOW + DAY, &rules(), NOW), err);
-    let (largest, large) = (vec![7; MAX_MUTABLE_VALUE], vec![7; MAX_MUTABLE_VALUE + 1]);
+    let largest = vec![7; MAX_MUTABLE_VALUE];
+    let large = vec![7; MAX_MUTABLE_VALUE + 1];
     assert!(Record::mutable(&owner(1), &version(1, Some(&largest)), &rules(), NOW).is_ok());
     assert_eq!(
         Record::mutable(&owner(1), &version(1, Some(&large)), &rules(), NOW),
@@ -319,12 +319,11 @@ fn a_renewed_record_differs_in_its_expiry_only() {
 
 #[test]
 fn the_table_of_verdicts() {
-    let (old, new, gone) = (
-        mutable(1, Some(b"a")),
-        mutable(2, Some(b"a")),
-        mutable(2, None),
-    );
-    let (short, long) = (immutable(b"v"), immutable(b"v").with_expiry(NOW + WEEK));
+    let old = mutable(1, Some(b"a"));
+    let new = mutable(2, Some(b"a"));
+    let gone = mutable(2, None);
+    let short = immutable(b"v");
+    let long = immutable(b"v").with_expiry(NOW + WEEK);
     let stale = |current| Verdict::Stale { current };
     let conflict = |current| Verdict::Conflict { current };
     for (held, incoming, expected, verdict) in [
@@ -421,7 +420,8 @@ proptest! {
     ) {
         let owner = Keypair::from_secret(&secret);
         let issued = NOW - Duration::from_secs(back);
-        let (expiry, value) = (issued + WEEK, value.as_deref());
+        let expiry = issued + WEEK;
+        let value = value.as_deref();
         let version = MutableVersion { salt: &salt, seq, issued, expiry, value };
         let record = Record::mutable(&owner, &version, &rules(), NOW).unwrap();
         prop_assert_eq!((record.salt(), record.seq(), record.kind()), (&salt[..], seq, Kind::Mutable));

@@ -232,7 +232,8 @@ fn streams(runtime: &Runtime) {
     };
     let (connection, sink) = runtime
         .block_on(async { tokio::join!(one.connect(to.id, &record, protocol), listener.accept()) });
-    let (connection, sink) = (connection.unwrap(), sink.unwrap());
+    let connection = connection.unwrap();
+    let sink = sink.unwrap();
     runtime.spawn(async move {
         while let Ok(mut stream) = sink.accept().await {
             tokio::spawn(async move {
@@ -360,7 +361,8 @@ fn processor_time(runtime: &Runtime) {
 }
 
 fn measure(runtime: &Runtime, name: &str, total: usize, work: impl Future<Output = ()>) {
-    let (wall, processor) = (Instant::now(), processor_nanos());
+    let wall = Instant::now();
+    let processor = processor_nanos();
     runtime.block_on(work);
     let wall = wall.elapsed().as_nanos() as f64 / 1e3 / total as f64;
     let processor = (processor_nanos() - processor) as f64 / 1e3 / total as f64;

@@ -68,8 +68,11 @@ fn check_certificate(bytes: &[u8]) -> bool {
 /// If an encoder fails.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
-    let (circuit, id) = (CircuitId(7), ConnectionId(7));
-    let (mac, datagram, nonce) = ([1; 8], &[FIXED_BIT; 20], [2; 16]);
+    let circuit = CircuitId(7);
+    let id = ConnectionId(7);
+    let mac = [1; 8];
+    let datagram = &[FIXED_BIT; 20];
+    let nonce = [2; 16];
     let packets = [
         Packet::Punch { circuit, mac },
         Packet::Relay { circuit, datagram },
@@ -80,10 +83,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         let length = packet.write(&mut buffer).expect("a short packet");
         buffer[..length].to_vec()
     });
-    let (protocol, kind) = (
-        Protocol::new("chat/1").expect("a short name"),
-        PathKind::Punched,
-    );
+    let protocol = Protocol::new("chat/1").expect("a short name");
+    let kind = PathKind::Punched;
     let headers = [
         Header::Connect { id, protocol },
         Header::Known { id },

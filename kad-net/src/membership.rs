@@ -129,8 +129,8 @@ impl Membership {
 
     /// Resolves at the first new certificate or revocation after this call. Cancel-safe.
     pub fn changed(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (mut members, mut revocations) =
-            (self.members.subscribe(), self.revocations.subscribe());
+        let mut members = self.members.subscribe();
+        let mut revocations = self.revocations.subscribe();
         async move {
             tokio::select! {
                 _ = members.changed() => {}

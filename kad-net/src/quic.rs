@@ -181,19 +181,19 @@ impl QuicTransport {
         };
         let first = opened.first().ok_or(BindError::NoAddress)?.address;
 
-        let (keypair, limits) = (&config.keypair, config.limits);
+        let keypair = &config.keypair;
+        let limits = config.limits;
         let id = keypair.node_id();
         let setup = Setup::new(keypair, config.network, &limits)?;
-        let (sockets, clock, tasks) = (
-            Arc::new(SocketCounters::default()),
-            Clock::new(),
-            TaskTracker::new(),
-        );
+        let sockets = Arc::new(SocketCounters::default());
+        let clock = Clock::new();
+        let tasks = TaskTracker::new();
         let token = tasks
             .token()
             .expect("the tracker is new, so it is not closed");
         let extension = Arc::new(PeerExtension::new(sockets.clone(), clock));
-        let (mut bound, mut endpoints) = (Vec::new(), Vec::new());
+        let mut bound = Vec::new();
+        let mut endpoints = Vec::new();
         for socket in opened {
             let address = socket.address;
             let failed = |e| BindError::from_io(address, e);
@@ -448,7 +448,8 @@ impl Transport for QuicTransport {
         if frame.len() > MAX_FRAME {
             return Err(QuicError::FrameTooLarge { size: frame.len() });
         }
-        let (state, mut may_retry) = (&self.state, true);
+        let state = &self.state;
+        let mut may_retry = true;
         loop {
             let (pooled, reused) = tokio::select! {
                 biased;

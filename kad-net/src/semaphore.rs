@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn sixty_greedy_hosts_in_sequence_leave_permits_for_others() {
-        let (semaphore, mut holders) = (FairSemaphore::new(256), Vec::new());
+        let semaphore = FairSemaphore::new(256);
+        let mut holders = Vec::new();
         for host in 0..60 {
             holders.extend(std::iter::from_fn(|| semaphore.take(at(host, 1))));
         }

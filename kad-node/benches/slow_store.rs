@@ -61,7 +61,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             .bootstrap(address)
             .spawn()
     };
-    let (reader, pinger) = (client().await?, client().await?);
+    let reader = client().await?;
+    let pinger = client().await?;
     reader.joined().await?;
     pinger.joined().await?;
     let mut keys = Vec::new();
@@ -76,7 +77,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     println!("{PINGS} PINGs, ms     median     p90     p99    most");
     report("idle", pings(&server, &pinger).await?);
-    let (mut read, began) = (0, Instant::now());
+    let mut read = 0;
+    let began = Instant::now();
     let reading = async {
         loop {
             read += get_all(&reader, &keys).await;

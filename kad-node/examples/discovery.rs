@@ -40,7 +40,8 @@ async fn call(
     protocol: Protocol,
 ) -> Result<String, Box<dyn Error>> {
     let connection = client.connect(worker, protocol).await?;
-    let (mut stream, mut answer) = (connection.open().await?, String::new());
+    let mut stream = connection.open().await?;
+    let mut answer = String::new();
     stream.write_all(b"hello").await?;
     stream.shutdown().await?;
     stream.take(1024).read_to_string(&mut answer).await?;
@@ -49,7 +50,8 @@ async fn call(
 
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
-    let (here, protocol) = ("127.0.0.1:0".parse()?, Protocol::new("shouting/1")?);
+    let here = "127.0.0.1:0".parse()?;
+    let protocol = Protocol::new("shouting/1")?;
     let first = Node::builder().listen(here).spawn().await?;
     let known = first.local().address.sockets()[0];
     let mut workers = Vec::new();

@@ -26,7 +26,8 @@ pub(crate) struct SqliteBackend {
 impl SqliteBackend {
     /// Opens a file, or creates it.
     pub(crate) fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
-        let (path, idle) = (path.as_ref().to_owned(), Mutex::default());
+        let path = path.as_ref().to_owned();
+        let idle = Mutex::default();
         let backend = Self { path, idle };
         backend.run(|connection| {
             for table in Table::ALL.map(Table::name) {

@@ -492,8 +492,9 @@ impl Builder {
         };
         if let Some(socket) = &self.socket {
             self.listen = vec![socket.local_addr()];
-            (self.mdns, self.port_mapping, self.mainline) =
-                (Mdns::Off, false, MainlineSettings::default());
+            self.mdns = Mdns::Off;
+            self.port_mapping = false;
+            self.mainline = MainlineSettings::default();
         }
         let network = self.network_id();
         let saved = self.saved_state(files).await?;
@@ -592,7 +593,8 @@ impl Builder {
             return None;
         }
         if let Some(key) = &self.standalone_key {
-            (self.local_authority, self.network_kind) = (Some(key.clone()), Some(NetworkKind::Own));
+            self.local_authority = Some(key.clone());
+            self.network_kind = Some(NetworkKind::Own);
             self.listen = vec![(Ipv4Addr::LOCALHOST, 0).into()];
             return None;
         }
@@ -625,7 +627,8 @@ impl Builder {
                 "a member needs the node's own QUIC transport",
             ));
         }
-        let (local, own) = (transport.local().id, keypair.node_id());
+        let local = transport.local().id;
+        let own = keypair.node_id();
         if local != own {
             return Err(SpawnError::OtherIdentity {
                 transport: local,
@@ -702,10 +705,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_transport_of_another_key_pair_or_network_is_refused() {
-        let (own, other) = (
-            Keypair::from_secret(&[1; 32]),
-            Keypair::from_secret(&[2; 32]),
-        );
+        let own = Keypair::from_secret(&[1; 32]);
+        let other = Keypair::from_secret(&[2; 32]);
         let spawn = async |keypair: &Keypair, network: &str| {
             let network = NetworkId::new(network, &Parameters::default());
             let listen = vec![(Ipv4Addr::LOCALHOST, 0).into()];

@@ -17,7 +17,8 @@ impl DiskSpace {
     #[must_use]
     pub fn of(path: &Path) -> Option<Self> {
         let stats = fs4::statvfs(path).ok()?;
-        let (size, free) = (stats.total_space(), stats.available_space());
+        let size = stats.total_space();
+        let free = stats.available_space();
         (size > 0).then_some(Self { size, free })
     }
 }

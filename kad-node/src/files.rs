@@ -193,7 +193,8 @@ impl<A> StoredFile<A> {
     /// Key and secret of the file, for [`Files::get`].
     #[must_use]
     pub fn reference(&self) -> Reference {
-        let (key, secret) = (self.key, self.secret.clone());
+        let key = self.key;
+        let secret = self.secret.clone();
         Reference { key, secret }
     }
 }

@@ -58,7 +58,8 @@ impl Name {
     /// The name as other nodes write it: with the owner `local`, unless it has an owner.
     #[must_use]
     pub fn qualified(&self, local: NodeId) -> Self {
-        let (salt, owner) = (self.salt.clone(), self.owner.or(Some(local)));
+        let salt = self.salt.clone();
+        let owner = self.owner.or(Some(local));
         Self { salt, owner }
     }
 

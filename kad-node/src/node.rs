@@ -178,7 +178,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         inner: Inner<A>,
         background: impl FnOnce(Self) -> F,
     ) -> Self {
-        let (inner, mut task) = (Arc::new(inner), JoinSet::new());
+        let inner = Arc::new(inner);
+        let mut task = JoinSet::new();
         task.spawn(background(Self {
             inner: inner.clone(),
             task: None,
@@ -259,11 +260,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     pub async fn set_deny_list(&self, list: DenyList) -> Result<u64, NodeError> {
         self.inner.policy.set_deny_list(list);
         let node = &self.inner;
-        let (reader, storage, policy) = (
-            node.reader.clone(),
-            node.storage.clone(),
-            node.policy.clone(),
-        );
+        let reader = node.reader.clone();
+        let storage = node.storage.clone();
+        let policy = node.policy.clone();
         let rules = node.rules;
         storage::blocking(move || purge(&reader, &storage, &policy, &rules)).await
     }

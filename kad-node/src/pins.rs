@@ -189,8 +189,9 @@ impl<A: WireAddress> Pins<'_, A> {
     /// # Cancel safety
     /// If the future is dropped after the pins were removed, the node frees their space in the background.
     pub async fn remove(self, key: Key, label: Option<&str>) -> Result<Unpinned, PinError> {
-        let (only, local, mut leases) =
-            (label.map(labelled).transpose()?, self.node.id(), Vec::new());
+        let only = label.map(labelled).transpose()?;
+        let local = self.node.id();
+        let mut leases = Vec::new();
         // The pins of signed records belong to their node.
         if self.node.is_member()
             && let Some(unpinned) = self.remove_shared(key, only.clone()).await?
@@ -352,7 +353,8 @@ impl<A: WireAddress> Pins<'_, A> {
         if leases.is_empty() {
             return Err(PinError::NotPinned);
         }
-        let (pins, mut freed_bytes) = (leases.len() as u64, 0);
+        let pins = leases.len() as u64;
+        let mut freed_bytes = 0;
         let locks = leases
             .into_iter()
             .flatten()

@@ -130,7 +130,8 @@ impl<'a> Services<'a> {
     /// [`ServiceError::Taken`] if only other members provide it, [`ServiceError::Unknown`], or [`ServiceError::Node`] if
     /// the store fails.
     pub async fn remove(self, name: &ServiceName) -> Result<(), ServiceError> {
-        let (node, name) = (self.node.clone(), name.clone());
+        let node = self.node.clone();
+        let name = name.clone();
         let removing = tokio::spawn(async move { node.services().remove_now(name).await });
         removing.await.map_err(|_| NodeError::Stopped)?
     }
@@ -148,7 +149,8 @@ impl<'a> Services<'a> {
             && !self.node.shared().synchronize().await?
             && self.node.members().certificates().len() > 1;
         self.claim(&service.name, Some(service.naming)).await?;
-        let (row, target) = (service.clone(), service.target.clone());
+        let row = service.clone();
+        let target = service.target.clone();
         let saving = self.node.inner.storage.update_meta(move |meta| {
             SERVICES.insert(meta, [row.name.key()], &row);
             Ok(())

@@ -76,7 +76,8 @@ impl<A: WireAddress> SharedSet<'_, A> {
         collection: Collection,
         payload: &[u8],
     ) -> Result<Record, NodeError> {
-        let (now, value) = (UnixTime::system(), collection.entry(payload));
+        let now = UnixTime::system();
+        let value = collection.entry(payload);
         let entry = Record::with_content(
             Content::SHARED,
             &value,

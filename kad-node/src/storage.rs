@@ -309,7 +309,8 @@ impl Storage {
         kind: fn(Change, Callback) -> Write,
         change: StoreChange<T>,
     ) -> BoxFuture<'_, Result<T, NodeError>> {
-        let ((applied, result), (flushed, reply)) = (oneshot::channel(), oneshot::channel());
+        let (applied, result) = oneshot::channel();
+        let (flushed, reply) = oneshot::channel();
         // The caller may have dropped the future.
         let apply = move |writer: &mut Writer| match change(writer) {
             Ok(value) => {

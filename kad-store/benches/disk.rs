@@ -37,9 +37,11 @@ fn phase(name: &str, bytes: f64, store: &mut Store, work: impl FnOnce(&mut Store
             counter("schedstat", ""),
         ]
     };
-    let (started, before) = (Instant::now(), counters());
+    let started = Instant::now();
+    let before = counters();
     work(store);
-    let (seconds, after) = (started.elapsed().as_secs_f64(), counters());
+    let seconds = started.elapsed().as_secs_f64();
+    let after = counters();
     let [written, read, nanoseconds] =
         [0, 1, 2].map(|index| (after[index] - before[index]) / bytes);
     let on_disk = store.disk_bytes() as f64 / bytes;
@@ -67,7 +69,8 @@ fn main() {
         let backend = RedbBackend::open(folder.path().join("records.redb"), &RedbConfig::default());
         Store::open(backend.unwrap(), limits).unwrap()
     };
-    let (mut store, mut keys) = (open(), Vec::new());
+    let mut store = open();
+    let mut keys = Vec::new();
     store.set_time(NOW);
 
     println!(
@@ -127,7 +130,8 @@ fn main() {
         phase(name, bytes, &mut store, |store| {
             for batch in in_order(&keys).chunks(1024) {
                 for &key in batch {
-                    let (kind, provider) = (Kind::Immutable, NodeId::default());
+                    let kind = Kind::Immutable;
+                    let provider = NodeId::default();
                     assert!(
                         store
                             .remove(&Slot {

@@ -203,7 +203,9 @@ impl Verifier<'_> {
     }
 
     fn record(&mut self, query: &FindValue) -> Result<Option<Record>, StoreError> {
-        let (key, kind, provider) = (query.key, query.kind, NodeId::default());
+        let key = query.key;
+        let kind = query.kind;
+        let provider = NodeId::default();
         let slot = Slot {
             key,
             kind,
@@ -247,7 +249,9 @@ impl Verifier<'_> {
     ) -> Result<(Vec<Record>, Option<NodeId>), StoreError> {
         let (page, more) = provider_page(self.reader, query, self.now)?;
         self.report(&page.damaged);
-        let (mut records, mut bytes, mut read) = (Vec::new(), 0, Vec::new());
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut read = Vec::new();
         for stored in page.records {
             bytes += stored.raw.as_bytes().len();
             if bytes > MAX_RECORD_BYTES {
@@ -272,7 +276,8 @@ impl Verifier<'_> {
             unexpired_at: Some(self.now),
             ..Scan::keys(query.within.first(), query.within.last(), query.limit)
         };
-        let (mut due, mut bytes) = (Vec::new(), 0);
+        let mut due = Vec::new();
+        let mut bytes = 0;
         // Records that no longer verify stay due until they are removed. Read further pages, so that they do not hide
         // others.
         for _ in 0..MAX_DUE_PAGES {
@@ -336,7 +341,8 @@ impl Verifier<'_> {
             .map(|held| listed_mark(held.mark(), false))
             .collect();
         let is_wanted = |mark: u128| wanted_marks.contains(&listed_mark(mark, false));
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         for key in wanted
             .iter()
             .map(|held| held.key())
@@ -399,10 +405,8 @@ impl Verifier<'_> {
     /// Returns a pinned signed record also after its expiry.
     fn verify_even_expired(&mut self, stored: StoredRecord) -> Option<Record> {
         let time = stored.valid_at(self.now);
-        let (slot, raw) = (
-            stored.slot,
-            stored.with_valid_expiry(self.rules.max_lifetime, self.now),
-        );
+        let slot = stored.slot;
+        let raw = stored.with_valid_expiry(self.rules.max_lifetime, self.now);
         match Record::verify(raw, self.rules, time) {
             Ok(record) if record.slot() == slot => return Some(record),
             Ok(_) => (self.damaged)(&slot, Damage::Misplaced),

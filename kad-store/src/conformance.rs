@@ -419,7 +419,8 @@ fn versions(backend: &Tested) {
 }
 
 fn reopened(mut open: impl FnMut() -> Tested) {
-    let (backend, table) = (open(), Table::Entries);
+    let backend = open();
+    let table = Table::Entries;
     backend.commit(&[set(table, b"kept", b"1"), set(table, b"removed", b"1")]);
     backend.commit(&[set(table, b"kept", b"2"), remove(table, b"removed")]);
     drop(backend);

@@ -47,10 +47,12 @@ pub fn copy(
     to: impl Backend,
     mut progress: impl FnMut(Copied),
 ) -> Result<Copied, StoreError> {
-    let (from, to) = (Arc::new(Deadlines::new(from)), Arc::new(Deadlines::new(to)));
+    let from = Arc::new(Deadlines::new(from));
+    let to = Arc::new(Deadlines::new(to));
     check_format(&from)?;
     check_empty(&to)?;
-    let (mut source, mut target) = (Database::claim(from)?, Database::claim(to)?);
+    let mut source = Database::claim(from)?;
+    let mut target = Database::claim(to)?;
     // A node may have used the target while the claims were awaited.
     check_empty(&target.backend)?;
     target.set_incomplete(true)?;
@@ -104,7 +106,8 @@ impl Database {
     }
 
     fn set_incomplete(&mut self, is_incomplete: bool) -> Result<(), StoreError> {
-        let (key, value) = (INCOMPLETE_KEY.into(), is_incomplete.then(Bytes::new));
+        let key = INCOMPLETE_KEY.into();
+        let value = is_incomplete.then(Bytes::new);
         self.ownership.commit(&[Change {
             table: Table::Meta,
             key,
@@ -123,7 +126,8 @@ impl Database {
         } else {
             ROWS_PER_PAGE
         };
-        let (mut start, mut checksum) = (Vec::new(), DefaultHasher::new());
+        let mut start = Vec::new();
+        let mut checksum = DefaultHasher::new();
         loop {
             self.ownership.heartbeat()?;
             let mut page = self.backend.range(table, &start..END, limit)?;

@@ -119,7 +119,8 @@ impl Deadlines {
             return Err(StoreError::Timeout);
         }
         let _running = self.monitor.watch(overdue_after);
-        let (backend, (sender, result)) = (self.backend.clone(), sync_channel(1));
+        let backend = self.backend.clone();
+        let (sender, result) = sync_channel(1);
         let thread = thread::Builder::new()
             .name("kad-backend".into())
             .spawn(move || {
@@ -157,7 +158,8 @@ impl Backend for Deadlines {
         range: Range<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Pair>, StoreError> {
-        let (start, end) = (range.start.to_vec(), range.end.to_vec());
+        let start = range.start.to_vec();
+        let end = range.end.to_vec();
         self.call(
             &self.abandoned_reads,
             time_limit::of_read(table, limit),
@@ -174,7 +176,9 @@ impl Backend for Deadlines {
     }
 
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
-        let (expected, next, changes) = (commit.expected, commit.next, commit.changes.to_vec());
+        let expected = commit.expected;
+        let next = commit.next;
+        let changes = commit.changes.to_vec();
         self.call(
             &self.abandoned_writes,
             time_limit::of_commit(commit),

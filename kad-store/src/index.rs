@@ -117,7 +117,8 @@ impl Trees {
             change(&mut self.expired, record.position(false));
             return;
         };
-        let (class, position) = (record.replicas as usize, record.position(is_expiring));
+        let class = record.replicas as usize;
+        let position = record.position(is_expiring);
         change(&mut self.listed[class], position);
         if record.is_pinned {
             change(&mut self.pinned[class], position);

@@ -85,7 +85,8 @@ impl Entry {
     }
 
     pub(crate) fn from_bytes(mut bytes: &[u8]) -> Result<Self, StoreError> {
-        let (expiry, due) = (take_time(&mut bytes)?, take_time(&mut bytes)?);
+        let expiry = take_time(&mut bytes)?;
+        let due = take_time(&mut bytes)?;
         let [flags] = take(&mut bytes)?;
         let lifetime = Duration::from_secs(u32::from_be_bytes(take(&mut bytes)?).into());
         let replicas = ReplicaClass::EACH.get(usize::from(
@@ -144,18 +145,22 @@ mod tests {
             a in slot(), b in slot(), s in any::<u64>(), t in any::<u64>(), own: Option<u32>, is_tombstone: bool,
             class in 0..ReplicaClass::EACH.len(), length: u32, mark: u128, source: u64, is_file_index: bool,
         ) {
-            let (s, t) = (UnixTime::from_secs(s), UnixTime::from_secs(t));
-            let (x, y) = (slot_to_bytes(&a), slot_to_bytes(&b));
+            let s = UnixTime::from_secs(s);
+            let t = UnixTime::from_secs(t);
+            let x = slot_to_bytes(&a);
+            let y = slot_to_bytes(&b);
             prop_assert_eq!(slot_from_bytes(&x).unwrap(), a);
             prop_assert_eq!(x.cmp(&y), a.cmp(&b));
-            let (p, q) = (timed_to_bytes(s, &x), timed_to_bytes(t, &y));
+            let p = timed_to_bytes(s, &x);
+            let q = timed_to_bytes(t, &y);
             prop_assert_eq!(timed_from_bytes(&p).unwrap(), (s, a));
             prop_assert_eq!(p.cmp(&q), (s, a).cmp(&(t, b)));
             let source = Source::new(source);
             let length = length.into();
             let own = own.map(|secs| Duration::from_secs(secs.into()));
             let replicas = ReplicaClass::EACH[class];
-            let (is_held, is_retained) = (mark % 2 == 0, mark % 3 == 0);
+            let is_held = mark % 2 == 0;
+            let is_retained = mark % 3 == 0;
             let entry = Entry { expiry: s, due: t, own, is_held, is_retained, is_tombstone, is_file_index, replicas, length, mark, source };
             prop_assert_eq!(Entry::from_bytes(&entry.to_bytes()).unwrap(), entry);
         }

@@ -30,7 +30,8 @@ impl Key {
     /// The bound of a range may be longer than any stored key. It sorts directly after its first [`TIMED_KEY_BYTES`]
     /// bytes.
     fn new(key: &[u8]) -> Self {
-        let (mut bytes, length) = ([0; TIMED_KEY_BYTES], key.len().min(TIMED_KEY_BYTES));
+        let mut bytes = [0; TIMED_KEY_BYTES];
+        let length = key.len().min(TIMED_KEY_BYTES);
         bytes[..length].copy_from_slice(&key[..length]);
         Self(bytes, key.len().min(TIMED_KEY_BYTES + 1) as u8)
     }

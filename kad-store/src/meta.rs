@@ -151,7 +151,8 @@ mod tests {
             steps in prop::collection::vec(([0..3_u8, 0..6_u8], any::<(Option<u8>, bool, bool)>()), 0..80),
         ) {
             let mut store = Store::in_memory(Limits::default());
-            let (mut written, mut flushed) = (BTreeMap::new(), BTreeMap::new());
+            let mut written = BTreeMap::new();
+            let mut flushed = BTreeMap::new();
             let list = |meta: &Meta<'_>| meta.list(&[1], Some(&[0]), 2);
             for (key, (value, fails, flushes)) in steps {
                 let mut updated = written.clone();

@@ -123,7 +123,8 @@ impl<B: AsyncBackend> ObjectBackend<B> {
             .iter()
             .filter(|change| change.table == Table::Bodies);
         let keys: Vec<&[u8]> = bodies.map(|change| &change.key[..]).collect();
-        let (now, mut queued) = (SystemTime::now(), Vec::new());
+        let now = SystemTime::now();
+        let mut queued = Vec::new();
         for keys in keys.chunks(rows::PAGE_ROWS) {
             let rows = self.database.get(Table::Bodies, keys).await?;
             let names = rows.iter().flatten().filter_map(Body::object_of);
@@ -205,7 +206,8 @@ impl<B: AsyncBackend> AsyncBackend for ObjectBackend<B> {
     }
 
     async fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
-        let (mut changes, mut uploads) = (commit.changes.to_vec(), Vec::new());
+        let mut changes = commit.changes.to_vec();
+        let mut uploads = Vec::new();
         for change in &mut changes {
             let (Table::Bodies, Some(value)) = (change.table, &mut change.value) else {
                 continue;

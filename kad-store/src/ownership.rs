@@ -97,7 +97,8 @@ impl Ownership {
             next: self.attempted,
             changes,
         })?;
-        (self.version, self.state) = (self.attempted, State::Current);
+        self.version = self.attempted;
+        self.state = State::Current;
         self.renewed = self.renewed.map(|_| Instant::now());
         Ok(())
     }
@@ -115,7 +116,8 @@ impl Ownership {
             self.state = State::Fenced;
             return Err(StoreError::Fenced);
         }
-        (self.version, self.state) = (found, State::Current);
+        self.version = found;
+        self.state = State::Current;
         Ok(has_diverged)
     }
 
@@ -144,7 +146,9 @@ impl Ownership {
 
 /// Returns a version that is not claimed, or has not changed for `delay`.
 fn wait_until_unused(backend: &dyn Backend, delay: Duration) -> Result<u64, StoreError> {
-    let (mut version, mut since, mut has_changed) = (backend.version()?, Instant::now(), false);
+    let mut version = backend.version()?;
+    let mut since = Instant::now();
+    let mut has_changed = false;
     while version & IS_CLAIMED != 0 && since.elapsed() < delay {
         sleep(POLL_INTERVAL.min(delay));
         let found = backend.version()?;
@@ -153,7 +157,9 @@ fn wait_until_unused(backend: &dyn Backend, delay: Duration) -> Result<u64, Stor
             if has_changed && found & IS_CLAIMED != 0 {
                 return Err(StoreError::InUse);
             }
-            (version, since, has_changed) = (found, Instant::now(), true);
+            version = found;
+            since = Instant::now();
+            has_changed = true;
         }
     }
     Ok(version)

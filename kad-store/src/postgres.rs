@@ -123,7 +123,8 @@ impl AsyncBackend for PostgresBackend {
         range: Range<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Pair>, StoreError> {
-        let (table, limit) = (self.name(table), i64::try_from(limit).unwrap_or(i64::MAX));
+        let table = self.name(table);
+        let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         let statement = format!(
             "SELECT key, value FROM {table} WHERE key >= $1 AND key < $2 ORDER BY key LIMIT {limit}"
         );
@@ -150,7 +151,8 @@ impl AsyncBackend for PostgresBackend {
     }
 
     async fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
-        let (expected, next) = (commit.expected.cast_signed(), commit.next.cast_signed());
+        let expected = commit.expected.cast_signed();
+        let next = commit.next.cast_signed();
         let tables = Table::ALL.map(|table| (table, Columns::of(table, commit.changes)));
         // The update locks the row of the version. A concurrent commit waits, and then compares with the new version.
         let mut statement = format!(

@@ -186,10 +186,12 @@ impl RedbBackend {
         let mut directory = path.clone().into_os_string();
         directory.push(".bodies");
         let directory = PathBuf::from(directory);
-        let (mut extents, mut lost) = (Vec::new(), Vec::new());
+        let mut extents = Vec::new();
+        let mut lost = Vec::new();
         let (database, committed) = catch_panic(|| {
             let database = open()?;
-            let (committed, mut is_lost) = (tables_of(&database)?, loss_detector(&directory));
+            let committed = tables_of(&database)?;
+            let mut is_lost = loss_detector(&directory);
             for pair in committed.all_extents().map_err(store_error)? {
                 let (key, extent) = pair.map_err(store_error)?;
                 lost.extend(is_lost(extent).then(|| Bytes::copy_from_slice(key.value())));
@@ -223,7 +225,8 @@ impl RedbBackend {
             .unwrap_or_else(PoisonError::into_inner);
         if self.has_failed.load(Ordering::Relaxed) {
             // Close it first, as it is locked while it is open.
-            (*committed, *database) = (None, None);
+            *committed = None;
+            *database = None;
             let opened = catch_panic(|| (self.open)())?;
             *committed = Some(catch_panic(|| tables_of(&opened))?);
             *database = Some(opened);
@@ -362,7 +365,8 @@ impl RedbBackend {
             return Ok(());
         };
         let moved = self.read(|tables| {
-            let (mut moved, mut bytes) = (Vec::new(), 0);
+            let mut moved = Vec::new();
+            let mut bytes = 0;
             for pair in tables.all_extents()? {
                 let (key, extent) = pair?;
                 if extent.pack == pack {
@@ -588,14 +592,13 @@ fn write(database: &Database, commit: Commit<'_>, extents: &[Extent]) -> Result<
     transaction
         .open_table(METADATA)?
         .insert("version", commit.next)?;
-    let (mut extents, mut located) = (extents.iter(), transaction.open_table(EXTENTS)?);
+    let mut extents = extents.iter();
+    let mut located = transaction.open_table(EXTENTS)?;
     for table in Table::ALL {
         let mut rows = transaction.open_table(definition(table))?;
         for change in commit.changes.iter().filter(|change| change.table == table) {
-            let (key, extent) = (
-                &change.key[..],
-                large_body(change).and_then(|_| extents.next()),
-            );
+            let key = &change.key[..];
+            let extent = large_body(change).and_then(|_| extents.next());
             match change.value.as_ref().filter(|_| extent.is_none()) {
                 Some(value) => rows.insert(key, &value[..])?,
                 None => rows.remove(key)?,

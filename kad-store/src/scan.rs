@@ -276,7 +276,8 @@ mod tests {
 
     #[test]
     fn a_range_that_ends_before_its_start_matches_nothing() {
-        let (low, high) = (numbered(1).key, numbered(2).key);
+        let low = numbered(1).key;
+        let high = numbered(2).key;
         assert_eq!(Scan::keys(high, low, 1).start(), None);
         let whole = Scan::keys(low, high, 1);
         assert_eq!(whole.after(whole.last).start(), None);

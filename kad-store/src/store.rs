@@ -229,7 +229,8 @@ impl Store {
         if put.record.content() == Content::SHARED && !self.has_shared_set {
             return Ok(Verdict::Refused(RecordError::Denied));
         }
-        let (slot, now) = (put.record.slot(), self.totals.now());
+        let slot = put.record.slot();
+        let now = self.totals.now();
         if self.totals.stored_bytes() / 2 > self.limits.max_bytes {
             self.expire(now, EXPIRED_PER_PUT)?;
         }
@@ -290,15 +291,14 @@ impl Store {
         expiry: UnixTime,
         due: UnixTime,
     ) -> Result<Verdict, StoreError> {
-        let (kind, provider) = (Kind::Immutable, NodeId::default());
-        let (slot, origin) = (
-            Slot {
-                key,
-                kind,
-                provider,
-            },
-            Origin::Republished { due },
-        );
+        let kind = Kind::Immutable;
+        let provider = NodeId::default();
+        let slot = Slot {
+            key,
+            kind,
+            provider,
+        };
+        let origin = Origin::Republished { due };
         let Some(old) = self.entry_of(&slot)?.filter(|old| old.own.is_some()) else {
             return Ok(Verdict::Unchanged);
         };
@@ -324,7 +324,8 @@ impl Store {
         expiry: UnixTime,
         source: Source,
     ) -> Result<Verdict, StoreError> {
-        let (kind, provider) = (Kind::Immutable, NodeId::default());
+        let kind = Kind::Immutable;
+        let provider = NodeId::default();
         let slot = Slot {
             key,
             kind,
@@ -616,7 +617,8 @@ impl Store {
         let mut all = Vec::with_capacity(4 * self.changes.len());
         for (slot, changed) in &self.changes {
             let key = slot_to_bytes(slot);
-            let (before, after) = (changed.before, changed.after);
+            let before = changed.before;
+            let after = changed.after;
             let expiry = |entry: Entry| (!entry.is_permanent()).then_some(entry.expiry);
             let due = |entry: Entry| {
                 (entry.own.is_some() || entry.due != UnixTime::default()).then_some(entry.due)

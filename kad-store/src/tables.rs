@@ -162,7 +162,8 @@ impl Tables {
                 Err(error) => return Some(vec![Err(error)]),
             };
             if let Some((last, _)) = page.last().filter(|_| page.len() >= limit) {
-                (start, next_limit) = (after(last), Some((limit * 4).min(MAX_PAIRS)));
+                start = after(last);
+                next_limit = Some((limit * 4).min(MAX_PAIRS));
             }
             Some(page.into_iter().map(Ok).collect())
         });

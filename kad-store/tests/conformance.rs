@@ -89,7 +89,8 @@ mod remote {
 
     #[tokio::test]
     async fn a_call_without_an_answer_is_cancelled_at_its_time_limit() {
-        let (backend, silent) = (Remote::new().await, Remote::new().await);
+        let backend = Remote::new().await;
+        let silent = Remote::new().await;
         let silent_address = silent.socket.local_addr().unwrap();
         silent
             .socket
@@ -209,7 +210,8 @@ impl Backend for Faulty {
         limit: usize,
     ) -> Result<Vec<Pair>, StoreError> {
         let next = |key: &[u8]| [key, &[0]].concat();
-        let (start, end) = (next(range.start), next(range.end));
+        let start = next(range.start);
+        let end = next(range.end);
         let mut found = match self.bug {
             Some(Bug::IncludesTheEnd) => self.backend.range(table, range.start..&end, limit),
             Some(Bug::ExcludesTheStart) if start[..] < *range.end => {
@@ -230,7 +232,8 @@ impl Backend for Faulty {
     }
 
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
-        let (mut changes, mut expected) = (commit.changes.to_vec(), commit.expected);
+        let mut changes = commit.changes.to_vec();
+        let mut expected = commit.expected;
         match self.bug {
             Some(Bug::IgnoresTheVersion) => expected = self.version()?,
             Some(Bug::NeverRemoves) => changes.retain(|change| change.value.is_some()),

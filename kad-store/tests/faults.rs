@@ -109,7 +109,8 @@ fn no_commit_of_a_former_owner_takes_effect_in_100_rounds_of_kills_pauses_and_pa
             );
         }
         assert_eq!(next.version().unwrap(), version);
-        (owner, connection) = (successor, next);
+        owner = successor;
+        connection = next;
     }
     assert_consistent(&owner, &connection, 100);
 }
@@ -135,7 +136,8 @@ fn the_embedded_store_writes_no_heartbeat_and_needs_no_takeover() {
     let backend = std::sync::Arc::new(Deadlines::new(backend.unwrap()));
     let claim = || Store::claim(backend.clone(), Limits::default(), HOUR).unwrap();
     write(&mut claim(), 0..1).unwrap();
-    let (version, mut store) = (backend.version().unwrap(), claim());
+    let version = backend.version().unwrap();
+    let mut store = claim();
     thread::sleep(Duration::from_secs(1));
     store.heartbeat().unwrap();
     store.release().unwrap();

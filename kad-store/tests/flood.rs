@@ -154,7 +154,8 @@ fn sixty_address_groups_displace_nothing_and_leave_space_for_renewals_and_new_se
 #[test]
 fn two_groups_that_take_over_each_others_records_cannot_fill_the_store() {
     let mut open = Open::new();
-    let (first, second) = (Source::new(100), Source::new(101));
+    let first = Source::new(100);
+    let second = Source::new(101);
     while let Some(value) = open.put_new(first) {
         open.now = open.now + Duration::from_secs(1);
         open.renew(&value, second);

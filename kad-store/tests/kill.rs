@@ -49,7 +49,8 @@ fn batch_of(value: &[u8]) -> u64 {
 
 /// Batches that are whole in the store; panics if one is partial.
 fn whole_batches(store: &Store) -> Vec<u64> {
-    let (reader, mut scan) = (store.reader(), Scan::all(100));
+    let reader = store.reader();
+    let mut scan = Scan::all(100);
     let mut found: BTreeMap<u64, u64> = BTreeMap::new();
     loop {
         let page = reader.scan(&scan).unwrap();

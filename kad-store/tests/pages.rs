@@ -106,7 +106,8 @@ fn a_page_wraps_around_wherever_it_begins_and_reports_whether_there_are_more() {
         (150, 1024, 64),
     ] {
         let store = filled(count, payload);
-        let (mut all, mut after) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             let (ids, next) = page(&store, after);
             assert!(ids.len() <= most);
@@ -147,7 +148,8 @@ fn damage(backend: &MemoryBackend, up_to: NodeId) {
         key,
         value: Some("rot".into()),
     });
-    let (version, changes) = (backend.version().unwrap(), &changes.collect::<Vec<_>>());
+    let version = backend.version().unwrap();
+    let changes = &changes.collect::<Vec<_>>();
     backend
         .commit(kad_store::Commit {
             expected: version,
@@ -193,7 +195,8 @@ fn of_a_thousand_providers_each_is_seen_about_as_often() {
         }
     }
     assert_eq!(seen.len(), 1000);
-    let (least, most) = (seen.values().min().unwrap(), seen.values().max().unwrap());
+    let least = seen.values().min().unwrap();
+    let most = seen.values().max().unwrap();
     // 64 times on average. Chance, and how far the 64 ids before it are spread, make the difference: a fifth as a rule.
     assert!(*least > 16 && *most < 140, "from {least} to {most} times");
 }

@@ -217,7 +217,8 @@ fn a_cut_or_damaged_file_is_an_error_and_no_panic() {
 fn a_damaged_record_is_reported_skipped_and_healed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
-    let (damaged_record, well) = (record(1, 50), record(2, 50));
+    let damaged_record = record(1, 50);
+    let well = record(2, 50);
     let mut store = open(&path).unwrap();
     store.put(put(&damaged_record)).unwrap();
     store.put(put(&well)).unwrap();
@@ -264,13 +265,15 @@ fn a_damaged_record_is_reported_skipped_and_healed() {
 /// Flips one bit of each copy of these bytes in a file, and says how many there were.
 fn flip(path: &Path, bytes: &[u8]) -> usize {
     let mut file = std::fs::read(path).unwrap();
-    let (mut flipped, mut from) = (0, 0);
+    let mut flipped = 0;
+    let mut from = 0;
     while let Some(at) = file[from..]
         .windows(bytes.len())
         .position(|window| window == bytes)
     {
         file[from + at + bytes.len() / 2] ^= 0x10;
-        (flipped, from) = (flipped + 1, from + at + bytes.len());
+        flipped = flipped + 1;
+        from = from + at + bytes.len();
     }
     std::fs::write(path, file).unwrap();
     flipped
@@ -281,7 +284,8 @@ fn a_record_with_one_flipped_bit_is_removed_from_the_store_and_its_index() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
     for size in [50, 3000, 60_000] {
-        let (damaged_record, well) = (record(7_777_777_777 + size as u64, size), record(1, size));
+        let damaged_record = record(7_777_777_777 + size as u64, size);
+        let well = record(1, size);
         let mut store = open(&path).unwrap();
         store.put(put(&damaged_record)).unwrap();
         store.put(Put::new(&well)).unwrap();

@@ -24,7 +24,8 @@ impl Backend for Computed {
         let step = u64::MAX / self.0;
         let first = u64::from_be_bytes(*range.start.first_chunk().unwrap()) / step + 1;
         let pair = |number: u64| {
-            let (mut slot, mut entry) = (vec![0; 65], Vec::with_capacity(49));
+            let mut slot = vec![0; 65];
+            let mut entry = Vec::with_capacity(49);
             slot[..8].copy_from_slice(&(number * step).to_be_bytes());
             slot[32] = kad_core::Kind::Immutable as u8;
             // The layout of `layout.rs`. The expiries are spread over a day.
@@ -70,9 +71,11 @@ fn a_large_store_opens_and_is_compared_with_an_empty_peer() {
         "{entries} entries opened in {:?}",
         began.elapsed()
     ));
-    let (parameters, segment) = (Parameters::default(), Prefix::ALL.into());
+    let parameters = Parameters::default();
+    let segment = Prefix::ALL.into();
     let rules = Rules::new(NetworkId::new("scale", &parameters), &parameters);
-    let (parts, marks) = (vec![(segment, Fingerprint::default())], Vec::new());
+    let parts = vec![(segment, Fingerprint::default())];
+    let marks = Vec::new();
     for op in [
         StoreOp::Compare { parts },
         StoreOp::Missing { segment, marks },

@@ -174,7 +174,8 @@ impl Samples {
         sorted.sort_unstable();
         let nodes = median(sorted);
         let rank = trimmed(sorted.len());
-        let (&first, &last) = (sorted.get(rank)?, sorted.iter().rev().nth(rank)?);
+        let &first = sorted.get(rank)?;
+        let &last = sorted.iter().rev().nth(rank)?;
         let margin = u128::from(margin(sorted.len(), k, nodes));
         let scaled =
             |by: u128, of: u128| u64::try_from(u128::from(nodes) * by / of).unwrap_or(u64::MAX);
@@ -212,7 +213,9 @@ fn median(sorted: &[u64]) -> u64 {
 /// It misses if at most this number of samples is on one side, each with a probability of one half. With fewer than six
 /// samples even the full range misses more often.
 fn trimmed(samples: usize) -> usize {
-    let (mut sum, mut binomial, mut rank) = (0u64, 1u64, 0);
+    let mut sum = 0u64;
+    let mut binomial = 1u64;
+    let mut rank = 0;
     while 40 * (sum + binomial) <= 1 << samples {
         sum += binomial;
         rank += 1;

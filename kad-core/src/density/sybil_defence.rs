@@ -84,9 +84,11 @@ impl SybilDefence {
 
     /// Whether nodes at these distances, in the order of holders, look like a cluster.
     pub(crate) fn is_clustered(&self, mut distances: impl Iterator<Item = Distance>) -> bool {
-        let (mut nodes, mut farthest) = (0, Distance::ZERO);
+        let mut nodes = 0;
+        let mut farthest = Distance::ZERO;
         distances.any(|distance| {
-            (nodes, farthest) = (nodes + 1, farthest.max(distance));
+            nodes = nodes + 1;
+            farthest = farthest.max(distance);
             self.is_cluster(nodes, farthest)
         })
     }

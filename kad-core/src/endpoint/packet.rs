@@ -118,7 +118,8 @@ impl Secret {
     }
 
     fn derive(&self, purpose: u8, number: u64, bytes: &[u8]) -> u64 {
-        let (mut hasher, mut output) = (blake3::Hasher::new_keyed(&self.0), [0; 8]);
+        let mut hasher = blake3::Hasher::new_keyed(&self.0);
+        let mut output = [0; 8];
         hasher
             .update(&[purpose])
             .update(&number.to_be_bytes())
@@ -140,7 +141,8 @@ mod tests {
 
     #[test]
     fn the_header_of_a_response_is_invalid_before_a_request() {
-        let (ping, pong) = (0x01, 0x81);
+        let ping = 0x01;
+        let pong = 0x81;
         let is_valid = |kind: u8| {
             let message = &[&[0; DATAGRAM_OVERHEAD][..], &[1, kind, 0]].concat();
             Packet::parse(&Packet::Response { id: 7, message }.encode()).is_some()

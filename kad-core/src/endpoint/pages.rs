@@ -267,7 +267,8 @@ mod tests {
     #[test]
     fn contacts_that_do_not_fit_beside_a_record_come_with_a_second_page() {
         let config = Config::builder("test").build().unwrap();
-        let (rules, lifetime) = (config.rules(), Duration::from_secs(60));
+        let rules = config.rules();
+        let lifetime = Duration::from_secs(60);
         let version =
             crate::record::next_version(None, b"salt", Some(&[0; 800]), lifetime, rules, NOW);
         let record =
@@ -307,11 +308,9 @@ mod tests {
         let mut pages = Pages::<u32>::new(Request::FindValue(read), &config, NOW);
         let last = (1..=u8::MAX).find(|&number| {
             let (page, _) = pages.next_page().unwrap();
-            let (found, next, closer) = (
-                Vec::new(),
-                Some(NodeId::from_bytes([number; 32])),
-                Vec::new(),
-            );
+            let found = Vec::new();
+            let next = Some(NodeId::from_bytes([number; 32]));
+            let closer = Vec::new();
             pages
                 .on_response(
                     page,

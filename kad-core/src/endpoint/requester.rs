@@ -165,7 +165,8 @@ impl<A: EncodeAddress> Requester<A> {
             self.tokens
                 .insert(address, (token, now.monotonic + TOKEN_PERIOD));
         }
-        (flight.token, flight.started) = (Some(token), now.monotonic);
+        flight.token = Some(token);
+        flight.started = now.monotonic;
         flight.transmit(id, now.monotonic, out);
     }
 

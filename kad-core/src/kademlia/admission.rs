@@ -176,7 +176,8 @@ impl<A: Address> Kademlia<A> {
     /// - This node knows k live contacts that are closer, in an open network in k address groups. So a network that has
     ///   shrunk keeps its holders.
     fn is_far_from(&mut self, key: Key, size: NetworkSize) -> bool {
-        let (own, k) = (self.local_id().distance(key), self.config.k);
+        let own = self.local_id().distance(key);
+        let k = self.config.k;
         if size.rank(own)
             <= NOT_NEAR_FACTOR
                 .saturating_mul(k as u64)
@@ -252,7 +253,8 @@ impl<A: Address> Kademlia<A> {
         for (index, &Offered { key, expiry, .. }) in entries.iter().enumerate() {
             match self.admit_key(key, size) {
                 Ok(()) => {
-                    let (kind, provider) = (Kind::Immutable, NodeId::default());
+                    let kind = Kind::Immutable;
+                    let provider = NodeId::default();
                     pending.admitted.push((
                         index,
                         Slot {

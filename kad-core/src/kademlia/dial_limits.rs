@@ -375,7 +375,9 @@ mod tests {
             let target = Key::from_limbs([query << 60, 0, 0, 0]);
             machine.query(at, Command::FindNode { target }, &mut out);
         }
-        let (mut coming, mut dialled, mut ended) = (BTreeMap::new(), 0, 0);
+        let mut coming = BTreeMap::new();
+        let mut dialled = 0;
+        let mut ended = 0;
         while ended < 2 {
             while let Some(output) = out.pop() {
                 match output {

@@ -54,7 +54,8 @@ impl<A: Address> Kademlia<A> {
 
     /// A lookup of the nodes that may hold the records of a region.
     pub(super) fn census_lookup(&mut self, region: Prefix) -> Lookup<A> {
-        let (target, results) = (self.rng.key_in(region), holders::reach(self.config.k));
+        let target = self.rng.key_in(region);
+        let results = holders::reach(self.config.k);
         self.lookup(target, results, self.config.alpha)
             .without_path_check()
     }
@@ -81,7 +82,8 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn lookup_config(&self, results: usize, parallelism: usize) -> LookupConfig {
-        let (alpha, tuning) = (self.config.alpha, &self.config.tuning);
+        let alpha = self.config.alpha;
+        let tuning = &self.config.tuning;
         let (result_radius, plausible_radius) = self.density().radii(results);
         LookupConfig {
             max_paths: tuning.max_paths,
@@ -136,7 +138,8 @@ impl<A: Address> Kademlia<A> {
         if Samples::is_sample(self.local_id(), target)
             && let Some((index, farthest)) = lookup.results().enumerate().last()
         {
-            let (now, distance) = (self.now.monotonic, farthest.id.distance(target));
+            let now = self.now.monotonic;
+            let distance = farthest.id.distance(target);
             self.samples
                 .take(now, index + 1, self.config.k, distance, self.table.len());
         }

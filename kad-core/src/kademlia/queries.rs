@@ -41,7 +41,8 @@ impl<A: Address> Kademlia<A> {
         if running.count() >= self.config.max_queries {
             return self.emit(too_many(id, &command));
         }
-        let (k, alpha) = (self.config.k, self.config.alpha);
+        let k = self.config.k;
+        let alpha = self.config.alpha;
         let (task, lookup) = match command {
             Command::FindNode { target } => {
                 let lookup = self.node_lookup(target, alpha);
@@ -154,7 +155,8 @@ impl<A: Address> Kademlia<A> {
         match read {
             Read::CountReplicas => request.want = Want::Digest,
             Read::Large => {
-                (config.parallelism_far, config.parallelism_near) = (1, 1);
+                config.parallelism_far = 1;
+                config.parallelism_near = 1;
                 config.choices = LARGE_READ_CHOICES;
             }
             // A value from several holders at once wastes bandwidth, but one more request finds a fast holder.
@@ -416,7 +418,8 @@ impl<A: Address> Kademlia<A> {
 /// The event of a command that is refused because too many queries are running.
 fn too_many<A>(query: QueryId, command: &Command<A>) -> Event<A> {
     fn refused<T>(query: QueryId) -> Finished<T> {
-        let (result, stats) = (Err(QueryError::TooMany), QueryStats::default());
+        let result = Err(QueryError::TooMany);
+        let stats = QueryStats::default();
         Finished {
             query,
             result,
@@ -453,7 +456,8 @@ mod tests {
         let now = Now::default();
         let mut machine = Kademlia::new(NodeId::default(), Arc::new(Config::default()), 1, now);
         let mut out = Outbox::new();
-        let (mut sent, mut not_asked) = (0, 0);
+        let mut sent = 0;
+        let mut not_asked = 0;
         // All have the address of one host.
         for n in 1..=10 {
             let address = SocketAddr::from(([198, 18, 0, 1], 4000 + n));

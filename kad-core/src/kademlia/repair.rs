@@ -40,7 +40,8 @@ impl<A: Address> Kademlia<A> {
         self.stats.repairs += 1;
         self.check_storing_nodes();
         if self.holder_id().is_none() {
-            (self.replication.has_fetched_all, self.stats.left_to_fetch) = (true, 0);
+            self.replication.has_fetched_all = true;
+            self.stats.left_to_fetch = 0;
             return self.restore();
         }
         let mut planner = Planner {

@@ -84,7 +84,9 @@ impl<A: Address> Kademlia<A> {
     /// Republishes the region of a due record, unless that is under way. The last of the [`MAX_REPUBLISHED_REGIONS`]
     /// queries is reserved for records that expire soon.
     fn republish(&mut self, record: Pinned) {
-        let (key, now, capacity) = (record.key(), self.now.unix, self.republish_capacity());
+        let key = record.key();
+        let now = self.now.unix;
+        let capacity = self.republish_capacity();
         let tasks = || self.queries.values().map(|query| &query.task);
         if capacity == 0
             || tasks().any(|task| matches!(task, Task::Store(task) if task.republishes(key)))
@@ -172,7 +174,8 @@ impl<A: Address> Kademlia<A> {
         when: NextRepublish,
         expiries: impl Iterator<Item = UnixTime>,
     ) -> UnixTime {
-        let (config, rng) = (&self.config, &mut self.rng);
+        let config = &self.config;
+        let rng = &mut self.rng;
         let due = self
             .replication
             .schedule_republish(config, rng, self.now, when, expiries);

@@ -30,8 +30,10 @@ fn value_bytes<A>(response: &Response<A>) -> usize {
 impl<A: Address> Kademlia<A> {
     /// Sends a request and sets its timer. Without a query, it is a PING that checks whether a peer is alive.
     pub(super) fn send(&mut self, contact: Contact<A>, request: Request, query: Option<Handle>) {
-        let (now, kind) = (self.now.monotonic, RequestKind::of(&request));
-        let (known, config) = (self.table.get(contact.id), &self.config.tuning.timeouts);
+        let now = self.now.monotonic;
+        let kind = RequestKind::of(&request);
+        let known = self.table.get(contact.id);
+        let config = &self.config.tuning.timeouts;
         let mut deadlines = self.timeouts.deadlines(config, kind, known.as_ref(), now);
         // A short timeout saves time only if lookups use the contact or wait for it, and costs a busy peer its entry.
         let is_in_use = || match known.as_ref().filter(|entry| *entry.contact == contact) {
@@ -83,7 +85,8 @@ impl<A: Address> Kademlia<A> {
             }
         }
         self.stats.requests_sent += 1;
-        let (id, to) = (RequestId(handle.to_u64()), contact);
+        let id = RequestId(handle.to_u64());
+        let to = contact;
         self.out.push(Output::Request { id, to, request });
     }
 
@@ -116,7 +119,8 @@ impl<A: Address> Kademlia<A> {
         mut response: Response<A>,
         rtt: Option<Duration>,
     ) -> Result<(), RequestEnd> {
-        let (now, from) = (self.now.monotonic, &request.contact);
+        let now = self.now.monotonic;
+        let from = &request.contact;
         if !request.kind.fits(&response) {
             return Err(RequestEnd::Invalid);
         }

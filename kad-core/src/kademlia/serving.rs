@@ -36,7 +36,8 @@ impl<A: Address> Kademlia<A> {
         }
         let (deferred, op) = match request {
             Request::Ping => {
-                let (unix, observed) = (self.now.unix, from.address);
+                let unix = self.now.unix;
+                let observed = from.address;
                 return self.respond(
                     reply_to,
                     Response::Pong {
@@ -51,7 +52,8 @@ impl<A: Address> Kademlia<A> {
                 target,
                 peer_record,
             } if !peer_record || self.is_store_busy() => {
-                let (closer, peer_record) = (self.closer(target, &from), None);
+                let closer = self.closer(target, &from);
+                let peer_record = None;
                 return self.respond(
                     reply_to,
                     Response::Nodes {
@@ -67,7 +69,9 @@ impl<A: Address> Kademlia<A> {
             Request::FindValue(query)
                 if query.want == Want::Replica && !self.may_forward(query.key) =>
             {
-                let (found, next, closer) = (Vec::new(), None, Vec::new());
+                let found = Vec::new();
+                let next = None;
+                let closer = Vec::new();
                 return self.respond(
                     reply_to,
                     Response::Values {

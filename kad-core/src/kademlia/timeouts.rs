@@ -45,7 +45,8 @@ impl<A: Address> Kademlia<A> {
         if !sent {
             request.state = RequestState::Sending;
         } else if before == RequestState::Sending {
-            (request.state, request.sent) = (RequestState::Waiting, now);
+            request.state = RequestState::Waiting;
+            request.sent = now;
             self.uplink_progress = now;
         } else if now.since(request.sent) >= request.progress_limit() {
             // A response of the largest size takes a while; one that never ends must not take longer.
@@ -66,7 +67,8 @@ impl<A: Address> Kademlia<A> {
                 query.requests.push(handle);
             }
         }
-        let (peer, was_unresponsive) = (request.contact.id, request.was_unresponsive);
+        let peer = request.contact.id;
+        let was_unresponsive = request.was_unresponsive;
         if sent
             && before != RequestState::Sending
             && request.kind.transfer() == Some(Direction::FromPeer)
@@ -81,7 +83,8 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn on_request_timer(&mut self, handle: Handle) {
-        let (now, stall) = (self.now.monotonic, self.download_stall());
+        let now = self.now.monotonic;
+        let stall = self.download_stall();
         let Some(request) = self.requests.get_mut(handle) else {
             return;
         };
@@ -129,11 +132,9 @@ impl<A: Address> Kademlia<A> {
     fn on_late(&mut self, handle: Handle) {
         let now = self.now.monotonic;
         let request = &self.requests[handle];
-        let (contact, kind, was_unresponsive) = (
-            request.contact.clone(),
-            request.kind,
-            request.was_unresponsive,
-        );
+        let contact = request.contact.clone();
+        let kind = request.kind;
+        let was_unresponsive = request.was_unresponsive;
         let is_excused =
             kind.waits_for_disk() && self.is_delay_local(request) || self.is_arriving(request);
         if is_excused && !was_unresponsive {
@@ -170,7 +171,8 @@ impl<A: Address> Kademlia<A> {
     /// other downloads, and the wait is not unusually long. Another peer would then only send the value a second time.
     fn is_arriving(&self, request: &PendingRequest<A>) -> bool {
         let now = self.now.monotonic;
-        let (waited, idle) = (now.since(request.sent), now.since(request.last_progress));
+        let waited = now.since(request.sent);
+        let idle = now.since(request.last_progress);
         request.is_large_read
             && (2 * idle < waited || idle < self.download_stall())
             && !self.timeouts.is_large_read_slow(waited)

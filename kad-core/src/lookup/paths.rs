@@ -55,7 +55,8 @@ impl<A: Address> Lookup<A> {
         if end == self.check.end {
             self.check.agreeing += 1;
         } else {
-            (self.check.end, self.check.agreeing) = (end, 0);
+            self.check.end = end;
+            self.check.agreeing = 0;
         }
         self.check.agreeing < self.sparsity() && self.start_path(max_paths - self.paths.len())
     }

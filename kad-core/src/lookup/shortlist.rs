@@ -306,7 +306,8 @@ mod tests {
 
     #[test]
     fn a_node_that_is_named_at_a_hostile_address_keeps_its_turn() {
-        let (hostile, honest) = ([66, 0, 0, 1], [11, 0, 0, 1]);
+        let hostile = [66, 0, 0, 1];
+        let honest = [11, 0, 0, 1];
         let id = |distance| NodeId::from_limbs([distance, 0, 0, 0]);
         let mut shortlist = Shortlist::new(id(99), Key::default(), 64, NetworkKind::Open, 40);
         let mut name = |distance, host: [u8; 4]| {

@@ -84,11 +84,9 @@ fn wrong_addresses_from_one_host_do_not_displace_the_right_one() {
             SocketAddr::from(([66, host, 0, 1], 2000 + id)),
         )
     };
-    let (liars, honest, target) = (
-        [peer(11, 1), peer(12, 1), peer(13, 1)],
-        peer(14, 2),
-        peer(1, 3),
-    );
+    let liars = [peer(11, 1), peer(12, 1), peer(13, 1)];
+    let honest = peer(14, 2);
+    let target = peer(1, 3);
     let seeds = liars.into_iter().chain([honest]).map(Seed::from);
     let mut lookup = Lookup::new(LOCAL, TARGET, LookupConfig::new(20, 4), seeds);
     while let Step::Ask(_) = lookup.next() {}
@@ -475,7 +473,9 @@ impl World {
         let mut lookup = Lookup::new(LOCAL, self.target, config, seeds.map(Seed::from));
         // Each path may refill the whole shortlist, except for the peers already asked.
         let bound = MAX_ADDRESSES * MIN_SHORTLIST.max(SHORTLIST_PER_RESULT * self.k);
-        let (mut in_flight, mut questions, mut asked) = (Vec::new(), 0, BTreeSet::new());
+        let mut in_flight = Vec::new();
+        let mut questions = 0;
+        let mut asked = BTreeSet::new();
         let alive = self.alive();
         for step in 0.. {
             prop_assert!(step <= 3 * bound, "does not end");

@@ -143,10 +143,12 @@ impl Client {
             k: LOOKUP_RESULTS,
             ..Parameters::default()
         });
-        (config.client_mode, config.stores, config.refresh_interval) =
-            (true, false, REFRESH_INTERVAL);
+        config.client_mode = true;
+        config.stores = false;
+        config.refresh_interval = REFRESH_INTERVAL;
         let random = Key::from_bytes(*blake3::keyed_hash(&secret, b"id").as_bytes());
-        let (id, seed) = (Id::of_key(random), random.to_limbs()[3]);
+        let id = Id::of_key(random);
+        let seed = random.to_limbs()[3];
         Self {
             core: Kademlia::new(id.to_node_id(), config.into(), seed, now),
             outbox: Outbox::new(),
@@ -569,7 +571,8 @@ impl Transaction {
 /// The queries that write to the closest nodes that gave a token; a full node gives none. Ids can be chosen
 /// freely, so the closest nodes whose ids belong to their addresses get the write too.
 fn writes(answers: &[Answer], query: impl Fn(Vec<u8>) -> Query) -> Vec<(SocketAddr, Query)> {
-    let (mut queries, mut valid) = (Vec::new(), 0);
+    let mut queries = Vec::new();
+    let mut valid = 0;
     for answer in answers {
         let Some(token) = &answer.token else { continue };
         let is_valid = answer.id.is_valid_at(answer.address.ip());

@@ -91,7 +91,8 @@ mod tests {
             // The BEP has no vector for IPv6; this one is from a separate implementation of its text.
             ("2001:db8:85a3:8d3::1", 5, [0xb5, 0x12, 0x48]),
         ] {
-            let (ip, mut random) = (ip.parse().unwrap(), Id([0; 20]));
+            let ip = ip.parse().unwrap();
+            let mut random = Id([0; 20]);
             random.0[19] = last;
             let id = random.for_address(ip);
             assert_eq!(

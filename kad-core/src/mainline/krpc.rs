@@ -164,7 +164,9 @@ impl Response {
         }
         let mut decoder = Decoder::new(datagram).with_max_depth(MAX_DEPTH);
         let mut message = decoder.next_object().ok()??.try_into_dictionary().ok()?;
-        let (mut response, mut transaction, mut kind) = (Self::default(), None, None);
+        let mut response = Self::default();
+        let mut transaction = None;
+        let mut kind = None;
         while let Some((key, value)) = message.next_pair().ok()? {
             match (key, value) {
                 (b"ip", Object::Bytes(bytes)) => response.observed = socket(bytes),

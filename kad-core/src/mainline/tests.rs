@@ -335,7 +335,8 @@ fn items_of_any_type_keep_their_bytes() {
         let results = vec![("id", string(&[1; 20])), ("v", value.to_vec())];
         let decoded =
             Response::decode(&response(b"abcd", results), CLIENT.parse().unwrap()).unwrap();
-        let (target, salt) = (Id::sha1(&[value]), Vec::new());
+        let target = Id::sha1(&[value]);
+        let salt = Vec::new();
         assert_eq!(
             decoded
                 .item(&Query::Get { target, salt })
@@ -349,10 +350,8 @@ fn items_of_any_type_keep_their_bytes() {
 #[test]
 fn a_response_counts_only_with_the_address_and_the_transaction_of_its_query() {
     let mut dht = Dht::new(10, false, |_| true);
-    let (asked, other) = (
-        "12.0.0.1:6881".parse().unwrap(),
-        "12.0.0.1:6882".parse().unwrap(),
-    );
+    let asked = "12.0.0.1:6881".parse().unwrap();
+    let other = "12.0.0.1:6882".parse().unwrap();
     let operation = dht.client.get_peers_from(dht.now, asked, HASH);
     dht.run_until(None, dht.now.monotonic + Duration::from_micros(1));
     let transaction = dht.sent.iter().find(|(to, _)| *to == asked).unwrap().1["t"].clone();

@@ -58,7 +58,8 @@ impl<A: Address> FindNode<A> {
 
     /// Finds the peer record of the target as well.
     pub(crate) const fn with_peer_record(target: Key) -> Self {
-        let (local, newest) = (LocalOp::NotStarted, None);
+        let local = LocalOp::NotStarted;
+        let newest = None;
         Self {
             search: Some(PeerRecordSearch {
                 target,
@@ -109,7 +110,8 @@ impl<A: Address> QueryTask<A> for FindNode<A> {
         let search = self.search.as_ref();
         match lookup.next() {
             Step::Ask(contact) => {
-                let (target, peer_record) = (lookup.target(), search.is_some());
+                let target = lookup.target();
+                let peer_record = search.is_some();
                 QueryAction::Ask(
                     contact,
                     Request::FindNode {
@@ -209,10 +211,8 @@ mod tests {
 
     #[test]
     fn a_peer_record_of_another_node_is_an_invalid_response() {
-        let (owner, other) = (
-            Keypair::from_secret(&[1; 32]),
-            Keypair::from_secret(&[2; 32]),
-        );
+        let owner = Keypair::from_secret(&[1; 32]);
+        let other = Keypair::from_secret(&[2; 32]);
         let target = owner.node_id().to_key();
         let announcement = Announcement {
             key: target,

@@ -42,7 +42,8 @@ impl World {
         let mut rng = Rng::new(seed);
         let parameters = Parameters::default();
         let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-        let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
+        let now = UnixTime::from_secs(100);
+        let end = UnixTime::from_secs(200);
         let record =
             Record::immutable(&seed.to_be_bytes(), end, &rules, now).expect("a small value");
         let key = record.key();
@@ -61,7 +62,8 @@ impl World {
                 .map(|_| key.at(rng.distance_in_bucket(bucket)).to_node_id())
                 .collect()
         };
-        let (sybils, made_up) = (ground(sybils, 1), ground(sybils, 2));
+        let made_up = ground(sybils, 2);
+        let sybils = ground(sybils, 1);
         let holders = BTreeSet::new();
         Self {
             rng,
@@ -79,8 +81,9 @@ impl World {
 
     fn network_size() -> NetworkSize {
         let mut network_size = NetworkSize::from_neighbours(1, Distance::from_limbs([u64::MAX; 4]));
-        (network_size.nodes, network_size.low, network_size.high) =
-            (NODES, NODES * 9 / 10, NODES * 11 / 10);
+        network_size.nodes = NODES;
+        network_size.low = NODES * 9 / 10;
+        network_size.high = NODES * 11 / 10;
         network_size
     }
 
@@ -112,7 +115,8 @@ impl World {
     fn run<T: Outcome<u32>>(&mut self, task: Task<u32>) -> (Activity, Result<T, QueryError>) {
         let lookup = self.lookup(self.key());
         let mut query = Query::new(Some(QueryId(1)), task, Some(lookup), Instant::ZERO);
-        let (mut activity, mut in_flight) = (Activity::default(), VecDeque::new());
+        let mut activity = Activity::default();
+        let mut in_flight = VecDeque::new();
         loop {
             match query.next() {
                 QueryAction::Ask(contact, request) => {

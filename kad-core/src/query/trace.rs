@@ -65,7 +65,8 @@ impl<A: Address> Trace<A> {
         if let Some(traced) =
             open.find(|traced| traced.peer.id == request.contact.id && traced.sent == sent)
         {
-            (traced.ended, traced.outcome) = (Some(now.since(self.started)), outcome);
+            traced.ended = Some(now.since(self.started));
+            traced.outcome = outcome;
         }
     }
 }

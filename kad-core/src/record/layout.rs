@@ -169,7 +169,9 @@ impl RawRecord {
         digest: impl FnOnce(&[u8]) -> [u8; 32],
     ) -> Result<Self, RecordError> {
         let header = [VERSION, kind as u8, u8::from(value.is_none()) * TOMBSTONE];
-        let (public, fields, value) = (author.public(), fields.concat(), value.unwrap_or_default());
+        let public = author.public();
+        let fields = fields.concat();
+        let value = value.unwrap_or_default();
         let mut bytes = [
             &header[..],
             public.as_bytes(),

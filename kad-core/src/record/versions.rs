@@ -63,7 +63,9 @@ pub fn renew(record: &Record, owner: &Keypair, rules: &Rules, now: UnixTime) -> 
         return None;
     }
     let lifetime = Duration::from_secs(record.expiry().secs_since(record.issued()?));
-    let (issued, expiry, value) = (now, now + lifetime, record.value());
+    let issued = now;
+    let expiry = now + lifetime;
+    let value = record.value();
     if record.expiry() >= expiry.min(now + RENEWED_LIFETIME) {
         return None;
     }
@@ -104,10 +106,8 @@ mod tests {
     fn renewed(lifetime: u64, age: u64, secret: u8) -> u64 {
         let parameters = Parameters::default();
         let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-        let (keypair, made) = (
-            Keypair::from_secret(&[1; 32]),
-            UnixTime::from_secs(1_000_000),
-        );
+        let keypair = Keypair::from_secret(&[1; 32]);
+        let made = UnixTime::from_secs(1_000_000);
         let announcement = Announcement {
             key: Key::default(),
             issued: made,

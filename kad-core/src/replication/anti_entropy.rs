@@ -233,7 +233,8 @@ impl<A: Clone> AntiEntropy<A> {
 
     /// The next action of a session; `None` if it waits or has ended.
     fn advance(&mut self, index: usize) -> Option<QueryAction<A>> {
-        let (is_stranger, is_free) = (self.kind == NetworkKind::Open, self.storing.is_none());
+        let is_stranger = self.kind == NetworkKind::Open;
+        let is_free = self.storing.is_none();
         loop {
             let session = &mut self.sessions[index];
             match mem::replace(&mut session.state, State::Idle) {
@@ -517,7 +518,9 @@ impl<A: Clone> Session<A> {
     /// Restarts the idle timeout if any record was transferred.
     const fn count_transferred(&mut self, records: usize) {
         if records > 0 {
-            (self.idle_since, self.is_idle, self.idle_requests) = (None, false, 0);
+            self.idle_since = None;
+            self.is_idle = false;
+            self.idle_requests = 0;
             self.has_transferred = true;
         }
     }

@@ -212,7 +212,8 @@ impl<A: Address> Census<A> {
             .iter_mut()
             .find(|peer| !peer.was_asked && !peer.has_failed)
         {
-            (peer.was_asked, peer.is_awaited) = (true, true);
+            peer.was_asked = true;
+            peer.is_awaited = true;
             return Some(QueryAction::Ask(peer.contact.clone(), request()));
         }
         if peers.iter().any(|peer| peer.is_awaited) {

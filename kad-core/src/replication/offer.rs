@@ -223,7 +223,8 @@ mod tests {
     fn a_holder_cannot_substitute_another_record_for_the_offered_one() {
         let parameters = Parameters::default();
         let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-        let (now, expiry) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
+        let now = UnixTime::from_secs(100);
+        let expiry = UnixTime::from_secs(200);
         let other = Record::immutable(b"other", expiry, &rules, now).expect("a small value");
         let holder = Contact::new(NodeId::default(), 1_u32);
         let mut task = IncomingOffer {

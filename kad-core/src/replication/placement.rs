@@ -132,7 +132,9 @@ impl<A: Address> Recipient<A> {
         max_bytes: usize,
         entry: impl Fn(&Payload, &Next) -> Option<T>,
     ) -> Option<Vec<T>> {
-        let (mut batch, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for &index in &self.waiting {
             let PlacedRecord {
                 payload, replicas, ..
@@ -245,8 +247,10 @@ impl<A: Address> RegionPlacement<A> {
 
     /// Assigns a record to its first nodes, unless they are a Sybil cluster.
     fn assign(&mut self, index: usize) {
-        let (payload, policy) = (&self.records[index].payload, self.policy);
-        let (key, replicas) = (payload.key(), policy.replicas(payload.replicas()));
+        let payload = &self.records[index].payload;
+        let policy = self.policy;
+        let key = payload.key();
+        let replicas = policy.replicas(payload.replicas());
         let order = self.order(key);
         let peers = order.iter().flatten().take(policy.k);
         let distances = peers.map(|&node| self.nodes[node].contact.id.distance(key));
@@ -338,10 +342,8 @@ impl<A: Address> RegionPlacement<A> {
         let Some((node, position)) = found else {
             return false;
         };
-        let (id, index) = (
-            self.nodes[node].contact.id,
-            self.nodes[node].waiting.remove(position),
-        );
+        let id = self.nodes[node].contact.id;
+        let index = self.nodes[node].waiting.remove(position);
         let replicas = &mut self.records[index].replicas;
         replicas.on_sent(id, &Next::Store);
         replicas.on_verdict(id, Verdict::Wanted);

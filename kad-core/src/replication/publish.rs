@@ -503,7 +503,8 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         let storing = core::mem::take(&mut self.storing);
         if let Origin::Due(due) = &mut self.origin {
             if !reply.has_stored() {
-                (due.has_store_failed, self.state) = (true, State::Done);
+                due.has_store_failed = true;
+                self.state = State::Done;
                 return;
             }
             due.records += storing.len() as u64;

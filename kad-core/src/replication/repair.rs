@@ -50,7 +50,8 @@ impl<A: Address> Planner<'_, A> {
     /// Fetches missing records from other holders. A `thorough` repair tries up to k of them, because the first peers
     /// of a new node may lie, or have no records either.
     pub(crate) fn repair(&mut self, thorough: bool) -> AntiEntropy<A> {
-        let (segments, mut chosen) = (self.responsibilities(), BTreeSet::new());
+        let segments = self.responsibilities();
+        let mut chosen = BTreeSet::new();
         if self.kind == NetworkKind::Own {
             let neighbours = self.holders(self.table.local().to_key(), holders::reach(self.k));
             let round = neighbours.into_iter().map(|peer| (peer, segments.clone()));
@@ -92,7 +93,8 @@ impl<A: Address> Planner<'_, A> {
             holders.retain(|holder| !chosen.contains(&holder.id));
             uncovered.push((segment, holders));
         }
-        let (mut assignments, mut covered) = (Vec::new(), Vec::new());
+        let mut assignments = Vec::new();
+        let mut covered = Vec::new();
         loop {
             // The peer that covers most segments; a random one, if there are several.
             let mut coverage: BTreeMap<NodeId, (usize, u64, &Contact<A>)> = BTreeMap::new();

@@ -54,7 +54,9 @@ impl Payload {
     }
 
     pub(crate) fn slot(&self) -> Slot {
-        let (key, kind, provider) = (self.key(), Kind::Immutable, NodeId::default());
+        let key = self.key();
+        let kind = Kind::Immutable;
+        let provider = NodeId::default();
         self.record().map_or(
             Slot {
                 key,
@@ -106,7 +108,8 @@ impl Payload {
 
     /// Its entry in an OFFER that names these holders.
     pub(crate) fn offer(&self, holders: Vec<NodeId>) -> Offered {
-        let (key, expiry) = (self.key(), self.expiry());
+        let key = self.key();
+        let expiry = self.expiry();
         Offered {
             key,
             expiry,
@@ -443,7 +446,9 @@ impl<A: Address> Replicas<A> {
         };
         if let Some(replica) = self.get_mut(node) {
             // A node that has failed at one address may be asked at another.
-            (replica.sent, replica.is_in_flight, replica.has_failed) = (sent, true, false);
+            replica.sent = sent;
+            replica.is_in_flight = true;
+            replica.has_failed = false;
             replica.is_late = false;
         }
     }
@@ -453,11 +458,9 @@ impl<A: Address> Replicas<A> {
         let Some(replica) = self.get_mut(node) else {
             return true;
         };
-        (
-            replica.is_in_flight,
-            replica.is_overdue,
-            replica.has_answered,
-        ) = (false, false, true);
+        replica.is_in_flight = false;
+        replica.is_overdue = false;
+        replica.has_answered = true;
         if verdict == Verdict::Wanted && replica.sent != Sent::Record {
             return false;
         }
@@ -474,7 +477,8 @@ impl<A: Address> Replicas<A> {
     /// The query continues without the response of a node, which still counts if it comes.
     pub(crate) fn on_abandoned(&mut self, node: NodeId) {
         if let Some(replica) = self.get_mut(node) {
-            (replica.is_in_flight, replica.is_overdue) = (false, true);
+            replica.is_in_flight = false;
+            replica.is_overdue = true;
         }
     }
 
@@ -483,7 +487,8 @@ impl<A: Address> Replicas<A> {
         let Some(replica) = self.get_mut(node) else {
             return false;
         };
-        (replica.has_failed, replica.is_overdue) = (true, false);
+        replica.has_failed = true;
+        replica.is_overdue = false;
         replica.is_in_flight && replica.verdict.is_none()
     }
 }

@@ -62,7 +62,8 @@ mod tests {
 
     /// The mean of an estimate over the second half of the samples: a single one is a step or two off.
     fn settled<const PERCENT: u32>(samples: u64, mut sample: impl FnMut() -> u64) -> u64 {
-        let (mut estimate, mut sum) = (Percentile::<PERCENT>::default(), 0);
+        let mut estimate = Percentile::<PERCENT>::default();
+        let mut sum = 0;
         for n in 0..samples {
             estimate.sample(Duration::from_micros(sample()));
             if n >= samples / 2 {

@@ -327,7 +327,8 @@ mod tests {
 
     #[test]
     fn a_few_fast_responses_do_not_shorten_the_deadlines_of_a_young_node() {
-        let (mut timeouts, config) = (TimeoutEstimator::default(), RequestTimeouts::default());
+        let mut timeouts = TimeoutEstimator::default();
+        let config = RequestTimeouts::default();
         for _ in 0..MIN_SAMPLES - 1 {
             timeouts.sample(ms(2), None);
         }
@@ -343,10 +344,8 @@ mod tests {
 
     #[test]
     fn slow_responses_while_joining_do_not_extend_later_deadlines() {
-        let (mut timeouts, floor) = (
-            TimeoutEstimator::default(),
-            RequestTimeouts::default().hedge_floor,
-        );
+        let mut timeouts = TimeoutEstimator::default();
+        let floor = RequestTimeouts::default().hedge_floor;
         for _ in 0..50 {
             timeouts.sample(ms(400), None);
             timeouts.sample(ms(400), Some(ms(300)));
@@ -385,7 +384,8 @@ mod tests {
 
     #[test]
     fn one_slow_response_extends_the_timeout_of_pings_for_a_while() {
-        let (mut timeouts, config) = (TimeoutEstimator::default(), RequestTimeouts::default());
+        let mut timeouts = TimeoutEstimator::default();
+        let config = RequestTimeouts::default();
         (0..MIN_SAMPLES).for_each(|_| timeouts.sample(ms(2), None));
         for excess in [150, 1] {
             timeouts.sample_peak(ms(excess), Instant::ZERO);
@@ -406,10 +406,8 @@ mod tests {
             timeouts.sample(ms(12), Some(ms(10)));
         }
         let config = RequestTimeouts::default();
-        let (ping, store) = (
-            deadlines(&timeouts, RequestKind::Ping, Some((10, 2))),
-            deadlines(&timeouts, RequestKind::Store { entries: 1 }, Some((10, 2))),
-        );
+        let ping = deadlines(&timeouts, RequestKind::Ping, Some((10, 2)));
+        let store = deadlines(&timeouts, RequestKind::Store { entries: 1 }, Some((10, 2)));
         let late = ms(10) + config.hedge_floor;
         assert_eq!(ping.hedge, late - config.hedge_floor / 2);
         assert_eq!(ping.fail, config.store_floor / 8);

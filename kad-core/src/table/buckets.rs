@@ -108,7 +108,8 @@ impl<A> Buckets<A> {
     }
 
     pub(super) fn remove(&mut self, index: u32, id: NodeId) -> Option<TableEntry<A>> {
-        let (rank, position) = (self.rank(index), self.position(index, id)?);
+        let rank = self.rank(index);
+        let position = self.position(index, id)?;
         let item = self.items.remove(self.range(index).start + position);
         self.ends[rank..].iter_mut().for_each(|end| *end -= 1);
         if self.range(index).is_empty() {
@@ -138,7 +139,8 @@ impl<A> Buckets<A> {
 
     /// How many buckets exist before this one.
     fn rank(&self, index: u32) -> usize {
-        let (word, below) = ((index / 64) as usize, (1u64 << (index % 64)) - 1);
+        let word = (index / 64) as usize;
+        let below = (1u64 << (index % 64)) - 1;
         let before: u32 = self.exists[..word]
             .iter()
             .map(|bits| bits.count_ones())

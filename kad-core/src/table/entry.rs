@@ -74,7 +74,8 @@ impl<A: Address> TableEntry<A> {
     ) {
         if self.contact.address != contact.address {
             self.contact.address = contact.address.clone();
-            (self.rtt, self.deviation) = (0, Micros24::default());
+            self.rtt = 0;
+            self.deviation = Micros24::default();
         }
         self.last_seen = now;
         self.flags &= PROTECTED;
@@ -112,7 +113,8 @@ impl<A: Address> TableEntry<A> {
         let Some(rtt) = rtt else { return };
         let sample = u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX).max(1);
         if self.rtt == 0 {
-            (self.rtt, self.deviation) = (sample, Micros24::saturating(sample / 2));
+            self.rtt = sample;
+            self.deviation = Micros24::saturating(sample / 2);
             return;
         }
         let off = self.rtt.abs_diff(sample);

@@ -75,7 +75,8 @@ impl<A: Address> RoutingTable<A> {
     /// The address groups with more contacts than turns, each as the buckets of its contacts, and the number of turns
     /// that it takes to place k replicas.
     fn large_groups(&self, k: usize, kind: NetworkKind) -> (Vec<Vec<u32>>, usize) {
-        let (mut groups, mut ungrouped) = (BTreeMap::<u64, Vec<u32>>::new(), 0);
+        let mut groups = BTreeMap::<u64, Vec<u32>>::new();
+        let mut ungrouped = 0;
         for entry in self.contacts() {
             let bucket = self.distance(entry.contact.id).leading_zeros();
             match entry

@@ -233,7 +233,8 @@ fn a_table_takes_65535_contacts_and_no_more_whatever_its_buckets_would() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(300));
     let mut full = None;
     for n in 0..230 * 300 {
-        let (bucket, low) = (n / 300, n % 300);
+        let bucket = n / 300;
+        let low = n % 300;
         let mut limbs = [0, 0, 0, u64::from(low)];
         limbs[bucket as usize / 64] |= 1 << (63 - bucket % 64);
         let contact = Contact::new(NodeId::from_limbs(limbs), TestAddress(1));

@@ -126,7 +126,8 @@ impl<'a> BodyReader<'a> {
         mut self,
         known: [u16; N],
     ) -> Result<[Option<&'a [u8]>; N], DecodeError> {
-        let (mut bytes, mut found) = (0, [None; N]);
+        let mut bytes = 0;
+        let mut found = [None; N];
         for _ in 0..self.count("extensions", MAX_EXTENSIONS, 2)? {
             let number = self.value::<u16>()?;
             let payload = self.bytes()?;

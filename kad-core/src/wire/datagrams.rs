@@ -115,7 +115,8 @@ impl<A: EncodeAddress> Datagrams<A> {
                 return Err(frame.ok().map(|frame| self.sign(sender, nonce, &frame)));
             }
         };
-        let (from, reply_to) = (Contact::new(sender, from), ReplyId(self.next_reply));
+        let from = Contact::new(sender, from);
+        let reply_to = ReplyId(self.next_reply);
         self.next_reply += 1;
         self.replies.insert(reply_to, (from.clone(), nonce));
         Ok(Input::Request {
@@ -131,7 +132,8 @@ impl<A: EncodeAddress> Datagrams<A> {
     }
 
     fn signed(&self, to: NodeId, nonce: u128, frame: &[u8]) -> [u8; 32] {
-        let (network, to) = (self.codec.rules().network, to.to_bytes());
+        let network = self.codec.rules().network;
+        let to = to.to_bytes();
         hash(
             Domain::Datagram,
             &[network.as_bytes(), &to, &nonce.to_be_bytes(), frame],
@@ -154,7 +156,8 @@ impl<A: EncodeAddress> Datagrams<A> {
         let (public, rest) = datagram.split_first_chunk()?;
         let (signature, rest) = rest.split_first_chunk()?;
         let (nonce, frame) = rest.split_first_chunk()?;
-        let (public, nonce) = (PublicKey::from_bytes(*public), u128::from_be_bytes(*nonce));
+        let public = PublicKey::from_bytes(*public);
+        let nonce = u128::from_be_bytes(*nonce);
         let signed = self.signed(self.keypair.node_id(), nonce, frame);
         let is_valid = public.verifies(&signed, signature);
         is_valid.then(|| {
@@ -187,7 +190,8 @@ mod tests {
 
     /// The request of node 1 to node 2, and the response.
     fn exchange(a: &mut Datagrams<u32>, b: &mut Datagrams<u32>) -> (Vec<u8>, Vec<u8>) {
-        let (id, to) = (RequestId(3), Contact::new(b.keypair.node_id(), 2));
+        let id = RequestId(3);
+        let to = Contact::new(b.keypair.node_id(), 2);
         let target = Key::default();
         let request = Request::FindNode {
             target,
@@ -211,7 +215,9 @@ mod tests {
 
     #[test]
     fn a_response_is_accepted_once_and_from_the_recipient_of_the_request_only() {
-        let (mut a, mut b, mut c) = (node(1, "n"), node(2, "n"), node(3, "n"));
+        let mut a = node(1, "n");
+        let mut b = node(2, "n");
+        let mut c = node(3, "n");
         let (asked, answered) = exchange(&mut a, &mut b);
         assert!(c.decode(NOW, &asked, 1).is_err(), "it was for another node");
         // Node 3 signs the same frame with the same nonce.
@@ -227,7 +233,8 @@ mod tests {
 
     #[test]
     fn altered_datagrams_and_those_of_other_networks_and_earlier_runs_are_refused() {
-        let (mut a, mut b) = (node(1, "n"), node(2, "n"));
+        let mut a = node(1, "n");
+        let mut b = node(2, "n");
         let (asked, answered) = exchange(&mut a, &mut b);
         for index in 0..asked.len() {
             let mut altered = asked.clone();
@@ -242,8 +249,10 @@ mod tests {
 
     #[test]
     fn an_unknown_request_is_answered_with_a_refusal() {
-        let (mut a, mut b) = (node(1, "n"), node(2, "n"));
-        let (id, to) = (RequestId(3), Contact::new(b.keypair.node_id(), 2));
+        let mut a = node(1, "n");
+        let mut b = node(2, "n");
+        let id = RequestId(3);
+        let to = Contact::new(b.keypair.node_id(), 2);
         let request = Request::Ping;
         a.encode(NOW, Output::Request { id, to, request });
         let unknown = a.sign(to.id, a.nonce(id), &[1, 0x1f, 0, 0]);

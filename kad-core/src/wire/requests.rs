@@ -73,7 +73,8 @@ pub(super) fn read(
         kind::STORE => {
             let count = body.count("records", MAX_RECORDS, MIN_RECORD_BYTES + 1)?;
             let entries = body.elements(count, |body| {
-                let (record, expected) = (cx.read_record(body)?, body.value()?);
+                let record = cx.read_record(body)?;
+                let expected = body.value()?;
                 Ok(StoreEntry { record, expected })
             })?;
             Request::Store { entries }

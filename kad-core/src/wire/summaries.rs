@@ -63,7 +63,8 @@ fn write_fingerprint(body: &mut BodyWriter, fingerprint: Fingerprint) -> Result<
 }
 
 fn read_fingerprint(body: &mut BodyReader<'_>) -> Result<Fingerprint, DecodeError> {
-    let (count, mut hash) = (body.value()?, [0; 32]);
+    let count = body.value()?;
+    let mut hash = [0; 32];
     match count {
         0 => {}
         1 => hash[..MARK_BYTES].copy_from_slice(&body.value::<[u8; MARK_BYTES]>()?),

@@ -18,7 +18,8 @@ fn a_put_fails_if_all_stores_are_full() {
     let mut medium = Medium::new(config(), 1);
     medium.limits.max_bytes = 0;
     let mut medium = medium.with_nodes(4);
-    let (record, options) = (medium.immutable(b"value"), PutOptions::default());
+    let record = medium.immutable(b"value");
+    let options = PutOptions::default();
     assert_eq!(medium.put(0, &record, options), Err(NO_COPY));
     assert_eq!(
         medium.put(0, &record, options.pin(true)),
@@ -73,7 +74,8 @@ fn a_retransmitted_compare_and_swap_does_not_conflict_with_itself() {
 
 #[test]
 fn a_concurrent_compare_and_swap_succeeds_only_if_its_value_prevails() {
-    let (mut medium, mut successes) = (Medium::new(config(), 1).with_nodes(6), 0);
+    let mut medium = Medium::new(config(), 1).with_nodes(6);
+    let mut successes = 0;
     for owner in 0..30 {
         let writes = [0, 1].map(|node| {
             let record = medium.mutable(owner, 1, &[node ^ owner]);

@@ -26,10 +26,8 @@ const MAX_STEPS_TO_REST: usize = 2_000;
 pub(crate) static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("arbitrary", &parameters), &parameters);
-    let (now, owner) = (
-        UnixTime::from_secs(1_000_000),
-        Keypair::from_secret(&[7; 32]),
-    );
+    let now = UnixTime::from_secs(1_000_000);
+    let owner = Keypair::from_secret(&[7; 32]);
     let expiry = now + Duration::from_secs(86_400);
     let mut records = vec![Record::immutable(b"value", expiry, &rules, now).unwrap()];
     for seq in 1..3 {
@@ -637,7 +635,8 @@ pub(crate) fn run_and_record(bytes: &[u8], kinds: &mut Kinds) -> (u64, usize) {
         monotonic: Instant::from_micros(1_000_000),
         unix: UnixTime::from_secs(1_000_000),
     };
-    let (config, local) = (Arc::new(choices.config()), choices.id());
+    let config = Arc::new(choices.config());
+    let local = choices.id();
     let mut driven = Driven {
         machine: Checked::new(local, config, 7, now).with_arbitrary_replies(),
         now,

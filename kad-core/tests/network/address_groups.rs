@@ -28,7 +28,8 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        let (now, out) = (Now::default(), Outbox::new());
+        let now = Now::default();
+        let out = Outbox::new();
         let core = Kademlia::new(NodeId::default(), Config::default().into(), 1, now);
         Self {
             core,
@@ -62,7 +63,8 @@ impl Node {
     }
 
     fn pong(&mut self, id: RequestId) {
-        let (unix, observed) = (self.now.unix, peer(0, 0).address);
+        let unix = self.now.unix;
+        let observed = peer(0, 0).address;
         self.respond(
             id,
             Response::Pong {
@@ -104,7 +106,9 @@ fn a_newcomer_is_pinged_while_eight_hosts_answer_no_ping() {
 fn offers_of_one_host_do_not_block_others_and_the_surplus_is_renewed_or_asked_for_its_bytes() {
     let mut node = Node::new();
     let mut offer = |from| {
-        let (key, expiry, holders) = (Key::default(), UnixTime::from_secs(60), Vec::new());
+        let key = Key::default();
+        let expiry = UnixTime::from_secs(60);
+        let holders = Vec::new();
         let entries = vec![Offered {
             key,
             expiry,
@@ -138,7 +142,9 @@ fn offers_of_one_host_do_not_block_others_and_the_surplus_is_renewed_or_asked_fo
 
 #[test]
 fn a_liar_cannot_clear_its_record_with_the_ids_that_it_made_up() {
-    let (mut node, liar, mut dials) = (Node::new(), peer(999, 1), 0);
+    let mut node = Node::new();
+    let liar = peer(999, 1);
+    let mut dials = 0;
     node.core.query(
         node.now,
         Command::Bootstrap {
@@ -168,7 +174,8 @@ fn a_liar_cannot_clear_its_record_with_the_ids_that_it_made_up() {
 
 #[test]
 fn a_peer_that_sends_a_record_every_few_seconds_does_not_hold_up_the_next_repair() {
-    let (mut node, parameters) = (Node::new(), Parameters::default());
+    let mut node = Node::new();
+    let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
     let junk = Record::immutable(b"junk", UnixTime::from_secs(60), &rules, node.now.unix).unwrap();
     node.receive(peer(1, 1), false, Request::Ping);

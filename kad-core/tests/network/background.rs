@@ -118,14 +118,13 @@ fn a_store_that_refuses_each_write_is_asked_for_due_records_once_a_minute() {
         world.nodes[5].store.carry_out(op, due);
     }
     let store = &mut world.nodes[5].store;
-    (store.refuses, store.scans) = (true, 0);
+    store.refuses = true;
+    store.scans = 0;
     let sent = world.nodes[5].uplink.sent;
     world.run_for(HOUR);
     // One to see what is due, and one for each region of own records.
-    let (scans, sent) = (
-        world.nodes[5].store.scans,
-        world.nodes[5].uplink.sent - sent,
-    );
+    let scans = world.nodes[5].store.scans;
+    let sent = world.nodes[5].uplink.sent - sent;
     assert!(scans <= 200, "{scans} scans in an hour");
     // What it cannot note it sends again every ten minutes.
     let content: usize = records[4..]
@@ -139,7 +138,8 @@ fn a_store_that_refuses_each_write_is_asked_for_due_records_once_a_minute() {
 fn worker(seed: u64, lifetime: Duration) -> (Simulation, Record) {
     let mut world = Simulation::joined(seed, 30, &Config::default());
     world.run_for(Duration::from_secs(60));
-    let (now, owner) = (world.unix(), Keypair::from_secret(&[7; 32]));
+    let now = world.unix();
+    let owner = Keypair::from_secret(&[7; 32]);
     let announcement = Announcement {
         key: immutable(b"a service", now, DAY).key(),
         issued: now,

@@ -35,7 +35,8 @@ fn put_many(
             .or_default()
             .push(index);
     }
-    let (mut all, mut efforts) = (BTreeMap::new(), Vec::new());
+    let mut all = BTreeMap::new();
+    let mut efforts = Vec::new();
     for places in regions.into_values() {
         for places in places.chunks(MAX_BULK) {
             let records = places.iter().map(|&index| records[index].clone()).collect();
@@ -73,7 +74,8 @@ fn many_records_take_a_tenth_of_the_requests_and_lie_as_well_as_those_stored_one
     }
     let one_by_one = alone.nodes[7].machine.machine().stats().requests_sent - before;
     // Twenty holders each and the way there, against two batches to each of forty nodes and one way for all.
-    let (each_alone, each_together) = (one_by_one as f64 / 100.0, f64::from(together) / 1200.0);
+    let each_alone = one_by_one as f64 / 100.0;
+    let each_together = f64::from(together) / 1200.0;
     assert!(each_alone > 20.0, "{each_alone} requests for each");
     assert!(
         each_together * 10.0 < each_alone,
@@ -414,7 +416,8 @@ fn a_bulk_that_is_cancelled_stores_no_more() {
 /// How often a node of ten stores each of its records in a day after the first time, if some others are of this kind.
 fn repetitions(seed: u64, odd: &[u32], config: &Config, full: bool) -> u64 {
     let mut world = Simulation::new(seed);
-    let (median_rtt, config) = (Arc::new(Config::default()), Arc::new(config.clone()));
+    let median_rtt = Arc::new(Config::default());
+    let config = Arc::new(config.clone());
     for node in 0..10 {
         let id = world.rng.key().to_node_id();
         let is_odd = odd.contains(&node);
@@ -514,7 +517,8 @@ fn a_node_that_pins_many_older_versions_catches_up_with_a_few_at_a_time() {
         });
         held.count()
     };
-    let (mut most, mut first) = (0, 0);
+    let mut most = 0;
+    let mut first = 0;
     for step in 0..12_000 {
         world.run_for(Duration::from_millis(10));
         most = most.max(world.nodes[7].machine.machine().stats().queries);

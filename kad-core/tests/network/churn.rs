@@ -27,7 +27,8 @@ fn found_of_closest(world: &mut Simulation, requester: u32) -> (usize, Duration)
 #[test]
 #[ignore = "slow: .ci/long slow"]
 fn lookups_survive_the_sudden_death_of_a_quarter() {
-    let (mut right, mut all) = (0, 0);
+    let mut right = 0;
+    let mut all = 0;
     // With five networks the sum was left to chance: it is 99.3 of 100 in the long run.
     for seed in 101..113 {
         let mut world = Simulation::joined(seed, 120, &Config::default());
@@ -36,7 +37,8 @@ fn lookups_survive_the_sudden_death_of_a_quarter() {
         for requester in (0..120).step_by(4) {
             let (found, elapsed) = found_of_closest(&mut world, requester);
             assert!(elapsed < Duration::from_secs(20), "{elapsed:?}");
-            (right, all) = (right + found, all + 20);
+            right = right + found;
+            all = all + 20;
         }
     }
     eprintln!("{right} of {all} true neighbours found after the death of a quarter");

@@ -71,7 +71,9 @@ fn a_node_whose_clock_is_a_quarter_of_an_hour_off_stores_and_reads_values() {
         let others = immutable(b"by a right clock", world.unix(), DAY);
         put(&mut world, 7, &others, false);
         for (node, record) in [(5, &others), (9, &own)] {
-            let (key, kind, read) = (record.key(), Kind::Immutable, Read::First);
+            let key = record.key();
+            let kind = Kind::Immutable;
+            let read = Read::First;
             let (outcome, _) = world.ask(node, Command::FindValue { key, kind, read });
             assert!(
                 matches!(outcome, Ok(outcome::Found { records, .. }) if records.len() == 1),

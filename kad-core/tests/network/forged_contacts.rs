@@ -133,9 +133,12 @@ impl World {
         let begin = now.monotonic;
         let id = self.rng.key().to_node_id();
         let mut client = Kademlia::new(id, Arc::new(config), self.rng.next_u64(), now);
-        let (mut out, mut coming) = (Outbox::new(), BTreeMap::new());
+        let mut out = Outbox::new();
+        let mut coming = BTreeMap::new();
         client.query(now, Command::Bootstrap { contacts }, &mut out);
-        let (key, kind, read) = (record.key(), Kind::Immutable, Read::First);
+        let key = record.key();
+        let kind = Kind::Immutable;
+        let read = Read::First;
         let mut find = Some(Command::FindValue { key, kind, read });
         let mut timer = now.monotonic;
         loop {

@@ -55,13 +55,15 @@ fn run(seed: u64, nodes: usize, churn: u64) {
                     world.kill(node);
                 }
                 _ => {
-                    let (node, client_mode) = (random_node(&mut world), world.rng.below(2) == 0);
+                    let node = random_node(&mut world);
+                    let client_mode = world.rng.below(2) == 0;
                     world.feed(node, Input::SetMode { client_mode });
                 }
             }
         }
         if world.rng.below(100) < churn {
-            let (node, target) = (random_node(&mut world), world.rng.key());
+            let node = random_node(&mut world);
+            let target = world.rng.key();
             world.command(node, Command::FindNode { target });
         }
         if minute == 60 {

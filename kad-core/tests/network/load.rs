@@ -26,7 +26,8 @@ fn add(world: &mut Simulation, config: &Arc<Config>) -> u32 {
 }
 
 fn start_join(world: &mut Simulation, config: &Arc<Config>) -> u32 {
-    let (node, contacts) = (add(world, config), vec![world.contact(0)]);
+    let node = add(world, config);
+    let contacts = vec![world.contact(0)];
     world.command(node, Command::Bootstrap { contacts });
     node
 }
@@ -51,7 +52,8 @@ fn nodes_join_on_one_processor(seed: u64, nodes: usize, kind: NetworkKind) {
     config.network_kind = kind;
     let config = Arc::new(config);
     add(&mut world, &config);
-    let (mut joining, mut most_handshakes) = (Vec::new(), 0);
+    let mut joining = Vec::new();
+    let mut most_handshakes = 0;
     let mut last_join = world.monotonic();
     while world.nodes.len() < nodes || !joining.is_empty() {
         let waited = world.monotonic().since(last_join);
@@ -78,7 +80,8 @@ fn nodes_join_on_one_processor(seed: u64, nodes: usize, kind: NetworkKind) {
     );
     // The refreshes of young nodes fall into this time.
     for _ in 0..120 {
-        let (node, target) = (world.rng.below(nodes as u64) as u32, world.rng.key());
+        let node = world.rng.below(nodes as u64) as u32;
+        let target = world.rng.key();
         a_lookup_is_exact(&mut world, node, target);
         world.run_for(Duration::from_secs(1));
     }
@@ -102,7 +105,8 @@ fn a_thousand_nodes_join_sixteen_at_a_time() {
 #[test]
 fn a_node_joins_with_one_contact_for_each_bucket_and_fills_them_before_it_repairs() {
     let mut world = Simulation::joined(904, 130, &Config::default());
-    let (newcomer, contacts) = (add(&mut world, &Arc::default()), vec![world.contact(0)]);
+    let newcomer = add(&mut world, &Arc::default());
+    let contacts = vec![world.contact(0)];
     let (_, joined) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
     assert!(joined.requests <= 40, "{joined:?}");
     let buckets = far_buckets(&world, newcomer);
@@ -121,7 +125,8 @@ fn a_node_joins_with_one_contact_for_each_bucket_and_fills_them_before_it_repair
 #[test]
 fn a_repair_of_the_application_does_not_wait_for_pauses() {
     let mut world = Simulation::joined(905, 130, &Config::default());
-    let (newcomer, started) = (start_join(&mut world, &Arc::default()), world.monotonic());
+    let newcomer = start_join(&mut world, &Arc::default());
+    let started = world.monotonic();
     assert!(world.repair(newcomer).is_complete);
     let elapsed = world.monotonic().since(started);
     assert!(elapsed < Duration::from_secs(5), "{elapsed:?}");
@@ -144,7 +149,8 @@ fn slow_responses_slow_down_the_background_work() {
 fn a_lookup_causes_no_pings_to_contacts_that_have_answered_lately() {
     let mut world = Simulation::joined(907, 130, &Config::default());
     world.run_for(10 * MINUTE);
-    let (before, mut requests) = (stats(&world, 129).requests_sent, 0);
+    let before = stats(&world, 129).requests_sent;
+    let mut requests = 0;
     for _ in 0..10 {
         let target = world.rng.key();
         let (_, lookup) = world.ask::<outcome::Closest<_>>(129, Command::FindNode { target });
@@ -162,7 +168,8 @@ fn a_peer_that_pauses_for_two_seconds_stays_in_the_table() {
     let mut world = Simulation::stalled(908, 30, |_| (0..30).collect());
     let busy = world.closest(world.id(29).to_key())[1];
     world.nodes[busy as usize].remote = Duration::from_millis(1900);
-    let (removed, target) = (stats(&world, 29).contacts_removed, world.id(busy).to_key());
+    let removed = stats(&world, 29).contacts_removed;
+    let target = world.id(busy).to_key();
     let (found, _) = world.ask::<outcome::Closest<_>>(29, Command::FindNode { target });
     assert!(found.is_ok());
     world.run_for(Duration::from_secs(5));

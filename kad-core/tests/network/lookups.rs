@@ -138,7 +138,8 @@ fn a_trace_lists_the_requests_of_an_ordinary_lookup_among_dead_nodes() {
     let [mut world, mut untraced] = [(); 2].map(|()| Simulation::joined(53, 100, &config_of(8)));
     let target = Key::from_limbs([0; 4]);
     let nodes = world.closest(target);
-    let (requester, dead) = (nodes[99], [nodes[0], nodes[3]]);
+    let requester = nodes[99];
+    let dead = [nodes[0], nodes[3]];
     for node in dead {
         world.kill(node);
         untraced.kill(node);
@@ -186,10 +187,8 @@ fn a_lookup_without_responses_returns_its_trace() {
 #[test]
 fn bootstrap_from_the_dead_ends_unanswered() {
     let mut world = Simulation::joined(52, 3, &Config::default());
-    let (id, dead) = (
-        world.rng.key().to_node_id(),
-        vec![world.contact(1), world.contact(2)],
-    );
+    let id = world.rng.key().to_node_id();
+    let dead = vec![world.contact(1), world.contact(2)];
     world.kill(1);
     world.kill(2);
     let newcomer = world.add(id, &Arc::new(Config::default()));
@@ -280,7 +279,8 @@ fn a_lookup_reports_when_the_closest_had_answered() {
     let mut world = Simulation::joined(21, 60, &config_of(8));
     // With full tables, a lookup does not need the slow peers to learn of the closest.
     world.run_for(Duration::from_secs(600));
-    let (late, mut waited) = (Duration::from_millis(120), 0);
+    let late = Duration::from_millis(120);
+    let mut waited = 0;
     for round in 0..40 {
         let target = world.rng.key();
         let closest = world.closest(target);

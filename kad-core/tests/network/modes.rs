@@ -37,7 +37,8 @@ fn with_mode_changes(seed: u64, ends_as_client: bool) -> (Simulation, u32) {
     for change in 0..10 {
         let client_mode = (change % 2 == 0) != ends_as_client;
         set_mode(&mut world, node, client_mode);
-        let (target, other) = (world.rng.key(), world.rng.below(50) as u32);
+        let target = world.rng.key();
+        let other = world.rng.below(50) as u32;
         world.command(node, Command::FindNode { target });
         world.command(other, Command::Locate { id: world.id(node) });
         // From a moment, in which nothing has arrived, to a minute.
@@ -116,10 +117,8 @@ fn a_client_rejects_every_request_and_names_its_mode() {
             want: kad_core::raw::Want::Record,
         };
         let target = record.key();
-        let (segment, parts) = (
-            Prefix::ALL.into(),
-            vec![(Prefix::ALL.into(), Fingerprint::default())],
-        );
+        let segment = Prefix::ALL.into();
+        let parts = vec![(Prefix::ALL.into(), Fingerprint::default())];
         [
             Request::Ping,
             Request::FindNode {
@@ -157,7 +156,8 @@ fn a_client_rejects_every_request_and_names_its_mode() {
 #[test]
 fn a_contact_that_answers_as_a_client_is_removed_at_once() {
     let mut world = Simulation::joined(722, 10, &Config::default());
-    let (id, contact) = (world.id(3), world.contact(3));
+    let id = world.id(3);
+    let contact = world.contact(3);
     set_mode(&mut world, 3, true);
     world.run_for(Duration::from_secs(1));
     // A peer that has had no request from the node, and so has not seen the change of mode.
@@ -233,7 +233,8 @@ fn a_new_server_fetches_the_records_that_it_is_responsible_for() {
     let mut world = Simulation::joined(724, 60, &Config::default());
     let mut config = Config::default();
     config.client_mode = true;
-    let (id, first) = (world.rng.key().to_node_id(), world.contact(0));
+    let id = world.rng.key().to_node_id();
+    let first = world.contact(0);
     let node = world.add(id, &Arc::new(config));
     let contacts = vec![first];
     let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
@@ -292,7 +293,9 @@ impl SingleNode {
     /// The peer asks, and its PING by this node, if there is one.
     fn asked(&mut self, client_mode: bool) -> Option<RequestId> {
         self.replies += 1;
-        let (from, reply_to, request) = (Self::peer(), ReplyId(self.replies), Request::Ping);
+        let from = Self::peer();
+        let reply_to = ReplyId(self.replies);
+        let request = Request::Ping;
         self.feed(Input::Request {
             from,
             client_mode,
@@ -309,7 +312,8 @@ impl SingleNode {
     }
 
     fn pong(&mut self, id: RequestId) {
-        let (unix, observed) = (Self::now().unix, 1);
+        let unix = Self::now().unix;
+        let observed = 1;
         let response = Response::Pong {
             unix,
             observed,

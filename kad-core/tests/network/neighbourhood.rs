@@ -15,10 +15,8 @@ fn config_of(k: u16) -> Config {
 /// How many of the k living nodes that are closest to it each living node knows.
 fn known_of_closest(world: &Simulation, k: usize) -> Vec<usize> {
     let known = |node: u32| {
-        let (table, own) = (
-            world.nodes[node as usize].machine.machine().table(),
-            world.id(node),
-        );
+        let table = world.nodes[node as usize].machine.machine().table();
+        let own = world.id(node);
         let closest = world
             .closest(own.to_key())
             .into_iter()
@@ -59,7 +57,9 @@ fn every_node_knows_all_of_its_k_closest_soon_after_it_joined() {
 /// Replaces one node a minute, a hundred in all, and looks each minute at what the others know. How many
 /// of a hundred know all of their k closest, and how many lack at most one.
 fn under_churn(config: &Config) -> (usize, usize) {
-    let (mut nodes, mut all, mut nearly) = (0, 0, 0);
+    let mut nodes = 0;
+    let mut all = 0;
+    let mut nearly = 0;
     let mut world = Simulation::joined(211, 200, config);
     world.run_for(Duration::from_secs(60));
     let config = world.nodes[0].config.clone();

@@ -143,7 +143,8 @@ fn an_offer_does_not_make_a_node_contact_unknown_peers() {
 fn offers_of_a_stranger_make_a_holder_send_no_more_than_the_publisher_has_paid_for() {
     let mut world = Simulation::joined(921, 6, &Config::default());
     world.run_for(Duration::from_secs(60));
-    let (records, holder) = (chunks(&world, 16), world.contact(0).id);
+    let records = chunks(&world, 16);
+    let holder = world.contact(0).id;
     let entries = records.iter().map(|record| record.clone().into());
     for entry in entries {
         world.serve(
@@ -170,7 +171,8 @@ fn offers_of_a_stranger_make_a_holder_send_no_more_than_the_publisher_has_paid_f
         }
         (world.nodes[0].uplink.sent - before) as f64 / bytes(&records)
     };
-    let (paid, unpaid) = (offer_all(5), offer_all(5));
+    let paid = offer_all(5);
+    let unpaid = offer_all(5);
     assert!(
         (19.0..21.0).contains(&paid) && unpaid < 0.2,
         "{paid} {unpaid}"
@@ -203,7 +205,8 @@ fn a_first_holder_with_a_slow_uplink_does_not_send_all_replicas() {
 #[test]
 fn republishing_reads_a_pinned_value_only_for_holders_that_lack_it() {
     let mut config = Config::default();
-    (config.republish_interval, config.repair_interval) = (Duration::from_secs(1000), DAY * 30);
+    config.republish_interval = Duration::from_secs(1000);
+    config.repair_interval = DAY * 30;
     let mut world = Simulation::joined(950, 40, &config);
     let records = chunks(&world, 6);
     for record in &records {

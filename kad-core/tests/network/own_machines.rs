@@ -46,7 +46,8 @@ fn client(world: &mut Simulation, via: u32) -> u32 {
 
 /// Chunks with five replicas.
 fn chunks(world: &mut Simulation, count: usize, lifetime: Duration) -> Vec<Record> {
-    let (content, now) = (Content::CHUNK, world.unix());
+    let content = Content::CHUNK;
+    let now = world.unix();
     let chunk = |_| {
         Record::with_content(
             content,
@@ -79,7 +80,8 @@ fn bulk(world: &mut Simulation, node: u32, command: Command<u32>) -> Vec<Stored<
 }
 
 fn put_many(world: &mut Simulation, node: u32, records: &[Record]) -> Vec<Stored<u32>> {
-    let (records, pin) = (records.to_vec(), false);
+    let records = records.to_vec();
+    let pin = false;
     bulk(world, node, Command::StoreMany { records, pin })
 }
 
@@ -119,7 +121,8 @@ fn transferred(world: &Simulation) -> u64 {
 fn full_nodes_are_replaced_in_writes_and_in_repair_which_then_goes_idle() {
     let mut world = machines(701, 12);
     (0..6).for_each(|node| world.nodes[node].store.full = true);
-    let (records, writer) = (chunks(&mut world, 600, 2 * DAY), client(&mut world, 0));
+    let records = chunks(&mut world, 600, 2 * DAY);
+    let writer = client(&mut world, 0);
     let mut results: Vec<_> = records[..100]
         .iter()
         .map(|record| put(&mut world, writer, record))
@@ -156,7 +159,8 @@ fn full_nodes_are_replaced_in_writes_and_in_repair_which_then_goes_idle() {
 #[test]
 fn a_read_finds_a_chunk_that_the_twenty_closest_nodes_have_refused() {
     let mut world = machines(702, 30);
-    let (chunk, writer) = (chunks(&mut world, 1, DAY).remove(0), client(&mut world, 0));
+    let chunk = chunks(&mut world, 1, DAY).remove(0);
+    let writer = client(&mut world, 0);
     // Peers name only the 25 closest nodes, so the writer has to fill its table.
     world.run_for(Duration::from_secs(60));
     let order = world.closest(chunk.key());
@@ -215,7 +219,8 @@ fn full_and_unreachable_machines_count_until_they_are_forgotten() {
 fn a_machine_is_forgotten_also_by_nodes_that_have_not_noticed_its_failure() {
     let mut world = machines(712, 3);
     world.kill(2);
-    let (contact, id) = (world.contact(1), world.id(2));
+    let contact = world.contact(1);
+    let id = world.id(2);
     assert!(
         world
             .ask::<Space>(0, Command::Forget { contact, id })
@@ -305,17 +310,20 @@ fn a_machine_that_returns_gets_the_next_put_whenever_it_was_last_pinged() {
 
 /// Reads 60 values of 60,000 bytes through a new client, six at a time. Returns the values that each machine has sent.
 fn read_large_values(world: &mut Simulation, prepare: impl Fn(&mut Simulation)) -> Vec<u64> {
-    let (content, now) = (Content::CHUNK, world.unix());
+    let content = Content::CHUNK;
+    let now = world.unix();
     let value = |number| {
         Record::with_content(content, &[number; 60_000], now + DAY, &rules(), now).unwrap()
     };
     let records: Vec<_> = (0..60).map(value).collect();
-    let (machines, reader) = (world.nodes.len(), client(world, 0));
+    let machines = world.nodes.len();
+    let reader = client(world, 0);
     put_many(world, reader, &records);
     prepare(world);
     world.nodes.iter_mut().for_each(|node| node.uplink.sent = 0);
     for records in records.chunks(6) {
-        let (kind, read) = (Kind::Immutable, Read::Large);
+        let kind = Kind::Immutable;
+        let read = Read::Large;
         let mut start = |key| world.command(reader, Command::FindValue { key, kind, read });
         let reads: Vec<_> = records.iter().map(|record| start(record.key())).collect();
         for read in reads {
@@ -446,7 +454,8 @@ fn a_renewal_sends_keys_and_gives_each_holder_the_value_with_its_new_expiry() {
     world.nodes[3].store.full = true;
     put_many(&mut world, 0, &records);
     world.nodes[3].store.full = false;
-    let (replicas, expiry) = (ReplicaClass::Chunk, world.unix() + DAY);
+    let replicas = ReplicaClass::Chunk;
+    let expiry = world.unix() + DAY;
     let mut keys: Vec<_> = records.iter().map(Record::key).collect();
     keys.push(world.rng.key());
     let results = bulk(
@@ -484,7 +493,8 @@ fn a_copy_that_has_missed_its_renewal_does_not_count_and_is_repaired() {
 #[test]
 fn a_full_machine_gets_the_renewals_and_versions_that_it_has_missed() {
     let mut world = machines(713, 3);
-    let (now, chunks) = (world.unix(), chunks(&mut world, 100, HOUR));
+    let now = world.unix();
+    let chunks = chunks(&mut world, 100, HOUR);
     insert_directly(&mut world, 2, &chunks[0]);
     insert_directly(&mut world, 2, &version(1, 1, b"old", now));
     world.nodes[2].store.full = true;
@@ -512,7 +522,8 @@ fn a_full_machine_gets_the_renewals_and_versions_that_it_has_missed() {
 #[test]
 fn a_client_stops_counting_a_machine_that_has_left() {
     let mut world = machines(714, 3);
-    let (writer, chunk) = (client(&mut world, 0), chunks(&mut world, 1, DAY).remove(0));
+    let writer = client(&mut world, 0);
+    let chunk = chunks(&mut world, 1, DAY).remove(0);
     insert_directly(&mut world, writer, &chunk);
     world.repair(writer);
     world.kill(2);
@@ -536,7 +547,9 @@ fn a_pinned_record_that_no_peer_has_taken_is_republished_within_ten_minutes() {
     let mut world = machines(711, 3);
     let record = chunks(&mut world, 1, DAY).remove(0);
     (1..3).for_each(|node| world.nodes[node].store.refuses = true);
-    let (expected, pin, quorum) = (None, true, usize::MAX);
+    let expected = None;
+    let pin = true;
+    let quorum = usize::MAX;
     let command = Command::Store {
         record: record.clone(),
         expected,

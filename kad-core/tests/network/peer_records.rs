@@ -29,10 +29,8 @@ fn with_client(seed: u64, nodes: usize) -> (Simulation, u32, Keypair) {
     let owner = Keypair::from_secret(&[seed as u8; 32]);
     let mut config = Config::default();
     config.client_mode = true;
-    let (node, first) = (
-        world.add(owner.node_id(), &Arc::new(config)),
-        world.contact(0),
-    );
+    let node = world.add(owner.node_id(), &Arc::new(config));
+    let first = world.contact(0);
     let contacts = vec![first];
     let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
     (world, node, owner)
@@ -79,10 +77,8 @@ fn a_node_that_is_in_no_table_is_found_by_its_id_from_everywhere() {
 #[test]
 fn of_several_versions_of_a_peer_record_the_newest_is_returned() {
     let (mut world, _, owner) = with_client(802, 60);
-    let (old, new) = (
-        peer_record(&owner, &world, 5, b"old"),
-        peer_record(&owner, &world, 6, b"new"),
-    );
+    let old = peer_record(&owner, &world, 5, b"old");
+    let new = peer_record(&owner, &world, 6, b"new");
     let closest: Vec<u32> = world
         .closest(owner.node_id().to_key())
         .into_iter()
@@ -200,7 +196,8 @@ fn a_node_with_a_busy_store_returns_contacts_without_a_peer_record() {
 #[test]
 fn a_node_without_contacts_still_checks_its_own_store() {
     let mut world = Simulation::new(806);
-    let (owner, id) = (Keypair::from_secret(&[9; 32]), world.rng.key().to_node_id());
+    let owner = Keypair::from_secret(&[9; 32]);
+    let id = world.rng.key().to_node_id();
     let node = world.add(id, &Arc::new(Config::default()));
     let command = Command::Locate {
         id: owner.node_id(),
@@ -221,10 +218,8 @@ fn a_peer_record_is_found_over_a_stalled_line() {
         let key = owner.node_id().to_key();
         // None of those that answer in time holds it.
         let mut world = Simulation::stalled(seed, 60, |world| world.closest(key)[30..33].to_vec());
-        let (peer_record, closest) = (
-            peer_record(&owner, &world, 5, b"behind relay 7"),
-            world.closest(key),
-        );
+        let peer_record = peer_record(&owner, &world, 5, b"behind relay 7");
+        let closest = world.closest(key);
         for &holder in &closest[..20] {
             insert_directly(&mut world, holder, &peer_record);
         }
@@ -243,15 +238,14 @@ fn a_quorum_read_over_a_stalled_line_finds_the_newest_version() {
         let key = owner.node_id().to_key();
         // Those that answer in time hold the old one.
         let mut world = Simulation::stalled(seed, 60, |world| world.closest(key)[..3].to_vec());
-        let (old, new) = (
-            peer_record(&owner, &world, 5, b"old"),
-            peer_record(&owner, &world, 6, b"new"),
-        );
+        let old = peer_record(&owner, &world, 5, b"old");
+        let new = peer_record(&owner, &world, 6, b"new");
         let closest = world.closest(key);
         for (index, &holder) in closest[..20].iter().enumerate() {
             insert_directly(&mut world, holder, if index < 3 { &old } else { &new });
         }
-        let (kind, read) = (Kind::Mutable, Read::Quorum(5));
+        let kind = Kind::Mutable;
+        let read = Read::Quorum(5);
         let (outcome, _) = world.ask(closest[40], Command::FindValue { key, kind, read });
         let Ok(outcome::Found { records, .. }) = outcome else {
             panic!("{outcome:?}");
@@ -264,7 +258,8 @@ fn a_quorum_read_over_a_stalled_line_finds_the_newest_version() {
 fn a_single_request_is_answered_over_a_stalled_line() {
     let mut world = Simulation::stalled(827, 60, |_| Vec::new());
     for node in 10..30 {
-        let (contact, target) = (world.contact(node), world.rng.key());
+        let contact = world.contact(node);
+        let target = world.rng.key();
         let (outcome, _) = world.ask(9, Command::QueryPeer { contact, target });
         assert!(
             matches!(outcome, Ok(outcome::Contacts { .. })),

@@ -28,7 +28,9 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
         let target = world.rng.key();
         let _ = world.ask::<outcome::Closest<_>>(round % 200, Command::FindNode { target });
     }
-    let (mut fast, mut all, mut swaps) = (0, 0, 0);
+    let mut fast = 0;
+    let mut all = 0;
+    let mut swaps = 0;
     for node in &world.nodes {
         let machine = node.machine.machine();
         swaps += machine.stats().proximity_swaps;

@@ -224,7 +224,8 @@ fn of_many_providers_each_is_found_about_as_often() {
         }
     }
     assert_eq!(found.len(), 200);
-    let (least, most) = (found.values().min().unwrap(), found.values().max().unwrap());
+    let least = found.values().min().unwrap();
+    let most = found.values().max().unwrap();
     assert!(most <= &(3 * least), "from {least} to {most} times of 200");
 }
 
@@ -258,7 +259,8 @@ fn a_count_of_replicas_transfers_no_records() {
 fn a_read_repairs_holders_of_an_older_version() {
     let mut world = Simulation::joined(205, 60, &Config::default());
     let now = world.unix();
-    let (first, second) = (version(1, 1, b"old", now), version(1, 2, b"new", now));
+    let first = version(1, 1, b"old", now);
+    let second = version(1, 2, b"new", now);
     put(&mut world, 5, &first, false);
     let key = first.key();
     let near: Vec<u32> = world.closest(key).into_iter().take(20).collect();
@@ -317,7 +319,8 @@ fn a_write_that_expects_an_earlier_version_is_a_conflict() {
 fn reads_survive_the_sudden_death_of_a_quarter_of_the_holders() {
     let mut world = Simulation::joined(207, 100, &Config::default());
     let now = world.unix();
-    let (file, peer_record) = (immutable(b"a value", now, DAY), version(1, 1, b"card", now));
+    let file = immutable(b"a value", now, DAY);
+    let peer_record = version(1, 1, b"card", now);
     put(&mut world, 5, &file, false);
     put(&mut world, 5, &peer_record, false);
     for record in [&file, &peer_record] {
@@ -427,10 +430,8 @@ fn a_signed_record_that_is_not_renewed_is_not_republished_ever_more_often_and_ta
 #[test]
 fn a_node_that_pins_an_older_version_catches_up_with_the_newer_one() {
     let mut world = Simulation::joined(221, 60, &Config::default());
-    let (old, new) = (
-        version(1, 1, b"old", world.unix()),
-        version(1, 2, b"new", world.unix()),
-    );
+    let old = version(1, 1, b"old", world.unix());
+    let new = version(1, 2, b"new", world.unix());
     let far = *world.closest(old.key()).last().expect("there are nodes");
     put(&mut world, far, &old, true);
     put(&mut world, 7, &new, false);
@@ -450,10 +451,8 @@ fn a_node_that_pins_an_older_version_catches_up_with_the_newer_one() {
 #[test]
 fn a_node_asks_the_application_before_replacing_a_pinned_version() {
     let mut world = Simulation::joined(221, 60, &Config::default());
-    let (old, new) = (
-        version(1, 1, b"old", world.unix()),
-        version(1, 2, b"new", world.unix()),
-    );
+    let old = version(1, 1, b"old", world.unix());
+    let new = version(1, 2, b"new", world.unix());
     let far = *world.closest(old.key()).last().expect("there are nodes");
     put(&mut world, far, &old, true);
     put(&mut world, 7, &new, false);

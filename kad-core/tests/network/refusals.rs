@@ -69,7 +69,9 @@ fn the_results_of_a_lookup_never_refuse_its_record_as_not_near() {
 fn a_node_takes_what_is_near_and_names_closer_nodes_for_what_is_not() {
     let mut world = Simulation::joined(602, 400, &few_holders());
     world.run_for(Duration::from_secs(3600));
-    let (mut taken, mut refused, mut too_far) = (0, 0, 0);
+    let mut taken = 0;
+    let mut refused = 0;
+    let mut too_far = 0;
     for _ in 0..40 {
         let record = any_record(&mut world);
         let key = record.key();
@@ -148,7 +150,8 @@ fn a_node_that_saw_the_closer_nodes_die_accepts_records_whatever_the_earlier_net
     (8..250).for_each(|node| world.kill(node));
     // By then the dead are noticed, and most samples are older.
     world.run_for(Duration::from_secs(5400));
-    let (mut far, records) = (0, 60);
+    let mut far = 0;
+    let records = 60;
     for _ in 0..records {
         let record = any_record(&mut world);
         for node in world.closest(record.key()).into_iter().take(K) {
@@ -193,7 +196,8 @@ fn a_sybil_cluster_around_a_node_that_has_measured_nothing_does_not_make_it_refu
 fn nodes_that_store_a_record_beyond_a_sybil_cluster_are_near_enough() {
     let mut world = Simulation::joined(605, 400, &Config::default());
     world.run_for(Duration::from_secs(3600));
-    let (config, first) = (Arc::clone(&world.nodes[0].config), world.contact(0));
+    let config = Arc::clone(&world.nodes[0].config);
+    let first = world.contact(0);
     for _ in 0..4 {
         let record = any_record(&mut world);
         let [top, ..] = record.key().to_limbs();

@@ -81,7 +81,8 @@ fn a_newcomer_fetches_what_it_is_responsible_for_and_nothing_is_pushed_to_it() {
     let expected = records
         .iter()
         .filter(|record| world.closest(record.key())[..20].contains(&newcomer));
-    let (expected, stats) = (expected.count(), stats(&world, newcomer));
+    let expected = expected.count();
+    let stats = stats(&world, newcomer);
     assert!(expected > 30, "{expected}");
     let found = records
         .iter()
@@ -216,7 +217,8 @@ fn a_node_that_leaves_gives_its_records_to_those_that_move_up() {
 fn of_versions_the_newest_spreads_to_all_holders_and_so_does_a_deletion() {
     let mut world = Simulation::joined(505, 50, &Config::default());
     let now = world.unix();
-    let (first, second) = (version(1, 1, b"first", now), version(1, 2, b"second", now));
+    let first = version(1, 1, b"first", now);
+    let second = version(1, 2, b"second", now);
     put(&mut world, 5, &first, false);
     let closest = world.closest(first.key());
     insert_directly(&mut world, closest[7], &second);

@@ -11,7 +11,8 @@ use crate::network::simulation::Simulation;
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn record(world: &Simulation, class: ReplicaClass, number: usize) -> Record {
-    let (value, now) = (format!("value {number}"), world.unix());
+    let value = format!("value {number}");
+    let now = world.unix();
     Record::with_content(
         Content::Plain(class),
         value.as_bytes(),
@@ -51,7 +52,8 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
             put(&mut world, 7, &record, false);
             // The record is sent to nodes within the result radius before the closest of them are known. That
             // radius rests on an estimate of the network size, which may be a third too small.
-            let (ranks, replicas) = (ranks(&world, &record), Config::default().replicas(class));
+            let ranks = ranks(&world, &record);
+            let replicas = Config::default().replicas(class);
             let closest = ranks.iter().filter(|&&rank| rank < replicas).count();
             assert!(
                 closest == replicas && ranks.len() <= replicas + (replicas / 2).max(3),
@@ -75,10 +77,8 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
     world.run_for(4 * HOUR);
     let reader = world.living().last().expect("some node is alive");
     for record in &records {
-        let (ranks, replicas) = (
-            ranks(&world, record),
-            Config::default().replicas(record.replicas()),
-        );
+        let ranks = ranks(&world, record);
+        let replicas = Config::default().replicas(record.replicas());
         let closest = ranks.iter().filter(|&&rank| rank < replicas).count();
         assert!(closest + 1 >= replicas, "{ranks:?} of {replicas}");
         // Nodes that were among the closest before others joined keep their replicas.

@@ -256,7 +256,8 @@ impl Simulation {
 
     /// Adds a node without contacts.
     pub(crate) fn add(&mut self, id: NodeId, config: &Arc<Config>) -> u32 {
-        let (seed, now) = (self.rng.next_u64(), self.clocks());
+        let seed = self.rng.next_u64();
+        let now = self.clocks();
         self.nodes.push(Node {
             machine: Checked::new(id, Arc::clone(config), seed, now),
             store: TestStore::default(),
@@ -310,7 +311,8 @@ impl Simulation {
 
     /// Gives a node a command; returns the node and its query.
     pub(crate) fn command(&mut self, node: u32, command: Command<u32>) -> (u32, QueryId) {
-        let (now, mut out) = (self.clocks_of(node), Outbox::new());
+        let now = self.clocks_of(node);
+        let mut out = Outbox::new();
         let query = self.nodes[node as usize]
             .machine
             .query(now, command, &mut out);
@@ -479,7 +481,8 @@ impl Simulation {
 
     /// Feeds an input to a node and carries out its outputs.
     pub(crate) fn feed(&mut self, index: u32, input: Input<u32>) {
-        let (now, mut out) = (self.clocks_of(index), Outbox::new());
+        let now = self.clocks_of(index);
+        let mut out = Outbox::new();
         self.nodes[index as usize]
             .machine
             .handle(now, input, &mut out);
@@ -524,7 +527,8 @@ impl Simulation {
 
     /// Like [`serve`](Self::serve), for a request whose response may come later.
     pub(crate) fn receive(&mut self, index: u32, request: Request) -> Option<Response<u32>> {
-        let (now, reply_to) = (self.clocks_of(index), ReplyId(self.next_reply));
+        let now = self.clocks_of(index);
+        let reply_to = ReplyId(self.next_reply);
         self.next_reply += 1;
         let unknown = Contact::new(NodeId::from_limbs([1, 2, 3, 4]), u32::MAX);
         let mut inputs = vec![Input::Request {

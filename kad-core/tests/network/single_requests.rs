@@ -37,8 +37,10 @@ fn only_the_given_contact_is_asked_and_it_returns_the_closest_of_its_table() {
     // Tables change while they are filled.
     world.run_for(Duration::from_secs(600));
     for round in 0..40 {
-        let (requester, asked) = (round, 79 - round);
-        let (contact, target) = (world.contact(asked), world.rng.key());
+        let requester = round;
+        let asked = 79 - round;
+        let contact = world.contact(asked);
+        let target = world.rng.key();
         let mut scratch = ClosestScratch::default();
         let table = world.nodes[asked as usize].machine.machine().table();
         let closest = table.closest(target, 26, &mut scratch);
@@ -118,7 +120,8 @@ fn a_request_to_a_dead_peer_ends_unanswered_and_one_to_the_node_itself_is_not_se
         assert_eq!(outcome, Err(QueryError::Unanswered));
         assert_eq!((stats.requests, stats.failures), (1, 1));
     }
-    let (contact, target) = (world.contact(1), world.rng.key());
+    let contact = world.contact(1);
+    let target = world.rng.key();
     let (outcome, stats) =
         world.ask::<outcome::Contacts<_>>(1, Command::QueryPeer { contact, target });
     assert_eq!(outcome, Err(QueryError::NotAsked));
@@ -140,7 +143,8 @@ impl Requester {
             1,
             Now::default(),
         );
-        let (out, asked) = (Outbox::new(), 0);
+        let out = Outbox::new();
+        let asked = 0;
         Self {
             machine,
             out,
@@ -186,7 +190,8 @@ impl Requester {
 #[test]
 fn a_peer_that_refuses_is_distinguished_from_a_silent_one() {
     let rejected = |reason| Response::Rejected(reason);
-    let (unix, observed) = (Now::default().unix, SocketAddr::from(([10, 0, 0, 1], 1)));
+    let unix = Now::default().unix;
+    let observed = SocketAddr::from(([10, 0, 0, 1], 1));
     let refused = [
         rejected(Rejection::Busy),
         rejected(Rejection::ClientMode),
@@ -245,7 +250,8 @@ fn requests_to_one_host_are_limited_like_all_dials_to_unverified_addresses() {
         response,
         rtt,
     }));
-    let (closer, rtt) = (Vec::new(), Duration::from_millis(3));
+    let closer = Vec::new();
+    let rtt = Duration::from_millis(3);
     assert_eq!(result, Some(Ok(outcome::Contacts { closer, rtt })));
     assert!(requester.ask(victim).is_some());
 }

@@ -253,7 +253,8 @@ impl TestStore {
     }
 
     fn extend(&mut self, key: Key, expiry: UnixTime, origin: Origin) -> Verdict {
-        let (kind, provider) = (Kind::Immutable, NodeId::default());
+        let kind = Kind::Immutable;
+        let provider = NodeId::default();
         let held = self.records.get(&Slot {
             key,
             kind,
@@ -288,7 +289,8 @@ impl TestStore {
             (Verdict::Unchanged, Some(held)) => (held.record.clone(), held.source),
             _ => return verdict,
         };
-        let (due, own) = (due.unwrap_or_default(), due.is_some());
+        let own = due.is_some();
+        let due = due.unwrap_or_default();
         self.records.insert(
             record.slot(),
             Held {

@@ -9,7 +9,8 @@ use crate::network::simulation::Simulation;
 /// although all nodes are honest.
 fn false_alarms(world: &mut Simulation, nodes: u32, reads: u32) -> u64 {
     for read in 0..reads {
-        let (key, kind) = (world.rng.key(), Kind::Immutable);
+        let key = world.rng.key();
+        let kind = Kind::Immutable;
         let command = Command::FindValue {
             key,
             kind,
@@ -45,7 +46,8 @@ fn in_a_network_that_is_settled_honest_nodes_are_not_a_sybil_cluster() {
 fn nodes_that_measured_a_tenth_of_the_network_size_rarely_detect_a_sybil_cluster() {
     let mut world = Simulation::joined(557, 40, &Config::default());
     world.run_for(Duration::from_secs(24 * 3600));
-    let (config, first) = (world.nodes[0].config.clone(), world.contact(0));
+    let config = world.nodes[0].config.clone();
+    let first = world.contact(0);
     for _ in 0..360 {
         let id = world.rng.key().to_node_id();
         let node = world.add(id, &config);

@@ -31,7 +31,8 @@ impl<F: Factory> Fixture<'_, F> {
     pub(super) async fn authentication(&self) -> Outcome {
         let keypair = self.keys.next();
         let id = keypair.node_id();
-        let (client, to) = (self.factory.open(keypair).await, self.b.local());
+        let client = self.factory.open(keypair).await;
+        let to = self.b.local();
         ensure(
             client.local().id == id,
             "local() has another id than the keypair",
@@ -45,7 +46,8 @@ impl<F: Factory> Fixture<'_, F> {
     }
 
     pub(super) async fn wrong_identity_refused(&self) -> Outcome {
-        let (to, what) = (self.b.local(), "a request to a wrong id");
+        let to = self.b.local();
+        let what = "a request to a wrong id";
         let wrong = Contact::new(self.keys.next().node_id(), to.address.clone());
         // First without a connection, then with an open one.
         for _ in 0..2 {
@@ -62,7 +64,8 @@ impl<F: Factory> Fixture<'_, F> {
     }
 
     pub(super) async fn impostor_refused(&self) -> Outcome {
-        let (to, claimed) = (self.b.local(), self.keys.next().public());
+        let to = self.b.local();
+        let claimed = self.keys.next().public();
         let attempt = async {
             tokio::select! {
                 biased;
@@ -92,7 +95,9 @@ impl<F: Factory> Fixture<'_, F> {
     }
 
     pub(super) async fn frame_sizes(&self) -> Outcome {
-        let (a, b, to) = (&self.a, &self.b, self.b.local());
+        let a = &self.a;
+        let b = &self.b;
+        let to = self.b.local();
         let client = async {
             for length in [0, 1, 1200, 16 * 1024, MAX_FRAME] {
                 echoed(a, &to, numbered(length, length)).await?;
@@ -132,7 +137,8 @@ impl<F: Factory> Fixture<'_, F> {
     }
 
     pub(super) async fn concurrent_requests(&self) -> Outcome {
-        let (to_a, to_b) = (self.a.local(), self.b.local());
+        let to_a = self.a.local();
+        let to_b = self.b.local();
         let from_a = try_join_all(
             (0..CONCURRENT_REQUESTS).map(|n| echoed(&self.a, &to_b, numbered(n, 10 + 97 * n))),
         );
@@ -214,7 +220,8 @@ impl<F: Factory> Fixture<'_, F> {
     }
 
     pub(super) async fn dropped_reply(&self) -> Outcome {
-        let (to, what) = (self.b.local(), "a request whose reply was dropped");
+        let to = self.b.local();
+        let what = "a request whose reply was dropped";
         let serve = async { accepted(&self.b).await.map(drop) };
         let both = async { tokio::join!(self.a.request(&to, numbered(1, 10)), serve) };
         let (answer, served) = self.with_timeout(what, both).await?;
@@ -251,10 +258,12 @@ impl<F: Factory> Fixture<'_, F> {
     }
 
     pub(super) async fn round_trip_time(&self) -> Outcome {
-        let (mut dial, mut excluded) = (Duration::MAX, Duration::ZERO);
+        let mut dial = Duration::MAX;
+        let mut excluded = Duration::ZERO;
         for _ in 0..PAIRS {
             let pair = Self::open(self.factory, self.keys).await;
-            let (address, started) = (pair.b.local().address, Instant::now());
+            let address = pair.b.local().address;
+            let started = Instant::now();
             let found = self
                 .with_timeout("identify", pair.a.identify(&address))
                 .await?;
@@ -285,7 +294,8 @@ impl<F: Factory> Fixture<'_, F> {
             Outcome::Ok((answer, started.elapsed()))
         };
         let server = async {
-            let (inbound, started) = (accepted(&self.b).await?, Instant::now());
+            let inbound = accepted(&self.b).await?;
+            let started = Instant::now();
             sleep(ANSWER_DELAY).await;
             let delay = started.elapsed();
             inbound.reply.send(inbound.frame).await;
@@ -293,7 +303,8 @@ impl<F: Factory> Fixture<'_, F> {
         };
         let both = async { tokio::try_join!(client, server) };
         let ((answer, total), delay) = self.with_timeout("an exchange", both).await??;
-        let (rtt, reused) = (answer.rtt, answer.reused);
+        let rtt = answer.rtt;
+        let reused = answer.reused;
         ensure(
             (delay..=total).contains(&rtt),
             format_args!(
@@ -317,8 +328,10 @@ impl<F: Factory> Fixture<'_, F> {
     }
 
     pub(super) async fn closed(&self) -> Outcome {
-        let (a, b) = (&self.a, &self.b);
-        let (to_a, to_b) = (a.local(), b.local());
+        let a = &self.a;
+        let b = &self.b;
+        let to_a = a.local();
+        let to_b = b.local();
         // Closes a while one request and one accept are pending.
         let close = async {
             let held = accepted(b).await?;

@@ -23,10 +23,8 @@ pub(super) struct Fixture<'a, F: Factory> {
 
 impl<'a, F: Factory> Fixture<'a, F> {
     pub(super) async fn open(factory: &'a F, keys: &'a Keys) -> Self {
-        let (a, b) = (
-            factory.open(keys.next()).await,
-            factory.open(keys.next()).await,
-        );
+        let a = factory.open(keys.next()).await;
+        let b = factory.open(keys.next()).await;
         Self {
             factory,
             keys,

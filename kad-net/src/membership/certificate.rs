@@ -119,7 +119,8 @@ impl Certificate {
         let name = str::from_utf8(name).ok()?.parse().ok()?;
         let (&length, rest) = rest.split_first()?;
         let (extension, rest) = rest.split_at_checked(length.into())?;
-        let (key, stores) = (PublicKey::from_bytes(key), stores == 1);
+        let key = PublicKey::from_bytes(key);
+        let stores = stores == 1;
         Some((
             Self {
                 key,

@@ -247,7 +247,8 @@ async fn bytes_and_connections_are_counted() {
     for _ in 0..3 {
         ask(&alice, &bob).await.unwrap();
     }
-    let (asker, answerer) = (alice.stats(), bob.stats());
+    let asker = alice.stats();
+    let answerer = bob.stats();
     assert_eq!(
         (asker.dialled, asker.accepted, asker.connections),
         (1, 0, 1)
@@ -267,7 +268,8 @@ async fn answered_after(
     answerer: &MemoryTransport,
     frames: &[usize],
 ) -> Vec<u128> {
-    let (to, started) = (answerer.local(), Instant::now());
+    let to = answerer.local();
+    let started = Instant::now();
     let requests = frames.iter().map(async |&bytes| {
         asker.request(&to, vec![0; bytes].into()).await.unwrap();
         started.elapsed().as_millis()
@@ -332,7 +334,8 @@ async fn answers_queue_on_the_uplink_of_the_answering_node() {
     let alice = network.join(id(1), address(1));
     let bob = network.join_over(id(2), address(2), Line::ADSL);
     alice.identify(&address(2)).await.unwrap();
-    let (to, started) = (bob.local(), Instant::now());
+    let to = bob.local();
+    let started = Instant::now();
     let requests = (0..4).map(|_| alice.request(&to, vec![0; 64 * 1024].into()));
     tokio::select! {
         biased;

@@ -86,7 +86,9 @@ mod tests {
             asked in 0u32..5,
             later in 0u64..1500,
         ) {
-            let (mut contacted, mut secs, mut last) = (ContactedHosts::default(), 0, None);
+            let mut contacted = ContactedHosts::default();
+            let mut secs = 0;
+            let mut last = None;
             for (wait, n) in notes {
                 secs += wait;
                 contacted.insert(at(secs), ip(n));

@@ -105,7 +105,8 @@ mod tests {
     #[test]
     fn a_pair_is_introduced_once_in_35_seconds_whichever_peer_asks() {
         let mut coordinator = Coordinator::new();
-        let (one, victim) = (party(1, 10), party(0, 10));
+        let one = party(1, 10);
+        let victim = party(0, 10);
         let mut meetings = Vec::new();
         for secs in 0..200 {
             let (from, to) = if secs % 2 == 0 {

@@ -136,7 +136,8 @@ impl DialBack {
 
     /// The node has connected from a private network to the internet.
     pub(super) fn enter_global_scope(&mut self) {
-        (self.scope, self.own_host) = (Scope::Global, None);
+        self.scope = Scope::Global;
+        self.own_host = None;
         self.targets
             .retain(|target| Scope::Global.admits_host(target.ip));
     }

@@ -95,7 +95,8 @@ impl Observations {
         if !is_plausible {
             return None;
         }
-        let (observer, observed) = (address_group(observer), canonical(observed));
+        let observer = address_group(observer);
+        let observed = canonical(observed);
         let tally = self.tallies.entry(family).or_default();
         tally
             .votes
@@ -202,7 +203,9 @@ impl Tally {
         let host = candidates.first().map(SocketAddr::ip).or(self.host);
         let is_new_host = self.host.is_some() && self.host != host;
         let has_changed = candidates != self.candidates || mapping != self.mapping;
-        (self.candidates, self.mapping, self.host) = (candidates, mapping, host);
+        self.candidates = candidates;
+        self.mapping = mapping;
+        self.host = host;
         has_changed.then_some(Change {
             family,
             is_new_host,

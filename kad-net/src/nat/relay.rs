@@ -490,7 +490,8 @@ impl Relay {
 
     fn close_if(&mut self, close_reason: impl Fn(CircuitId, &Circuit) -> Option<CloseReason>) {
         self.circuits.retain(|&circuit, it| {
-            let (peers, reason) = (it.peers, close_reason(circuit, it));
+            let peers = it.peers;
+            let reason = close_reason(circuit, it);
             self.closed.extend(reason.map(|reason| ClosedCircuit {
                 circuit,
                 peers,

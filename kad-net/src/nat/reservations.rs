@@ -206,8 +206,9 @@ impl Reservations {
         if let Some(known) = find(&mut self.relays, id) {
             known.rtt = rtt;
             if known.is_idle() {
-                (known.address, known.other_address, known.subnet) =
-                    (address, other_address, subnet);
+                known.address = address;
+                known.other_address = other_address;
+                known.subnet = subnet;
             }
             return;
         }
@@ -264,13 +265,11 @@ impl Reservations {
         let expires_at = now + lifetime;
         match find(&mut self.relays, id) {
             Some(relay) if !relay.is_idle() => {
-                (relay.state, relay.busy) = (
-                    State::Held {
-                        renew_at,
-                        expires_at,
-                    },
-                    0,
-                );
+                relay.state = State::Held {
+                    renew_at,
+                    expires_at,
+                };
+                relay.busy = 0;
             }
             // The request has timed out or the relay was removed, so the relay holds an unused reservation.
             _ => self.requests.push(Request::Release { relay: id }),

@@ -113,7 +113,8 @@ impl World {
     fn keep_alive(&mut self) {
         self.keep_alive = self.now + KEEP_ALIVE;
         for n in 0..CONNECTED {
-            let (helper, ip) = (id(n), server(n).ip());
+            let helper = id(n);
+            let ip = server(n).ip();
             self.contacted.insert(self.now, ip);
             let Some(observed) = self.nat.send(self.now, server(n)) else {
                 continue;

@@ -45,7 +45,9 @@ impl PerPathCubic {
         let path = self.path_counter.load(Ordering::Relaxed);
         if path != self.path {
             self.cubic = Arc::new(CubicConfig::default()).build(now, self.mtu);
-            (self.path, self.started, self.in_flight_on_old_paths) = (path, now, self.in_flight);
+            self.path = path;
+            self.started = now;
+            self.in_flight_on_old_paths = self.in_flight;
         }
     }
 }

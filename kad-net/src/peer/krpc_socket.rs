@@ -65,9 +65,11 @@ mod tests {
             ))
             .unwrap()
         });
-        let (sender, mut receiver) = (one.krpc_socket().unwrap(), other.krpc_socket().unwrap());
+        let sender = one.krpc_socket().unwrap();
+        let mut receiver = other.krpc_socket().unwrap();
         assert!(one.krpc_socket().is_none());
-        let (from, to) = (one.local().address.sockets()[0], other.local().address);
+        let from = one.local().address.sockets()[0];
+        let to = other.local().address;
         for datagram in [&b"d1:y1:re"[..], b"d2:ip0:e"] {
             sender.send(to.sockets()[0], b"d is also the first byte of QUIC packets");
             sender.send(to.sockets()[0], datagram);

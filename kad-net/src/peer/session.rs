@@ -246,7 +246,8 @@ impl PeerSession {
     /// # Errors
     /// The refusal of the peer. The connection is removed then.
     pub(crate) async fn open(&self, connection: &Connection) -> Result<(), ConnectError> {
-        let (state, protocol) = (connection.state(), connection.protocol().clone());
+        let state = connection.state();
+        let protocol = connection.protocol().clone();
         let header = Header::Connect {
             id: state.id,
             protocol: protocol.clone(),

@@ -42,7 +42,8 @@ pub(crate) async fn listen(
         };
         let config = probing.clone().filter(|_| state.probes_mtu());
         let pending = state.handshakes.increment();
-        let (state, token) = (state.clone(), token.clone());
+        let state = state.clone();
+        let token = token.clone();
         tokio::spawn(async move {
             let authenticated = handshake(&state, incoming, config).await;
             let authenticated = match authenticated {
@@ -68,7 +69,8 @@ pub(crate) async fn listen(
 
 /// Applies the limits on handshakes, before a connection costs any cryptography.
 fn admit(state: &TransportState, incoming: Incoming) -> Option<(Incoming, Permit)> {
-    let (limits, pending) = (&state.limits, state.handshakes.get());
+    let limits = &state.limits;
+    let pending = state.handshakes.get();
     let source = state.source(incoming.remote_address().ip());
     let permit = if pending >= limits.pending_handshakes
         || state.connections.get() >= state.max_connections()
@@ -135,7 +137,8 @@ async fn handshake(
 
 /// Adds a connection to the pool and serves it, unless the extension takes it.
 async fn connected(state: Arc<TransportState>, inbound: InboundConnection) {
-    let (peer, from) = (inbound.peer, inbound.from);
+    let peer = inbound.peer;
+    let from = inbound.from;
     let Some(connection) = state.extension.connected(inbound) else {
         return;
     };

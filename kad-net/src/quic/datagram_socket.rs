@@ -67,7 +67,9 @@ impl AsyncUdpSocket for Adapter {
         };
         let (length, from) = ready!(self.0.poll_recv(cx, buffer))?;
         *meta = RecvMeta::default();
-        (meta.addr, meta.len, meta.stride) = (from, length, length);
+        meta.addr = from;
+        meta.len = length;
+        meta.stride = length;
         Poll::Ready(Ok(1))
     }
 

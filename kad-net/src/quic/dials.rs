@@ -92,7 +92,8 @@ mod tests {
 
     /// Runs `count` dials that each take this long, and returns the peak number of concurrent ones.
     async fn peak_concurrency(dials: &Dials, count: usize, takes: Duration) -> u32 {
-        let (now, most) = (AtomicU32::new(0), AtomicU32::new(0));
+        let now = AtomicU32::new(0);
+        let most = AtomicU32::new(0);
         let all = (0..count).map(|_| {
             dials.run(true, async {
                 most.fetch_max(now.fetch_add(1, Relaxed) + 1, Relaxed);
@@ -107,7 +108,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn few_dials_wait_at_first_and_more_after_answers() {
-        let (dials, quick) = (Dials::new(64), Duration::from_millis(50));
+        let dials = Dials::new(64);
+        let quick = Duration::from_millis(50);
         assert_eq!(
             peak_concurrency(&dials, INITIAL_UNANSWERED * 3, quick).await,
             INITIAL_UNANSWERED as u32 + 1

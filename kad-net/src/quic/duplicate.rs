@@ -136,7 +136,8 @@ impl Duplicates {
         if exported.is_err() || self.is_reported() || !self.is_first_end(material) {
             return;
         }
-        let (duplicates, address) = (self.clone(), connection.remote_address());
+        let duplicates = self.clone();
+        let address = connection.remote_address();
         let has_dialled = connection.side().is_client();
         tasks.spawn(async move {
             sleep(OTHER_END_TIMEOUT).await;
@@ -193,10 +194,8 @@ async fn any_answers(connections: &[Connection]) -> bool {
         .map(Connection::rtt)
         .max()
         .unwrap_or_default();
-    let (before, deadline) = (
-        acknowledgements(),
-        Instant::now() + PING_TIMEOUT + 4 * rtt.min(MAX_PING_RTT),
-    );
+    let before = acknowledgements();
+    let deadline = Instant::now() + PING_TIMEOUT + 4 * rtt.min(MAX_PING_RTT);
     for connection in connections {
         // This fails for a connection that has just ended.
         let _ = connection.send_datagram(Bytes::new());

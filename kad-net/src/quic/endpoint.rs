@@ -56,7 +56,8 @@ impl Setup {
         };
         let mut one_probe = MtuDiscoveryConfig::default();
         one_probe.minimum_change(MTU_STEP);
-        let (transport, probing) = (transport(None), transport(Some(one_probe)));
+        let probing = transport(Some(one_probe));
+        let transport = transport(None);
 
         let mut client = ClientConfig::new(tls.client);
         client.transport_config(transport.clone());
@@ -71,7 +72,8 @@ impl Setup {
         server.incoming_buffer_size(INCOMING_BUFFER);
         server.incoming_buffer_size_total(INCOMING_BUFFER * limits.pending_handshakes as u64);
 
-        let (mut probing_client, mut probing_server) = (client.clone(), server.clone());
+        let mut probing_client = client.clone();
+        let mut probing_server = server.clone();
         probing_client.transport_config(probing.clone());
         probing_server.transport_config(probing);
 

@@ -58,7 +58,8 @@ impl RateLimit {
 
     /// Reserves the time of a datagram that cannot wait. Returns false if too much time is reserved already.
     pub(crate) fn try_pay(&self, bytes: usize) -> bool {
-        let (now, mut reserved) = (Instant::now(), self.reserved_until.lock());
+        let now = Instant::now();
+        let mut reserved = self.reserved_until.lock();
         let is_allowed = *reserved <= now + DATAGRAM_ADVANCE;
         if is_allowed {
             *reserved = self.extended(*reserved, now, bytes);
@@ -92,11 +93,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_with_many_frames_gets_no_more_than_a_connection_with_one() {
-        let (limit, started) = (
-            RateLimit::new(NonZeroU64::new(100_000).unwrap()),
-            Instant::now(),
-        );
-        let (greedy, modest) = (Turn::default(), Turn::default());
+        let limit = RateLimit::new(NonZeroU64::new(100_000).unwrap());
+        let started = Instant::now();
+        let greedy = Turn::default();
+        let modest = Turn::default();
         let send = async |turn, pieces| {
             for _ in 0..pieces {
                 limit.pay(turn, 1000).await;
@@ -113,10 +113,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_frames_and_cancelled_frames_take_no_more_than_their_share() {
-        let (limit, started) = (
-            RateLimit::new(NonZeroU64::new(100_000).unwrap()),
-            Instant::now(),
-        );
+        let limit = RateLimit::new(NonZeroU64::new(100_000).unwrap());
+        let started = Instant::now();
         let pay = async |bytes| {
             limit.pay(&Turn::default(), bytes).await;
             started.elapsed().as_millis()

@@ -76,7 +76,9 @@ pub(super) async fn request_with_progress(
     frame: Bytes,
     progress: &(dyn Fn(bool) + Sync),
 ) -> Result<(Bytes, Duration), RequestError> {
-    let (uplink, connection, size) = (&state.setup.uplink, &pooled.connection, frame.len());
+    let uplink = &state.setup.uplink;
+    let connection = &pooled.connection;
+    let size = frame.len();
     if let Some(limit) = limit_for(&state.setup.max_upload, size) {
         progress(false);
         report_while(limit.pay(&pooled.upload_turn, size), || progress(false)).await;
@@ -212,7 +214,8 @@ pub(super) async fn receive(
     mut recv: RecvStream,
 ) {
     let mut sender = FrameSender::new(send);
-    let (counters, incomplete) = (&state.counters, pooled.incomplete_requests.increment());
+    let counters = &state.counters;
+    let incomplete = pooled.incomplete_requests.increment();
     let code = match read_request(&state, &pooled, &mut recv).await {
         Ok(bytes) if matches!(bytes.first(), Some(&(STREAM_RPC | STREAM_NAT))) => {
             let is_nat = bytes[0] == STREAM_NAT;
@@ -255,7 +258,8 @@ async fn read_request(
     pooled: &ConnectionGuard,
     recv: &mut RecvStream,
 ) -> Result<Vec<u8>, Option<VarInt>> {
-    let (mut bytes, mut units) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut units = Vec::new();
     let mut deadline = tokio::time::Instant::now() + state.limits.stream_deadline;
     loop {
         // One byte more than a frame, for the type of the stream.
@@ -280,8 +284,10 @@ async fn read_request(
 /// Queues a complete request. If the queue is full or closed, the request is dropped and so refused as busy. That of
 /// the DHT is never full, as it has capacity for all admitted requests.
 fn deliver(is_nat: bool, frame: Bytes, reply: QuicReply) {
-    let (state, pooled) = (&reply.state, &reply.pooled);
-    let (counters, mut address) = (&state.counters, pooled.contact_address());
+    let state = &reply.state;
+    let pooled = &reply.pooled;
+    let counters = &state.counters;
+    let mut address = pooled.contact_address();
     state.pool.mark_used(pooled);
     counters
         .bytes_received
@@ -319,7 +325,9 @@ impl Reply for QuicReply {
             tracing::error!(size, "an answer larger than a frame was not sent");
             return;
         }
-        let (state, pooled, sender) = (&self.state, &self.pooled, &mut self.sender);
+        let state = &self.state;
+        let pooled = &self.pooled;
+        let sender = &mut self.sender;
         let sent = if size <= LARGE_FRAME {
             let sent = timeout(state.limits.stream_deadline, sender.send(&mut [frame])).await;
             sent.unwrap_or(Err(SendError::Slow))
@@ -365,9 +373,8 @@ async fn while_peer_reads(
     pooled: &ConnectionGuard,
     write: impl Future<Output = Result<(), SendError>>,
 ) -> Result<(), SendError> {
-    let (mut write, sent_bytes) = (std::pin::pin!(write), || {
-        pooled.connection.stats().udp_tx.bytes
-    });
+    let mut write = std::pin::pin!(write);
+    let sent_bytes = || pooled.connection.stats().udp_tx.bytes;
     loop {
         let before = sent_bytes();
         match timeout(state.limits.stream_deadline, &mut write).await {

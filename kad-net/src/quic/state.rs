@@ -152,7 +152,8 @@ impl TransportState {
 
     /// A connection has carried a frame of this size.
     pub(super) fn on_frame(&self, pooled: &PooledConnection, size: usize) {
-        let (windows, connection) = (&pooled.windows, &pooled.connection);
+        let windows = &pooled.windows;
+        let connection = &pooled.connection;
         windows.on_frame(&self.window_budget, &self.tasks, connection, size);
     }
 

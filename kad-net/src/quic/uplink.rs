@@ -308,7 +308,8 @@ impl SendPermit<'_> {
         mut header: Bytes,
         mut frame: Bytes,
     ) -> Result<(), SendError> {
-        let (uplink, started) = (self.uplink, Instant::now());
+        let uplink = self.uplink;
+        let started = Instant::now();
         let mut permit = Some(self);
         let active = ActiveFrame::new(connection);
         let mut stopped = std::pin::pin!(stream.stopped());
@@ -542,9 +543,12 @@ mod tests {
         const WARM: Duration = Duration::from_secs(2);
         let takes = Duration::from_nanos(PACKET * 1_000_000_000 / bytes_per_second);
         let origin = Instant::now();
-        let (mut window, mut now, mut free) = (Window::new(origin), Duration::ZERO, Duration::ZERO);
+        let mut window = Window::new(origin);
+        let mut now = Duration::ZERO;
+        let mut free = Duration::ZERO;
         let mut acks: VecDeque<(Duration, Duration, Duration)> = VecDeque::new();
-        let (mut delivered, mut longest) = (0, Duration::ZERO);
+        let mut delivered = 0;
+        let mut longest = Duration::ZERO;
         while now < WARM + Duration::from_secs(1) {
             while window.available() >= PACKET {
                 window.in_flight += PACKET;
@@ -605,7 +609,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_waiting_request_reports_only_while_peers_acknowledge_bytes() {
-        let (uplink, reports) = (Uplink::new(false), AtomicU64::new(0));
+        let uplink = Uplink::new(false);
+        let reports = AtomicU64::new(0);
         let first = uplink.acquire().await;
         let others = async {
             tokio::time::sleep(PROGRESS_INTERVAL * 5 / 2).await;

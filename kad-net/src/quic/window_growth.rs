@@ -51,7 +51,8 @@ impl Windows {
         }
         growth.apply(connection);
         if growth.steps.len() == 1 {
-            let (growth, connection) = (self.0.clone(), connection.clone());
+            let growth = self.0.clone();
+            let connection = connection.clone();
             tasks.spawn(async move {
                 while timeout(SHRINK_INTERVAL, connection.closed()).await.is_err() {
                     let mut growth = growth.lock();

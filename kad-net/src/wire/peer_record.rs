@@ -164,7 +164,8 @@ pub(super) fn read_candidates(
     let mapping = MAPPINGS.get(usize::from(body.value::<u8>()?));
     let mut candidates = Vec::new();
     for _ in 0..body.count("candidates", MAX_CANDIDATES, 1 + MIN_SOCKET_BYTES)? {
-        let (number, address) = (body.value::<u8>()?, read_known_socket(body)?);
+        let number = body.value::<u8>()?;
+        let address = read_known_socket(body)?;
         let (Some(&kind), Some(address)) = (KINDS.get(usize::from(number)), address) else {
             continue;
         };

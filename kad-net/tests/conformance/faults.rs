@@ -86,7 +86,8 @@ impl<T: Transport> Drop for Half<T> {
         let Some(frame) = self.frame.take() else {
             return;
         };
-        let (transport, to) = (Arc::clone(&self.transport), self.to.clone());
+        let transport = Arc::clone(&self.transport);
+        let to = self.to.clone();
         tokio::spawn(async move { transport.request(&to, frame.slice(..frame.len() / 2)).await });
     }
 }

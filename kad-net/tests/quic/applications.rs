@@ -51,7 +51,8 @@ fn reason(error: std::io::Error) -> StreamError {
 
 #[tokio::test]
 async fn what_one_writes_the_other_reads_whichever_end_opened_the_stream() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
     assert_eq!((ours.peer(), theirs.peer()), (b.local().id, a.local().id));
     assert_eq!(ours.protocol(), theirs.protocol());
@@ -81,7 +82,8 @@ async fn what_one_writes_the_other_reads_whichever_end_opened_the_stream() {
 
 #[tokio::test]
 async fn what_was_shut_down_arrives_although_stream_and_connection_are_dropped() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
     let mut writing = ours.open().await.unwrap();
     writing.write_all(&vec![7; 500_000]).await.unwrap();
@@ -97,7 +99,8 @@ async fn what_was_shut_down_arrives_although_stream_and_connection_are_dropped()
 
 #[tokio::test]
 async fn closing_waits_until_the_peer_has_taken_everything() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
     let mut writing = ours.open().await.unwrap();
     writing.write_all(&vec![7; 300_000]).await.unwrap();
@@ -121,7 +124,8 @@ async fn closing_waits_until_the_peer_has_taken_everything() {
 
 #[tokio::test]
 async fn a_stream_that_is_dropped_before_its_end_is_reset() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
     let mut writing = ours.open().await.unwrap();
     writing.write_all(b"half of it").await.unwrap();
@@ -144,7 +148,8 @@ async fn a_stream_that_is_dropped_before_its_end_is_reset() {
 
 #[tokio::test]
 async fn connecting_to_a_peer_that_does_not_listen_fails() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let error = soon(connect_at(&a, &b.local(), protocol("test/1")))
         .await
         .unwrap_err();
@@ -197,7 +202,8 @@ async fn connecting_to_a_peer_that_does_not_listen_fails() {
 
 #[tokio::test]
 async fn unaccepted_connections_are_refused_beyond_their_bound() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let _listener = b.listen(protocol("test/1")).unwrap();
     let mut held = Vec::new();
     let error = loop {
@@ -216,7 +222,8 @@ async fn unaccepted_connections_are_refused_beyond_their_bound() {
 
 #[tokio::test]
 async fn datagrams_go_both_ways_and_their_size_is_bounded() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
     let most = ours.max_datagram_size().unwrap();
     assert!(most > 1100, "{most}");
@@ -238,7 +245,8 @@ async fn datagrams_go_both_ways_and_their_size_is_bounded() {
 
 #[tokio::test]
 async fn several_connections_share_a_path_without_mixing_their_data() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let mut pairs = Vec::new();
     for n in 0..5 {
         let name = protocol(&format!("test/{n}"));
@@ -268,7 +276,8 @@ async fn several_connections_share_a_path_without_mixing_their_data() {
 
 #[tokio::test]
 async fn more_streams_than_may_be_open_wait_for_one_to_end() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
     let mut open = Vec::new();
     for _ in 0..64 {
@@ -301,7 +310,8 @@ async fn more_streams_than_may_be_open_wait_for_one_to_end() {
 #[tokio::test]
 #[ignore = "slow: .ci/long slow"]
 async fn a_peer_that_was_restarted_does_not_know_the_connection() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let (ours, _theirs) = connected(&a, &b).await;
     let mut stream = ours.open().await.unwrap();
     // It loses power, so its peer is not notified.
@@ -336,7 +346,8 @@ async fn a_transport_that_closes_does_not_wait_for_its_connections() {
 
 /// Checks the errors at both ends, and returns the duration of `close`.
 async fn close_a_transport_with_a_connection() -> std::time::Duration {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
     let mut one = ours.open().await.unwrap();
     one.write_all(b"x").await.unwrap();

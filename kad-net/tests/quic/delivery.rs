@@ -86,7 +86,8 @@ async fn read_slowly(stream: &mut Stream) -> Vec<u8> {
 
 #[tokio::test]
 async fn closing_waits_while_the_peer_reads_and_reports_delivery() {
-    let (a, b) = (with_path_timeout(1, SHORT), with_path_timeout(2, SHORT));
+    let a = with_path_timeout(1, SHORT);
+    let b = with_path_timeout(2, SHORT);
     let (ours, theirs) = connected(&a, &b).await;
     let mut writing = ours.open().await.unwrap();
     writing.write_all(&bytes(WINDOW)).await.unwrap();
@@ -109,7 +110,8 @@ async fn closing_waits_while_the_peer_reads_and_reports_delivery() {
 
 #[tokio::test]
 async fn a_dropped_stream_that_was_shut_down_is_delivered_while_the_peer_reads() {
-    let (a, b) = (with_path_timeout(1, SHORT), with_path_timeout(2, SHORT));
+    let a = with_path_timeout(1, SHORT);
+    let b = with_path_timeout(2, SHORT);
     let (ours, theirs) = connected(&a, &b).await;
     let mut writing = ours.open().await.unwrap();
     writing.write_all(&bytes(WINDOW)).await.unwrap();
@@ -122,7 +124,8 @@ async fn a_dropped_stream_that_was_shut_down_is_delivered_while_the_peer_reads()
 
 #[tokio::test]
 async fn closing_reports_undelivered_data() {
-    let (a, b) = (with_path_timeout(1, SHORT), with_path_timeout(2, SHORT));
+    let a = with_path_timeout(1, SHORT);
+    let b = with_path_timeout(2, SHORT);
     let (ours, theirs) = connected(&a, &b).await;
     // One stream that the peer reads, and one that it drops midway.
     for is_read in [true, false] {
@@ -163,7 +166,8 @@ async fn closing_reports_undelivered_data() {
 
 #[tokio::test]
 async fn the_writer_learns_that_everything_was_read_although_the_reader_closes_first() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     // Whether the reader shuts down its own direction too.
     for answers in [true, false].repeat(20) {
         let (ours, theirs) = connected(&a, &b).await;
@@ -186,7 +190,8 @@ async fn the_writer_learns_that_everything_was_read_although_the_reader_closes_f
 
 #[tokio::test]
 async fn a_peer_that_shuts_down_closes_its_connections_implicitly() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
     let mut stream = ours.open().await.unwrap();
     stream.write_all(b"half of it").await.unwrap();
@@ -208,7 +213,8 @@ async fn a_peer_that_shuts_down_closes_its_connections_implicitly() {
 
 #[tokio::test]
 async fn streams_that_the_application_does_not_read_leave_the_others_of_their_connection_alone() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
     let mut unread = Vec::new();
     for _ in 0..8 {
@@ -225,7 +231,8 @@ async fn streams_that_the_application_does_not_read_leave_the_others_of_their_co
     let mut asking = ours.open().await.unwrap();
     let mut answering = soon(theirs.accept()).await.unwrap();
     for _ in 0..3 {
-        let (mut asked, mut answered) = ([0; 4], [0; 4]);
+        let mut asked = [0; 4];
+        let mut answered = [0; 4];
         soon(asking.write_all(b"ping")).await.unwrap();
         soon(answering.read_exact(&mut asked)).await.unwrap();
         soon(answering.write_all(&asked)).await.unwrap();
@@ -241,7 +248,8 @@ async fn udp_proxy(to: SocketAddr) -> (SocketAddr, Arc<AtomicBool>) {
     let cut = Arc::new(AtomicBool::new(false));
     let is_cut = cut.clone();
     tokio::spawn(async move {
-        let (mut datagram, mut client) = (vec![0; 70_000], None);
+        let mut datagram = vec![0; 70_000];
+        let mut client = None;
         while let Ok((size, from)) = socket.recv_from(&mut datagram).await {
             let next = if from == to { client } else { Some(to) };
             if from != to {
@@ -259,7 +267,8 @@ async fn udp_proxy(to: SocketAddr) -> (SocketAddr, Arc<AtomicBool>) {
 /// A path times out after 15 seconds of silence, so the connection has none for a while.
 #[tokio::test]
 async fn an_outage_that_no_path_outlives_loses_no_byte() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let (address, cut) = udp_proxy(b.local().address.sockets()[0]).await;
     let to = Contact::new(b.local().id, address.into());
     let (ours, theirs) = connected_at(&a, &b, to.clone()).await;
@@ -287,7 +296,8 @@ async fn an_outage_that_no_path_outlives_loses_no_byte() {
 #[tokio::test]
 #[ignore = "slow: .ci/long slow"]
 async fn a_peer_that_is_elsewhere_after_an_outage_is_found_by_its_new_peer_record() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let new_address = b.local().address.sockets()[0];
     let (address, cut) = udp_proxy(new_address).await;
     let peer_record = |address| PeerRecord {
@@ -299,10 +309,12 @@ async fn a_peer_that_is_elsewhere_after_an_outage_is_found_by_its_new_peer_recor
     };
     let protocol = Protocol::new("test/1").unwrap();
     let listener = b.listen(protocol.clone()).unwrap();
-    let (id, before) = (b.local().id, peer_record(address));
+    let id = b.local().id;
+    let before = peer_record(address);
     let connecting = a.connect(id, &before, protocol);
     let (ours, theirs) = soon(async { tokio::join!(connecting, listener.accept()) }).await;
-    let (ours, theirs) = (ours.unwrap(), theirs.unwrap());
+    let ours = ours.unwrap();
+    let theirs = theirs.unwrap();
     let mut writing = ours.open().await.unwrap();
     writing.write_all(b"before").await.unwrap();
     let mut reading = soon(theirs.accept()).await.unwrap();

@@ -12,9 +12,11 @@ use crate::quic::nodes::*;
 
 #[tokio::test]
 async fn both_sides_learn_the_id_of_the_other() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let asking = {
-        let (a, to) = (a.clone(), b.local());
+        let a = a.clone();
+        let to = b.local();
         tokio::spawn(async move { ask(&a, &to, b"who are you").await })
     };
     let inbound = soon(b.accept()).await.unwrap();
@@ -32,7 +34,8 @@ async fn both_sides_learn_the_id_of_the_other() {
 
 #[tokio::test]
 async fn another_node_at_the_address_is_not_asked() {
-    let (a, b) = (node(1), echo(2));
+    let a = node(1);
+    let b = echo(2);
     let to = Contact::new(key(3).node_id(), b.local().address);
     let error = ask(&a, &to, b"x").await.unwrap_err();
     let found = key(2).node_id();
@@ -85,7 +88,8 @@ async fn client_without_certificate_is_refused() {
 
 #[tokio::test]
 async fn a_client_with_the_certificate_of_another_key_is_refused() {
-    let (a, alpn) = (node(1), format!("nkad/9/{}", network()));
+    let a = node(1);
+    let alpn = format!("nkad/9/{}", network());
     for (signer, accepted) in [(3, 0), (2, 1)] {
         let mut plain = Plain::new(None, &alpn);
         let credentials = credentials(&key(2), &key(signer));
@@ -112,7 +116,8 @@ async fn a_server_with_the_certificate_of_another_key_is_refused() {
         let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
         let server =
             quinn::Endpoint::server(config, SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        let (a, address) = (node(1), server.local_addr().unwrap().into());
+        let a = node(1);
+        let address = server.local_addr().unwrap().into();
         let accept = async { server.accept().await.unwrap().await };
         let (found, _connection) = soon(async { tokio::join!(a.identify(&address), accept) }).await;
         let expected = is_accepted.then(|| key(2).node_id());

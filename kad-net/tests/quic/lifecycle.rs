@@ -11,7 +11,8 @@ use crate::quic::nodes::*;
 
 #[tokio::test]
 async fn both_sides_ask_over_one_connection() {
-    let (a, b) = (echo(1), echo(2));
+    let a = echo(1);
+    let b = echo(2);
     assert!(!ask(&a, &b.local(), b"x").await.unwrap().reused);
     assert!(ask(&b, &a.local(), b"y").await.unwrap().reused);
     assert_eq!((a.stats().connections, b.stats().connections), (1, 1));
@@ -20,10 +21,12 @@ async fn both_sides_ask_over_one_connection() {
 
 #[tokio::test]
 async fn concurrent_requests_share_one_dial() {
-    let (a, b) = (node(1), echo(2));
+    let a = node(1);
+    let b = echo(2);
     let to = b.local();
     let asked = futures::future::join_all((0..50u8).map(|i| {
-        let (a, to) = (a.clone(), to.clone());
+        let a = a.clone();
+        let to = to.clone();
         async move { ask(&a, &to, &[i]).await.unwrap().frame == [i][..] }
     }));
     assert!(asked.await.into_iter().all(|same| same));
@@ -33,8 +36,10 @@ async fn concurrent_requests_share_one_dial() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn simultaneous_opens_converge_to_one_connection() {
     for round in 0..10u8 {
-        let (a, b) = (echo(2 * round + 1), echo(2 * round + 2));
-        let (to_a, to_b) = (a.local(), b.local());
+        let a = echo(2 * round + 1);
+        let b = echo(2 * round + 2);
+        let to_a = a.local();
+        let to_b = b.local();
         let (one, other) = tokio::join!(ask(&a, &to_b, b"x"), ask(&b, &to_a, b"y"));
         assert_eq!(
             (one.unwrap().frame, other.unwrap().frame),
@@ -53,7 +58,8 @@ async fn simultaneous_opens_converge_to_one_connection() {
 
 #[tokio::test]
 async fn restarted_peer_is_dialled_again() {
-    let (a, b) = (node(1), echo(2));
+    let a = node(1);
+    let b = echo(2);
     let to = b.local();
     ask(&a, &to, b"x").await.unwrap();
     // The peer crashes without closing its connections, and restarts with the same key on the same port.
@@ -76,13 +82,11 @@ async fn peer_that_left_is_unreachable() {
         handshake_timeout: Duration::from_millis(200),
         ..QuicLimits::default()
     };
-    let (a, b) = (
-        bind(QuicConfig {
-            limits,
-            ..config(1)
-        }),
-        echo(2),
-    );
+    let a = bind(QuicConfig {
+        limits,
+        ..config(1)
+    });
+    let b = echo(2);
     let to = b.local();
     ask(&a, &to, b"x").await.unwrap();
     b.close().await;
@@ -100,13 +104,11 @@ async fn addresses_are_raced() {
         handshake_timeout: Duration::from_secs(3600),
         ..QuicLimits::default()
     };
-    let (a, b) = (
-        bind(QuicConfig {
-            limits,
-            ..config(1)
-        }),
-        echo(2),
-    );
+    let a = bind(QuicConfig {
+        limits,
+        ..config(1)
+    });
+    let b = echo(2);
     let dead = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut sockets = b.local().address.sockets().to_vec();
     sockets.push(dead.local_addr().unwrap());
@@ -117,14 +119,13 @@ async fn addresses_are_raced() {
 
 #[tokio::test]
 async fn a_blackholed_node_sends_no_datagram_any_more() {
-    let (a, b) = (node(1), echo(2));
+    let a = node(1);
+    let b = echo(2);
     // A proxy in between, which sees every datagram of the blackholed node.
     let proxy = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let to = kad_core::Contact::new(b.local().id, proxy.local_addr().unwrap().into());
-    let (a_socket, b_socket) = (
-        a.local().address.sockets()[0],
-        b.local().address.sockets()[0],
-    );
+    let a_socket = a.local().address.sockets()[0];
+    let b_socket = b.local().address.sockets()[0];
     let seen = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
     let counting = seen.clone();
     let relay = tokio::spawn(async move {
@@ -163,10 +164,12 @@ async fn a_blackholed_node_sends_no_datagram_any_more() {
 
 #[tokio::test]
 async fn close_ends_everything() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let to = b.local();
     let asking = {
-        let (a, to) = (a.clone(), to.clone());
+        let a = a.clone();
+        let to = to.clone();
         tokio::spawn(async move { a.request(&to, Bytes::from_static(b"x")).await })
     };
     let inbound = soon(b.accept()).await.unwrap();
@@ -176,7 +179,8 @@ async fn close_ends_everything() {
     };
     let dead = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let dialling = {
-        let (a, dead) = (a.clone(), dead.local_addr().unwrap().into());
+        let a = a.clone();
+        let dead = dead.local_addr().unwrap().into();
         tokio::spawn(async move { a.identify(&dead).await })
     };
     soon(async { tokio::join!(a.close(), a.close()) }).await;
@@ -209,13 +213,11 @@ async fn idle_connections_close() {
         idle_timeout: Duration::from_millis(100),
         ..QuicLimits::default()
     };
-    let (a, b) = (
-        bind(QuicConfig {
-            limits,
-            ..config(1)
-        }),
-        echo(2),
-    );
+    let a = bind(QuicConfig {
+        limits,
+        ..config(1)
+    });
+    let b = echo(2);
     ask(&a, &b.local(), b"x").await.unwrap();
     eventually("both have closed it", || {
         a.stats().connections + b.stats().connections == 0
@@ -226,8 +228,10 @@ async fn idle_connections_close() {
 
 #[tokio::test]
 async fn a_closed_transport_frees_its_port_although_requests_were_never_accepted() {
-    let (a, b) = (node(1), node(2));
-    let (asker, to) = (a.clone(), b.local());
+    let a = node(1);
+    let b = node(2);
+    let asker = a.clone();
+    let to = b.local();
     let asked = tokio::spawn(async move { ask(&asker, &to, b"x").await });
     eventually("the request has arrived", || b.stats().bytes_received > 0).await;
     b.close().await;

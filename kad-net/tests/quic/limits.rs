@@ -46,9 +46,11 @@ async fn callers_are_answered_while_every_connection_has_a_request_under_way() {
             ..QuicLimits::default()
         },
     );
-    let (mut asking, mut unanswered) = (Vec::new(), Vec::new());
+    let mut asking = Vec::new();
+    let mut unanswered = Vec::new();
     for n in 2..6 {
-        let (peer, to) = (node(n), a.local());
+        let peer = node(n);
+        let to = a.local();
         asking.push(tokio::spawn(async move { ask(&peer, &to, b"early").await }));
         unanswered.push(soon(a.accept()).await.unwrap());
     }
@@ -77,9 +79,11 @@ async fn an_own_dial_fails_while_own_requests_use_every_connection() {
             ..QuicLimits::default()
         },
     );
-    let (b, c) = (node(2), echo(3));
+    let b = node(2);
+    let c = echo(3);
     let asking = {
-        let (a, to) = (a.clone(), b.local());
+        let a = a.clone();
+        let to = b.local();
         tokio::spawn(async move { ask(&a, &to, b"x").await })
     };
     let inbound = soon(b.accept()).await.unwrap();
@@ -98,7 +102,8 @@ async fn a_client_has_a_smaller_pool_than_a_server() {
     for (mode, is_first_kept) in [(ModePolicy::Server, true), (ModePolicy::Client, false)] {
         let mut config = config(1);
         config.limits.client_connections = 2;
-        (config.nat.reachability.mode, config.nat.is_passive) = (mode, true);
+        config.nat.reachability.mode = mode;
+        config.nat.is_passive = true;
         let a = bind(config);
         for peer in &peers {
             ask(&a, &peer.local(), b"x").await.unwrap();
@@ -133,9 +138,11 @@ async fn every_connection_of_a_large_pool_may_have_a_request() {
         inbound_requests: 4,
         ..QuicLimits::for_memory(2 << 30)
     };
-    let (a, mut unanswered) = (limited(1, limits), Vec::new());
+    let a = limited(1, limits);
+    let mut unanswered = Vec::new();
     for n in 2..10 {
-        let (peer, to) = (node(n), a.local());
+        let peer = node(n);
+        let to = a.local();
         tokio::spawn(async move { ask(&peer, &to, b"x").await });
         unanswered.push(soon(a.accept()).await.unwrap());
     }
@@ -177,7 +184,8 @@ async fn any_number_of_nodes_behind_one_address_are_answered() {
 async fn incomplete_requests_block_neither_other_callers_nor_dials() {
     let a = small_pool();
     serve_echo(&a);
-    let (mut attackers, mut streams) = (Vec::new(), Vec::new());
+    let mut attackers = Vec::new();
+    let mut streams = Vec::new();
     for n in 100..120 {
         let member = Plain::member(n);
         let connection = member.connect(&a).await;
@@ -208,7 +216,8 @@ async fn a_closed_reader_does_not_delay_answers_to_others() {
             tokio::spawn(inbound.reply.send(vec![0; MAX_FRAME].into()));
         }
     });
-    let (reader, other) = (Plain::member(2), node(3));
+    let reader = Plain::member(2);
+    let other = node(3);
     let to = a.local();
     for _ in 0..10 {
         let connection = reader.connect(&a).await;
@@ -278,7 +287,8 @@ async fn flood_of_connections_is_bounded() {
         })
         .collect();
     let mut most = 0;
-    let (mut open, mut failed) = (Vec::new(), 0);
+    let mut open = Vec::new();
+    let mut failed = 0;
     for attempt in attempts {
         match attempt.await.unwrap() {
             Ok(Ok(connection)) => open.push(connection),

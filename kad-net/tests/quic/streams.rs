@@ -11,7 +11,8 @@ use crate::quic::nodes::*;
 
 #[tokio::test]
 async fn frames_of_every_size_come_back_whole() {
-    let (a, b) = (node(1), echo(2));
+    let a = node(1);
+    let b = echo(2);
     for size in [0, 1, 1199, 1200, 5000, 60_000, MAX_FRAME] {
         let frame: Vec<u8> = (0..size).map(|i| (i % 251) as u8).collect();
         assert_eq!(
@@ -27,7 +28,8 @@ async fn frames_of_every_size_come_back_whole() {
 
 #[tokio::test]
 async fn frame_too_large_is_not_sent() {
-    let (a, b) = (node(1), echo(2));
+    let a = node(1);
+    let b = echo(2);
     let size = MAX_FRAME + 1;
     let error = ask(&a, &b.local(), &vec![0; size]).await.unwrap_err();
     assert_eq!(error, QuicError::FrameTooLarge { size });
@@ -86,7 +88,8 @@ async fn answer_too_large_is_refused_by_the_receiver() {
 
 #[tokio::test]
 async fn reply_dropped_means_busy() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let to = b.local();
     let asking = tokio::spawn(async move { (ask(&a, &to, b"x").await, ask(&a, &to, b"y").await) });
     drop(soon(b.accept()).await.unwrap());
@@ -113,17 +116,16 @@ async fn more_requests_than_may_wait_are_busy() {
         inbound_requests: 4,
         ..QuicLimits::default()
     };
-    let (a, b) = (
-        node(1),
-        bind(QuicConfig {
-            limits,
-            ..config(2)
-        }),
-    );
+    let a = node(1);
+    let b = bind(QuicConfig {
+        limits,
+        ..config(2)
+    });
     let to = b.local();
     let asking: Vec<_> = (0..5u8)
         .map(|i| {
-            let (a, to) = (a.clone(), to.clone());
+            let a = a.clone();
+            let to = to.clone();
             tokio::spawn(async move { ask(&a, &to, &[i]).await })
         })
         .collect();
@@ -165,12 +167,14 @@ async fn ask_and_answer(
 #[tokio::test]
 async fn request_given_up_is_never_delivered_in_part() {
     // Big frames, given up at every stage of their sending.
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let frame: Vec<u8> = (0..MAX_FRAME).map(|i| (i % 251) as u8).collect();
     let to = b.local();
     soon(a.identify(&to.address)).await.unwrap();
     let serving = {
-        let (b, frame) = (b.clone(), frame.clone());
+        let b = b.clone();
+        let frame = frame.clone();
         tokio::spawn(async move {
             let mut whole = 0;
             while let Some(inbound) = b.accept().await {
@@ -195,7 +199,8 @@ async fn request_given_up_is_never_delivered_in_part() {
 
 #[tokio::test]
 async fn peer_that_gives_up_stops_the_answer() {
-    let (a, b) = (node(1), node(2));
+    let a = node(1);
+    let b = node(2);
     let to = b.local();
     let asking = {
         let a = a.clone();

@@ -14,11 +14,13 @@ use super::variants::sample;
 
 #[test]
 fn every_kind_of_message_is_generated() {
-    let (request, exchange) = (request(), exchange(Family::Both));
+    let request = request();
+    let exchange = exchange(Family::Both);
     let requests: HashSet<_> = (0..100)
         .map(|seed| discriminant(&sample(&request, seed)))
         .collect();
-    let (mut answered, mut responses) = (HashSet::new(), HashSet::new());
+    let mut answered = HashSet::new();
+    let mut responses = HashSet::new();
     for (asked, response) in (0..100).map(|seed| sample(&exchange, seed)) {
         responses.insert(discriminant(&response));
         if !matches!(response, Response::Rejected(_)) {

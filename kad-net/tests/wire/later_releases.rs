@@ -46,7 +46,8 @@ fn contacts() -> (Bytes, Vec<Contact<SocketAddr>>) {
 fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
     // An unknown version, kind and content.
     for record in [[2, 0, 0], [1, 99, 0], [1, 0, 99]] {
-        let (key, (bytes, closer)) = (Key::default(), contacts());
+        let key = Key::default();
+        let (bytes, closer) = contacts();
         for kind in [Kind::Immutable, Kind::Mutable, Kind::Provider] {
             let asked = Request::FindValue(FindValue {
                 key,
@@ -56,7 +57,9 @@ fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
                 want: Want::Record,
             });
             let frame = join(&[&[1, 0x83, 0, 1, 0, 60, 3], &record, &[0], &bytes, &[0]]);
-            let (found, next, closer) = (Vec::new(), None, closer.clone());
+            let found = Vec::new();
+            let next = None;
+            let closer = closer.clone();
             assert_eq!(
                 codec().decode_response(NOW, frame, &asked),
                 Ok(Response::Values {
@@ -70,7 +73,8 @@ fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
             target: key,
             peer_record: true,
         };
-        let (frame, peer_record) = (join(&[&[1, 0x82, 0], &bytes, &[1, 1, 3], &record]), None);
+        let frame = join(&[&[1, 0x82, 0], &bytes, &[1, 1, 3], &record]);
+        let peer_record = None;
         assert_eq!(
             codec().decode_response(NOW, frame, &asked),
             Ok(Response::Nodes {
@@ -83,7 +87,8 @@ fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
 
 #[test]
 fn unknown_sockets_are_skipped_in_peer_records_announcements_and_nat_messages() {
-    let (candidates, (bytes, relays)) = (join(&[&[1, 2, 3], UNKNOWN, &[3], KNOWN]), contacts());
+    let candidates = join(&[&[1, 2, 3], UNKNOWN, &[3], KNOWN]);
+    let (bytes, relays) = contacts();
     let record = PeerRecord::decode(
         &join(&[b"kad-card\x01\x00", &candidates, &bytes, &[0]]),
         Scope::Any,

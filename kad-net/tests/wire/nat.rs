@@ -25,7 +25,8 @@ use super::vectors::{hex, printed, unhex};
 #[test]
 fn every_kind_of_message_is_generated() {
     let exchange = exchange();
-    let (mut requests, mut answers) = (HashSet::new(), [false; 8]);
+    let mut requests = HashSet::new();
+    let mut answers = [false; 8];
     for (asked, answer) in (0..300).map(|seed| sample(&exchange, seed)) {
         requests.insert(std::mem::discriminant(&asked));
         answers[match answer {
@@ -309,10 +310,8 @@ fn requests() -> Vec<(&'static str, NatRequest)> {
 
 /// Each answer of the document, and the request that it answers.
 fn answers() -> Vec<(&'static str, NatRequest, NatResponse)> {
-    let (circuit, limits) = (
-        circuit_of_document(),
-        CircuitLimits::of(&RelayConfig::default()),
-    );
+    let circuit = circuit_of_document();
+    let limits = CircuitLimits::of(&RelayConfig::default());
     let hello = NatResponse::Hello {
         observed: observed(),
         is_server: true,

@@ -33,7 +33,8 @@ macro_rules! written {
 macro_rules! oracle {
     ($frame:expr, $ty:ty, $value:expr) => {{
         let config = Configuration::default().with_varint_encoding();
-        let (frame, value): (&Bytes, $ty) = ($frame, $value);
+        let frame: &Bytes = $frame;
+        let value: $ty = $value;
         let written = wincode::config::serialize(&value, config).expect("wincode writes");
         prop_assert_eq!(&frame[3..], &written, "written");
         let read: $ty =

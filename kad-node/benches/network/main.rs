@@ -118,7 +118,8 @@ impl Report {
 
     fn add_costs(&mut self, name: &str, summary: &Summary) {
         self.check(&format!("{name}s"), summary);
-        let (count, cost) = (summary.count as f64, &summary.cost);
+        let count = summary.count as f64;
+        let cost = &summary.cost;
         self.add(format!("requests_per_{name}"), cost.requests as f64 / count);
         self.add(
             format!("handshakes_per_{name}"),
@@ -147,7 +148,8 @@ type Measured = Result<(), Box<dyn Error>>;
 
 #[tokio::main]
 async fn main() -> Measured {
-    let (args, mut report) = (Args::parse(), Report::default());
+    let args = Args::parse();
+    let mut report = Report::default();
     match args.scenario {
         Scenario::Churn => churn(&args, &mut report).await,
         Scenario::Rates => rates(&args, &mut report).await,
@@ -167,11 +169,9 @@ async fn churn(args: &Args, report: &mut Report) -> Measured {
         has_databases: true,
         ..args.setup()
     };
-    let (ops, concurrency, options) = (
-        args.ops(300),
-        args.concurrency.into(),
-        PutOptions::default(),
-    );
+    let ops = args.ops(300);
+    let concurrency = args.concurrency.into();
+    let options = PutOptions::default();
     let mut network = Network::start(setup).await?;
     report.check("joins", &network.join(args.nodes(25) - 1, 8).await);
     report.add_latencies("lookup", "", &network.lookups(0..ops, 1).await);
@@ -190,7 +190,8 @@ async fn churn(args: &Args, report: &mut Report) -> Measured {
 }
 
 async fn rates(args: &Args, report: &mut Report) -> Measured {
-    let (ops, concurrency) = (args.ops(1000), args.concurrency.into());
+    let ops = args.ops(1000);
+    let concurrency = args.concurrency.into();
     let mut network = Network::start(args.setup()).await?;
     report.check("joins", &network.join(args.nodes(100) - 1, 8).await);
     let warm_up = network.lookups(ops..ops + WARM_UP_LOOKUPS, 1).await;
@@ -213,9 +214,11 @@ async fn pool(args: &Args, report: &mut Report) -> Measured {
         connections: Some(SMALL_POOL),
         ..args.setup()
     };
-    let (joins, ops) = (args.nodes(500) - 1, args.ops(300));
+    let joins = args.nodes(500) - 1;
+    let ops = args.ops(300);
     let mut network = Network::start(setup).await?;
-    let (mut handshakes, mut most) = (0, 0.0_f64);
+    let mut handshakes = 0;
+    let mut most = 0.0_f64;
     for first in (0..joins).step_by(JOINS_PER_RUN) {
         let run = network.join(JOINS_PER_RUN.min(joins - first), 1).await;
         report.check("joins", &run);
@@ -260,7 +263,8 @@ async fn joins(args: &Args, report: &mut Report) -> Measured {
 }
 
 async fn dead(args: &Args, report: &mut Report) -> Measured {
-    let (ops, options) = (args.ops(300), PutOptions::default());
+    let ops = args.ops(300);
+    let options = PutOptions::default();
     let mut network = Network::start(args.setup()).await?;
     report.check("joins", &network.join(args.nodes(500) - 1, 8).await);
     report.add_latencies("put", "", &network.puts(0..ops, 1, options).await);

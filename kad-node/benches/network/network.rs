@@ -87,10 +87,8 @@ impl Network {
 
     /// Starts further nodes. A node whose first attempt to join fails stays in the network, and tries again.
     pub(crate) async fn join(&mut self, count: usize, concurrency: usize) -> Summary {
-        let (first, before) = (
-            self.nodes[0].local().address.sockets()[0],
-            self.cost().await,
-        );
+        let first = self.nodes[0].local().address.sockets()[0];
+        let before = self.cost().await;
         let joins = (self.nodes.len()..self.nodes.len() + count).map(|number| {
             let builder = self.builder(number).bootstrap(first);
             async move {
@@ -119,7 +117,8 @@ impl Network {
     /// Each lookup has to return exactly the k closest of the other nodes.
     pub(crate) async fn lookups(&self, numbers: Range<usize>, concurrency: usize) -> Summary {
         let lookups = numbers.map(|number| {
-            let (node, target) = (self.node(number).clone(), self.key(number));
+            let node = self.node(number).clone();
+            let target = self.key(number);
             let mut closest = self.by_distance(target);
             closest.retain(|id| *id != node.id());
             closest.truncate(Parameters::default().k.into());
@@ -138,7 +137,8 @@ impl Network {
         options: PutOptions,
     ) -> Summary {
         let puts = numbers.map(|number| {
-            let (node, value) = (self.node(number).clone(), self.value(number));
+            let node = self.node(number).clone();
+            let value = self.value(number);
             async move { node.put(value, options).await.is_ok() }
         });
         self.measure(puts.collect(), concurrency).await
@@ -147,7 +147,8 @@ impl Network {
     /// Reads the values of [`puts`](Self::puts), each at a node that is not a holder if there is such a node.
     pub(crate) async fn gets(&self, numbers: Range<usize>, concurrency: usize) -> Summary {
         let gets = numbers.map(|number| {
-            let (key, value) = (self.key(number), self.value(number));
+            let key = self.key(number);
+            let value = self.value(number);
             let mut holders = self.by_distance(key);
             holders.truncate(Parameters::default().k.into());
             let first = number + self.nodes.len() / 2;
@@ -163,10 +164,8 @@ impl Network {
     pub(crate) async fn pings(&self, numbers: Range<usize>) -> Summary {
         let pings = numbers.map(|number| {
             let offset = 1 + self.key(number).to_limbs()[0] as usize % (self.nodes.len() - 1);
-            let (node, peer) = (
-                self.node(number).clone(),
-                self.node(number + offset).local().clone(),
-            );
+            let node = self.node(number).clone();
+            let peer = self.node(number + offset).local().clone();
             async move { node.ping(peer).await.is_ok() }
         });
         self.measure(pings.collect(), 1).await
@@ -219,7 +218,8 @@ impl Network {
         elapsed: Duration,
         before: &Cost,
     ) -> Summary {
-        let (count, after) = (outcomes.len(), self.cost().await);
+        let count = outcomes.len();
+        let after = self.cost().await;
         outcomes.sort_unstable();
         let percentile = |percent: usize| outcomes[(count * percent).div_ceil(100) - 1].0;
         Summary {

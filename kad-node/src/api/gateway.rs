@@ -159,7 +159,8 @@ fn listing(directory: &Arc<Directory>, path: Vec<u8>) -> Pieces {
         "<!DOCTYPE html>\n<html lang=\"en\">\n<meta name=\"viewport\" content=\"width=device-width\">\n\
          <title>{title}</title>\n<style>{STYLE}</style>\n<h1>{title}</h1>\n<table>\n<tr><th>Name<th>Bytes\n{parent}"
     );
-    let (directory, mut after) = (Arc::downgrade(directory), None::<Entry>);
+    let directory = Arc::downgrade(directory);
+    let mut after = None::<Entry>;
     let rows = std::iter::from_fn(move || {
         let Some(directory) = directory.upgrade() else {
             return Some(Err(Problem::new(
@@ -181,7 +182,8 @@ fn listing(directory: &Arc<Directory>, path: Vec<u8>) -> Pieces {
 }
 
 fn add_row(mut rows: String, entry: &Entry) -> String {
-    let (link, name) = (encode(entry.name()), escape(entry.name()));
+    let link = encode(entry.name());
+    let name = escape(entry.name());
     // Writing to a string cannot fail.
     let _ = match entry.kind {
         EntryKind::File => writeln!(

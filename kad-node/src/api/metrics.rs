@@ -53,7 +53,8 @@ pub(super) async fn measure(
     request: Request,
     next: Next,
 ) -> Response {
-    let (method, began) = (request.method().clone(), Instant::now());
+    let method = request.method().clone();
+    let began = Instant::now();
     let response = next.run(request).await;
     if [
         Method::GET,
@@ -86,7 +87,8 @@ pub(super) async fn respond(State(api): State<Api>) -> Result<impl IntoResponse,
 
 /// All metrics now. Names that end in `_total` are counters since the start.
 async fn collect(api: &Api) -> Result<Registry, NodeError> {
-    let (node, shared) = (&api.node, &api.shared);
+    let node = &api.node;
+    let shared = &api.shared;
     let queues = [
         &shared.queues.uploads,
         &shared.queues.small_uploads,
@@ -95,7 +97,9 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
     ];
     let health = api.recent_health().await;
     let stats = node.stats().await?;
-    let (core, transport, storage) = (&stats.core, &stats.transport, &stats.storage);
+    let core = &stats.core;
+    let transport = &stats.transport;
+    let storage = &stats.storage;
     let disk = shared.options.data.as_deref().and_then(DiskSpace::of);
     let assessed = |figure: fn(&Health) -> u64| health.as_ref().map(|health| figure(health) as f64);
     let flag = |is_set: bool| Some(f64::from(is_set));

@@ -83,7 +83,8 @@ impl<S: Sync> FromRequestParts<S> for Connection {
 /// A client has 8 s for its headers. With 2,048 connections, or without a free file descriptor, the oldest idle
 /// connection is closed for a new connection.
 pub async fn serve(listener: impl Into<Listener>, router: Router) {
-    let (listener, mut tasks) = (listener.into(), JoinSet::new());
+    let listener = listener.into();
+    let mut tasks = JoinSet::new();
     let mut open: VecDeque<(Connection, AbortHandle)> = VecDeque::new();
     loop {
         let accepted = if open.len() < MAX_CONNECTIONS {
@@ -123,7 +124,8 @@ async fn serve_connection(stream: Stream, connection: Connection, router: Router
     let router = TowerToHyperService::new(router);
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(connection.clone());
-        let (in_use, response) = (connection.clone(), router.call(request));
+        let in_use = connection.clone();
+        let response = router.call(request);
         async move {
             let _in_use = in_use;
             response.await

@@ -22,8 +22,10 @@ const CLOCK_WARNING_SECS: u64 = 60;
 
 impl Api {
     pub(super) async fn status(&self, health: Health) -> Result<Status, NodeError> {
-        let (node, options) = (&self.node, &self.shared.options);
-        let (stats, reachability) = (node.stats().await?, node.reachability().unwrap_or_default());
+        let node = &self.node;
+        let options = &self.shared.options;
+        let stats = node.stats().await?;
+        let reachability = node.reachability().unwrap_or_default();
         let mut addresses = addresses(&node.local().address);
         addresses.extend(
             reachability

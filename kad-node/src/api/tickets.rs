@@ -37,7 +37,8 @@ impl<T> Tickets<T> {
     pub(super) fn issue(&self, value: T) -> Result<String, Problem> {
         let mut random = [0; 32];
         getrandom::fill(&mut random).map_err(|error| Problem::new(Code::Internal, error))?;
-        let (text, mut valid) = (Key::from_bytes(random).to_string(), self.valid());
+        let text = Key::from_bytes(random).to_string();
+        let mut valid = self.valid();
         if valid.len() == MAX_TICKETS {
             valid.pop_front();
         }
@@ -56,7 +57,8 @@ impl<T> Tickets<T> {
 
     /// Ends a ticket, and returns its value.
     pub(super) fn redeem(&self, text: &str) -> Option<T> {
-        let (hash, mut valid) = (blake3::hash(text.as_bytes()), self.valid());
+        let hash = blake3::hash(text.as_bytes());
+        let mut valid = self.valid();
         let index = valid.iter().position(|ticket| ticket.hash == hash)?;
         valid.remove(index).map(|ticket| ticket.value)
     }

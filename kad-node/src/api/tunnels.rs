@@ -41,7 +41,8 @@ impl Default for Tunnels {
 impl Tunnels {
     /// The number of a new tunnel, and the sender of its state.
     pub(super) fn insert(&self) -> (u64, watch::Sender<Tunnel>) {
-        let (mut states, (sender, state)) = (self.states(), watch::channel(Tunnel::default()));
+        let mut states = self.states();
+        let (sender, state) = watch::channel(Tunnel::default());
         let number = states.last_key_value().map_or(1, |(last, _)| last + 1);
         states.retain(|_, entry| {
             if entry.state.has_changed().is_ok() {

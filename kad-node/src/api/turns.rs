@@ -119,7 +119,8 @@ impl Queue {
 impl Turn {
     /// Waits for the client to send or take data.
     pub(super) async fn wait<T>(&mut self, client: impl Future<Output = T>) -> Result<T, Problem> {
-        let (began, mut client) = (Instant::now(), pin!(within_pause(&self.connection, client)));
+        let began = Instant::now();
+        let mut client = pin!(within_pause(&self.connection, client));
         while self.lag + began.elapsed() <= self.queue.current_patience()
             || self.queue.waiting() == 0
         {
@@ -224,7 +225,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_queue_has_less_patience_with_stalled_clients() {
-        let (queue, began) = (Queue::new(8, Duration::from_secs(30)), Instant::now());
+        let queue = Queue::new(8, Duration::from_secs(30));
+        let began = Instant::now();
         let _waiting = queue.waiting.subscribe();
         let stalled = (0..100).map(|_| async {
             let mut turn = queue.turn(Connection::default()).await;
@@ -238,10 +240,8 @@ mod tests {
     async fn a_trickle_does_not_keep_a_turn_but_the_minimum_rate_does() {
         for (bytes, keeps) in [(1, false), (MIN_RATE as usize / 2, true)] {
             let queue = Queue::new(1, Duration::from_secs(5));
-            let (mut turn, _waiting) = (
-                queue.turn(Connection::default()).await,
-                queue.waiting.subscribe(),
-            );
+            let mut turn = queue.turn(Connection::default()).await;
+            let _waiting = queue.waiting.subscribe();
             let mut steps = 0;
             while steps < 100 && turn.wait(sleep(Duration::from_millis(500))).await.is_ok() {
                 turn.count(bytes);

@@ -68,7 +68,8 @@ impl Builder {
         reachability: Option<watch::Receiver<Reachability<T::Address>>>,
         quic: Option<Arc<QuicTransport>>,
     ) -> Result<Node<T::Address>, SpawnError> {
-        let (id, network) = (keypair.node_id(), self.network_id());
+        let id = keypair.node_id();
+        let network = self.network_id();
         let rules = Rules::new(network, &self.parameters);
         let codec = Codec::new(rules, Scope::Any)
             .with_external_address(self.external_address)
@@ -239,7 +240,8 @@ impl Builder {
                 mode_sender,
             ));
             if let Some(quic) = &quic {
-                let (quic, engine) = (Arc::downgrade(quic), engine.downgrade());
+                let quic = Arc::downgrade(quic);
+                let engine = engine.downgrade();
                 tokio::spawn(firewall::test_while_client(
                     quic,
                     engine,

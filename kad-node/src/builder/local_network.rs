@@ -85,7 +85,8 @@ impl LocalNetwork {
         table_state: &watch::Receiver<TableState>,
         mode: &watch::Receiver<Mode>,
     ) -> Self {
-        let (listen, local) = (&builder.listen, quic.local());
+        let listen = &builder.listen;
+        let local = quic.local();
         let bound = local.address.sockets();
         // A socket of the application uses no interface.
         let uses_interfaces = builder.socket.is_none() && !is_loopback(listen);
@@ -115,10 +116,8 @@ impl LocalNetwork {
         #[cfg(feature = "port-mapping")]
         let mapping = match (&interfaces, builder.external_address) {
             (Some(interfaces), None) if builder.port_mapping && builder.nat => {
-                let (report, changes) = (
-                    quic.reachability().network_report(),
-                    interfaces.changes.clone(),
-                );
+                let report = quic.reachability().network_report();
+                let changes = interfaces.changes.clone();
                 Some(PortMapping::start(
                     listen.clone(),
                     bound.to_vec(),
@@ -144,7 +143,8 @@ impl LocalNetwork {
                     .reachability()
                     .set_mapped(address.into_iter().collect()),
             };
-            let (addresses, changes) = (interfaces.addresses.clone(), interfaces.changes.clone());
+            let addresses = interfaces.addresses.clone();
+            let changes = interfaces.changes.clone();
             tokio::spawn(report(addresses, changes, mapped, notify))
         });
         Self {

@@ -31,10 +31,8 @@ impl Builder {
     /// The membership with which the transports of a standalone node and of its local clients admit each other. Each of
     /// them has the authority's key, and certifies itself.
     pub(super) fn local_membership(&self, keypair: &Keypair) -> Option<Membership> {
-        let (authority, name) = (
-            self.local_authority.as_ref()?,
-            "local".parse().expect("the name is valid"),
-        );
+        let authority = self.local_authority.as_ref()?;
+        let name = "local".parse().expect("the name is valid");
         Some(Membership::new(
             authority.public(),
             Certificate::new(authority, name, keypair.public(), true),

@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_private_address_alone_is_not_a_reason_for_trust() {
-        let (builder, home) = (Builder::default, ["127.0.0.1", "192.168.1.7"]);
+        let builder = Builder::default;
+        let home = ["127.0.0.1", "192.168.1.7"];
         assert_eq!(kind(&builder(), &home), Open);
         assert_eq!(kind(&builder().mdns(Mdns::Always), &home), Open);
         assert_eq!(kind(&builder().network("home"), &home), Own);
@@ -112,13 +113,11 @@ mod tests {
             kind(&named().external_address(at("8.8.8.8:4000")), &[]),
             Open
         );
-        let (private, public) = (
-            BootstrapAddresses::default(),
-            BootstrapAddresses {
-                is_public: true,
-                ..BootstrapAddresses::default()
-            },
-        );
+        let private = BootstrapAddresses::default();
+        let public = BootstrapAddresses {
+            is_public: true,
+            ..BootstrapAddresses::default()
+        };
         assert_eq!(named().default_network_kind(&public, &[], &[]), Open);
         assert_eq!(
             named().default_network_kind(&private, &[at("8.8.8.8:4000")], &[]),

@@ -65,14 +65,16 @@ impl Builder {
             has_shares: self.network_kind.unwrap_or_default() == NetworkKind::Open,
             ..self.limits
         };
-        let (backend, put_rule) = (self.store.0.take(), self.put_rule.0.take());
+        let backend = self.store.0.take();
+        let put_rule = self.put_rule.0.take();
         let file = saved
             .files
             .as_ref()
             .filter(|_| backend.is_none())
             .map(|files| files.path(RECORDS_FILE));
         let has_shared_set = self.membership.is_some();
-        let (join_file, may_reassign) = (self.membership.clone(), self.reassign_store);
+        let join_file = self.membership.clone();
+        let may_reassign = self.reassign_store;
         let membership = self.membership.as_ref().map(JoinFile::membership);
         // Opening reads an index entry of each record, which takes a second for a million of them.
         blocking(move || {

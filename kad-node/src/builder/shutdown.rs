@@ -114,7 +114,8 @@ impl<T: Transport> Supervisor<T> {
                 records: self.storage.stats().records,
             }
         });
-        let (contacts, records) = (0, 0);
+        let contacts = 0;
+        let records = 0;
         Box::new(move || {
             Box::pin(async move { task.await.unwrap_or(ShutdownReport { contacts, records }) })
         })
@@ -175,7 +176,8 @@ fn to_notify<A: WireAddress>(machine: &Kademlia<A>) -> Vec<Contact<A>> {
     if machine.is_client() {
         return Vec::new();
     }
-    let (own, mut scratch) = (machine.local_id().to_key(), ClosestScratch::default());
+    let own = machine.local_id().to_key();
+    let mut scratch = ClosestScratch::default();
     let closest = machine.table().closest(own, MAX_NOTIFIED, &mut scratch);
     let alive = closest.filter(|entry| entry.failures == 0);
     alive.map(|entry| entry.contact.clone()).collect()

@@ -30,7 +30,8 @@ pub(crate) async fn detect(
     bootstrap: Vec<Peer>,
     conflict: watch::Sender<Conflict>,
 ) {
-    let (started, mut trusted) = (Instant::now(), None);
+    let started = Instant::now();
+    let mut trusted = None;
     loop {
         match signs.recv().await {
             Ok(KeyConflict::ReportedBy(address)) if kind != NetworkKind::Own => {

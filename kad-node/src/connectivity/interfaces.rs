@@ -53,7 +53,8 @@ impl Snapshot {
             Some(IpAddr::V6(ip)) => Some(ip.to_bits() >> 64),
             _ => None,
         };
-        let ((v4, v6), (v4_before, v6_before)) = (self.sources, before.sources);
+        let (v4, v6) = self.sources;
+        let (v4_before, v6_before) = before.sources;
         let offline = v4.is_none() && v6.is_none();
         // Without a default route, compare all addresses.
         v4 != v4_before
@@ -115,7 +116,9 @@ impl Tracker {
             lost: missing.difference(&self.missing).copied().collect(),
             restored,
         };
-        (self.last, self.clocks, self.missing) = (Some(state), Some((monotonic, wall)), missing);
+        self.last = Some(state);
+        self.clocks = Some((monotonic, wall));
+        self.missing = missing;
         change
     }
 }
@@ -215,7 +218,8 @@ mod tests {
     }
 
     fn network_changes(polls: &[Snapshot]) -> Vec<bool> {
-        let (mut tracker, mut clocks) = (Tracker::default(), clocks());
+        let mut tracker = Tracker::default();
+        let mut clocks = clocks();
         polls
             .iter()
             .map(|state| {
@@ -256,7 +260,8 @@ mod tests {
 
     #[test]
     fn bridges_and_temporary_addresses_are_reported_but_are_no_change_of_network() {
-        let (mut tracker, mut clocks) = (Tracker::default(), clocks());
+        let mut tracker = Tracker::default();
+        let mut clocks = clocks();
         let home = state(&["192.168.1.7"], Some("192.168.1.7"), Some("2001:db8:1::7"));
         let bridge = state(
             &["192.168.1.7", "172.17.0.1"],
@@ -285,7 +290,8 @@ mod tests {
 
     #[test]
     fn a_sleep_is_a_change_of_network_and_a_delay_is_not() {
-        let (mut tracker, mut clocks) = (Tracker::default(), clocks());
+        let mut tracker = Tracker::default();
+        let mut clocks = clocks();
         let home = state(&["192.168.1.7"], Some("192.168.1.7"), None);
         let mut network_changed = |awake, asleep| {
             (tracker.diff(home.clone(), &[], clocks.pass(awake, asleep))).network_changed
@@ -299,7 +305,8 @@ mod tests {
 
     #[test]
     fn a_listening_address_is_reported_once_when_lost_and_once_when_back() {
-        let (mut tracker, mut clocks) = (Tracker::default(), clocks());
+        let mut tracker = Tracker::default();
+        let mut clocks = clocks();
         let listens: [IpAddr; 1] = ["192.168.1.7".parse().unwrap()];
         let here = state(&["192.168.1.7", "10.0.0.1"], Some("10.0.0.1"), None);
         let away = state(&["10.0.0.1"], Some("10.0.0.1"), None);

@@ -29,7 +29,8 @@ pub(crate) async fn add_connected_members<A: WireAddress>(
     engine: WeakDriverHandle<A>,
     local: NodeId,
 ) {
-    let (mut queries, mut lookup_at) = (FuturesUnordered::new(), None);
+    let mut queries = FuturesUnordered::new();
+    let mut lookup_at = None;
     loop {
         tokio::select! {
             Some(()) = queries.next() => {}

@@ -102,7 +102,8 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
         mut withdrawals: mpsc::Receiver<oneshot::Sender<()>>,
         published: watch::Sender<bool>,
     ) {
-        let (mut last_record, mut last_seq) = (None, 0);
+        let mut last_record = None;
+        let mut last_seq = 0;
         let mut schedule = Schedule::new(self.min_interval);
         loop {
             let wanted = to_publish(&self.reachability.borrow_and_update());
@@ -136,7 +137,8 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
                 },
                 Some(record) = next_write => match self.publish(&record, last_seq).await {
                     Ok(seq) => {
-                        (last_record, last_seq) = (Some(record), seq);
+                        last_record = Some(record);
+                        last_seq = seq;
                         schedule.written(Instant::now());
                         published.send_replace(true);
                     }

@@ -187,7 +187,8 @@ impl<R: Router> Mapper<R> {
     /// Requests or renews the mapping, and removes it if its external address is not public.
     async fn map(&mut self) -> Result<Granted, String> {
         let granted = self.router.map(self.port).await?;
-        let (protocol, ip) = (granted.protocol, granted.external.ip());
+        let protocol = granted.protocol;
+        let ip = granted.external.ip();
         if is_public(ip) {
             return Ok(granted);
         }

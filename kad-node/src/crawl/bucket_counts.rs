@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn a_contact_is_counted_once_its_state_is_known() {
-        let (mut bucket_counts, mut mentions) = (BucketCounts::new(), Mentions::new());
+        let mut bucket_counts = BucketCounts::new();
+        let mut mentions = Mentions::new();
         for bucket in [3, 0, 3, 3] {
             bucket_counts.named(bucket);
             add_mention(&mut mentions, bucket);

@@ -378,10 +378,8 @@ impl<A: Clone + PartialEq> Crawler<A> {
         let Some(node) = self.unconfirmed(id) else {
             return;
         };
-        let (before, pending) = (
-            std::mem::replace(&mut node.state, state),
-            node.pending.take(),
-        );
+        let before = std::mem::replace(&mut node.state, state);
+        let pending = node.pending.take();
         self.resolved += usize::from(before == State::Unknown);
         if let Some(pending) = pending {
             if let (Referrer::One(referrer), true) = (pending.referrer, state.is_alive()) {

@@ -150,7 +150,9 @@ pub struct GroupSizes {
 
 impl AddressGroupStats {
     fn new(ips: impl Iterator<Item = IpAddr>) -> Self {
-        let (mut wide, mut narrow, mut private) = (HashMap::new(), HashMap::new(), 0);
+        let mut wide = HashMap::new();
+        let mut narrow = HashMap::new();
+        let mut private = 0;
         for ip in ips {
             let Some(groups) = AddressGroups::of_ip(ip) else {
                 private += 1;
@@ -203,7 +205,8 @@ impl<A: WireAddress> Crawler<A> {
                 .filter(|node| node.state == state)
                 .count()
         };
-        let (answered, refused) = (count(State::Answered), count(State::Refused));
+        let answered = count(State::Answered);
+        let refused = count(State::Refused);
         let reachable = answered + refused;
         let alive = self.nodes.values().filter(|node| node.state.is_alive());
         let ips =

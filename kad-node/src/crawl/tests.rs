@@ -212,7 +212,8 @@ fn state(crawler: &Crawler<u32>, n: u64) -> State {
 #[test]
 fn a_node_is_dead_after_two_lost_requests_but_not_after_a_refusal() {
     let mut crawler = new_crawler([contact(1, 1), contact(2, 2)]);
-    let (one, two) = (crawler.next().unwrap(), crawler.next().unwrap());
+    let one = crawler.next().unwrap();
+    let two = crawler.next().unwrap();
     crawler.on_failed(one, QueryError::Unanswered);
     assert_eq!(state(&crawler, 1), State::Unknown);
     crawler.on_failed(two, QueryError::Refused);
@@ -229,7 +230,8 @@ fn a_node_that_stops_answering_during_the_crawl_counts_as_alive() {
     let mut crawler = new_crawler([contact(1, 1)]);
     let dump = crawler.next().unwrap();
     crawler.on_contacts(dump, vec![contact(1 << 63, 1)], Duration::from_millis(1));
-    let (next, new) = (crawler.next().unwrap(), crawler.next().unwrap());
+    let next = crawler.next().unwrap();
+    let new = crawler.next().unwrap();
     assert_eq!(
         (next.contact.address, new.contact.id),
         (1, contact(1 << 63, 1).id)
@@ -245,7 +247,8 @@ fn a_node_that_stops_answering_during_the_crawl_counts_as_alive() {
 #[test]
 fn a_node_that_has_moved_is_found_at_one_of_its_first_three_addresses() {
     let mut crawler = new_crawler([contact(1, 1), contact(2, 20)]);
-    let (referrer, moved) = (crawler.next().unwrap(), crawler.next().unwrap());
+    let referrer = crawler.next().unwrap();
+    let moved = crawler.next().unwrap();
     let addresses = (20..30).map(|address| contact(2, address));
     // Only the first answer of a node with a contact counts, so ten nodes name it.
     crawler.on_contacts(referrer, Vec::new(), Duration::from_millis(1));
@@ -272,7 +275,8 @@ fn a_node_that_has_moved_is_found_at_one_of_its_first_three_addresses() {
     assert_eq!(state(&crawler, 2), State::Dead);
 
     let mut crawler = new_crawler([contact(1, 1), contact(2, 20)]);
-    let (referrer, moved) = (crawler.next().unwrap(), crawler.next().unwrap());
+    let referrer = crawler.next().unwrap();
+    let moved = crawler.next().unwrap();
     crawler.on_failed(moved, QueryError::Unanswered);
     let retry = crawler.next().unwrap();
     crawler.on_failed(retry, QueryError::Unanswered);
@@ -291,7 +295,8 @@ fn dial_limits_delay_a_crawl_but_do_not_change_its_result() {
     let mut world = World::new(3, 150, 8, 0);
     let mut crawler = world.crawler(usize::MAX);
     let host = |dump: &TableDump<u32>| dump.contact.address % 3;
-    let (mut in_flight, mut refused) = (Vec::new(), 0);
+    let mut in_flight = Vec::new();
+    let mut refused = 0;
     loop {
         while in_flight.len() < 16
             && let Some(dump) = crawler.next()
@@ -326,7 +331,8 @@ fn dial_limits_delay_a_crawl_but_do_not_change_its_result() {
 fn nodes_beyond_the_dial_limits_stay_unknown() {
     let mut crawler = new_crawler((1..=20).map(|n| contact(n, n as u32)));
     // All are in one address group, which is not dialled any more after six dead nodes.
-    let (mut dead, mut steps) = (0, 0);
+    let mut dead = 0;
+    let mut steps = 0;
     while let Some(dump) = crawler.next() {
         steps += 1;
         assert!(steps < 200, "it does not end");
@@ -385,7 +391,9 @@ fn a_malicious_node_causes_few_lost_requests_and_hides_no_other_node() {
     // Each answer reaches another bucket, so the dump continues.
     let invented = |answer: u64| (0..32).map(move |n| contact((1 << 40) + 64 * answer + n, 1000));
     let real = contact((1 << 40) + 64 + 5, 3);
-    let (mut in_flight, mut answers, mut unresponsive) = (Vec::new(), 0, 0);
+    let mut in_flight = Vec::new();
+    let mut answers = 0;
+    let mut unresponsive = 0;
     loop {
         while in_flight.len() < 32
             && let Some(dump) = crawler.next()

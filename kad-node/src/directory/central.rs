@@ -141,14 +141,17 @@ fn exact_time(record: &ZipFileHeaderRecord<'_>) -> Option<(i64, u32)> {
     let (_, mut field) = record
         .extra_fields()
         .find(|(id, _)| id.as_u16() == EXACT_TIME_FIELD)?;
-    let (seconds, nanoseconds) = (field.try_get_i64_le().ok()?, field.try_get_u32_le().ok()?);
+    let seconds = field.try_get_i64_le().ok()?;
+    let nanoseconds = field.try_get_u32_le().ok()?;
     (nanoseconds < 1_000_000_000).then_some((seconds, nanoseconds))
 }
 
 /// The time in the fields that other programs write. A time without a zone counts as UTC.
 fn standard_time(record: &ZipFileHeaderRecord<'_>) -> Option<(i64, u32)> {
     let time = record.last_modified();
-    let (hour, minute, second) = (time.hour(), time.minute(), time.second());
+    let hour = time.hour();
+    let minute = time.minute();
+    let second = time.second();
     let utc = UtcDateTime::from_components(
         time.year(),
         time.month(),

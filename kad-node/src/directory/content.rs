@@ -152,7 +152,8 @@ impl RangeReader {
         };
         let mut cursor = Cursor::new(&source, row.offset..first_end);
         let data = locate_data(&mut cursor, &entry).await?;
-        let (start, end) = (data + range.start, data + range.end);
+        let start = data + range.start;
+        let end = data + range.end;
         if is_near {
             cursor.skip_to(start).await?;
         } else {
@@ -174,7 +175,8 @@ impl RangeReader {
                 while piece.is_empty() && !range.is_empty() {
                     let decoded = decoder.next(cursor).await?;
                     let length = decoded.len() as u64;
-                    let (start, end) = (range.start.min(length), range.end.min(length));
+                    let start = range.start.min(length);
+                    let end = range.end.min(length);
                     piece = decoded.slice(start as usize..end as usize);
                     *range = range.start - start..range.end - end;
                 }

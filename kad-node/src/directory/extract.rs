@@ -47,8 +47,9 @@ impl Directory {
         let tree = Subtree::new(&self.listing, path)?;
         let (sender, receiver) = mpsc::channel(QUEUED_PIECES);
         let writer = pin!(spawn_blocking({
-            let (listing, path, target) =
-                (Arc::clone(&self.listing), path.to_vec(), target.to_owned());
+            let listing = Arc::clone(&self.listing);
+            let path = path.to_vec();
+            let target = target.to_owned();
             move || Subtree::new(&listing, &path)?.write(&target, receiver)
         }));
         let reader = pin!(tree.read(source, sender, progress));
@@ -114,7 +115,8 @@ impl<'a> Subtree<'a> {
         queue: mpsc::Sender<Bytes>,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<(), DirectoryError> {
-        let (mut done, total) = (0, Totals::of(self.rows).bytes);
+        let mut done = 0;
+        let total = Totals::of(self.rows).bytes;
         progress(done, total);
         let rows = self.contents();
         let (Some(first), Some(last)) = (rows.first(), rows.last()) else {

@@ -100,7 +100,8 @@ impl Listing {
 
     /// Adds the parents of `row` that it does not share with its predecessor in depth-first order.
     fn add_parents(&mut self, previous: Row, row: Row) -> Result<(), DirectoryError> {
-        let (previous_path, path) = (self.path(&previous), self.path(&row).to_vec());
+        let previous_path = self.path(&previous);
+        let path = self.path(&row).to_vec();
         if path == previous_path {
             return Err(Defect::Duplicate.at(&path));
         }

@@ -90,7 +90,8 @@ impl Claims {
         if claims.len() >= MAX_CLAIMS || unconfirmed >= MAX_UNCONFIRMED {
             return None;
         }
-        let (made, is_true) = (Instant::now(), OnceCell::new());
+        let made = Instant::now();
+        let is_true = OnceCell::new();
         let claim = Arc::new(Claim { made, is_true });
         claims.insert((peer, address), claim.clone());
         Some(claim)

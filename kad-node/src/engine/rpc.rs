@@ -126,8 +126,9 @@ impl<T: Transport> Rpc<T> {
         let verifications = half_of_the_cores();
         while let Some(inbound) = self.transport.accept().await {
             if Codec::is_store(&inbound.frame) {
-                let (rpc, driver, verifications) =
-                    (self.clone(), driver.clone(), verifications.clone());
+                let rpc = self.clone();
+                let driver = driver.clone();
+                let verifications = verifications.clone();
                 tokio::spawn(async move {
                     // The semaphore is never closed.
                     let _permit = verifications.acquire().await;
@@ -196,7 +197,8 @@ impl<T: Transport> Rpc<T> {
             Some(claimed) if !scope.admits(claimed) => self.addresses.report(claimed, source),
             Some(claimed) if is_same_host(claimed) => incoming.set_address(claimed),
             Some(claimed) => {
-                let (rpc, driver) = (self.clone(), driver.clone());
+                let rpc = self.clone();
+                let driver = driver.clone();
                 // The handshake must not delay other peers. The transport limits the number of these tasks.
                 tokio::spawn(async move {
                     if rpc

@@ -58,7 +58,8 @@ impl ChangeFeed {
             mut filters,
         }: Watch,
     ) -> Option<Changes> {
-        let (mut log, deadline) = (self.storage.change_log.clone(), Instant::now() + MAX_WAIT);
+        let mut log = self.storage.change_log.clone();
+        let deadline = Instant::now() + MAX_WAIT;
         let mut changes = Changes {
             cursor: cursor.unwrap_or_else(|| log.borrow().end()),
             depth: 0,
@@ -72,7 +73,8 @@ impl ChangeFeed {
         };
         while cursor.is_some() && Instant::now() < deadline {
             let slots: Vec<_> = {
-                let (log, mut seen) = (log.borrow_and_update(), HashSet::new());
+                let log = log.borrow_and_update();
+                let mut seen = HashSet::new();
                 let slots = log
                     .since(changes.cursor)?
                     .filter(|(_, slot)| is_watched(slot) && seen.insert(*slot));
@@ -93,12 +95,11 @@ impl ChangeFeed {
 
     /// Adds the records that fit, and moves the cursor back to the first slot that does not.
     async fn read(&self, slots: Vec<(u64, Slot)>, mut changes: Changes) -> Option<Changes> {
-        let (permit, reader) = (
-            self.reads.clone().acquire_owned().await,
-            self.reader.clone(),
-        );
+        let permit = self.reads.clone().acquire_owned().await;
+        let reader = self.reader.clone();
         let read = storage::blocking(move || {
-            let (_permit, mut bytes) = (permit, 0);
+            let _permit = permit;
+            let mut bytes = 0;
             for (index, (cursor, slot)) in slots.into_iter().enumerate() {
                 if index == MAX_RECORDS || bytes >= ANSWER_BYTES {
                     return Ok(Changes { cursor, ..changes });
@@ -141,11 +142,10 @@ impl<A: WireAddress> Watchers<A> {
 
     /// A peer has one waiting request, and an address group has its share of all. A dropped reply answers *busy*.
     async fn run(self: Arc<Self>, mut requests: mpsc::Receiver<Inbound<A, impl Reply>>) {
-        let (mut tasks, mut waiting) = (
-            JoinSet::new(),
-            HashMap::<NodeId, (Source, AbortHandle)>::new(),
-        );
-        let (limit, mut next_warning) = (self.connections.div_ceil(4), Instant::now());
+        let mut tasks = JoinSet::new();
+        let mut waiting = HashMap::<NodeId, (Source, AbortHandle)>::new();
+        let limit = self.connections.div_ceil(4);
+        let mut next_warning = Instant::now();
         while let Some(Inbound {
             from,
             frame,
@@ -184,10 +184,8 @@ impl<A: WireAddress> Watchers<A> {
     }
 
     async fn answer(&self, frame: Bytes) -> Result<Changes, Rejection> {
-        let (request, k) = (
-            Watch::decode(&frame).map_err(|error| error.rejection())?,
-            self.k,
-        );
+        let request = Watch::decode(&frame).map_err(|error| error.rejection())?;
+        let k = self.k;
         drop(frame);
         self.check().await?;
         let changes = self.feed.wait(request).await.ok_or(Rejection::Busy)?;

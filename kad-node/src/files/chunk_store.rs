@@ -133,7 +133,8 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         min_replicas: usize,
     ) -> Result<bool, NodeError> {
         let record = self.chunk(content, value, Duration::from_secs(1))?;
-        let (key, digest) = (record.key(), record.digest());
+        let key = record.key();
+        let digest = record.digest();
         let holders = self.holders(key, Kind::Immutable).await?;
         // A holder of another record under this key is not a holder of the value.
         let held = holders

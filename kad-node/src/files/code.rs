@@ -305,7 +305,8 @@ mod tests {
 
         fn invert(a: u16) -> u16 {
             // By Fermat's little theorem, the inverse is a^(2^16 - 2).
-            let (mut result, mut square) = (1, a);
+            let mut result = 1;
+            let mut square = a;
             for _ in 1..16 {
                 square = Self::multiply(square, square);
                 result = Self::multiply(result, square);

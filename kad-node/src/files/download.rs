@@ -123,7 +123,8 @@ impl<'a, C: ChunkStore> Download<'a, C> {
         let Some(reader) = &mut self.reader else {
             return;
         };
-        let (fetcher, shape) = (self.fetcher, reader.shape);
+        let fetcher = self.fetcher;
+        let shape = reader.shape;
         let width = shape.data as usize;
         while self.index.is_none() && self.stripes.len() * width < fetcher.plan.parallel + width - 1
         {

@@ -75,7 +75,9 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
         &self,
         at: Position,
     ) -> Result<(Key, Bytes, FetchedFile), GetFileError> {
-        let (key, offset, level) = (at.key, at.offset, at.level);
+        let key = at.key;
+        let offset = at.offset;
+        let level = at.level;
         let value = (self.get(key, true).await)
             .map_err(|source| GetFileError::Lookup {
                 offset,
@@ -266,7 +268,8 @@ impl Shards<'_> {
         result: Result<Option<Value>, NodeError>,
     ) -> Result<(), GetFileError> {
         let at = self.position(index);
-        let (key, offset) = (at.key, at.offset);
+        let key = at.key;
+        let offset = at.offset;
         let value = match result {
             Ok(Some(value)) => value,
             Ok(None) => return Ok(()),
@@ -309,7 +312,8 @@ impl Shards<'_> {
     /// Restores the missing data chunks from the shards found.
     async fn restore(&mut self, code: ErasureCode) -> Result<(), GetFileError> {
         let data = &self.stripe.data;
-        let (count, length) = (data.len(), shard_length(data[0].length as usize));
+        let count = data.len();
+        let length = shard_length(data[0].length as usize);
         if self.found[..count].iter().all(Option::is_some) {
             return Ok(());
         }

@@ -54,8 +54,10 @@ pub async fn check_file(input: &[u8]) -> bool {
     let &[max_value, encrypted, ref records @ ..] = input else {
         return false;
     };
-    let (complete, lossy) = (Map::default(), Map::default());
-    let (mut rest, mut keys) = (records, Vec::<Key>::new());
+    let complete = Map::default();
+    let lossy = Map::default();
+    let mut rest = records;
+    let mut keys = Vec::<Key>::new();
     while let &[lost, content, length, ref tail @ ..] = rest
         && let Some(content) = Content::from_u8(content)
         && let Some((value, tail)) = tail.split_at_checked(length.min(max_value).into())
@@ -80,11 +82,10 @@ pub async fn check_file(input: &[u8]) -> bool {
         return false;
     };
     let secret = (encrypted & 1 == 1).then(|| secret().secret);
-    let (plan, file) = (plan(max_value), Reference { key, secret });
-    let (whole, restored) = (
-        fetch(&complete, plan, &file).await,
-        fetch(&lossy, plan, &file).await,
-    );
+    let plan = plan(max_value);
+    let file = Reference { key, secret };
+    let whole = fetch(&complete, plan, &file).await;
+    let restored = fetch(&lossy, plan, &file).await;
     let Some((whole, restored)) = whole.zip(restored) else {
         return false;
     };
@@ -93,7 +94,8 @@ pub async fn check_file(input: &[u8]) -> bool {
 }
 
 async fn fetch(map: &Map, plan: Plan, file: &Reference) -> Option<Vec<u8>> {
-    let (mut sink, mut last) = (Vec::new(), Progress::default());
+    let mut sink = Vec::new();
+    let mut last = Progress::default();
     let options = GetFileOptions::default().max_bytes(MAX_BYTES);
     let fetched = get::fetch(map, plan, options, file, None, &mut sink, |progress| {
         last = progress
@@ -136,11 +138,9 @@ pub async fn seeds() -> Vec<Vec<u8>> {
         for code in [None, ErasureCode::new(2, 1).ok()] {
             for secret in [None, Some(secret())] {
                 let mut seed = vec![MAX_VALUE, secret.is_some().into()];
-                let (map, options) = (
-                    Map::default(),
-                    PutFileOptions::default()
-                        .parity(code.map_or(super::Parity::None, super::Parity::Code)),
-                );
+                let map = Map::default();
+                let options = PutFileOptions::default()
+                    .parity(code.map_or(super::Parity::None, super::Parity::Code));
                 let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();
                 let stored = put::store(&map, plan(MAX_VALUE), options, secret, &bytes[..], |_| ());
                 stored.await.expect("the map has no faults");

@@ -121,7 +121,9 @@ pub(super) async fn fetch(
 ) -> Result<FetchedFile, GetFileError> {
     let root = Root::fetch(chunks, plan, file.key).await?;
     let cipher = cipher(root.shape().and_then(|shape| shape.format.commitment), file)?;
-    let (mut min_size, mut max_size, mut last) = (root.total(), root.total(), 0);
+    let mut min_size = root.total();
+    let mut max_size = root.total();
+    let mut last = 0;
     if let (Some(_), Some(shape)) = (&cipher, root.shape()) {
         // The last chunk is padded, so the exact size is unknown until it is decrypted.
         last = root.total().saturating_sub(1) / shape.chunk;

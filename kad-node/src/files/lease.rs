@@ -87,7 +87,8 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         reason: Reason,
         seq: Option<u64>,
     ) -> Result<(), NodeError> {
-        let (id, check) = (self.id, self.loss_check());
+        let id = self.id;
+        let check = self.loss_check();
         let pinned = self.node.inner.storage.update_meta(move |meta| {
             check(meta)?;
             pins::attach(meta, key, id, Some(bytes))?;
@@ -100,14 +101,16 @@ impl<'a, A: WireAddress> Lease<'a, A> {
 
     /// Unpins the records that no other lease has, unless the lease has a file. Returns the freed bytes.
     pub(crate) async fn release(&self) -> Result<u64, NodeError> {
-        let (node, id) = (self.node, self.id);
+        let node = self.node;
+        let id = self.id;
         // This passes through the driver, so the writes of a cancelled transfer reach the store before the release.
         let stats = node.stats().await?;
         // Repair would fetch the records again for a node that holds every chunk of its network.
         let holds_all = node.is_storing()
             && (1..node.inner.config.chunk_replicas).contains(&stats.core.contacts);
         let keep = holds_all && !stats.storage.is_disk_full;
-        let (mut freed, expiry) = (0, UnixTime::system() + node.shared().lifetime());
+        let mut freed = 0;
+        let expiry = UnixTime::system() + node.shared().lifetime();
         while let Some(bytes) = node
             .inner
             .storage
@@ -214,7 +217,8 @@ impl<A: WireAddress> ChunkStore for Lease<'_, A> {
 
     /// A record that is pinned for another file joins this lease.
     async fn is_pinned(&self, key: Key) -> bool {
-        let (node, id) = (self.node, self.id);
+        let node = self.node;
+        let id = self.id;
         if !node.is_pinned(key).await {
             return false;
         }

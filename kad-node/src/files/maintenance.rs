@@ -34,7 +34,8 @@ impl<C: ChunkStore> Fetcher<'_, C> {
         mut chunks: Vec<Bytes>,
         expires: UnixTime,
     ) -> RepairStats {
-        let (content, mut repaired) = (format.chunks(), RepairStats::default());
+        let content = format.chunks();
+        let mut repaired = RepairStats::default();
         if let Some(code) = format.code {
             let data = chunks.clone();
             let parity = tokio::task::spawn_blocking(move || code.encode(&data)).await;

@@ -64,7 +64,8 @@ impl<A: WireAddress> Files<'_, A> {
             root.shape().and_then(|shape| shape.format.commitment),
             &file,
         )?;
-        let (key, mut size) = (file.key, root.total());
+        let key = file.key;
+        let mut size = root.total();
         let Some(reader) = root.reader else {
             return Ok(OpenFile {
                 key,
@@ -73,7 +74,8 @@ impl<A: WireAddress> Files<'_, A> {
                 tail: root.value.bytes,
             });
         };
-        let (shape, last) = (reader.shape, (size - 1) / reader.shape.chunk);
+        let shape = reader.shape;
+        let last = (size - 1) / reader.shape.chunk;
         let chunks = Arc::new(Chunks {
             node: self.node.clone(),
             shape,
@@ -122,7 +124,8 @@ impl<A: WireAddress> OpenFile<A> {
             return stream::iter(tail.map(Ok)).boxed();
         };
         let payload = chunks.shape.payload();
-        let (first, end) = (range.start / payload, range.end.div_ceil(payload));
+        let first = range.start / payload;
+        let end = range.end.div_ceil(payload);
         let start = (
             Reading::new(chunks, reader, first..end),
             first * payload,
@@ -205,10 +208,8 @@ impl<A: WireAddress> Chunks<A> {
         stripe: Arc<Stripe>,
         restored: Arc<Restored>,
     ) -> Result<Bytes, GetFileError> {
-        let (transfers, position) = (
-            &self.node.inner.transfers,
-            (index % self.shape.data) as usize,
-        );
+        let transfers = &self.node.inner.transfers;
+        let position = (index % self.shape.data) as usize;
         let Position { key, length, .. } = stripe.data[position];
         let lookup = self.window.run(async {
             let _turn = transfers.reads.acquire().await;
@@ -307,7 +308,8 @@ impl<A: WireAddress> Reading<A> {
 
     /// Advances to the stripe of the first chunk that is left.
     async fn seek(&mut self) -> Result<Arc<Stripe>, GetFileError> {
-        let (shape, index) = (self.chunks.shape, self.left.start);
+        let shape = self.chunks.shape;
+        let index = self.left.start;
         loop {
             if let Some(stripe) = self
                 .stripe

@@ -41,7 +41,8 @@ impl PartialFile {
     /// with decrypted content is readable only by its owner. A file that replaces another is too until it is complete,
     /// and then gets the mode of the other.
     pub(super) async fn open(target: &Path, file: &Reference) -> Result<Self, GetFileError> {
-        let (key, is_decrypted) = (file.key, file.secret.is_some());
+        let key = file.key;
+        let is_decrypted = file.secret.is_some();
         // If the target is a link, the file that it points to is replaced, not the link.
         let target = fs::canonicalize(target).unwrap_or_else(|_| target.to_owned());
         blocking(move || {
@@ -88,7 +89,8 @@ impl PartialFile {
             return Ok(None);
         }
         let file = File::open(&self.path).await.map_err(GetFileError::Write)?;
-        let (file, secret) = (Mutex::new(file), secret.cloned());
+        let file = Mutex::new(file);
+        let secret = secret.cloned();
         Ok(Some(PartialContent { file, secret }))
     }
 

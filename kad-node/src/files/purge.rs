@@ -62,7 +62,8 @@ pub(crate) fn purge(
 }
 
 fn index_nodes(reader: &Reader) -> Result<BTreeSet<Key>, StoreError> {
-    let (mut keys, mut scan) = (BTreeSet::new(), Scan::all(MAX_PAGE_RECORDS));
+    let mut keys = BTreeSet::new();
+    let mut scan = Scan::all(MAX_PAGE_RECORDS);
     loop {
         let (entries, next) = reader.entries(&scan)?;
         keys.extend(

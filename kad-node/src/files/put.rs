@@ -134,14 +134,13 @@ pub(super) async fn store<C: ChunkStore>(
 ) -> Result<StoredFile<C::Address>, PutFileError> {
     options.put.wanted = ReplicaClass::Chunk;
     let mut chunker = Chunker::new(plan.limits, &options, secret.as_ref())?;
-    let (mut file, mut tally) = (
-        StoredFile::empty(secret.map(|salted| salted.secret)),
-        Tally::default(),
-    );
+    let mut file = StoredFile::empty(secret.map(|salted| salted.secret));
+    let mut tally = Tally::default();
     let mut upload = Upload::new(chunks, plan, options.put);
     let window = &Window::new(plan.parallel);
     let mut in_flight = FuturesUnordered::new();
-    let (mut at_end, mut unchecked_size) = (false, options.size);
+    let mut at_end = false;
+    let mut unchecked_size = options.size;
     let mut shortage = None;
     loop {
         if let Some(first) = chunker.queue.front()
@@ -224,7 +223,8 @@ pub(super) async fn store<C: ChunkStore>(
     } else {
         options.put
     };
-    let (unindexed, mut last_indexes) = (chunker.unindexed(), Vec::new());
+    let unindexed = chunker.unindexed();
+    let mut last_indexes = Vec::new();
     // One index node per level remains, and all their children are stored.
     for node in chunker.builder.finish() {
         let (job, stored) = Job::index(node)
@@ -239,7 +239,8 @@ pub(super) async fn store<C: ChunkStore>(
         tally = upload.finish(unindexed, last_indexes).await?;
         file.requests += upload.requests;
     }
-    (file.copies, file.min_replicas) = (tally.weakest, tally.min);
+    file.copies = tally.weakest;
+    file.min_replicas = tally.min;
     file.mean_replicas = tally.sum as f64 / tally.records as f64;
     Ok(file)
 }
@@ -317,7 +318,8 @@ impl<A> StoredFile<A> {
         self.stored_bytes += (job.bytes.len() * stored.replicas()) as u64;
         self.requests += u64::from(stored.stats.requests);
         self.expires = self.expires.min(stored.expires);
-        (self.key, self.root_holders) = (stored.key, stored.holders);
+        self.key = stored.key;
+        self.root_holders = stored.holders;
         Progress {
             bytes: self.bytes,
             chunks: self.chunks,
@@ -437,10 +439,8 @@ impl Chunker {
         options: &PutFileOptions,
         secret: Option<&SaltedSecret>,
     ) -> Result<Self, PutFileError> {
-        let (code, replicas) = (
-            options.parity.unwrap_or_default().code(),
-            ReplicaClass::Chunk,
-        );
+        let code = options.parity.unwrap_or_default().code();
+        let replicas = ReplicaClass::Chunk;
         let commitment = secret.map(SaltedSecret::commitment);
         let short_shape = limits.shape(Format {
             commitment,
@@ -486,7 +486,8 @@ impl Chunker {
 
     /// An upper bound of the bytes that stores count for all records of this long file, if it has `size` bytes.
     fn counted_bytes(&self, size: u64) -> u64 {
-        let (full, rest) = (size / self.shape.payload(), size % self.shape.payload());
+        let full = size / self.shape.payload();
+        let rest = size % self.shape.payload();
         let last = match self.cipher {
             Some(_) => self.shape.padded(rest + OVERHEAD_OF_LAST_CHUNK),
             None => rest,
@@ -494,7 +495,8 @@ impl Chunker {
         let short = u64::from(last > 0);
         let shape = self.final_shape(full + short);
         let total = full.saturating_mul(shape.chunk).saturating_add(last);
-        let (chunks, indexes) = (shape.children(1, total), shape.index_nodes(total));
+        let chunks = shape.children(1, total);
+        let indexes = shape.index_nodes(total);
         [
             (chunks.saturating_sub(short), counted_bytes(shape.chunk)),
             (short, counted_bytes(last)),
@@ -521,7 +523,8 @@ impl Chunker {
 
     /// Completes the current chunk. `last` matters only for encryption.
     async fn end_chunk(&mut self, last: bool) -> Result<(), PutFileError> {
-        let (shape, index) = (self.shape, self.chunks);
+        let shape = self.shape;
+        let index = self.chunks;
         if let Some(error) = self.second_chunk_error.take_if(|_| index > 0) {
             return Err(error);
         }
@@ -532,7 +535,8 @@ impl Chunker {
             &mut self.buffer,
             BytesMut::with_capacity(shape.chunk as usize),
         );
-        let (offset, length) = (index * shape.payload(), bytes.len() as u64);
+        let offset = index * shape.payload();
+        let length = bytes.len() as u64;
         if let Some(cipher) = &self.cipher {
             let padded = shape.padded(length + OVERHEAD_OF_LAST_CHUNK);
             cipher.encrypt(index, last, padded as usize, &mut bytes);
@@ -556,7 +560,8 @@ impl Chunker {
 
     /// Completes the current stripe: computes its parity, if the file has a code, and adds it to the tree.
     async fn end_stripe(&mut self) -> Result<(), PutFileError> {
-        let (format, stripe) = (self.shape.format, (self.chunks - 1) / self.shape.data);
+        let format = self.shape.format;
+        let stripe = (self.chunks - 1) / self.shape.data;
         let (data, chunks): (Vec<_>, Vec<_>) = (self.stripe.drain(..))
             .map(|(key, bytes)| ((key, bytes.len() as u64), bytes))
             .unzip();
@@ -593,7 +598,8 @@ impl Chunker {
             let shape = self.final_shape(self.chunks);
             // The shape differs only for a file of one stripe, so the tree is still empty.
             if shape != self.shape {
-                (self.shape, self.builder) = (shape, TreeBuilder::new(shape));
+                self.shape = shape;
+                self.builder = TreeBuilder::new(shape);
             }
             return self.end_stripe().await;
         };

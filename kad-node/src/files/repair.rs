@@ -32,7 +32,8 @@ impl<A: WireAddress> Lease<'_, A> {
         is_new: bool,
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<u64, GetFileError> {
-        let (node, plan) = (&self.node.inner, self.node.files().plan(PARALLEL_FOR_PIN));
+        let node = &self.node.inner;
+        let plan = self.node.files().plan(PARALLEL_FOR_PIN);
         let root = Root::fetch(self, plan, key).await?;
         let total = root.total();
         if is_new && !self.fits(plan, &root).await? {
@@ -83,8 +84,9 @@ impl<A: WireAddress> Lease<'_, A> {
         {
             return Ok(true);
         }
-        let (fetcher, mut missing, mut bytes) =
-            (Fetcher::new(self, plan, None, None), HashSet::new(), 0);
+        let fetcher = Fetcher::new(self, plan, None, None);
+        let mut missing = HashSet::new();
+        let mut bytes = 0;
         while bytes <= storage.free_bytes {
             match tree.step() {
                 Step::Stripe(stripe) => {

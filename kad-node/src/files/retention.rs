@@ -25,8 +25,10 @@ impl<A: WireAddress> Lease<'_, A> {
         let Some(mut tree) = Root::fetch(self, plan, key).await?.reader else {
             return Ok(());
         };
-        let (fetcher, mut indexes) = (Fetcher::new(self, plan, None, None), HashSet::new());
-        let (mut chunks, mut result) = (Vec::new(), Ok(()));
+        let fetcher = Fetcher::new(self, plan, None, None);
+        let mut indexes = HashSet::new();
+        let mut chunks = Vec::new();
+        let mut result = Ok(());
         loop {
             match tree.step() {
                 Step::Stripe(stripe) => chunks.extend(stripe.keys()),
@@ -88,7 +90,9 @@ impl<A: WireAddress> Lease<'_, A> {
     }
 
     async fn first_missing(&self) -> Result<Option<Key>, NodeError> {
-        let (node, id, mut after) = (self.node, self.id, None);
+        let node = self.node;
+        let id = self.id;
+        let mut after = None;
         loop {
             let page = node
                 .read_meta(move |meta| leases::RECORDS.list(meta, &[id], after, PAGE_SIZE))
@@ -102,10 +106,8 @@ impl<A: WireAddress> Lease<'_, A> {
                 .into_iter()
                 .map(|([_, key], ())| key)
                 .filter(|key| !node.inner.reader.may_hold(*key));
-            let (expiry, options) = (
-                UnixTime::system() + node.shared().lifetime(),
-                PutOptions::default().min_copies(1),
-            );
+            let expiry = UnixTime::system() + node.shared().lifetime();
+            let options = PutOptions::default().min_copies(1);
             for (key, outcome) in node
                 .renew(keys.collect(), ReplicaClass::Chunk, expiry, options)
                 .await?
@@ -139,10 +141,8 @@ impl<A: WireAddress> Files<'_, A> {
         let Some(mut tree) = Root::fetch(self.node, self.plan(1), key).await?.reader else {
             return Ok(vec![key]);
         };
-        let (fetcher, mut keys) = (
-            Fetcher::new(self.node, self.plan(1), None, None),
-            Vec::new(),
-        );
+        let fetcher = Fetcher::new(self.node, self.plan(1), None, None);
+        let mut keys = Vec::new();
         while keys.len() < count {
             match tree.step() {
                 Step::Stripe(stripe) => keys.extend(stripe.data.iter().map(|chunk| chunk.key)),

@@ -116,7 +116,8 @@ async fn files_of_every_tree_depth_are_stored_and_fetched() {
         (9 * CHUNK + 1, 10, 7),
         (81 * CHUNK, 81, 40),
     ] {
-        let (map, bytes) = (Map::default(), contents(length));
+        let map = Map::default();
+        let bytes = contents(length);
         let stored = store(&map, &bytes).await.unwrap();
         assert_eq!(
             (stored.bytes, stored.chunks, stored.indexes),
@@ -173,7 +174,8 @@ proptest! {
             prop_assert_eq!(seen.last().unwrap().bytes, bytes.len() as u64);
 
             map.calls.lock().unwrap().most_in_flight = 0;
-            let (mut sink, mut seen) = (Vec::new(), Vec::new());
+            let mut sink = Vec::new();
+            let mut seen = Vec::new();
             fetch_with(&map, plan(parallel), GetFileOptions::default(), &stored.key.into(), &mut sink, |at| seen.push(at)).await.unwrap();
             prop_assert!(map.most_in_flight() <= parallel);
             prop_assert!(sink == bytes);
@@ -198,7 +200,8 @@ async fn chunks_are_stored_and_fetched_in_parallel() {
 
 #[tokio::test]
 async fn a_missing_chunk_fails_the_fetch_with_its_number_after_the_chunks_before_it_are_written() {
-    let (map, bytes) = (Map::default(), contents(50 * CHUNK));
+    let map = Map::default();
+    let bytes = contents(50 * CHUNK);
     let key = store(&map, &bytes).await.unwrap().key;
     let missing = chunk_key(&bytes, 33);
     map.values.lock().unwrap().remove(&missing);
@@ -213,7 +216,8 @@ async fn a_missing_chunk_fails_the_fetch_with_its_number_after_the_chunks_before
 
 #[tokio::test]
 async fn a_chunk_that_only_the_last_attempt_finds_does_not_fail_the_fetch() {
-    let (map, bytes) = (Map::default(), contents(50 * CHUNK));
+    let map = Map::default();
+    let bytes = contents(50 * CHUNK);
     let key = store(&map, &bytes).await.unwrap().key;
     map.hidden
         .lock()
@@ -464,7 +468,8 @@ async fn a_fetch_resumes_after_a_failed_or_interrupted_attempt() {
 /// Two keys are enough for 288 PB: an index may name one child again and again.
 #[tokio::test]
 async fn a_file_larger_than_the_disk_is_refused_before_anything_is_written() {
-    let (map, directory) = (Map::default(), tempfile::tempdir().unwrap());
+    let map = Map::default();
+    let directory = tempfile::tempdir().unwrap();
     let total: u64 = 2 * 262_144 * 8191 * 8191 * 8191;
     let header = [&[3, 4][..], &total.to_be_bytes(), &[0; 4]].concat();
     let root = [&header[..], &[7; 64]].concat();

@@ -98,7 +98,8 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
         unindexed: Vec<Key>,
         ttl: Duration,
     ) -> Result<Tally, PutFileError> {
-        let (expiry, replicas) = (UnixTime::system() + ttl, ReplicaClass::Chunk);
+        let expiry = UnixTime::system() + ttl;
+        let replicas = ReplicaClass::Chunk;
         self.due = Instant::now() + ttl / 2;
         let mut tally = Tally::default();
         let indexes = self.indexes.iter().map(|&(_, key)| key).collect();
@@ -152,7 +153,8 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
         expiry: UnixTime,
         tally: &mut Tally,
     ) -> Result<(), PutFileError> {
-        let (mut attempt, mut delay) = (1, self.plan.retry_delay);
+        let mut attempt = 1;
+        let mut delay = self.plan.retry_delay;
         while let Some(&key) = keys.first() {
             let renewing =
                 self.chunks
@@ -181,7 +183,8 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
             if !keys.is_empty() {
                 tokio::time::sleep(delay).await;
             }
-            (attempt, delay) = (attempt + 1, delay * 2);
+            attempt = attempt + 1;
+            delay = delay * 2;
         }
         Ok(())
     }

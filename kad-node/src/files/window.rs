@@ -74,7 +74,9 @@ mod tests {
     /// Sends 2,000 chunks over a path that carries `rate` of them in a second. Returns the share of that rate that was
     /// used, and the longest duration of a chunk.
     async fn transfer(rate: u32, round_trips: Duration) -> (f64, Duration) {
-        let (window, link, started) = (Window::new(48), Mutex::new(()), Instant::now());
+        let window = Window::new(48);
+        let link = Mutex::new(());
+        let started = Instant::now();
         let chunk = async || {
             let sent = Instant::now();
             let sending = link.lock().await;

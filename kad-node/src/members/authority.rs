@@ -159,7 +159,8 @@ impl Members<'_> {
         name: MemberName,
         options: MemberOptions,
     ) -> Result<JoinFile, MemberError> {
-        let (node, (membership, own)) = (self.node, self.authorize(authority)?);
+        let node = self.node;
+        let (membership, own) = self.authorize(authority)?;
         node.shared().synchronize().await?;
         let _turn = node.inner.adding_member.lock().await;
         let entries = upkeep::load(node, membership).await?;
@@ -180,9 +181,11 @@ impl Members<'_> {
             identity::generate()?,
             options.stores,
         );
-        (file.copies, file.parity) = (node.inner.config.chunk_replicas, node.inner.parity);
+        file.copies = node.inner.config.chunk_replicas;
+        file.parity = node.inner.parity;
         file.revocations = membership.revocations();
-        (file.address, file.has_other_members) = (options.address, true);
+        file.address = options.address;
+        file.has_other_members = true;
         for address in self.addresses(own, &entries).await? {
             if !file.bootstrap.contains(&address) && file.address.as_ref() != Some(&address) {
                 file.bootstrap.push(address);
@@ -209,7 +212,8 @@ impl Members<'_> {
         authority: &Keypair,
         member: &NameOrId,
     ) -> Result<Revoked, MemberError> {
-        let (node, (membership, _)) = (self.node, self.authorize(authority)?);
+        let node = self.node;
+        let (membership, _) = self.authorize(authority)?;
         node.shared().synchronize().await?;
         upkeep::load(node, membership).await?;
         let id = self.certificate_of(member)?.id();

@@ -72,7 +72,8 @@ impl Members<'_> {
     }
 
     async fn ask(&self, certificate: Certificate) -> Result<MemberStatus, NodeError> {
-        let (node, id) = (self.node, certificate.id());
+        let node = self.node;
+        let id = certificate.id();
         let mut status = MemberStatus {
             certificate,
             is_revoked: self.is_revoked(id),
@@ -104,13 +105,15 @@ impl Members<'_> {
         contact: Option<Contact<QuicAddress>>,
         status: &mut MemberStatus,
     ) -> Option<()> {
-        let (node, id) = (self.node, status.certificate.id());
+        let node = self.node;
+        let id = status.certificate.id();
         let contact = match contact {
             Some(contact) => contact,
             None => node.find_node(id).await.ok()??.contact?,
         };
         status.rtt = Some(node.ping(contact.clone()).await.ok()?.rtt);
-        (status.is_online, status.path) = (true, node.path_to(id));
+        status.is_online = true;
+        status.path = node.path_to(id);
         status.free_bytes = Some(node.space(contact).await.ok()?.free);
         Some(())
     }

@@ -55,7 +55,8 @@ async fn follow_changes<A: WireAddress>(
         .map(|collection| node.shared().changes(collection));
     let mut logged = membership.revocations();
     loop {
-        let (learned, is_revoked) = (membership.changed(), node.members().is_revoked(node.id()));
+        let learned = membership.changed();
+        let is_revoked = node.members().is_revoked(node.id());
         // The store reports its own failures.
         let result = reconcile(node, membership, file)
             .await

@@ -99,7 +99,8 @@ impl Announcer {
         mut done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
     ) -> Result<BatchReport, NodeError> {
         options.check()?;
-        let (mut keys, mut report) = ((0..).zip(keys), BatchReport::default());
+        let mut keys = (0..).zip(keys);
+        let mut report = BatchReport::default();
         loop {
             let (positions, some): (Vec<u64>, Vec<Key>) = keys.by_ref().take(MAX_KEYS).unzip();
             if some.is_empty() {
@@ -143,8 +144,11 @@ impl Announcer {
         node: &Node<A>,
         keys: Vec<Key>,
     ) -> Result<Vec<Option<UnixTime>>, NodeError> {
-        let (reader, payload) = (node.inner.reader.clone(), self.payload.clone());
-        let (kind, provider, now) = (Kind::Provider, self.provider.node_id(), UnixTime::system());
+        let reader = node.inner.reader.clone();
+        let payload = self.payload.clone();
+        let kind = Kind::Provider;
+        let provider = self.provider.node_id();
+        let now = UnixTime::system();
         let issued = move |key| {
             // If the store fails, the holders still report their versions.
             let stored = reader

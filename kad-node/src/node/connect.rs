@@ -292,7 +292,8 @@ impl Node<QuicAddress> {
         found: &KnownAddresses,
         protocol: &Protocol,
     ) -> Result<Connection, quic::ConnectError> {
-        let (transport, hints) = (&connector.transport, connector.hints(&peer, found));
+        let transport = &connector.transport;
+        let hints = connector.hints(&peer, found);
         let connecting =
             transport.connect_with_hints(peer, &found.peer_record, &hints, protocol.clone());
         let connection = connecting.await?;
@@ -504,10 +505,8 @@ mod tests {
     #[tokio::test]
     async fn a_peer_that_answers_before_its_lookup_ends_is_monitored_too() {
         let builder = || Node::builder().listen(SocketAddr::from(([127, 0, 0, 1], 0)));
-        let (contact, peer) = (
-            builder().spawn().await.unwrap(),
-            builder().spawn().await.unwrap(),
-        );
+        let contact = builder().spawn().await.unwrap();
+        let peer = builder().spawn().await.unwrap();
         let node = builder().bootstrap(contact.local().address.sockets()[0]);
         let node = node.spawn().await.unwrap();
         node.joined().await.unwrap();
@@ -521,7 +520,8 @@ mod tests {
 
     #[test]
     fn peer_records_are_cached_for_a_minute_and_up_to_a_limit() {
-        let (mut peer_records, begin) = (PeerRecordCache::default(), Instant::now());
+        let mut peer_records = PeerRecordCache::default();
+        let begin = Instant::now();
         peer_records.insert(id(1), begin, KnownAddresses::default());
         assert!(
             peer_records

@@ -42,10 +42,8 @@ impl CopyCount {
         let verdicts = || outcome.refused.iter().map(|(_, verdict)| *verdict);
         let count = |wanted| verdicts().filter(|verdict| *verdict == wanted).count();
         let refusals = verdicts().filter(|verdict| !verdict.declines_key()).count();
-        let (full, failing) = (
-            count(Verdict::Full),
-            count(Verdict::Failed) + count(Verdict::Wanted),
-        );
+        let full = count(Verdict::Full);
+        let failing = count(Verdict::Failed) + count(Verdict::Wanted);
         Self {
             copies: outcome.holders.len() + usize::from(outcome.local),
             subnets: (kind == NetworkKind::Open).then_some(outcome.counted),
@@ -89,7 +87,8 @@ impl CopyCount {
 /// For example `2 of 3 copies (1 node is full)`.
 impl fmt::Display for CopyCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (copies, wanted) = (self.copies, self.wanted);
+        let copies = self.copies;
+        let wanted = self.wanted;
         match self.subnets {
             None if copies < wanted => {
                 write!(

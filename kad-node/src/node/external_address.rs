@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn a_single_answer_decides_only_if_one_contact_was_asked() {
-        let (truth, lie) = (address(1), address(2));
+        let truth = address(1);
+        let lie = address(2);
         assert_eq!(
             majority_addresses(&[lie], 3),
             [],

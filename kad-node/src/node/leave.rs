@@ -285,7 +285,8 @@ fn values_by_expiry(
     reader: &Reader,
     mut scan: Scan,
 ) -> Result<(ExpiryGroups, Option<Scan>), StoreError> {
-    let (mut groups, mut keys) = (ExpiryGroups::new(), 0);
+    let mut groups = ExpiryGroups::new();
+    let mut keys = 0;
     let soon = UnixTime::system() + EXPIRING_LIFETIME;
     while keys < MAX_RENEWED_KEYS {
         let (entries, next) = reader.entries(&scan)?;

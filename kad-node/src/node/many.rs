@@ -130,7 +130,8 @@ impl<A: WireAddress> Node<A> {
     ) -> Result<BatchReport, NodeError> {
         let rules = *self.rules();
         let records = values.into_iter().map(move |value| {
-            let (value, now) = (value.as_ref(), UnixTime::system());
+            let value = value.as_ref();
+            let now = UnixTime::system();
             let key = immutable_key(Content::PLAIN, value);
             (
                 key,
@@ -224,7 +225,8 @@ impl<A: WireAddress> Node<A> {
         let mut records = (0..).zip(records);
         let mut reporter = Reporter::new(done);
         loop {
-            let (mut buffered, mut bytes) = (Vec::new(), 0);
+            let mut buffered = Vec::new();
+            let mut bytes = 0;
             while buffered.len() < MAX_BUFFERED
                 && bytes < MAX_BUFFERED_BYTES
                 && let Some((position, (key, record))) = records.next()

@@ -134,7 +134,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         if options.expected.is_some_and(|expected| expected != live) {
             return Err(NodeError::Conflict { current: live });
         }
-        let (rules, now) = (&self.inner.rules, UnixTime::system());
+        let rules = &self.inner.rules;
+        let now = UnixTime::system();
         let mut version = next_version(before.as_ref(), salt, value, options.put.ttl, rules, now);
         version.seq = options.seq.unwrap_or(version.seq);
         let record = Record::mutable(owner, &version, rules, now)?;
@@ -209,7 +210,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// The newest version that this node or `quorum` holders have (all holders, if there are fewer).
     pub(super) async fn newest(&self, key: Key, quorum: usize) -> Result<NewestVersion, NodeError> {
         let (found, stats) = self.find(key, Kind::Mutable, Read::Quorum(quorum)).await?;
-        let (holders, found) = (found.holders.len(), found.records.into_iter().next());
+        let holders = found.holders.len();
+        let found = found.records.into_iter().next();
         let record = self.remember(key, found.clone());
         // The remembered version may be on the deny list by now.
         let record = record.filter(|record| self.inner.policy.admit(record).is_ok());
@@ -220,7 +222,8 @@ impl<A: kad_net::WireAddress> Node<A> {
             && self.version_cache().try_start_repair(key, Instant::now())
         {
             // The holders lack the newest version. The read does not wait for the repair.
-            let (node, newest) = (self.clone(), newest.clone());
+            let node = self.clone();
+            let newest = newest.clone();
             tokio::spawn(async move {
                 let repair = node.write(&newest, None, PutOptions::default()).await;
                 tracing::debug!(%key, repaired = repair.is_ok(), "holders had an older version than this node");

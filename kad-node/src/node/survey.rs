@@ -41,7 +41,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         if self.contacts().await.ok()?.len() >= config.k {
             return None;
         }
-        let (mut free, mut storing) = (Vec::new(), 0);
+        let mut free = Vec::new();
+        let mut storing = 0;
         for answer in self.survey().await.ok()? {
             match answer {
                 Ok(space) => {
@@ -75,10 +76,12 @@ impl<A: kad_net::WireAddress> Node<A> {
 /// `copies` of the nodes that have space, or to all of them, so these nodes fill at the same rate.
 fn capacity(mut free: Vec<u64>, copies: usize, needed: usize) -> u64 {
     free.sort_unstable();
-    let (mut total, mut used) = (0_u64, 0);
+    let mut total = 0_u64;
+    let mut used = 0;
     for (nodes, limit) in (needed..=free.len()).rev().zip(free) {
         let share = (limit - used).saturating_mul(nodes.max(copies) as u64) / copies as u64;
-        (total, used) = (total.saturating_add(share), limit);
+        total = total.saturating_add(share);
+        used = limit;
     }
     total
 }

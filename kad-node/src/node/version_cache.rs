@@ -131,11 +131,9 @@ mod tests {
 
     #[test]
     fn an_older_version_is_ignored_until_it_must_have_expired() {
-        let (mut cache, old, new) = (
-            VersionCache::default(),
-            version(b"a", 1, 10),
-            version(b"a", 2, 10),
-        );
+        let mut cache = VersionCache::default();
+        let old = version(b"a", 1, 10);
+        let new = version(b"a", 2, 10);
         let key = old.key();
         assert_eq!(seq(cache.newest(key, None, week(), NOW)), None);
         assert_eq!(
@@ -159,8 +157,10 @@ mod tests {
 
     #[test]
     fn a_record_is_repaired_at_most_once_a_minute() {
-        let (mut cache, record) = (VersionCache::default(), version(b"a", 2, 10));
-        let (key, begin) = (record.key(), Instant::now());
+        let mut cache = VersionCache::default();
+        let record = version(b"a", 2, 10);
+        let key = record.key();
+        let begin = Instant::now();
         assert!(!cache.try_start_repair(key, begin), "the record is unknown");
         cache.newest(key, Some(record), week(), NOW);
         assert!(cache.try_start_repair(key, begin));

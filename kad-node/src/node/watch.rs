@@ -236,7 +236,8 @@ struct Observer<A> {
 impl<A: kad_net::WireAddress> Observer<A> {
     fn start(node: Node<A>, key: Key, kind: Kind) -> Self {
         let (sender, view) = watch::channel(View::new(key, kind, node.rules().max_lifetime));
-        let ((error_sender, errors), mut task) = (mpsc::channel(1), JoinSet::new());
+        let (error_sender, errors) = mpsc::channel(1);
+        let mut task = JoinSet::new();
         task.spawn(Refresher::new(node.clone(), sender).run(error_sender));
         Self {
             node,
@@ -263,7 +264,8 @@ impl<A: kad_net::WireAddress> Observer<A> {
                 changed = self.view.changed() => changed.ok()?,
                 () = tokio::time::sleep(until_expiry.min(CLOCK_CHECK_INTERVAL)) => {}
             }
-            let (view, now) = (self.view.borrow_and_update(), UnixTime::system());
+            let view = self.view.borrow_and_update();
+            let now = UnixTime::system();
             self.next_expiry = view
                 .records()
                 .map(|record| record.expiry())

@@ -121,11 +121,9 @@ impl<A: WireAddress> Pins<'_, A> {
         if after.is_none() {
             self.refresh().await?;
         }
-        let (node, after, limit) = (
-            self.node.clone(),
-            after.map(|after| after.0),
-            limit.clamp(1, MAX_PAGE),
-        );
+        let node = self.node.clone();
+        let after = after.map(|after| after.0);
+        let limit = limit.clamp(1, MAX_PAGE);
         let page = self.node.read_meta(move |meta| {
             let list = |within: &[Key]| PINS.list(meta, within, after, limit + 1);
             let rows = match filter {
@@ -241,7 +239,8 @@ impl<A: WireAddress> Pins<'_, A> {
     }
 
     pub(super) async fn get(self, key: Key, reason: &Reason) -> Result<Pin, PinError> {
-        let (node, tag) = (self.node.clone(), reason.tag());
+        let node = self.node.clone();
+        let tag = reason.tag();
         let pin = self.node.read_meta(move |meta| {
             let row = PINS.get(meta, [tag, key])?;
             row.map(|row| describe(meta, &node.inner.transfers, key, row))
@@ -292,9 +291,11 @@ fn describe(
     key: Key,
     row: PinRow,
 ) -> Result<Pin, StoreError> {
-    let (mut state, mut bytes) = (PinState::Pinned, None);
+    let mut state = PinState::Pinned;
+    let mut bytes = None;
     if row.reason.signed_slot(key).is_none() {
-        let (attempts, file) = (INCOMPLETE.get(meta, [key])?, FILES.get(meta, [key])?);
+        let attempts = INCOMPLETE.get(meta, [key])?;
+        let file = FILES.get(meta, [key])?;
         let progress = file.and_then(|file| transfers.leases.borrow().get(&file.lease)?.progress);
         bytes = file.and_then(|file| file.bytes);
         match (attempts, progress) {
@@ -313,7 +314,8 @@ fn describe(
         Reason::Record(salt) => (PinKind::Record, salt),
         Reason::Announcement(_) => (PinKind::Announcement, String::new()),
     };
-    let (seq, since) = (row.seq, UnixTime::from_secs(row.since));
+    let seq = row.seq;
+    let since = UnixTime::from_secs(row.since);
     Ok(Pin {
         key,
         kind,

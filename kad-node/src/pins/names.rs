@@ -121,7 +121,9 @@ impl<'a, A: WireAddress> Names<'a, A> {
             .files()
             .put_leased(reader, options, progress)
             .await?;
-        let (key, id, bytes) = (stored.key, lease.id, stored.bytes);
+        let key = stored.key;
+        let id = lease.id;
+        let bytes = stored.bytes;
         let check = lease.loss_check();
         let pin_upload = move |meta: &mut Meta<'_>| {
             check(meta).and_then(|()| attach(meta, key, id, Some(bytes)))
@@ -177,7 +179,8 @@ impl<'a, A: WireAddress> Names<'a, A> {
         options: PutOptions,
         prepare: impl FnOnce(&mut Meta<'_>) -> Result<(), StoreError> + Send + 'static,
     ) -> Result<Version, PinError> {
-        let (node, key) = (self.node, name.key(self.node.id()));
+        let node = self.node;
+        let key = name.key(self.node.id());
         let _turn = node.inner.transfers.naming.lock().await;
         if self
             .row(name)
@@ -186,7 +189,8 @@ impl<'a, A: WireAddress> Names<'a, A> {
         {
             self.settle(name).await?;
         }
-        let (value, ttl) = (format!("{PREFIX}{}", file.key), node.rules().max_lifetime);
+        let value = format!("{PREFIX}{}", file.key);
+        let ttl = node.rules().max_lifetime;
         let seq = match node.read_mutable(key).await {
             Ok(Some(Change::Written(current))) if current.value == value => current.seq,
             Ok(Some(current)) => current.seq().saturating_add(1),
@@ -229,7 +233,8 @@ impl<'a, A: WireAddress> Names<'a, A> {
     /// Makes the pins of this node's own name agree with its record: after an interrupted write, or after the store was
     /// restored from a backup. The caller holds the lock for naming.
     async fn settle(self, name: &Name) -> Result<(), NodeError> {
-        let (key, storage) = (name.key(self.node.id()), &self.node.inner.storage);
+        let key = name.key(self.node.id());
+        let storage = &self.node.inner.storage;
         // A cancelled write has then passed the driver and the store.
         self.node.stats().await?;
         storage.update_meta(|_| Ok(())).await?;
@@ -319,7 +324,8 @@ impl<'a, A: WireAddress> Names<'a, A> {
         if let Some(pins) = self.shared() {
             return pins.follow_versions(name, keep).await;
         }
-        let (key, qualified) = (name.key(self.node.id()), name.qualified(self.node.id()));
+        let key = name.key(self.node.id());
+        let qualified = name.qualified(self.node.id());
         let found = self.read(name).await?;
         let proposed = self.node.inner.storage.update_meta(move |meta| {
             let row = row_or_new(meta, key, qualified, keep)?;
@@ -441,7 +447,8 @@ impl<'a, A: WireAddress> Names<'a, A> {
     }
 
     async fn unpin(self, name: &Name) -> Result<Unpinned, PinError> {
-        let (key, name) = (name.key(self.node.id()), name.qualified(self.node.id()));
+        let key = name.key(self.node.id());
+        let name = name.qualified(self.node.id());
         let leases = self
             .node
             .inner

@@ -140,7 +140,8 @@ async fn start_downloads<A: WireAddress>(
 fn is_due(attempts: &Attempts, retry_before: UnixTime) -> bool {
     let delay =
         RETRY_DELAY.saturating_mul(2_u32.saturating_pow(attempts.failures.saturating_sub(1)));
-    let (failed_at, now) = (UnixTime::from_secs(attempts.failed_at), UnixTime::system());
+    let failed_at = UnixTime::from_secs(attempts.failed_at);
+    let now = UnixTime::system();
     failed_at < retry_before && retry_before <= now
         || !(failed_at..failed_at + delay.min(MAX_RETRY_DELAY)).contains(&now)
 }
@@ -205,7 +206,8 @@ async fn follow<A: WireAddress>(node: Node<A>, name: Name) {
         let row = node.read_meta(move |meta| NAMES.get(meta, [key])).await;
         row.is_ok_and(|row| row.is_none_or(|row| row.proposed.is_none()))
     };
-    let (mut changes, mut delay) = (node.watch(key, WatchOptions::default()), Duration::MAX);
+    let mut changes = node.watch(key, WatchOptions::default());
+    let mut delay = Duration::MAX;
     loop {
         delay = match timeout(delay, changes.next()).await {
             Ok(Some(Ok(_))) => MIN_INTERVAL,

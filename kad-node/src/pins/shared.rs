@@ -38,7 +38,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
             .parse()
             .ok()
             .map(|name: Name| Reason::Name(name.without_owner()));
-        let (mut restored, mut availability) = (Vec::new(), Ok(()));
+        let mut restored = Vec::new();
+        let mut availability = Ok(());
         for reason in [labelled(label)?].into_iter().chain(name) {
             for removed in self
                 .node
@@ -91,7 +92,9 @@ impl<'a, A: WireAddress> Pins<'a, A> {
     ) -> Result<StoredFile<A>, PinError> {
         let min_copies = options.put.min_copies;
         let (stored, lease) = self.upload(reader, options, progress).await?;
-        let (file, bytes, pin) = (stored.key, stored.bytes, PinRow::new(reason, None));
+        let file = stored.key;
+        let bytes = stored.bytes;
+        let pin = PinRow::new(reason, None);
         self.keep_copy(lease, &stored, &pin).await?;
         let entries = self
             .edit_locally(move |meta| addition_of(meta, file, pin, Some(bytes), None))
@@ -150,7 +153,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
     ) -> Result<Option<Unpinned>, PinError> {
         self.refresh().await?;
         let selected = self.node.read_meta(move |meta| {
-            let (mut pins, mut after) = (Vec::new(), None);
+            let mut pins = Vec::new();
+            let mut after = None;
             while let page @ [.., ([last, _], _)] =
                 &list::rows_of_key(meta, file, after, PAGE_SIZE)?[..]
             {
@@ -250,7 +254,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         }
         // The upload has proven the copies, and the node retries by itself.
         if let Some(id) = self.lease_of(stored.key).await? {
-            let (lease, file) = (Lease::lock(self.node, id, false).await, stored.key);
+            let lease = Lease::lock(self.node, id, false).await;
+            let file = stored.key;
             if self
                 .node
                 .read_meta(move |meta| UNRETAINED.has_any(meta, file))

@@ -26,7 +26,8 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn while_up(node: Node, mut service: watch::Receiver<Service>) {
     let lifetime = LIFETIME.min(node.rules().max_lifetime);
     // An earlier process may have announced the service.
-    let (mut was_up, mut due) = (true, Instant::now());
+    let mut was_up = true;
+    let mut due = Instant::now();
     loop {
         let Service { name, target, .. } = service.borrow_and_update().clone();
         let is_up = target.is_up().await;

@@ -108,7 +108,8 @@ impl Services<'_> {
         self,
         wanted: impl Fn(&ServiceName) -> bool,
     ) -> Result<Vec<Claim>, NodeError> {
-        let (latest, members) = (self.latest_claims().await?, self.node.members());
+        let latest = self.latest_claims().await?;
+        let members = self.node.members();
         let is_member = |id| members.name_of(id).is_some() && !members.is_revoked(id);
         let counts = |claim: &&Claim| {
             wanted(&claim.name) && claim.naming.is_some() && is_member(claim.owner)
@@ -162,10 +163,8 @@ impl Services<'_> {
             return Ok(latest.clone());
         }
         let changes = self.node.shared().changes(Collection::Services);
-        let (entries, network) = (
-            self.node.shared().list(Collection::Services).await?,
-            self.node.network(),
-        );
+        let entries = self.node.shared().list(Collection::Services).await?;
+        let network = self.node.network();
         let verify = move || {
             Ok(entries
                 .iter()
@@ -192,7 +191,8 @@ mod tests {
     fn a_claim_that_is_changed_shortened_or_from_another_network_is_void() {
         let [network, other] =
             ["one", "other"].map(|name| NetworkId::new(name, &Parameters::default()));
-        let (keypair, name) = (Keypair::from_secret(&[1; 32]), "web".parse().unwrap());
+        let keypair = Keypair::from_secret(&[1; 32]);
+        let name = "web".parse().unwrap();
         let entry = Claim::sign(&keypair, network, &name, 7, Some(Naming::Shared));
         let expected = Claim {
             name,

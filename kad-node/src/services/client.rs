@@ -90,7 +90,8 @@ impl Services<'_> {
     }
 
     async fn ask_any(self, address: &ServiceAddress, request: u8) -> Result<Tunnel, ServiceError> {
-        let (name, own) = (&address.name, self.node.id());
+        let name = &address.name;
+        let own = self.node.id();
         let shared = |peer| self.state().connections.get(peer, name.protocol());
         let mut providers = self.providers(address).await?;
         // The distance spreads the callers over the providers.
@@ -101,8 +102,9 @@ impl Services<'_> {
                 peer.distance(own.to_key()),
             )
         });
-        let (mut waiting, mut attempts, mut failure) =
-            (providers.into_iter(), FuturesUnordered::new(), None);
+        let mut waiting = providers.into_iter();
+        let mut attempts = FuturesUnordered::new();
+        let mut failure = None;
         loop {
             let mut delay = ATTEMPT_DELAY;
             if let Some(peer) = waiting.next() {
@@ -117,7 +119,8 @@ impl Services<'_> {
                 ended = attempts.next() => match ended {
                     Some((_, Ok(tunnel))) => return Ok(tunnel),
                     Some((peer, Err(source))) => {
-                        let (service, peer) = (Some(name.clone()), self.node.members().name_or_id(peer));
+                        let service = Some(name.clone());
+                        let peer = self.node.members().name_or_id(peer);
                         failure.get_or_insert(ServiceError::Tunnel { service, peer, source });
                     }
                     None => return Err(failure.expect("an address has at least one provider")),
@@ -129,7 +132,8 @@ impl Services<'_> {
 
     /// At least one node.
     async fn providers(self, address: &ServiceAddress) -> Result<Vec<NodeId>, ServiceError> {
-        let (name, members) = (&address.name, self.node.members());
+        let name = &address.name;
+        let members = self.node.members();
         self.restore().await?;
         if !address.providers.is_empty() {
             return address

@@ -102,10 +102,8 @@ impl Acceptor {
     ) -> Result<Self, ServiceError> {
         let handle = node.for_background();
         let remote = node.listen_with(protocol.clone(), move |peer| rule(&handle, peer));
-        let (remote, (sender, local)) = (
-            remote.map_err(ServiceError::Listen)?,
-            mpsc::channel(LOCAL_BACKLOG),
-        );
+        let remote = remote.map_err(ServiceError::Listen)?;
+        let (sender, local) = mpsc::channel(LOCAL_BACKLOG);
         let mut senders = lock(&node.inner.services.connections.local);
         senders.retain(|_, sender| !sender.is_closed());
         senders.insert(protocol, sender);

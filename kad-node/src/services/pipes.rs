@@ -54,10 +54,8 @@ impl Services<'_> {
     /// # Errors
     /// [`ServiceError::Tunnel`], or [`ServiceError::Member`] for an unknown name.
     pub async fn connect_pipe(self, invitation: &Invitation) -> Result<Tunnel, ServiceError> {
-        let (peer, protocol) = (
-            self.node.members().resolve(&invitation.node)?,
-            protocol(invitation.secret),
-        );
+        let peer = self.node.members().resolve(&invitation.node)?;
+        let protocol = protocol(invitation.secret);
         let opened = match peer == self.node.id() {
             true => open_local(self.node, &protocol).await,
             false => self.dial_pipe(peer, protocol).await,
@@ -70,7 +68,8 @@ impl Services<'_> {
     }
 
     async fn dial_pipe(self, peer: NodeId, protocol: Protocol) -> Result<Tunnel, TunnelError> {
-        let (started, mut lookup_time) = (Instant::now(), None);
+        let started = Instant::now();
+        let mut lookup_time = None;
         if !self.node.is_member() {
             while_unknown(|| self.node.peer_record(peer)).await?;
             lookup_time = Some(started.elapsed());

@@ -154,8 +154,9 @@ impl Server {
 
     /// Serves the tunnels of a peer for as long as it is admitted.
     async fn serve_peer(self: Arc<Self>, guard: AbortOnDrop) {
-        let (connection, mut changes, mut tunnels) =
-            (&guard.0, self.service.subscribe(), JoinSet::new());
+        let connection = &guard.0;
+        let mut changes = self.service.subscribe();
+        let mut tunnels = JoinSet::new();
         let mut is_open = true;
         while let Some(source) = self.admit(connection) {
             loop {
@@ -181,7 +182,8 @@ impl Server {
 
     /// Applies the current definition to a connection. Returns whose share it uses; `None` if its peer is not admitted.
     fn admit(&self, connection: &Connection) -> Option<Source> {
-        let (service, peer) = (self.service.borrow(), connection.peer());
+        let service = self.service.borrow();
+        let peer = connection.peer();
         connection.raise_stream_limit(service.max_connections + SPARE_STREAMS);
         match admission(&self.node, &service.allow, peer) {
             Admission::Refused => None,
@@ -200,10 +202,8 @@ impl Server {
     }
 
     async fn serve(self: Arc<Self>, tunnel: Tunnel, source: Source) {
-        let (service, peer) = (
-            self.service.borrow().clone(),
-            self.node.members().name_or_id(tunnel.peer()),
-        );
+        let service = self.service.borrow().clone();
+        let peer = self.node.members().name_or_id(tunnel.peer());
         match self.answer(&service, tunnel, source).await {
             Err(error) if error.kind() == io::ErrorKind::TimedOut && source.is_unknown() => {
                 tracing::info!(service = %service.name, %peer, %error, "a tunnel has timed out");

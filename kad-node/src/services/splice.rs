@@ -115,8 +115,10 @@ async fn splice(
     half_close: Option<Duration>,
     inbound_ended: &SetOnce<()>,
 ) -> io::Result<Transferred> {
-    let (acknowledged, outbound_ended) = (tunnel.acknowledged(), SetOnce::new());
-    let ((from_peer, mut to_peer), (from_local, to_local)) = (split(tunnel), split(local));
+    let acknowledged = tunnel.acknowledged();
+    let outbound_ended = SetOnce::new();
+    let (from_peer, mut to_peer) = split(tunnel);
+    let (from_local, to_local) = split(local);
     let inbound = async {
         let copied = copy(from_peer, to_local, &outbound_ended, half_close).await;
         let received =
@@ -150,7 +152,8 @@ async fn copy(
     other_ended: &SetOnce<()>,
     half_close: Option<Duration>,
 ) -> Result<u64, CopyError> {
-    let (mut buffer, mut total) = (Vec::with_capacity(BUFFER_SIZE), 0);
+    let mut buffer = Vec::with_capacity(BUFFER_SIZE);
+    let mut total = 0;
     loop {
         let silence = async {
             let Some(limit) = half_close else {

@@ -48,11 +48,9 @@ impl Tunnel {
 
     /// Both ends of a tunnel from a node to itself.
     pub(super) fn local(peer: NodeId) -> [Self; 2] {
-        let (buffers, one, other) = (
-            duplex(LOCAL_BUFFER),
-            watch::channel(false),
-            watch::channel(false),
-        );
+        let buffers = duplex(LOCAL_BUFFER);
+        let one = watch::channel(false);
+        let other = watch::channel(false);
         [(buffers.0, one.0, other.1), (buffers.1, other.0, one.1)].map(
             |(buffer, is_shut_down, other)| Self {
                 peer,

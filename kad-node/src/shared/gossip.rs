@@ -60,10 +60,11 @@ pub(crate) async fn run<A: WireAddress>(node: &Node<A>) {
 }
 
 async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeError> {
-    let (shared, mut events) = (node.shared(), node.events());
+    let shared = node.shared();
+    let mut events = node.events();
     let mut changes = Collection::EACH.map(|collection| shared.changes(collection));
-    let (mut partners, mut comparisons) =
-        (HashMap::<NodeId, Partner>::new(), FuturesUnordered::new());
+    let mut partners = HashMap::<NodeId, Partner>::new();
+    let mut comparisons = FuturesUnordered::new();
     loop {
         let own = node
             .inner
@@ -82,12 +83,11 @@ async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeErro
             .store_error()
             .map_or(IDLE_INTERVAL, |_| FAILING_STORE_INTERVAL);
         for peer in peers {
-            let (id, partner) = (
-                peer.contact.id,
-                partners.entry(peer.contact.id).or_default(),
-            );
+            let id = peer.contact.id;
+            let partner = partners.entry(peer.contact.id).or_default();
             if partner.is_due(own, interval) && comparisons.len() < MAX_COMPARISONS {
-                (partner.compared, partner.is_comparing) = (Some((Instant::now(), own)), true);
+                partner.compared = Some((Instant::now(), own));
+                partner.is_comparing = true;
                 comparisons.push(async move {
                     let is_complete = shared.compare(peer.contact).await.is_ok();
                     sleep(if is_complete {
@@ -103,7 +103,8 @@ async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeErro
         tokio::select! {
             Some((id, is_complete)) = comparisons.next() => {
                 let partner = partners.entry(id).or_default();
-                (partner.compared, partner.is_comparing) = (partner.compared.filter(|_| is_complete), false);
+                partner.compared = partner.compared.filter(|_| is_complete);
+                partner.is_comparing = false;
             }
             result = next_news(&mut events, &mut partners, own) => result?,
             _ = select_all(changes.iter_mut().map(|changes| Box::pin(changes.changed()))) => {}

@@ -55,7 +55,8 @@ pub(crate) fn check_not_adopted(backend: &dyn Backend) -> Result<(), SpawnError>
 
 /// Makes the store that of this member, unless it is already. Blocks.
 pub(crate) fn adopt(store: &mut Store, file: &JoinFile, rules: &Rules) -> Result<(), StoreError> {
-    let (reader, id) = (store.reader(), file.certificate().id());
+    let reader = store.reader();
+    let id = file.certificate().id();
     let old_id = reader.read_meta(Identity::recorded_node)?;
     let recorded = reader.read_meta(|meta| meta.get(MEMBER_ROW.as_bytes()))?;
     if old_id == Some(id) && recorded.is_some_and(|recorded| recorded == member_row(file)) {
@@ -144,7 +145,8 @@ fn sign_again(
     rules: &Rules,
 ) -> Option<Record> {
     let issued = UnixTime::system();
-    let (expiry, value) = (issued + lifetime.min(rules.max_lifetime), Some(old.value()));
+    let expiry = issued + lifetime.min(rules.max_lifetime);
+    let value = Some(old.value());
     if slot.kind == Kind::Provider {
         let announcement = Announcement {
             key: slot.key,

@@ -188,7 +188,8 @@ mod tests {
     #[test]
     fn every_form_of_a_line_is_read() {
         let public = kad_core::Keypair::from_secret(&[1; 32]).public();
-        let (one, two) = ("1a".repeat(32), "2B".repeat(32));
+        let one = "1a".repeat(32);
+        let two = "2B".repeat(32);
         let id = NodeId::from_public_key(&public);
         let text = format!("# none\n\n{one}\r\n  key {two} # why\nnode {one}\npublisher {public}");
         let list: DenyList = text.parse().unwrap();

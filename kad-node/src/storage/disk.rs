@@ -32,7 +32,8 @@ mod tests {
     #[test]
     fn new_data_stops_before_small_signed_records_and_both_before_the_disk_is_full() {
         let megabytes = |size, free| {
-            let (size, free) = (size * MB, free * MB);
+            let size = size * MB;
+            let free = free * MB;
             let budget = budget(DiskSpace { size, free });
             (budget.data / MB, budget.small_signed / MB)
         };

@@ -318,13 +318,16 @@ pub(crate) fn resume_skipped(meta: &mut Meta<'_>) -> Result<bool, StoreError> {
 
 /// The number of incomplete files, and the error of one of them.
 pub(crate) fn count_incomplete(meta: &Meta<'_>) -> Result<(u64, Option<String>), StoreError> {
-    let (mut count, mut error, mut after) = (0, None, None);
+    let mut count = 0;
+    let mut error = None;
+    let mut after = None;
     loop {
         let page = INCOMPLETE.list(meta, &[], after, PAGE_SIZE)?;
         let Some(&(last, _)) = page.last() else {
             return Ok((count, error));
         };
-        (count, after) = (count + page.len() as u64, Some(last));
+        count = count + page.len() as u64;
+        after = Some(last);
         error = error.or_else(|| page.into_iter().find_map(|(_, attempts)| attempts.error));
     }
 }

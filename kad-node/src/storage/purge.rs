@@ -30,7 +30,8 @@ pub(crate) fn purge(
     }
     // An empty write returns once all earlier ones are flushed.
     storage.remove(Vec::new())?;
-    let (mut removed, mut scan) = (0, Scan::all(PAGE_SIZE));
+    let mut removed = 0;
+    let mut scan = Scan::all(PAGE_SIZE);
     loop {
         let (entries, next) = reader.entries(&scan)?;
         let mut slots = Vec::new();

@@ -168,7 +168,8 @@ fn derive_rows(meta: &mut Meta<'_>, key: Key, value: &[u8]) -> Result<Option<App
 
 /// The payloads of a collection other than [`Collection::Pins`], in the order of their keys.
 pub(crate) fn list(meta: &Meta<'_>, collection: Collection) -> Result<Vec<Bytes>, StoreError> {
-    let (mut payloads, mut after) = (Vec::new(), None::<Bytes>);
+    let mut payloads = Vec::new();
+    let mut after = None::<Bytes>;
     loop {
         let page = meta.list(&collection.prefix(), after.as_deref(), PAGE_SIZE)?;
         after = page.get(PAGE_SIZE - 1).map(|(key, _)| key.clone());

@@ -42,10 +42,8 @@ impl Validator for Final {
 
 fn storage(validator: OptionalValidator) -> (Storage, Reader, Arc<Policy>) {
     let store = Store::in_memory(Limits::default());
-    let (reader, policy) = (
-        store.reader(),
-        Policy::new(rules(), validator, DenyList::default()),
-    );
+    let reader = store.reader();
+    let policy = Policy::new(rules(), validator, DenyList::default());
     let policy = Arc::new(policy);
     (
         Storage::start(store, CallMonitor::default(), None, policy.clone()).unwrap(),
@@ -119,7 +117,8 @@ fn versions_in_the_same_write_share_one_flush_also_with_a_validator() {
 #[test]
 fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
     let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
-    let (held, newer) = (version(1, 1, b"final"), version(1, 2, b"more"));
+    let held = version(1, 1, b"final");
+    let newer = version(1, 2, b"more");
     assert_eq!(
         put(&storage, std::slice::from_ref(&held), false),
         [Verdict::Stored]
@@ -154,11 +153,9 @@ fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
 #[test]
 fn a_version_that_the_validator_refused_is_not_fetched_again_until_the_current_one_expires() {
     let (storage, _, policy) = storage(OptionalValidator(Some(Arc::new(Final))));
-    let (held, newer, other) = (
-        version(1, 1, b"final"),
-        version(1, 2, b"more"),
-        version(2, 1, b"x"),
-    );
+    let held = version(1, 1, b"final");
+    let newer = version(1, 2, b"more");
+    let other = version(2, 1, b"x");
     assert_eq!(
         put(&storage, std::slice::from_ref(&held), false),
         [Verdict::Stored]
@@ -380,10 +377,8 @@ fn value(content: Content, value: &[u8]) -> Record {
 
 fn storage_of_member(limits: Limits) -> (Storage, Reader) {
     let store = Store::in_memory(limits).with_shared_set();
-    let (reader, policy) = (
-        store.reader(),
-        Policy::new(rules(), OptionalValidator::default(), DenyList::default()),
-    );
+    let reader = store.reader();
+    let policy = Policy::new(rules(), OptionalValidator::default(), DenyList::default());
     (
         Storage::start(store, CallMonitor::default(), None, policy.into()).unwrap(),
         reader,
@@ -413,10 +408,8 @@ fn only_a_member_takes_shared_entries_and_also_when_it_is_full() {
 #[tokio::test]
 async fn a_member_deletes_nothing_before_it_has_compared_the_set_and_retained_its_pins() {
     let (storage, reader) = storage_of_member(Limits::default());
-    let (pinned, other) = (
-        value(Content::PLAIN, b"pinned"),
-        value(Content::PLAIN, b"other"),
-    );
+    let pinned = value(Content::PLAIN, b"pinned");
+    let other = value(Content::PLAIN, b"other");
     let file = pinned.key();
     let edit = format!(
         r#"{{"add":{{"nonce":"{file}","file":"{file}","reason":{{"label":""}},"since":0}},"remove":[]}}"#
@@ -430,10 +423,8 @@ async fn a_member_deletes_nothing_before_it_has_compared_the_set_and_retained_it
         ),
     ];
     let left_in_a_year = || {
-        let ((done, replies), later) = (
-            sync_channel(1),
-            UnixTime::system() + Duration::from_secs(365 * 86_400),
-        );
+        let (done, replies) = sync_channel(1);
+        let later = UnixTime::system() + Duration::from_secs(365 * 86_400);
         assert!(storage.expire(later, 10, move |reply| done.send(reply).unwrap()));
         replies.recv().unwrap();
         records

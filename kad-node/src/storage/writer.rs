@@ -438,15 +438,11 @@ impl Writer {
 
     /// Copies the counters of the store, and warns when it begins to refuse records.
     fn update_stats(&mut self) {
-        let (usage, refusals, before) = (
-            self.store.usage(),
-            self.store.refusals(),
-            self.health.stats(),
-        );
-        let (max_bytes, free_bytes) = (
-            self.store.limits().max_bytes,
-            self.store.space(Source::UNKNOWN),
-        );
+        let usage = self.store.usage();
+        let refusals = self.store.refusals();
+        let before = self.health.stats();
+        let max_bytes = self.store.limits().max_bytes;
+        let free_bytes = self.store.space(Source::UNKNOWN);
         if refusals.full_store > before.full_store || refusals.full_disk > before.full_disk {
             let remedy = match refusals.full_disk > before.full_disk {
                 true => "its disk is nearly full; free some space",
@@ -462,7 +458,8 @@ impl Writer {
         } else if free_bytes > usage.counted_bytes / 10 + MAX_RECORD as u64 {
             self.has_warned = false;
         }
-        let (disk_bytes, rebuilds) = (self.store.disk_bytes(), self.store.rebuilds());
+        let disk_bytes = self.store.disk_bytes();
+        let rebuilds = self.store.rebuilds();
         if rebuilds > before.rebuilds {
             tracing::warn!(
                 before = before.records,
@@ -493,7 +490,8 @@ fn put_and_list(
     put: Put<'_>,
     applied: &mut Vec<Applied>,
 ) -> Result<Verdict, StoreError> {
-    let (record, is_member) = (put.record, store.has_shared_set());
+    let record = put.record;
+    let is_member = store.has_shared_set();
     // The rows come first, as a full batch may be flushed in between, and repair fetches only a missing entry.
     if is_member && record.content() == Content::SHARED {
         applied.extend(shared::apply(store, record)?);

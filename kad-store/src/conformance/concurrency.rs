@@ -64,7 +64,8 @@ pub(super) fn atomic(backend: &Tested) {
 
 pub(super) fn racing(backend: &Tested) {
     for _ in 0..20 {
-        let (expected, start) = (backend.version(), &Barrier::new(4));
+        let expected = backend.version();
+        let start = &Barrier::new(4);
         let contenders = [1, 2, 3, 4].map(|offset| expected + offset);
         let commit = move |next: u64| {
             let changes = &[set(

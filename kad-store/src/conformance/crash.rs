@@ -61,7 +61,8 @@ pub fn run<B: Backend>(writer: &mut Command, mut open: impl FnMut() -> B) {
         let mut versions =
             lines.filter_map(|line| line.strip_prefix(ACKNOWLEDGED)?.parse::<u64>().ok());
         versions.next();
-        let (began, second) = (Instant::now(), versions.next());
+        let began = Instant::now();
+        let second = versions.next();
         sleep(began.elapsed() * kill / KILLS);
         child.kill().expect("the writer cannot be killed");
         child.wait().expect("the writer is a child of this process");

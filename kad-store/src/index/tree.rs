@@ -133,7 +133,8 @@ impl Node {
 
     /// Replaces this node by a parent of its old value and of a new record, whose position differs at this bit.
     fn insert_sibling(&mut self, position: Position, bit: u8) {
-        let (rest, single) = (std::mem::take(self), Self::leaf(vec![position]));
+        let rest = std::mem::take(self);
+        let single = Self::leaf(vec![position]);
         self.records = Records::Inner(Box::new(Inner {
             count: rest.len() + 1,
             bit,
@@ -213,7 +214,8 @@ impl Node {
 
 /// Splits more than [`LEAF`] records at the first bit in which they differ.
 fn split(positions: &[Position]) -> Records {
-    let (position, last) = (positions[0], positions[positions.len() - 1]);
+    let position = positions[0];
+    let last = positions[positions.len() - 1];
     let bit = position.common_bits(last);
     let (zeros, ones) =
         positions.split_at(positions.partition_point(|position| !position.bit(bit)));
@@ -258,7 +260,8 @@ mod tests {
             steps in prop::collection::vec((bits(), 0u128..50, prop::bool::weighted(0.7)), 0..600),
             parts in prop::collection::vec((bits(), 0u8..=64), 1..40),
         ) {
-            let (mut tree, mut oracle) = (Node::default(), BTreeSet::new());
+            let mut tree = Node::default();
+            let mut oracle = BTreeSet::new();
             for (bits, mark, insert) in steps {
                 // Compute hashes while the tree grows.
                 if mark == 0 {

@@ -132,12 +132,14 @@ impl Bucket {
     }
 
     pub(super) async fn get(&self, name: Id) -> Result<Bytes, StoreError> {
-        let (_permit, path) = (self.reads.acquire().await, self.path(name));
+        let _permit = self.reads.acquire().await;
+        let path = self.path(name);
         match self.client.get(&path).await {
             Err(Error::NotFound { .. }) => {
                 // The node discards damaged records. It must not discard all records while the whole bucket is missing.
                 self.check_marker().await?;
-                let (what, mut missing) = (format!("the object {path} is missing"), self.missing());
+                let what = format!("the object {path} is missing");
+                let mut missing = self.missing();
                 if missing.len() >= MAX_MISSING && !missing.contains(&path) {
                     return Err(StoreError::backend(what));
                 }

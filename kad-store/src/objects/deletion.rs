@@ -61,7 +61,8 @@ impl<B: AsyncBackend> ObjectBackend<B> {
         );
         known.sort_unstable();
 
-        let (mut swept, mut pages) = (Swept::default(), self.bucket.list().chunks(MAX_DELETIONS));
+        let mut swept = Swept::default();
+        let mut pages = self.bucket.list().chunks(MAX_DELETIONS);
         while let Some(page) = pages.next().await {
             let mut objects = page.into_iter().collect::<Result<Vec<_>, _>>()?;
             swept.objects += objects.len() as u64;
@@ -84,7 +85,8 @@ impl<B: AsyncBackend> ObjectBackend<B> {
         range: Range<&[u8]>,
         name_in: fn(&Pair) -> Option<Id>,
     ) -> Result<Vec<Id>, StoreError> {
-        let (mut start, mut names) = (range.start.to_vec(), Vec::new());
+        let mut start = range.start.to_vec();
+        let mut names = Vec::new();
         loop {
             let page = tokio::time::timeout(
                 PAGE_TIMEOUT,

@@ -153,7 +153,8 @@ fn parse(url: &str) -> Result<(Config, Options), ConfigError> {
     }
     let (base, query) = url.split_once('?').unwrap_or((url, ""));
     let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-    let (mut options, mut remaining) = (Options::default(), Vec::new());
+    let mut options = Options::default();
+    let mut remaining = Vec::new();
     for parameter in query.split('&') {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         match decode(name).as_str() {

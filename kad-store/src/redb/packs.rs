@@ -53,7 +53,9 @@ impl Extent {
     /// `None` if the bytes are damaged.
     pub(super) fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
         let mut next = || bytes.try_get_u64().ok();
-        let (pack, offset, length) = (next()?, next()?, next()?);
+        let pack = next()?;
+        let offset = next()?;
+        let length = next()?;
         let extent = Self {
             pack,
             offset,
@@ -184,7 +186,8 @@ impl Packs {
             Some(current) => current,
             None => self.create()?,
         };
-        let (number, start) = (current.number, current.end);
+        let number = current.number;
+        let start = current.end;
         let appended = current.append(bodies);
         if appended.is_err() {
             current.end = start;
@@ -203,7 +206,8 @@ impl Packs {
     fn create(&mut self) -> Result<Current, StoreError> {
         let number = self.next_number;
         self.next_number += 1;
-        let (mut directory, mut options) = (fs::DirBuilder::new(), File::options());
+        let mut directory = fs::DirBuilder::new();
+        let mut options = File::options();
         #[cfg(unix)]
         {
             std::os::unix::fs::DirBuilderExt::mode(&mut directory, 0o700);
@@ -363,7 +367,8 @@ fn numbers_in(directory: &Path) -> io::Result<Vec<u64>> {
 
 /// The parts of a pack of this length that lie outside of its ascending extents.
 fn gaps<'a>(extents: impl Iterator<Item = &'a Extent>, length: u64) -> Vec<Range<u64>> {
-    let (mut gaps, mut start) = (Vec::new(), 0);
+    let mut gaps = Vec::new();
+    let mut start = 0;
     for blocks in extents
         .map(|extent| extent.blocks())
         .chain(std::iter::once(length..length))

@@ -354,7 +354,8 @@ fn opening_frees_the_garbage_of_a_crash() {
 #[test]
 #[cfg(target_os = "linux")]
 fn on_a_full_disk_a_failed_put_leaves_no_garbage_and_a_removal_succeeds() {
-    let (folder, disk) = (tempfile::tempdir().unwrap(), Disk::default());
+    let folder = tempfile::tempdir().unwrap();
+    let disk = Disk::default();
     let path = folder.path().join("records");
     let mut store = filled(disk.backend(path.clone()), 10);
     let pack = path.with_extension("bodies").join("00000000");

@@ -22,10 +22,8 @@ impl Store {
     /// Bytes of new data that the store would admit from an address group now. [`Source::UNKNOWN`] is this node.
     #[must_use]
     pub fn space(&self, source: Source) -> u64 {
-        let (shares, capacity) = (
-            self.totals.shares(),
-            self.limits.max_bytes - self.limits.reserve(),
-        );
+        let shares = self.totals.shares();
+        let capacity = self.limits.max_bytes - self.limits.reserve();
         let source = self.share_of(source);
         let first_record = (MAX_RECORD as u64).min(capacity.saturating_sub(shares.total()));
         let available = match shares.admits(source, first_record, capacity) {
@@ -63,7 +61,8 @@ impl Store {
             .saturating_sub(old.map_or(0, |old| old.counted_bytes()));
         let admitted = match old {
             Some(old) if growth == 0 => {
-                let (source, bytes) = (self.share_of(new.source), new.counted_bytes());
+                let source = self.share_of(new.source);
+                let bytes = new.counted_bytes();
                 let is_admitted = self.totals.shares().admits_renewal(
                     source,
                     old.source,
@@ -92,7 +91,8 @@ impl Store {
         bytes: u64,
         growth: u64,
     ) -> Result<(), Full> {
-        let (shares, source) = (self.totals.shares(), self.share_of(source));
+        let shares = self.totals.shares();
+        let source = self.share_of(source);
         let (capacity, disk) = match kind != Kind::Immutable && bytes == MIN_COUNTED_BYTES {
             true => (self.limits.max_bytes, self.disk.small_signed),
             false => (
@@ -120,12 +120,15 @@ impl Store {
         old: Option<Entry>,
         new: &Entry,
     ) -> Result<Result<Obsolete, Full>, StoreError> {
-        let (source, max) = (self.share_of(new.source), self.limits.max_providers_per_key);
+        let source = self.share_of(new.source);
+        let max = self.limits.max_providers_per_key;
         let renewed = old.filter(|old| old.is_tombstone == new.is_tombstone);
         if renewed.is_some() && source.is_unknown() {
             return Ok(Ok(Vec::new()));
         }
-        let (mut shares, mut others, mut expired) = (Shares::default(), Vec::new(), Vec::new());
+        let mut shares = Shares::default();
+        let mut others = Vec::new();
+        let mut expired = Vec::new();
         for item in self.entries(Scan::slots_of(slot.key, slot.kind, None, max as usize)) {
             match item? {
                 (other, Some(entry)) if other != *slot && entry.own.is_none() => {

@@ -39,7 +39,8 @@ impl Prefetch {
     /// For [`Store::renew`], [`Store::reschedule`] and [`Store::unpin`] of these immutable values, which read no body.
     #[must_use]
     pub fn for_values(keys: impl IntoIterator<Item = Key>) -> Self {
-        let (kind, provider) = (Kind::Immutable, NodeId::default());
+        let kind = Kind::Immutable;
+        let provider = NodeId::default();
         let entries = keys
             .into_iter()
             .map(|key| Slot {
@@ -88,7 +89,8 @@ impl Store {
             .zip(self.tables.entries(&slots)?)
             .collect();
 
-        let (mut stored, mut bytes) = (Vec::new(), 0);
+        let mut stored = Vec::new();
+        let mut bytes = 0;
         for slot in &wanted.records {
             if let Some(Some(entry)) = entries.get(slot)
                 && bytes + entry.length <= MAX_BATCH_BYTES as u64

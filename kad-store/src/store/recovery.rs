@@ -121,7 +121,8 @@ impl Store {
 
     /// Builds the index and the totals from the entries. Readers use the old index meanwhile.
     pub(super) fn load(&mut self) -> Result<(), StoreError> {
-        let (mut index, mut totals) = (Index::default(), Totals::default());
+        let mut index = Index::default();
+        let mut totals = Totals::default();
         totals.set_time(self.totals.now());
         for (number, item) in self
             .tables

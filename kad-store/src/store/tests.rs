@@ -265,7 +265,8 @@ fn renewal_rescheduling_expiry_and_removal_neither_read_nor_write_a_value() {
 #[test]
 fn a_value_that_is_renewed_before_its_first_flush_is_written() {
     let mut store = Store::in_memory(Limits::default());
-    let (record, later) = (record(1, 5000), NOW + Duration::from_secs(600));
+    let record = record(1, 5000);
+    let later = NOW + Duration::from_secs(600);
     store.put(put(&record)).unwrap();
     store.renew(record.key(), later, Source::UNKNOWN).unwrap();
     store.flush().unwrap();
@@ -417,7 +418,8 @@ fn a_comparison_and_the_list_of_due_values_read_no_value() {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("batch", &parameters), &parameters);
     let mut execute = |op| crate::answer::execute(&mut store, op, &rules, NOW).unwrap();
-    let (segment, marks) = (Prefix::ALL.into(), vec![1 << 64]);
+    let segment = Prefix::ALL.into();
+    let marks = vec![1 << 64];
     execute(StoreOp::Compare {
         parts: vec![(segment, Fingerprint::default())],
     });

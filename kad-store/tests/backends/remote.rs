@@ -73,8 +73,10 @@ impl Remote {
 
     /// A standby that gets no further commits. Assign it to [`State::database`] for a failover.
     pub(crate) fn standby(&self) -> Arc<MemoryBackend> {
-        let (state, standby) = (self.state(), Arc::new(MemoryBackend::default()));
-        let (next, changes) = (state.database.version().unwrap(), &rows(&*state.database));
+        let state = self.state();
+        let standby = Arc::new(MemoryBackend::default());
+        let next = state.database.version().unwrap();
+        let changes = &rows(&*state.database);
         standby
             .commit(Commit {
                 expected: 0,

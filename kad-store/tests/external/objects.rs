@@ -136,7 +136,8 @@ async fn a_sweep_deletes_only_old_orphans_of_its_own_store() -> Result<(), Store
         bucket: servers.bucket.clone(),
         ..Servers::default()
     };
-    let (backend, neighbour) = (servers.open().await?, neighbour.open().await?);
+    let backend = servers.open().await?;
+    let neighbour = neighbour.open().await?;
     write(&neighbour, 0, LARGE).await?;
     write(&backend, 0, LARGE).await?;
     write(&backend, 1, LARGE).await?;
@@ -181,7 +182,8 @@ async fn a_missing_object_is_damage_but_a_missing_bucket_is_a_failure() -> Resul
 
 #[tokio::test]
 async fn a_store_cannot_gain_or_lose_its_bucket() -> Result<(), StoreError> {
-    let (plain, with_bucket) = (Servers::default(), Servers::default());
+    let plain = Servers::default();
+    let with_bucket = Servers::default();
     write(&plain.database, 0, LARGE).await?;
     assert!(plain.open().await.is_err());
     with_bucket.open().await?;
@@ -197,7 +199,8 @@ async fn an_object_that_was_missing_for_a_while_is_not_deleted() -> Result<(), S
     let servers = Servers::default();
     let backend = servers.open().await?.retention(Duration::ZERO);
     write(&backend, 0, LARGE).await?;
-    let (object, away) = (servers.objects().await.remove(0), Path::from("away"));
+    let object = servers.objects().await.remove(0);
+    let away = Path::from("away");
     servers.bucket.rename(&object, &away).await.unwrap();
     assert!(matches!(
         read(&backend).await,

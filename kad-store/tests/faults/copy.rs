@@ -33,7 +33,8 @@ fn assert_incomplete(target: &Remote) {
 
 #[test]
 fn a_copy_has_all_rows_and_leaves_both_stores_released() {
-    let (from, to) = (source(), Remote::default());
+    let from = source();
+    let to = Remote::default();
     let before = rows(&from);
     let copied = copy(from.clone(), to.clone(), drop).unwrap();
     assert_eq!(
@@ -48,7 +49,8 @@ fn a_copy_has_all_rows_and_leaves_both_stores_released() {
 
 #[test]
 fn a_store_in_use_and_a_target_with_rows_are_refused() {
-    let (from, to) = (source(), Remote::default());
+    let from = source();
+    let to = Remote::default();
     assert!(matches!(
         copy(from.clone(), source(), drop),
         Err(StoreError::NotEmpty)
@@ -69,7 +71,8 @@ fn an_interrupted_copy_cannot_be_used() {
 
 #[test]
 fn a_target_that_changes_a_body_fails_the_verification() {
-    let (from, to) = (source(), Remote::default());
+    let from = source();
+    let to = Remote::default();
     let body = rows(&from)
         .into_iter()
         .find(|row| row.table == Table::Bodies)

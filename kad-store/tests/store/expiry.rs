@@ -61,12 +61,14 @@ impl View<'_> {
     }
 
     fn lacks(&self, mark: u128) -> bool {
-        let (segment, marks) = (Prefix::ALL.into(), vec![mark]);
+        let segment = Prefix::ALL.into();
+        let marks = vec![mark];
         matches!(self.read(&StoreOp::Missing { segment, marks }), StoreReply::Missing(missing) if missing == [mark])
     }
 
     fn sends(&self, mark: u128) -> bool {
-        let (segment, marks) = (Prefix::ALL.into(), vec![mark]);
+        let segment = Prefix::ALL.into();
+        let marks = vec![mark];
         let fetched = self.read(&StoreOp::Fetch { segment, marks });
         matches!(fetched, StoreReply::Fetched { records, .. } if records.len() == 1)
     }
@@ -138,10 +140,8 @@ pub(super) fn absent(samples: &Samples, open: Open<'_>) {
         ..unlimited()
     };
     let mut store = Tested(open(limits));
-    let (value, mark) = (
-        samples.numbered(1),
-        listed_mark(samples.numbered(1).mark(), false),
-    );
+    let value = samples.numbered(1);
+    let mark = listed_mark(samples.numbered(1).mark(), false);
     store.keep(&value);
     store.flush();
     drop(store);
@@ -240,10 +240,8 @@ pub(super) fn expiring(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn pinned(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let (record, now) = (
-        samples.mutable_until(b"a", 2, Some(b"pinned"), END),
-        END + DAY,
-    );
+    let record = samples.mutable_until(b"a", 2, Some(b"pinned"), END);
+    let now = END + DAY;
     store.put_with(Put::pinned(&record, at(1)));
     store.flush();
     store.0.set_time(now);

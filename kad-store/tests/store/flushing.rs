@@ -8,7 +8,8 @@ use super::{Open, Put, Scan, Tested, Usage, rule, same, scan_pages, unlimited};
 pub(super) fn visibility(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let version = |seq| samples.mutable(b"seen", seq, Some(b"value"));
-    let (first, second) = (version(1), version(2));
+    let first = version(1);
+    let second = version(2);
     let slot = first.slot();
     let reader = store.0.reader();
     let clone = reader.clone();

@@ -8,10 +8,8 @@ use super::{Open, Put, Tested, rule, same, unlimited};
 
 pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let (short, long) = (
-        samples.immutable(b"value", at(100)),
-        samples.immutable(b"value", at(200)),
-    );
+    let short = samples.immutable(b"value", at(100));
+    let long = samples.immutable(b"value", at(200));
     store.keep(&short);
     same(
         &store.flushed(&short).raw,
@@ -65,7 +63,8 @@ pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
 pub(super) fn mutable(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let version = |seq, value: &[u8]| samples.mutable(b"salt", seq, Some(value));
-    let (old, new) = (version(5, b"old"), version(6, b"a"));
+    let old = version(5, b"old");
+    let new = version(6, b"a");
     store.keep(&old);
     same(
         &store.put(&new),
@@ -236,7 +235,9 @@ pub(super) fn own(samples: &Samples, open: Open<'_>) {
     store.0.set_time(NOW);
     let version =
         |seq, lifetime| samples.mutable_until(b"own", seq, Some(b"value"), NOW + lifetime);
-    let (first, second, third) = (version(1, DAY), version(2, DAY), version(3, DAY / 2));
+    let first = version(1, DAY);
+    let second = version(2, DAY);
+    let third = version(3, DAY / 2);
     let state = |store: &mut Tested| {
         let stored = store.flushed(&first);
         (stored.own, stored.due)

@@ -85,7 +85,10 @@ pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
 pub(super) fn expiry_of_the_batch(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let ends = |number: u8, secs| samples.immutable(&[number], at(secs));
-    let (a, b, c, d) = (ends(1, 10), ends(2, 20), ends(3, 30), ends(4, 40));
+    let a = ends(1, 10);
+    let b = ends(2, 20);
+    let c = ends(3, 30);
+    let d = ends(4, 40);
     store.keep(&b);
     store.keep(&d);
     store.flush();
@@ -115,10 +118,8 @@ pub(super) fn expiry_of_the_batch(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn expiry_of_own(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let (kept, of_others) = (
-        samples.immutable(b"kept", at(10)),
-        samples.immutable(b"other", at(10)),
-    );
+    let kept = samples.immutable(b"kept", at(10));
+    let of_others = samples.immutable(b"other", at(10));
     let signed = samples.mutable(b"signed", 1, Some(b"value"));
     let deleted = samples.mutable(b"deleted", 1, None);
     let own = |record| Put::pinned(record, NOW);

@@ -47,13 +47,17 @@ fn a_bootstrap_name_works_like_its_address() {
 
 /// Forwards datagrams to `inner`, from a socket of its own for each sender, as the proxy of a container host does.
 async fn publish(outer: UdpSocket, inner: SocketAddr) {
-    let (outer, mut sockets, mut buffer) = (Arc::new(outer), HashMap::new(), vec![0; 1 << 16]);
+    let outer = Arc::new(outer);
+    let mut sockets = HashMap::new();
+    let mut buffer = vec![0; 1 << 16];
     while let Ok((size, sender)) = outer.recv_from(&mut buffer).await {
         let socket = sockets.entry(sender).or_insert_with(|| {
             let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
             socket.set_nonblocking(true).unwrap();
             let socket = Arc::new(UdpSocket::from_std(socket).unwrap());
-            let (back, outer, mut buffer) = (socket.clone(), outer.clone(), vec![0; 1 << 16]);
+            let back = socket.clone();
+            let outer = outer.clone();
+            let mut buffer = vec![0; 1 << 16];
             tokio::spawn(async move {
                 while let Ok(size) = back.recv(&mut buffer).await {
                     let _ = outer.send_to(&buffer[..size], sender).await;

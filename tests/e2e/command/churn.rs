@@ -317,10 +317,8 @@ async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
     });
     let directory = tempfile::tempdir().unwrap();
     let mut network = Network::new(directory.path());
-    let (writer, reader) = (
-        client(network.entry_points().collect()).await,
-        client(network.entry_points().collect()).await,
-    );
+    let writer = client(network.entry_points().collect()).await;
+    let reader = client(network.entry_points().collect()).await;
     let mut files = BTreeMap::new();
     for number in 0..FILES {
         files.insert(
@@ -346,7 +344,8 @@ async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
     });
     let mutables: Vec<MutableRecord> = (1..=OWNERS).map(MutableRecord::new).collect();
     let end = Instant::now() + Duration::from_secs(seconds);
-    let (mut round, mut tried) = (0, FILES);
+    let mut round = 0;
+    let mut tried = FILES;
     while Instant::now() < end {
         round += 1;
         // Every tenth version deletes.
@@ -381,7 +380,8 @@ async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
         client(entry_points(&network)).await,
         client(entry_points(&network)).await,
     ];
-    let (mut missing, deadline) = (files.clone(), Instant::now() + DEADLINE);
+    let mut missing = files.clone();
+    let deadline = Instant::now() + DEADLINE;
     let mut late = 0;
     while !missing.is_empty() {
         let mut still = BTreeMap::new();

@@ -51,7 +51,8 @@ fn a_client_reaches_a_daemon_over_ipv6() {
 #[test]
 fn flags_override_the_environment_which_overrides_the_config_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (good, bad) = (dir.path().join("good.toml"), dir.path().join("bad.toml"));
+    let good = dir.path().join("good.toml");
+    let bad = dir.path().join("bad.toml");
     let daemon = Daemon::start(&["--network", "mine"]);
     let closest = ["lookup", &"00".repeat(32), "--json"].map(ToOwned::to_owned);
     fs::write(
@@ -115,7 +116,8 @@ fn the_environment_selects_the_network_for_all_commands() {
     lines.read_line(&mut first).unwrap();
     let first: Value = serde_json::from_str(&first).unwrap();
     assert_eq!(first["network"], "mine");
-    let (id, address) = (text(&first["id"]), text(&first["addresses"][0]));
+    let id = text(&first["id"]);
+    let address = text(&first["addresses"][0]);
     for arguments in [
         ["ping", &address, "--json"],
         ["lookup", &id, &format!("--bootstrap={address}")],
@@ -134,7 +136,8 @@ fn the_environment_selects_the_network_for_all_commands() {
 #[test]
 fn a_daemon_reads_its_config_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (config, data) = (dir.path().join("node.toml"), dir.path().join("data"));
+    let config = dir.path().join("node.toml");
+    let data = dir.path().join("data");
     let text = format!(
         "data = {data:?}\nnetwork = \"small\"\nlog = \"warn\"\n[parameters]\nk = 4\nmax_value = 1000\n[limits]\nqueries = 50\n\
          [intervals]\nrefresh = \"10m\"\n"

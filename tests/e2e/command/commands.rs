@@ -62,7 +62,8 @@ fn the_default_key_file_is_kad_key() {
 #[test]
 fn a_stored_value_is_fetched_by_its_key() {
     let dir = tempfile::tempdir().unwrap();
-    let (input, output) = (dir.path().join("in"), dir.path().join("out"));
+    let input = dir.path().join("in");
+    let output = dir.path().join("out");
     let bytes: Vec<u8> = (0..60_000u32).map(|n| n as u8).collect();
     fs::write(&input, &bytes).unwrap();
     fs::write(&output, "what was there before").unwrap();
@@ -130,7 +131,8 @@ fn a_stored_value_is_fetched_by_its_key() {
 #[test]
 fn a_file_larger_than_a_record_is_stored_in_chunks() {
     let dir = tempfile::tempdir().unwrap();
-    let (input, output) = (dir.path().join("in"), dir.path().join("out"));
+    let input = dir.path().join("in");
+    let output = dir.path().join("out");
     let bytes: Vec<u8> = (0..1_500_000u32).map(|n| (n ^ (n >> 8)) as u8).collect();
     fs::write(&input, &bytes).unwrap();
     let daemons = Daemon::network(3);
@@ -391,7 +393,8 @@ fn live_providers_are_found_after_half_of_the_nodes_were_killed() {
             first.wait_for_contact(&daemon.id);
         }
         // The first announcement fails until another node can store it.
-        let (key, at) = (data.join("key"), format!("--bootstrap={}", daemon.address));
+        let key = data.join("key");
+        let at = format!("--bootstrap={}", daemon.address);
         until("the announcement is stored", || {
             run(&["provide", &what, "--sign-with", path(&key), &at])
                 .status

@@ -112,7 +112,8 @@ fn check_figures(crawl: &Value) {
             .map(|bucket| number(&bucket[name]))
             .sum::<u64>()
     };
-    let (known, dead) = (sum("known"), sum("dead"));
+    let known = sum("known");
+    let dead = sum("dead");
     assert!(
         (1..=5).contains(&dead) && (dead..=25).contains(&known),
         "{crawl}"
@@ -191,7 +192,8 @@ async fn a_signal_ends_a_crawl_with_the_results_so_far() {
 }
 
 async fn a_crawl_ends_after(signal: Signal, code: i32) {
-    let (liar, silent) = (member(41), UdpSocket::bind(LOOPBACK).unwrap());
+    let liar = member(41);
+    let silent = UdpSocket::bind(LOOPBACK).unwrap();
     let entry_point = format!("--bootstrap={}", liar.local().address);
     let (started, has_started) = tokio::sync::oneshot::channel();
     // With one request at a time, two attempts for each of 20 dead nodes take many seconds.

@@ -118,11 +118,10 @@ fn a_directory_that_has_lost_its_key_keeps_its_files_once_its_store_is_reassigne
 
 #[test]
 fn the_config_file_selects_the_node_of_each_command_also_in_a_long_path() {
-    let (dir, first) = (tempfile::tempdir().unwrap(), Daemon::start::<&str>(&[]));
-    let (data, config) = (
-        dir.path().join("long".repeat(50)),
-        dir.path().join("node.toml"),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let first = Daemon::start::<&str>(&[]);
+    let data = dir.path().join("long".repeat(50));
+    let config = dir.path().join("node.toml");
     fs::write(
         &config,
         format!("data = {data:?}\nbootstrap = ['{}']", first.address),
@@ -203,10 +202,8 @@ fn the_socket_of_another_user_is_refused() {
 fn silent_and_malformed_clients_delay_no_command_and_no_scrape() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start_in(dir.path(), &["--metrics=127.0.0.1:0"]);
-    let (socket, metrics) = (
-        text(&daemon.started["socket"]),
-        text(&daemon.started["metrics"]),
-    );
+    let socket = text(&daemon.started["socket"]);
+    let metrics = text(&daemon.started["metrics"]);
     let mut silent = [(); 32].map(|()| {
         (
             UnixStream::connect(&socket).unwrap(),
@@ -216,7 +213,8 @@ fn silent_and_malformed_clients_delay_no_command_and_no_scrape() {
     daemon.put(b"content", &[]);
     assert!(http(&metrics, "GET /metrics", "Host: localhost").starts_with("HTTP/1.1 200"));
     // The oldest connection is still open, so no request has waited for its timeout.
-    let (oldest, mut answer) = (&mut silent[0].0, String::new());
+    let oldest = &mut silent[0].0;
+    let mut answer = String::new();
     oldest.write_all(b"nonsense\n").unwrap();
     oldest.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 400"), "{answer}");

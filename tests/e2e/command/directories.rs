@@ -14,7 +14,8 @@ use crate::command::process::{Daemon, finish, noise, path, run, text, until};
 
 /// The mode, the time, and the content or link target of each entry.
 fn snapshot(root: &Path) -> BTreeMap<PathBuf, (u32, i64, Vec<u8>)> {
-    let (mut entries, mut pending) = (BTreeMap::new(), vec![root.to_owned()]);
+    let mut entries = BTreeMap::new();
+    let mut pending = vec![root.to_owned()];
     while let Some(path) = pending.pop() {
         let metadata = fs::symlink_metadata(&path).unwrap();
         let content = match fs::read_link(&path) {
@@ -186,7 +187,8 @@ fn a_name_keeps_its_last_versions_and_a_follower_serves_it_without_its_owner() {
         .map(|pin| &pin["version"])
         .collect();
     assert_eq!(versions, [4, 3, 2]);
-    let (name, at) = (format!("docs@{}", owner.id), owner.bootstrap());
+    let name = format!("docs@{}", owner.id);
+    let at = owner.bootstrap();
     assert_eq!(run(&["get", &name, &at]).bytes(), [4]);
     assert!(
         run(&["get", "docs", &at])
@@ -201,7 +203,8 @@ fn a_name_keeps_its_last_versions_and_a_follower_serves_it_without_its_owner() {
             .json()["version"],
         4
     );
-    let (secret, file) = ("5e".repeat(32), dir.path().join("secret"));
+    let secret = "5e".repeat(32);
+    let file = dir.path().join("secret");
     std::fs::write(&file, &secret).unwrap();
     owner.put(
         b"hidden",

@@ -19,11 +19,13 @@ const RELAYED: u64 = 2_500_000;
 
 /// A directory whose socket leads to the node in `data`. Long responses stall, or are cut.
 fn relay(data: &Path, cuts: bool) -> TempDir {
-    let (directory, socket) = (tempfile::tempdir().unwrap(), data.join("api.sock"));
+    let directory = tempfile::tempdir().unwrap();
+    let socket = data.join("api.sock");
     let listener = UnixListener::bind(directory.path().join("api.sock")).unwrap();
     thread::spawn(move || {
         for command in listener.incoming() {
-            let (command, node) = (command.unwrap(), UnixStream::connect(&socket).unwrap());
+            let command = command.unwrap();
+            let node = UnixStream::connect(&socket).unwrap();
             let [mut from, mut to] = [&command, &node].map(|stream| stream.try_clone().unwrap());
             thread::spawn(move || io::copy(&mut from, &mut to));
             thread::spawn(move || {
@@ -61,23 +63,21 @@ fn stalled_get(relay: &TempDir, reference: &str, target: &Path, count: usize) ->
 
 #[test]
 fn a_download_continues_whenever_the_node_cuts_its_response() {
-    let (data, content) = (tempfile::tempdir().unwrap(), noise(1, 6_000_000));
+    let data = tempfile::tempdir().unwrap();
+    let content = noise(1, 6_000_000);
     let daemon = Daemon::with_data(data.path(), None);
-    let (key, relay) = (
-        text(&daemon.put(&content, &[])["key"]),
-        relay(data.path(), true),
-    );
+    let key = text(&daemon.put(&content, &[])["key"]);
+    let relay = relay(data.path(), true);
     assert!(run(&["get", &key, "--data", path(relay.path())]).bytes() == content);
 }
 
 #[test]
 fn a_download_resumes_after_kill_9_and_is_correct_even_if_its_partial_file_was_damaged() {
-    let (data, content) = (tempfile::tempdir().unwrap(), noise(1, 3_000_000));
+    let data = tempfile::tempdir().unwrap();
+    let content = noise(1, 3_000_000);
     let daemon = Daemon::with_data(data.path(), None);
-    let (reference, relay) = (
-        text(&daemon.put(&content, &["--encrypt"])["reference"]),
-        relay(data.path(), false),
-    );
+    let reference = text(&daemon.put(&content, &["--encrypt"])["reference"]);
+    let relay = relay(data.path(), false);
     for (damaged_at, resumed) in [
         (None, 2 << 20),
         (Some(2_200_000), 2 << 20),
@@ -110,12 +110,11 @@ fn a_download_resumes_after_kill_9_and_is_correct_even_if_its_partial_file_was_d
 
 #[test]
 fn targets_with_long_names_and_equal_content_have_partial_files_of_their_own() {
-    let (data, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(data.path(), None);
-    let (key, relay) = (
-        text(&daemon.put(&noise(1, 3_000_000), &[])["key"]),
-        relay(data.path(), false),
-    );
+    let key = text(&daemon.put(&noise(1, 3_000_000), &[])["key"]);
+    let relay = relay(data.path(), false);
     for mut get in [1, 2].map(|count| {
         stalled_get(
             &relay,

@@ -179,7 +179,8 @@ async fn a_suspended_command_accepts_the_answer_that_arrived_meanwhile() {
 #[test]
 fn a_second_node_with_one_key_exits_with_that_reason() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, copied) = (dir.path().join("data"), dir.path().join("copied"));
+    let data = dir.path().join("data");
+    let copied = dir.path().join("copied");
     let mut neighbour = Daemon::start::<&str>(&[]);
     let mut original = Daemon::with_data(&data, Some(&neighbour));
     neighbour.wait_for_contact(&original.id);

@@ -20,11 +20,9 @@ use crate::command::process::{
 #[test]
 fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, input, output) = (
-        dir.path().join("data"),
-        dir.path().join("in"),
-        dir.path().join("out"),
-    );
+    let data = dir.path().join("data");
+    let input = dir.path().join("in");
+    let output = dir.path().join("out");
     let sentence = b"nobody else shall read this sentence; ";
     let bytes = sentence.repeat(16_000);
     fs::write(&input, &bytes).unwrap();
@@ -146,11 +144,9 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
     /// Bytes of a chunk.
     const CHUNK: usize = 256 * 1024;
     let dir = tempfile::tempdir().unwrap();
-    let (data, input, output) = (
-        dir.path().join("data"),
-        dir.path().join("in"),
-        dir.path().join("out"),
-    );
+    let data = dir.path().join("data");
+    let input = dir.path().join("in");
+    let output = dir.path().join("out");
     let bytes = noise(1, 4 * CHUNK);
     let chunks: Vec<Key> = bytes
         .chunks(CHUNK)

@@ -71,7 +71,8 @@ fn a_service_serves_its_allowed_peer_and_refuses_others_with_the_reason() {
     let forwarding = Forwarding::start(&laptop, &web);
     thread::scope(|scope| {
         for n in 0..8 {
-            let (at, mut connect) = (&forwarding.at, laptop.command(&["connect", &web]));
+            let at = &forwarding.at;
+            let mut connect = laptop.command(&["connect", &web]);
             scope.spawn(move || {
                 let question = noise(n as u64, 100_000 * n);
                 let answer: Vec<_> = question.iter().rev().copied().collect();
@@ -142,7 +143,8 @@ fn an_upgrade_reaches_a_unix_socket_and_a_token_reaches_only_this_machine() {
         }
     });
     let (home, laptop, web) = with_service(dir.path(), socket.to_str().unwrap());
-    let (api, token) = (text(&laptop.started["api"]), laptop.run(&["token"]).text());
+    let api = text(&laptop.started["api"]);
+    let token = laptop.run(&["token"]).text();
     let headers = format!("Host: localhost\r\nAuthorization: Bearer {}", token.trim());
     let mut stream = TcpStream::connect(&api).unwrap();
     let upgrade = "Connection: Upgrade\r\nUpgrade: kad-tunnel";
@@ -298,7 +300,8 @@ fn a_service_and_a_forwarded_port_outlast_restarts_of_both_nodes() {
     let (mut home, laptop, web) = with_service(dir.path(), &reversing_service().to_string());
     let forwarding = Forwarding::start(&laptop, &web);
     let restart = |daemon: Daemon, signal| {
-        let (address, data) = (daemon.address.clone(), text(&daemon.started["data"]));
+        let address = daemon.address.clone();
+        let data = text(&daemon.started["data"]);
         daemon.signal(signal);
         match signal {
             Signal::SIGKILL => drop(daemon),
@@ -315,7 +318,8 @@ fn a_service_and_a_forwarded_port_outlast_restarts_of_both_nodes() {
         );
         assert_eq!(ask(&forwarding.at, b"drawer"), b"reward");
     }
-    let (address, data) = (laptop.address.clone(), text(&laptop.started["data"]));
+    let address = laptop.address.clone();
+    let data = text(&laptop.started["data"]);
     drop(laptop);
     let _laptop = Daemon::start_at(&address, &["--data", &data, &home.bootstrap()]);
     until("the port is open again", || {

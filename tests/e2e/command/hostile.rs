@@ -75,7 +75,8 @@ impl Measurement {
     /// Busy.
     async fn verify_allowing_busy(mut self, attack: &str, busy: usize) {
         let under = self.honest.so_far().await;
-        let (peak, after) = (self.daemon.kib("VmHWM"), self.daemon.kib("VmRSS"));
+        let peak = self.daemon.kib("VmHWM");
+        let after = self.daemon.kib("VmRSS");
         let growth = peak.saturating_sub(self.resident);
         println!(
             "{attack}: honest p99 {:?} quiet, {under} under attack; resident {} KiB before, peak +{growth} KiB, {after} KiB after",

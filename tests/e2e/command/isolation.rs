@@ -83,7 +83,8 @@ fn fetched_files_keep_the_mode_of_the_replaced_file_and_decrypted_ones_are_priva
 async fn an_endless_file_is_refused_before_anything_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
-    let (peer, end) = (member(1), now() + Duration::from_secs(3600));
+    let peer = member(1);
+    let end = now() + Duration::from_secs(3600);
     let store = async |content, value: &[u8]| {
         let record = Record::with_content(content, value, end, &rules(), now()).unwrap();
         let key = record.key();
@@ -100,7 +101,8 @@ async fn an_endless_file_is_refused_before_anything_is_written() {
         );
         key
     };
-    let (mut key, mut bytes) = (store(Content::CHUNK, &vec![7; 262_144]).await, 262_144_u64);
+    let mut key = store(Content::CHUNK, &vec![7; 262_144]).await;
+    let mut bytes = 262_144_u64;
     for (level, children) in [(1, 8191), (2, 8191), (3, 8191), (4, 2)] {
         bytes *= children as u64;
         let index = [
@@ -115,7 +117,8 @@ async fn an_endless_file_is_refused_before_anything_is_written() {
     let key = key.to_string();
 
     let at = format!("--bootstrap={}", daemon.address);
-    let (file, copy) = (dir.path().join("file"), dir.path().join("copy"));
+    let file = dir.path().join("file");
+    let copy = dir.path().join("copy");
     let refused = run(&["get", &at, &key, "-o", path(&copy)]).failure(2);
     assert!(refused.contains(&bytes.to_string()), "{refused}");
     // As with > file in a shell.

@@ -203,7 +203,8 @@ impl Machines {
 
     /// A pin needs space on its own machine, so a small machine among large machines stores with a lifetime.
     fn put_command(&self, index: usize) -> Command {
-        let (mut command, machine) = (kad_node(), &self.all[index]);
+        let mut command = kad_node();
+        let machine = &self.all[index];
         let is_small = self.all.iter().any(|other| other.limit > machine.limit);
         command
             .args(["put", "--json", "--data", path(&machine.data)])

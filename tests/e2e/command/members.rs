@@ -224,11 +224,9 @@ fn joining_fails_with_a_file_that_is_in_use_or_revoked() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
     let server = Daemon::first_member(root, "server");
-    let (old, new, data) = (
-        root.join("old.join"),
-        root.join("new.join"),
-        root.join("home"),
-    );
+    let old = root.join("old.join");
+    let new = root.join("new.join");
+    let data = root.join("home");
     server
         .run(&["member", "add", "home", "--out", path(&old)])
         .text();
@@ -266,10 +264,8 @@ fn the_first_member_on_an_empty_disk_accepts_no_version_before_it_has_met_a_memb
     server.put(b"old", &["--name=docs"]);
     server.stop(Signal::SIGTERM);
 
-    let (data, join) = (
-        root.join("new"),
-        format!("--join={}", root.join("server/member.json").display()),
-    );
+    let data = root.join("new");
+    let join = format!("--join={}", root.join("server/member.json").display());
     let server = Daemon::start_in(&data, &[&join]);
     let refused = feed(&mut server.command(&["put", "-", "--name=docs"]), b"new");
     assert!(!refused.status.success() && server.pins().is_empty());

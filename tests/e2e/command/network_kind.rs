@@ -25,7 +25,8 @@ fn start_without_address(data: &Path) -> Daemon {
 #[test]
 fn the_kind_of_network_is_recorded_and_only_the_setting_changes_it() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, config) = (dir.path().join("node"), dir.path().join("node.toml"));
+    let data = dir.path().join("node");
+    let config = dir.path().join("node.toml");
     fs::write(&config, "network_kind = \"own\"").unwrap();
     let kind = |options: &[&str]| {
         let _daemon = Daemon::start(&[&["--data", path(&data)], options].concat());

@@ -61,7 +61,8 @@ fn a_server_that_returns_empty_gets_an_encrypted_file_back_from_the_pin_of_a_cli
     let dir = tempfile::tempdir().unwrap();
     let server = Daemon::start::<&str>(&[]);
     let laptop = Daemon::start_in(dir.path(), &["--mode=client", &server.bootstrap()]);
-    let (bytes, address) = (noise(1, 400_000), server.address.clone());
+    let bytes = noise(1, 400_000);
+    let address = server.address.clone();
     let reference = text(&laptop.put(&bytes, &["--encrypt"])["reference"]);
     server.stop(Signal::SIGTERM);
     assert_ne!(laptop.run(&["status"]).status.code(), Some(0));
@@ -108,7 +109,8 @@ fn a_node_without_peers_pins_a_file_that_it_holds() {
 
 #[test]
 fn an_unfinished_download_of_a_pinned_file_continues_after_a_restart() {
-    let (dir, bytes) = (tempfile::tempdir().unwrap(), noise(7, 600_000));
+    let dir = tempfile::tempdir().unwrap();
+    let bytes = noise(7, 600_000);
     // The key is known from another network.
     let (key, _) = put(&Daemon::start::<&str>(&[]), &bytes, &[]);
     let holder = Daemon::start::<&str>(&[]);
@@ -184,10 +186,8 @@ fn pinned_files_are_listed_with_their_copies_and_can_be_unpinned() {
 #[test]
 fn put_says_whether_it_pins_and_an_ambiguous_label_removes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (daemon, file) = (
-        Daemon::with_data(&dir.path().join("data"), None),
-        dir.path().join("notes"),
-    );
+    let daemon = Daemon::with_data(&dir.path().join("data"), None);
+    let file = dir.path().join("notes");
     let put = |content: &str, more: &[&str]| {
         fs::write(&file, content).unwrap();
         daemon.run(&[&["put", path(&file)], more].concat()).text()
@@ -278,7 +278,8 @@ fn a_slow_pin_delays_no_other_and_its_removal_ends_the_download() {
 
 #[test]
 fn kill_9_of_the_command_or_of_the_node_during_a_put_pins_nothing() {
-    let (dir, bytes) = (tempfile::tempdir().unwrap(), noise(1, 2_000_000));
+    let dir = tempfile::tempdir().unwrap();
+    let bytes = noise(1, 2_000_000);
     let mut daemon = Daemon::with_data(dir.path(), None);
     let pinned = |daemon: &Daemon| {
         daemon.run(&["status", "--alive", "--json"]).json()["storage_pinned_bytes"].as_u64()
@@ -318,7 +319,8 @@ fn kill_9_of_the_command_or_of_the_node_during_a_put_pins_nothing() {
 
 #[test]
 fn wrong_use_of_pin_is_explained_and_creates_nothing() {
-    let (dir, key) = (tempfile::tempdir().unwrap(), "ab".repeat(32));
+    let dir = tempfile::tempdir().unwrap();
+    let key = "ab".repeat(32);
     let in_directory = |command: &[&str]| run(&[command, &["--data", path(dir.path())]].concat());
     for command in [
         &["pin", "ls"][..],

@@ -169,7 +169,8 @@ fn a_command_under_nohup_survives_sighup() {
 fn listen_and_connect_exchange_data_and_each_direction_ends_by_itself() {
     let daemon = Daemon::start::<&str>(&[]);
     let mut listening = Listening::start(&daemon, &[]);
-    let (question, answer) = (noise(1, 3_000_000), noise(2, 1_000_000));
+    let question = noise(1, 3_000_000);
+    let answer = noise(2, 1_000_000);
     let mut child = kad_node()
         .args(listening.connect_arguments(&daemon))
         .stdin(Stdio::piped())
@@ -278,7 +279,8 @@ fn a_full_output_fails_both_ends_of_a_pipe_with_the_reason() {
         };
         let full = File::options().write(true).open("/dev/full").unwrap();
         let listening = Listening::between(&daemon, &[], Stdio::null(), full.into());
-        let (there, here) = (sends(&listening), listening.fails());
+        let there = sends(&listening);
+        let here = listening.fails();
         assert!(
             there.starts_with("the peer cannot write its output"),
             "{there}"
@@ -291,7 +293,8 @@ fn a_full_output_fails_both_ends_of_a_pipe_with_the_reason() {
         // The reader of the listener's output has closed it.
         let mut listening = Listening::between(&daemon, &[], Stdio::null(), Stdio::piped());
         drop(listening.stdout.take());
-        let (there, here) = (sends(&listening), listening.fails());
+        let there = sends(&listening);
+        let here = listening.fails();
         assert!(
             there.contains("Broken pipe") && here.contains("Broken pipe"),
             "{there}, {here}"

@@ -32,7 +32,8 @@ fn is_served(daemon: &Daemon, key: &str) -> bool {
 #[test]
 fn denied_records_are_removed_refused_and_not_served() {
     let dir = tempfile::tempdir().unwrap();
-    let (list, data) = (dir.path().join("denied"), dir.path().join("data"));
+    let list = dir.path().join("denied");
+    let data = dir.path().join("data");
     let owner = dir.path().join("owner");
     let shown = run(&["key", "new", "--out", owner.to_str().unwrap(), "--json"]).json();
     let publisher = shown["public_key"].as_str().unwrap();
@@ -44,7 +45,8 @@ fn denied_records_are_removed_refused_and_not_served() {
         ]
     };
     let mut daemon = Daemon::start(&arguments(&list));
-    let (unwanted, wanted) = (put(&daemon, b"unwanted"), put(&daemon, b"wanted"));
+    let unwanted = put(&daemon, b"unwanted");
+    let wanted = put(&daemon, b"wanted");
     let bootstrap = daemon.address.clone();
     let write = |value: &[u8], bootstrap: &str| {
         let key = owner.to_str().unwrap();
@@ -144,8 +146,10 @@ fn a_daemon_without_storage_routes_to_those_that_store() {
 
 #[test]
 fn the_deny_list_of_a_node_applies_to_its_commands() {
-    let (dir, holder) = (tempfile::tempdir().unwrap(), Daemon::start::<&str>(&[]));
-    let (key, list) = (put(&holder, b"unwanted"), dir.path().join("denied"));
+    let dir = tempfile::tempdir().unwrap();
+    let holder = Daemon::start::<&str>(&[]);
+    let key = put(&holder, b"unwanted");
+    let list = dir.path().join("denied");
     fs::write(&list, &key).unwrap();
     let daemon = Daemon::start_in(
         &dir.path().join("data"),

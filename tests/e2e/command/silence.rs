@@ -33,7 +33,8 @@ impl Proxy {
     async fn between(watched: SocketAddr, other: SocketAddr) -> Self {
         let socket = UdpSocket::bind(LOOPBACK).await.unwrap();
         let address = socket.local_addr().unwrap();
-        let (sent, (marked, marks)) = (Arc::new(AtomicU64::new(0)), mpsc::channel(1));
+        let sent = Arc::new(AtomicU64::new(0));
+        let (marked, marks) = mpsc::channel(1);
         let counting = sent.clone();
         tokio::spawn(async move {
             let mut datagram = vec![0; 65_536];
@@ -81,7 +82,8 @@ async fn node(listen: SocketAddr) -> Node {
 
 /// The number of datagrams that a node sends until its port is free.
 async fn datagrams_after(silenced: bool, end: End) -> u64 {
-    let (killed, other) = (node(LOOPBACK).await, node(LOOPBACK).await);
+    let killed = node(LOOPBACK).await;
+    let other = node(LOOPBACK).await;
     let port = killed.local().address.sockets()[0];
     let mut proxy = Proxy::between(port, other.local().address.sockets()[0]).await;
     let entry_point = Contact::new(other.id(), proxy.address.into());

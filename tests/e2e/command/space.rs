@@ -126,7 +126,8 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
 #[test]
 fn a_killed_put_leaves_chunks_for_an_hour_and_a_complete_one_for_their_lifetime() {
     let machines = Machines::start(&[LARGE; 2]);
-    let (machine, bytes) = (&machines.all[0], noise(0, 1_000_000));
+    let machine = &machines.all[0];
+    let bytes = noise(0, 1_000_000);
     let first = immutable_key(Content::CHUNK, &bytes[..MAX_CHUNK as usize]);
     let seconds_left = || machines.seconds_left(first);
     let mut command = kad_node();

@@ -63,10 +63,8 @@ fn a_running_node_reports_its_health_and_its_peers() {
 
 #[test]
 fn a_node_that_cannot_join_is_unhealthy_but_alive() {
-    let (dir, other) = (
-        tempfile::tempdir().unwrap(),
-        Daemon::start(&["--network=other"]),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let other = Daemon::start(&["--network=other"]);
     let _lost = Daemon::with_data(dir.path(), Some(&other));
     let status = run(&["status", "--wait", "--alive", "--data", path(dir.path())]);
     assert_eq!(status.status.code(), Some(2));
@@ -131,7 +129,8 @@ fn commands_use_a_running_node_in_either_mode() {
 
 #[test]
 fn a_running_node_sends_the_requests_of_commands_and_stays_a_server() {
-    let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let own = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
     let mut node = Daemon::with_data(own.path(), None);
     let through_node = |command: &[&str], input: &[u8]| {
         run_with_input(&[command, &["--data", path(own.path())]].concat(), input)
@@ -188,7 +187,8 @@ async fn many_files_stored_through_a_running_node_reach_the_nodes_closest_to_the
         })
         .collect();
     // A busy machine may replace a few late holders.
-    let (mut wanted, mut missing) = (0, 0);
+    let mut wanted = 0;
+    let mut missing = 0;
     for node in &nodes {
         let rank = |key: &Key| {
             let distance = |node: &Node| key.distance(node.id().to_key());

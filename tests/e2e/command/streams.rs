@@ -73,7 +73,8 @@ fn a_result_that_cannot_be_written_is_a_failure_and_a_lost_secret_leaves_no_pin(
 
 #[test]
 fn blocked_standard_output_stops_neither_a_daemon_nor_its_sigterm() {
-    let (dir, (mut stdout, _unread)) = (tempfile::tempdir().unwrap(), UnixStream::pair().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let (mut stdout, _unread) = UnixStream::pair().unwrap();
     stdout.set_nonblocking(true).unwrap();
     io::copy(&mut io::repeat(0), &mut stdout).unwrap_err();
     stdout.set_nonblocking(false).unwrap();
@@ -121,7 +122,8 @@ fn a_read_error_aborts_a_put() {
 fn growing_files_and_files_without_a_size_are_stored_completely() {
     let dir = tempfile::tempdir().unwrap();
     let [data, pipe, log] = ["data", "pipe", "log"].map(|name| dir.path().join(name));
-    let (daemon, content) = (Daemon::with_data(&data, None), "x".repeat(100_000));
+    let daemon = Daemon::with_data(&data, None);
+    let content = "x".repeat(100_000);
     let put = |file: &str| daemon.command(&["put", "--json", file]);
     let get = |stored: serde_json::Value| daemon.run(&["get", &text(&stored["key"])]).text();
     assert!(

@@ -13,10 +13,8 @@ use crate::command::process::{finish, kad_node, outcome, run, until};
 
 #[test]
 fn a_small_test_network_reads_its_file_back() {
-    let (file, temporary) = (
-        tempfile::NamedTempFile::new().unwrap(),
-        tempfile::tempdir().unwrap(),
-    );
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let temporary = tempfile::tempdir().unwrap();
     fs::write(file.path(), vec![7; 1_200_000]).unwrap();
     let mut command = kad_node();
     command.args(["testnet", "--nodes", "8", "--json", "--file"]);

@@ -47,7 +47,8 @@ fn a_file_is_received_once_and_not_at_all_by_a_machine_that_holds_it() {
 
 /// The duration of a put and a get of 1 MB with these arguments.
 fn put_and_get(through: &[&str], seed: u64) -> (Duration, Duration) {
-    let (content, began) = (noise(seed, 1_000_000), Instant::now());
+    let content = noise(seed, 1_000_000);
+    let began = Instant::now();
     let put = [
         &["put", "--json", "--parity=none", "--ttl=1h", "-"],
         through,
@@ -63,12 +64,14 @@ fn put_and_get(through: &[&str], seed: u64) -> (Duration, Duration) {
 #[test]
 fn rate_limits_hold_for_the_requests_of_a_node_and_for_its_answers() {
     let limits = ["--max-upload=500kB/s", "--max-download=8Mbit/s"];
-    let (upload, download) = (Duration::from_millis(1800), Duration::from_millis(800));
+    let upload = Duration::from_millis(1800);
+    let download = Duration::from_millis(800);
     let server = Daemon::start(&limits);
     let (put, get) = put_and_get(&["--bootstrap", &server.address], 1);
     assert!(put > download && get > upload, "{put:?}, {get:?}");
 
-    let (server, directory) = (Daemon::start::<&str>(&[]), tempfile::tempdir().unwrap());
+    let server = Daemon::start::<&str>(&[]);
+    let directory = tempfile::tempdir().unwrap();
     let data = ["--data", path(directory.path())];
     let mut client = Daemon::start(
         &[
@@ -111,7 +114,8 @@ fn copies_and_parity_are_settings_of_the_network_and_only_parity_changes_a_key()
         [&stored["wanted"], &stored["parity"]].map(|figure| figure.as_u64().unwrap())
     };
     let two = put(&["--copies=2", "--parity=none"], &[]);
-    let (default, without_parity) = (put(&[], &[]), put(&[], &["--parity=none"]));
+    let default = put(&[], &[]);
+    let without_parity = put(&[], &["--parity=none"]);
     assert_eq!(
         [&two, &default, &without_parity].map(figures),
         [[2, 0], [4, 5], [4, 0]]

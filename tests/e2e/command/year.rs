@@ -64,7 +64,8 @@ impl Year {
             machines: Machines::start(&[LARGE]),
             random,
         };
-        let (started, mut deck) = (std::time::Instant::now(), Vec::new());
+        let started = std::time::Instant::now();
+        let mut deck = Vec::new();
         year.machines.put(0, SIZES[2]).json();
         for number in 1..=STEPS {
             // Steps are drawn without replacement, so that each kind occurs in every year.
@@ -107,7 +108,8 @@ impl Year {
                 }
             }
             Step::Pause => {
-                let (through, first) = (self.any(), self.any());
+                let through = self.any();
+                let first = self.any();
                 let put = self.machines.start_put(through, 1_000_000);
                 Machines::pause(&self.machines.all[first..]);
                 let outcome = self.machines.finish_put(put);
@@ -152,7 +154,8 @@ impl Year {
     }
 
     fn put(&mut self) {
-        let (through, size) = (self.any(), SIZES[self.below(SIZES.len())]);
+        let through = self.any();
+        let size = SIZES[self.below(SIZES.len())];
         let outcome = self.machines.put(through, size);
         self.check(&outcome);
     }
@@ -160,7 +163,8 @@ impl Year {
     /// A put must succeed if most machines run and have space, and must not claim more than it has made.
     #[track_caller]
     fn check(&self, put: &Outcome) {
-        let (all, result) = (self.machines.all.len(), put.last_json());
+        let all = self.machines.all.len();
+        let result = put.last_json();
         if !put.status.success() {
             assert!(
                 put.status.code() == Some(1) && 2 * self.with_space() <= all,
@@ -178,7 +182,8 @@ impl Year {
 
     /// Leaves little space on one machine or on all, and stores files until it is used up.
     fn fill(&mut self) {
-        let (one, are_all) = (self.any(), self.below(3) == 0);
+        let one = self.any();
+        let are_all = self.below(3) == 0;
         for index in (0..self.machines.all.len()).filter(|index| are_all || *index == one) {
             let used = self.machines.all[index].figure("storage_used_bytes");
             self.machines.restart_with(index, Some(used + 1_000_000));
@@ -255,7 +260,8 @@ impl Year {
         if self.below(3) > 0 {
             return self.machines.boot(index);
         }
-        let (gone, other) = (self.machines.all.remove(index), self.any());
+        let gone = self.machines.all.remove(index);
+        let other = self.any();
         self.machines.all[other]
             .run(&["forget", "--json", &gone.id])
             .json();

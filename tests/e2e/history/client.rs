@@ -107,6 +107,7 @@ impl<A: WireAddress> Client<A> {
 fn options(seq: u64, expected: Option<u64>) -> MutableOptions {
     let mut options = MutableOptions::default();
     options.put = PutOptions::default().min_copies(QUORUM);
-    (options.seq, options.expected) = (Some(seq), expected);
+    options.seq = Some(seq);
+    options.expected = expected;
     options
 }

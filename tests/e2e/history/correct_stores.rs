@@ -83,7 +83,8 @@ async fn at_most_one_concurrent_compare_and_swap_wins_each_time() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writers_that_race_on_both_sides_of_a_partition_end_in_one_value_everywhere() {
     let world = World::new(21, NODES, || None).await;
-    let (left, right) = (world.client(1), world.client(NODES - 1));
+    let left = world.client(1);
+    let right = world.client(NODES - 1);
     assert_eq!(left.write(1, "before").await, WriteResult::Acknowledged);
     world.network.partition((NODES / 2..NODES).map(address));
     join(
@@ -118,7 +119,8 @@ async fn writers_that_race_on_both_sides_of_a_partition_end_in_one_value_everywh
 async fn while_nodes_come_and_go_no_reader_goes_back_and_the_end_is_the_same_for_all() {
     for seed in 31..=32 {
         let mut world = World::new(seed, NODES, || None).await;
-        let (writer, readers) = (world.client(1), [3, 4].map(|node| world.client(node)));
+        let writer = world.client(1);
+        let readers = [3, 4].map(|node| world.client(node));
         for seq in 1..=12 {
             match seq % 5 {
                 0 => writer.delete(seq).await,
@@ -143,17 +145,16 @@ async fn while_nodes_come_and_go_no_reader_goes_back_and_the_end_is_the_same_for
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_moves_to_nodes_with_an_older_version_keeps_and_spreads_the_newer_one() {
     let world = World::new(51, NODES, || None).await;
-    let (here, there) = (0..NODES / 2, NODES / 2..NODES);
+    let here = 0..NODES / 2;
+    let there = NODES / 2..NODES;
     // The reader is no holder, and has nothing but its memory.
     let moving = here
         .clone()
         .max_by_key(|&node| world.distance(node))
         .unwrap();
-    let (writer, reader, far) = (
-        world.client(1),
-        world.client(moving),
-        world.client(NODES - 1),
-    );
+    let writer = world.client(1);
+    let reader = world.client(moving);
+    let far = world.client(NODES - 1);
     assert_eq!(
         writer.write(1, "known to all").await,
         WriteResult::Acknowledged

@@ -61,7 +61,8 @@ async fn connect(node: &Node, peer: &Node, name: &str) -> Connection {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_is_reached_by_its_id_and_announces_when_it_stops() {
     let (first, peer) = first().await;
-    let (dialler, target) = (joined(&peer, true).await, joined(&peer, true).await);
+    let dialler = joined(&peer, true).await;
+    let target = joined(&peer, true).await;
     let listener = target.listen(protocol("echo/1")).unwrap();
     let serving = tokio::spawn(async move {
         let connection = listener.accept().await.unwrap();

@@ -68,7 +68,8 @@ async fn republishing_node(
         ..Parameters::default()
     };
     let mut config = Config::for_network(&parameters);
-    (config.repair_interval, config.republish_interval) = (repair, republish);
+    config.repair_interval = repair;
+    config.republish_interval = republish;
     config.tuning.max_pending_requests = MAX_PENDING;
     let transport = network.join(keypair(n).node_id(), address(n));
     let mut builder = Node::builder().parameters(parameters).config(config);
@@ -286,10 +287,8 @@ async fn a_read_that_panics_fails_by_itself_and_not_the_node() {
     };
     let backend = Arc::default();
     let last = node(&network, 4, Observed { backend, before }, LONG_INTERVAL).await;
-    let (key, other) = (
-        put(&nodes, &last, b"panics").await,
-        put(&nodes, &last, b"does not").await,
-    );
+    let key = put(&nodes, &last, b"panics").await;
+    let other = put(&nodes, &last, b"does not").await;
     *panicking.lock().unwrap() = Some(key);
     // If they were never answered, they would use up the limit of requests that wait for the store.
     for _ in 0..2 * MAX_PENDING {
@@ -369,7 +368,8 @@ async fn the_database_is_never_called_on_a_thread_of_the_runtime() {
     last.set_deny_list(DenyList::default()).await.unwrap();
     let key = put(&nodes, &last, b"value").await;
     assert!(holds(&nodes[0], &last, key).await);
-    let (options, content) = (PutFileOptions::default(), vec![7; 400_000]);
+    let options = PutFileOptions::default();
+    let content = vec![7; 400_000];
     let file = last
         .files()
         .put(&content[..], options, |_| ())
@@ -389,7 +389,8 @@ async fn a_ping_is_answered_while_forty_reads_wait_for_the_disk() {
     let is_slow = Arc::new(AtomicBool::new(false));
     let (reading, reads) = sync_channel(2 * READS);
     let (end, ended) = sync_channel::<()>(0);
-    let (slow, ended) = (is_slow.clone(), Mutex::new(ended));
+    let slow = is_slow.clone();
+    let ended = Mutex::new(ended);
     let before = move |_: &MemoryBackend, call: Call<'_>| {
         if matches!(call, Call::Get(Table::Entries, _)) && slow.load(Ordering::Relaxed) {
             reading.send(()).unwrap();

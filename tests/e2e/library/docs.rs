@@ -46,7 +46,8 @@ fn every_default_has_the_value_that_the_table_says() {
     flatten(&mut settings, &CrawlOptions::default(), &[]);
     assert!(settings.len() > 50, "the settings could not be read");
     for row in rows("docs/defaults.md") {
-        let (setting, documented) = (&row[0], &row[1]);
+        let setting = &row[0];
+        let documented = &row[1];
         if setting.contains(" --") {
             continue; // A flag of the command.
         }

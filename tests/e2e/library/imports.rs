@@ -31,10 +31,8 @@ fn no_source_files_import_each_other_in_a_cycle() {
 #[test]
 fn messages_of_the_libraries_name_no_flag_or_command() {
     for krate in ["kad-core", "kad-net", "kad-store", "kad-node"] {
-        let (source, mut files) = (
-            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../{krate}/src")),
-            BTreeMap::new(),
-        );
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../{krate}/src"));
+        let mut files = BTreeMap::new();
         find_files(&source, &source, &mut files);
         files.retain(|module, _| {
             module
@@ -87,7 +85,8 @@ fn in_cycles(source: &Path) -> Vec<Module> {
     };
     let graph: BTreeMap<Module, BTreeSet<Module>> = files.iter().map(targets).collect();
     let reaches_itself = |module: &&Module| {
-        let (mut reached, mut next) = (BTreeSet::new(), vec![*module]);
+        let mut reached = BTreeSet::new();
+        let mut next = vec![*module];
         while let Some(from) = next.pop() {
             next.extend(graph[from].iter().filter(|target| reached.insert(*target)));
         }
@@ -168,7 +167,8 @@ fn imports(code: &str) -> Vec<Vec<String>> {
 
 /// Reads a path, or a tree of them in braces, and returns the text after it.
 fn read_tree<'t>(text: &'t str, prefix: &[String], found: &mut Vec<Vec<String>>) -> &'t str {
-    let (mut path, mut rest) = (prefix.to_vec(), text.trim_start());
+    let mut path = prefix.to_vec();
+    let mut rest = text.trim_start();
     loop {
         if let Some(mut inner) = rest.strip_prefix('{') {
             while !inner.trim_start().starts_with('}') {

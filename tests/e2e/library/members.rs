@@ -27,7 +27,8 @@ async fn a_revocation_ends_the_connections_of_applications_at_other_members() {
 
 #[tokio::test]
 async fn of_two_concurrent_additions_of_a_name_one_is_refused() {
-    let ([server], authority) = (network(["server"]).await, authority());
+    let [server] = network(["server"]).await;
+    let authority = authority();
     let members = server.members();
     let add = || {
         members.add(

@@ -195,7 +195,8 @@ async fn a_write_that_expects_an_expired_version_is_a_conflict() {
 
 #[tokio::test]
 async fn a_node_without_contacts_does_not_claim_that_a_record_is_missing() {
-    let (nodes, owner) = (nodes(1, 0).await, Keypair::from_secret(&[89; 32]));
+    let nodes = nodes(1, 0).await;
+    let owner = Keypair::from_secret(&[89; 32]);
     let alone = nodes[0]
         .put_mutable(&owner, b"a", "a value", expecting(3))
         .await;

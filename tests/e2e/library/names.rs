@@ -11,7 +11,8 @@ use kad_store::MemoryBackend;
 use super::pins::{CHUNK, builder, client_of, eventually, noise, pins, read};
 
 async fn publish(node: &Node, keep: Option<u16>, seed: u8) -> Result<Version, PinError> {
-    let (name, bytes) = ("docs".parse().unwrap(), noise(seed, 3 * CHUNK));
+    let name = "docs".parse().unwrap();
+    let bytes = noise(seed, 3 * CHUNK);
     Ok(node
         .names()
         .put(&name, keep, &bytes[..], PutFileOptions::default(), |_| ())
@@ -50,7 +51,8 @@ async fn the_last_versions_stay_pinned_until_the_name_is_removed() {
 
 #[tokio::test]
 async fn a_name_has_no_secret_and_changes_only_after_the_file_has_its_copies() {
-    let (node, name) = (builder().spawn().await.unwrap(), "docs".parse().unwrap());
+    let node = builder().spawn().await.unwrap();
+    let name = "docs".parse().unwrap();
     let options = PutFileOptions::default().encrypt(true);
     let (stored, _) = node
         .names()
@@ -130,10 +132,8 @@ async fn a_follower_skips_a_version_that_it_cannot_complete_and_outlasts_the_pub
 #[tokio::test]
 async fn an_owner_whose_store_lacks_the_latest_version_pins_it_after_a_start() {
     let server = builder().spawn().await.unwrap();
-    let (owner, backup) = (
-        builder().keypair(Keypair::from_secret(&[7; 32])),
-        Arc::new(MemoryBackend::default()),
-    );
+    let owner = builder().keypair(Keypair::from_secret(&[7; 32]));
+    let backup = Arc::new(MemoryBackend::default());
     for (seed, store) in [(1, backup.clone()), (2, Arc::default())] {
         let node = client_of(&server, owner.clone().store(store)).await;
         assert_eq!(
@@ -164,7 +164,8 @@ async fn interrupted_and_rapid_puts_leave_consecutive_versions_and_a_readable_na
     let name = publish(&node, Some(99), 0).await.unwrap().name;
     for seed in 1..=12 {
         // Each put is dropped a few polls later than the previous one, from the moment at which its version is pinned.
-        let (before, mut put) = (pins(&node).await, Box::pin(publish(&node, None, seed)));
+        let before = pins(&node).await;
+        let mut put = Box::pin(publish(&node, None, seed));
         let mut polls = 0;
         while polls < seed / 3 + 1 && futures::poll!(&mut put).is_pending() {
             polls += u8::from(pins(&node).await != before);

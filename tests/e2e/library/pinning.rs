@@ -13,10 +13,8 @@ use kad_store::{Limits, MIN_COUNTED_BYTES, MemoryBackend, Put, Store};
 const PIN: fn() -> PutOptions = || PutOptions::default().pin(true);
 
 async fn node(network: &Network, n: u8, limits: Limits) -> Node<SocketAddr> {
-    let (keypair, address) = (
-        Keypair::from_secret(&[n; 32]),
-        SocketAddr::from(([8, 8, n, 1], 4000)),
-    );
+    let keypair = Keypair::from_secret(&[n; 32]);
+    let address = SocketAddr::from(([8, 8, n, 1], 4000));
     let transport = network.join(keypair.node_id(), address);
     let mut builder = Node::builder();
     if n > 1 {
@@ -73,7 +71,8 @@ async fn a_put_fails_if_its_pin_exceeds_the_limit_even_though_others_stored_it()
 #[tokio::test]
 async fn a_bulk_put_reports_the_records_that_did_not_fit_the_local_store() {
     let (node, _other) = pair(3).await;
-    let (mut pinned, mut full) = (0, 0);
+    let mut pinned = 0;
+    let mut full = 0;
     let values = (0..10).map(|number| format!("value {number}"));
     let result = node.put_many(values, PIN(), |one| match one.outcome {
         Ok(_) => pinned += 1,

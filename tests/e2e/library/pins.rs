@@ -90,7 +90,8 @@ pub(super) async fn read(node: &Node, key: Key) -> Result<Vec<u8>, GetFileError>
 
 /// All pins, read in pages of three.
 pub(super) async fn pins(node: &Node) -> Vec<Pin> {
-    let (mut pins, mut after) = (Vec::new(), None);
+    let mut pins = Vec::new();
+    let mut after = None;
     loop {
         let page = node.pins().list(PinFilter::All, after, 3).await.unwrap();
         pins.extend(page.pins);
@@ -187,7 +188,8 @@ impl Backend for Counting {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_restarts() {
-    let (backend, bytes) = (Arc::new(MemoryBackend::default()), noise(0, 45 * CHUNK));
+    let backend = Arc::new(MemoryBackend::default());
+    let bytes = noise(0, 45 * CHUNK);
     let start = async || {
         builder()
             .peer_record(false)
@@ -199,10 +201,8 @@ async fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_
     let mut node = start().await;
     let mut expected: BTreeSet<(&str, Key, usize)> = BTreeSet::new();
     for &[action, file, label] in noise(1, 3 * 80).as_chunks().0 {
-        let (length, label) = (
-            [0, 9, 3 * CHUNK, 21 * CHUNK, 45 * CHUNK][file as usize % 5],
-            ["", "a", "b"][label as usize % 3],
-        );
+        let length = [0, 9, 3 * CHUNK, 21 * CHUNK, 45 * CHUNK][file as usize % 5];
+        let label = ["", "a", "b"][label as usize % 3];
         let old = expected.iter().find(|pin| pin.2 != length).copied();
         match (action % 8, old) {
             (0, _) => {
@@ -381,10 +381,8 @@ async fn a_pin_that_cannot_be_completed_fails_or_in_the_background_degrades_the_
 #[tokio::test]
 async fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_read_without_peers()
  {
-    let (disks, bytes) = (
-        [(); 2].map(|()| Arc::new(Counting::default())),
-        noise(0, 5 * CHUNK),
-    );
+    let disks = [(); 2].map(|()| Arc::new(Counting::default()));
+    let bytes = noise(0, 5 * CHUNK);
     let server = builder().store(disks[0].clone()).spawn().await.unwrap();
     let node = client_of(&server, builder().store(disks[1].clone())).await;
     let key = put_pinned(&node, "", &bytes).await;
@@ -407,7 +405,8 @@ async fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and
 #[tokio::test]
 async fn pinned_values_records_and_announcements_are_listed_until_they_are_removed() {
     let node = builder().spawn().await.unwrap();
-    let (mut options, owner) = (MutableOptions::default(), node.keypair());
+    let mut options = MutableOptions::default();
+    let owner = node.keypair();
     options.put = PutOptions::default().pin(true);
     let value = node.put("value", options.put).await.unwrap().key;
     node.provide(owner, value, b"", options.put).await.unwrap();
@@ -476,10 +475,8 @@ async fn adding_listing_and_removing_cost_the_same_among_5000_pins_as_among_100_
 
 #[tokio::test]
 async fn denying_a_file_removes_its_chunks_but_not_those_of_another_file() {
-    let (node, bytes) = (
-        builder().peer_record(false).spawn().await.unwrap(),
-        noise(0, 90 * CHUNK),
-    );
+    let node = builder().peer_record(false).spawn().await.unwrap();
+    let bytes = noise(0, 90 * CHUNK);
     let other = put_expiring(&node, &bytes[..50 * CHUNK]).await;
     let before = node.stats().await.unwrap().storage.records;
     let denied = put_expiring(&node, &bytes).await;

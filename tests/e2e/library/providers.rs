@@ -123,7 +123,8 @@ async fn a_provider_that_withdraws_and_returns_within_a_second_wins_also_from_an
  {
     let network = Network::new(4, Conditions::default());
     let nodes = nodes(&network).await;
-    let (provider, options) = (keypair(70), PutOptions::default());
+    let provider = keypair(70);
+    let options = PutOptions::default();
     let keys = [KEY, Key::from_limbs([u64::MAX; 4])];
     let payloads = async |key| -> Vec<_> {
         let found = nodes[0].providers(key, 10).await.unwrap();
@@ -175,7 +176,8 @@ async fn a_provider_that_withdraws_and_returns_within_a_second_wins_on_a_single_
 async fn a_payload_that_is_too_long_is_refused_and_not_cut() {
     let network = Network::new(2, Conditions::default());
     let nodes = nodes(&network).await;
-    let (own, options) = (keypair(2), PutOptions::default());
+    let own = keypair(2);
+    let options = PutOptions::default();
     let provided = nodes[1].provide(&own, KEY, &[7; 1025], options).await;
     let error = provided.unwrap_err().to_string();
     assert!(error.contains("larger than"), "{error}");

@@ -160,7 +160,8 @@ async fn fetched_records_count_towards_the_share_of_the_peer_that_served_them() 
 
 #[tokio::test]
 async fn the_writer_takes_the_copy_of_a_chunk_that_a_full_holder_refuses() {
-    let (network, mut nodes) = (Network::new(1, Conditions::default()), Vec::new());
+    let network = Network::new(1, Conditions::default());
+    let mut nodes = Vec::new();
     for (n, max_storage) in [(1, 100_000_000), (2, 100_000), (3, 100_000_000)] {
         let builder = Node::builder()
             .network_kind(kad_node::NetworkKind::Own)

@@ -28,10 +28,8 @@ async fn ranges_of_files_in_each_format_equal_slices_of_their_content() {
         (true, Parity::default()),
     ] {
         for size in offsets {
-            let (bytes, options) = (
-                noise(0, size),
-                PutFileOptions::default().encrypt(encrypt).parity(parity),
-            );
+            let bytes = noise(0, size);
+            let options = PutFileOptions::default().encrypt(encrypt).parity(parity);
             let stored = node.files().put(&bytes[..], options, |_| ()).await.unwrap();
             let file = node.files().open(stored.reference()).await.unwrap();
             assert_eq!(file.size(), size as u64);
@@ -71,10 +69,8 @@ async fn a_range_in_the_middle_reads_its_chunk_the_index_path_and_the_end_of_an_
             .await
             .unwrap();
         disk.bodies_read.store(0, Relaxed);
-        let (file, middle) = (
-            node.files().open(stored.reference()).await.unwrap(),
-            65 * CHUNK as u64,
-        );
+        let file = node.files().open(stored.reference()).await.unwrap();
+        let middle = 65 * CHUNK as u64;
         assert_eq!(
             file.read(middle..middle + 100)
                 .try_next()
@@ -90,12 +86,11 @@ async fn a_range_in_the_middle_reads_its_chunk_the_index_path_and_the_end_of_an_
 
 #[tokio::test]
 async fn lost_chunks_are_restored_from_parity_and_beyond_that_the_stream_ends_with_an_error() {
-    let (disk, bytes) = (Arc::new(Counting::default()), noise(0, 60 * CHUNK));
+    let disk = Arc::new(Counting::default());
+    let bytes = noise(0, 60 * CHUNK);
     let server = builder().store(disk.clone()).spawn().await.unwrap();
-    let (key, reader) = (
-        put_expiring(&server, &bytes).await,
-        client_of(&server, builder()).await,
-    );
+    let key = put_expiring(&server, &bytes).await;
+    let reader = client_of(&server, builder()).await;
     let mut lost = bytes.chunks(CHUNK).skip(22);
     lost.by_ref().take(5).for_each(|chunk| disk.lose(chunk));
     assert!(read(&reader, key).await.unwrap() == bytes);

@@ -152,10 +152,8 @@ async fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
     let sent = stats.core.requests_sent;
     rounds(10).await;
     let stats = (strict.stats().await.unwrap().core, stats.core);
-    let (rounds, requests) = (
-        stats.0.repairs - stats.1.repairs,
-        stats.0.requests_sent - sent,
-    );
+    let rounds = stats.0.repairs - stats.1.repairs;
+    let requests = stats.0.requests_sent - sent;
     assert!(
         requests <= 3 * rounds / 2 + 2,
         "{requests} requests in {rounds} rounds"
@@ -200,10 +198,8 @@ async fn repair_fetches_once_what_the_application_does_not_choose() {
     let before = rounds(3).await;
     let after = rounds(10).await;
     assert_eq!((after.storage.records, after.core.records_pulled), (1, 0));
-    let (rounds, requests) = (
-        after.core.repairs - before.core.repairs,
-        after.core.requests_sent - before.core.requests_sent,
-    );
+    let rounds = after.core.repairs - before.core.repairs;
+    let requests = after.core.requests_sent - before.core.requests_sent;
     // A comparison, but no FETCH.
     assert!(
         requests <= 3 * rounds / 2 + 2,

@@ -52,10 +52,8 @@ async fn put(node: &Node, value: &str) -> Key {
 }
 
 async fn put_many(node: &Node, values: usize, ttl: Duration) {
-    let (values, options) = (
-        (0..values).map(|number| number.to_string()),
-        PutOptions::default().ttl(ttl),
-    );
+    let values = (0..values).map(|number| number.to_string());
+    let options = PutOptions::default().ttl(ttl);
     assert_eq!(
         node.put_many(values, options.wait_for_all(true), drop)
             .await
@@ -106,7 +104,8 @@ async fn a_hang_of_a_minute_and_its_end_are_noticed_within_5_s() {
     let (node, peer) = pair(&database).await;
     let key = put(&node, "value").await;
     database.set_fault(Some(Fault::Hangs));
-    let (end, fails) = (sleep(60 * SECOND), async || node.store_error().is_some());
+    let end = sleep(60 * SECOND);
+    let fails = async || node.store_error().is_some();
     within(5 * SECOND, "unhealthy", eventually("unhealthy", fails)).await;
     within(SECOND, "get", node.get(key)).await.unwrap().unwrap();
     end.await;
@@ -217,7 +216,8 @@ async fn repair_restores_200_records_that_a_failover_has_lost() {
 
 #[tokio::test]
 async fn pinned_files_are_checked_and_completed_after_lost_commits() {
-    let (database, server) = (Remote::default(), builder().spawn().await.unwrap());
+    let database = Remote::default();
+    let server = builder().spawn().await.unwrap();
     // A client fetches nothing by repair.
     let node = client_of(&server, on(&database)).await;
     let bytes = noise(1, 9 * CHUNK);
@@ -225,7 +225,8 @@ async fn pinned_files_are_checked_and_completed_after_lost_commits() {
         .put("", &bytes[..], PutFileOptions::default(), drop)
         .await
         .unwrap();
-    let (standby, before) = (database.standby(), bodies(&database));
+    let standby = database.standby();
+    let before = bodies(&database);
     let next = standby.version().unwrap();
     let changes = &[Table::Entries, Table::Bodies].map(|table| Change {
         table,
@@ -254,7 +255,8 @@ async fn pinned_files_are_checked_and_completed_after_lost_commits() {
 async fn an_upload_fails_if_the_database_has_lost_its_first_chunks() {
     let database = Remote::default();
     let node = on(&database).spawn().await.unwrap();
-    let (standby, (mut input, reader)) = (database.standby(), tokio::io::duplex(99 * CHUNK));
+    let standby = database.standby();
+    let (mut input, reader) = tokio::io::duplex(99 * CHUNK);
     let failover = async {
         input.write_all(&noise(0, 30 * CHUNK)).await.unwrap();
         eventually("chunks are pinned", async || bodies(&database).len() >= 30).await;
@@ -389,7 +391,8 @@ async fn a_store_belongs_to_its_first_node_and_network_until_it_is_reassigned() 
 async fn a_member_without_a_data_directory_starts_with_the_members_and_revocations_of_its_store() {
     let builder =
         members::builder(members::join_file("server", true), &[]).store(Remote::default());
-    let (node, authority) = (builder.clone().spawn().await.unwrap(), members::authority());
+    let node = builder.clone().spawn().await.unwrap();
+    let authority = members::authority();
     let mut ids = Vec::new();
     for name in ["home", "stolen"] {
         let file = node
@@ -411,12 +414,11 @@ async fn a_member_without_a_data_directory_starts_with_the_members_and_revocatio
 
 #[tokio::test]
 async fn a_member_whose_store_fails_applies_a_revocation() {
-    let (database, others) = (
-        Remote::default(),
-        members::network(["server", "stolen"]).await,
-    );
+    let database = Remote::default();
+    let others = members::network(["server", "stolen"]).await;
     let home = members::builder(members::join_file("home", true), &others).store(database.clone());
-    let (home, [server, stolen]) = (home.spawn().await.unwrap(), others);
+    let home = home.spawn().await.unwrap();
+    let [server, stolen] = others;
     eventually("home counts", async || {
         server.storing_nodes().await.unwrap().len() == 2
     })

@@ -71,10 +71,8 @@ async fn is_cut(tunnel: &mut Tunnel) -> bool {
 
 #[tokio::test]
 async fn a_name_stays_with_its_owner_until_that_member_is_revoked() {
-    let ([server, home, laptop], web) = (
-        network(["server", "home", "laptop"]).await,
-        echoing_web().await,
-    );
+    let [server, home, laptop] = network(["server", "home", "laptop"]).await;
+    let web = echoing_web().await;
     home.services().add(web.clone()).await.unwrap();
     server
         .services()
@@ -113,11 +111,9 @@ async fn a_name_stays_with_its_owner_until_that_member_is_revoked() {
 
 #[tokio::test]
 async fn a_name_that_separated_members_have_both_claimed_leads_to_neither() {
-    let ([home], [office], web) = (
-        network(["home"]).await,
-        network(["office"]).await,
-        echoing_web().await,
-    );
+    let [home] = network(["home"]).await;
+    let [office] = network(["office"]).await;
+    let web = echoing_web().await;
     let both = [home, office];
     for node in &both {
         node.services().add(web.clone()).await.unwrap();
@@ -144,10 +140,8 @@ async fn a_name_that_separated_members_have_both_claimed_leads_to_neither() {
 
 #[tokio::test]
 async fn removing_an_admission_or_a_service_ends_its_tunnels_and_no_others() {
-    let ([home, laptop, phone], web) = (
-        network(["home", "laptop", "phone"]).await,
-        echoing_web().await,
-    );
+    let [home, laptop, phone] = network(["home", "laptop", "phone"]).await;
+    let web = echoing_web().await;
     home.services().add(web.clone()).await.unwrap();
     let mut tunnels =
         join_all([&home, &laptop, &phone].map(async |node| connect(node, "web").await.unwrap()))
@@ -170,10 +164,8 @@ async fn removing_an_admission_or_a_service_ends_its_tunnels_and_no_others() {
 
 #[tokio::test]
 async fn callers_of_a_shared_service_skip_providers_that_are_down_or_dead() {
-    let ([laptop, down, providers @ ..], up) = (
-        network(["laptop", "down", "one", "two"]).await,
-        echoing_web().await,
-    );
+    let [laptop, down, providers @ ..] = network(["laptop", "down", "one", "two"]).await;
+    let up = echoing_web().await;
     let closed = Service::new(up.name.clone(), Target::Port(1));
     assert!(
         !down
@@ -204,7 +196,8 @@ async fn callers_of_a_shared_service_skip_providers_that_are_down_or_dead() {
 
 #[tokio::test]
 async fn a_tunnel_beyond_the_limit_is_refused_with_the_reason_and_counted() {
-    let ([home, laptop], web) = (network(["home", "laptop"]).await, echoing_web().await);
+    let [home, laptop] = network(["home", "laptop"]).await;
+    let web = echoing_web().await;
     home.services()
         .add(web.clone().max_connections(100))
         .await
@@ -223,7 +216,8 @@ async fn a_tunnel_beyond_the_limit_is_refused_with_the_reason_and_counted() {
 
 #[tokio::test]
 async fn a_half_closed_tunnel_ends_at_both_nodes() {
-    let ([home, laptop], (web, listener)) = (network(["home", "laptop"]).await, web().await);
+    let [home, laptop] = network(["home", "laptop"]).await;
+    let (web, listener) = web().await;
     home.services()
         .add(web.half_close_timeout(Duration::from_millis(200)))
         .await
@@ -236,8 +230,8 @@ async fn a_half_closed_tunnel_ends_at_both_nodes() {
         assert!(is_cut(&mut tunnel).await);
 
         // The service closes, and the client stays silent. It still gets the answer.
-        let (tunnel, (mut client, local)) =
-            (connect(caller, "web").await.unwrap(), tokio::io::duplex(64));
+        let tunnel = connect(caller, "web").await.unwrap();
+        let (mut client, local) = tokio::io::duplex(64);
         listener
             .accept()
             .await
@@ -254,7 +248,8 @@ async fn a_half_closed_tunnel_ends_at_both_nodes() {
 
 #[tokio::test]
 async fn a_service_is_announced_while_its_port_accepts_connections() {
-    let ([home, laptop], (web, listener)) = (network(["home", "laptop"]).await, web().await);
+    let [home, laptop] = network(["home", "laptop"]).await;
+    let (web, listener) = web().await;
     let announced = async || laptop.providers(topic_key("web"), 10).await.unwrap().len();
     home.services().add(web).await.unwrap();
     until(async || announced().await == 1).await;
@@ -265,7 +260,8 @@ async fn a_service_is_announced_while_its_port_accepts_connections() {
 
 #[tokio::test]
 async fn a_second_process_with_a_key_is_refused_unless_the_first_has_died() {
-    let (nodes, web) = (network(["home", "laptop"]).await, echoing_web().await);
+    let nodes = network(["home", "laptop"]).await;
+    let web = echoing_web().await;
     let again = async || {
         builder(join_file("laptop", true), &nodes[..1])
             .spawn()

@@ -35,7 +35,8 @@ impl Machines {
 
     fn builder(&self, name: &str, through: &[Node]) -> Builder {
         let mut file = members::join_file(name, name != "laptop");
-        (file.parameters.max_value, file.parameters.max_lifetime) = (CHUNK as u32, self.lifetime);
+        file.parameters.max_value = CHUNK as u32;
+        file.parameters.max_lifetime = self.lifetime;
         members::builder(file, through).data(self.directory.path().join(name))
     }
 
@@ -124,12 +125,11 @@ async fn wait_until_healthy(nodes: &[Node]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_copy() {
-    let (machines, large) = (Machines::new(LIFETIME), noise(0, 70 * CHUNK));
+    let machines = Machines::new(LIFETIME);
+    let large = noise(0, 70 * CHUNK);
     let nodes = machines.start(["a", "b", "c", "d", "e"], &[]).await;
-    let (file, version) = (
-        put(&nodes[0], "large", &large).await,
-        put_version(&nodes[0], None, 1).await,
-    );
+    let file = put(&nodes[0], "large", &large).await;
+    let version = put_version(&nodes[0], None, 1).await;
     let expiring = nodes[0]
         .files()
         .put(&content(2)[..], options().ttl(LIFETIME), |_| ())
@@ -167,19 +167,15 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
 async fn separated_members_end_with_the_same_pins_and_an_addition_wins() {
     let machines = Machines::new(LIFETIME);
     let [a, b] = machines.start(["a", "b"], &[]).await;
-    let (removed, contested) = (
-        put(&a, "removed", &content(0)).await,
-        put(&a, "contested", &content(1)).await,
-    );
+    let removed = put(&a, "removed", &content(0)).await;
+    let contested = put(&a, "contested", &content(1)).await;
     put_version(&a, Some(1), 2).await;
     wait_until_healthy(&[a.clone(), b.clone()]).await;
 
     stop([a]).await;
     b.pins().add(contested, None, |_| ()).await.unwrap();
-    let (of_b, version_of_b) = (
-        put(&b, "of b", &content(3)).await,
-        put_version(&b, None, 4).await,
-    );
+    let of_b = put(&b, "of b", &content(3)).await;
+    let version_of_b = put_version(&b, None, 4).await;
     stop([b]).await;
 
     let [a] = machines.start(["a"], &[]).await;
@@ -255,16 +251,15 @@ async fn any_member_watches_changes_removes_and_restores_a_name() {
 async fn a_member_that_asks_for_full_copies_reads_them_alone() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
     let [a, laptop] = machines.start(["a", "laptop"], &[]).await;
-    let (pins, names) = (laptop.pins().local(true), laptop.names().local(true));
+    let pins = laptop.pins().local(true);
+    let names = laptop.names().local(true);
     let own = pins
         .put("own", &content(0)[..], options(), |_| ())
         .await
         .unwrap()
         .key;
-    let (added, other) = (
-        put(&a, "added", &content(1)).await,
-        put(&a, "other", &content(2)).await,
-    );
+    let added = put(&a, "added", &content(1)).await;
+    let other = put(&a, "other", &content(2)).await;
     pins.add(added, None, |_| ()).await.unwrap();
     put_version(&a, None, 3).await;
     names.follow(&docs(), None, |_| ()).await.unwrap();
@@ -300,7 +295,8 @@ async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() 
         a.storing_nodes().await.unwrap().len() == 1
     })
     .await;
-    let (file, gone) = (put(&a, "large", &noise(0, 40 * CHUNK)).await, b.id());
+    let file = put(&a, "large", &noise(0, 40 * CHUNK)).await;
+    let gone = b.id();
     stop([b]).await;
     a.forget(gone).await.unwrap();
 
@@ -331,11 +327,9 @@ async fn a_joining_node_brings_its_pins_and_replaces_no_name_of_the_network() {
         .spawn()
         .await
         .unwrap();
-    let (file, older, newer) = (
-        put(&before, "old", &content(0)).await,
-        put_version(&before, None, 1).await,
-        put_version(&before, None, 2).await,
-    );
+    let file = put(&before, "old", &content(0)).await;
+    let older = put_version(&before, None, 1).await;
+    let newer = put_version(&before, None, 2).await;
     stop([before]).await;
     let [a] = machines.start(["a"], &[]).await;
     // A common older version must not let the joining node take over the name.
@@ -372,10 +366,8 @@ async fn a_joining_node_brings_its_pins_and_replaces_no_name_of_the_network() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_member_that_has_reached_no_member_acknowledges_nothing() {
-    let (mut file, silent) = (
-        members::join_file("new", true),
-        std::net::UdpSocket::bind("127.0.0.1:0").unwrap(),
-    );
+    let mut file = members::join_file("new", true);
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     file.bootstrap.push(silent.local_addr().unwrap().into());
     let node = members::builder(file, &[]).spawn().await.unwrap();
     let put = node
@@ -415,10 +407,8 @@ async fn a_member_that_begins_to_store_retains_the_pins_from_before() {
 async fn undoing_a_removal_pins_no_file_that_has_expired() {
     let machines = Machines::new(LIFETIME);
     let [a] = machines.start(["a"], &[]).await;
-    let (expired, kept) = (
-        put_version(&a, None, 0).await,
-        put_version(&a, None, 1).await,
-    );
+    let expired = put_version(&a, None, 0).await;
+    let kept = put_version(&a, None, 1).await;
     a.pins().add(kept, Some("other"), |_| ()).await.unwrap();
     a.names().remove(&docs()).await.unwrap();
     eventually("the file expires", async || {
@@ -452,7 +442,8 @@ async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows()
     let before = super::pins::builder()
         .bootstrap(other.local().address.sockets()[0])
         .data(machines.directory.path().join("a"));
-    let (before, mut own) = (before.spawn().await.unwrap(), Vec::new());
+    let before = before.spawn().await.unwrap();
+    let mut own = Vec::new();
     before.joined().await.unwrap();
     // The store lists names in the order of their hashes.
     for number in 0..10 {

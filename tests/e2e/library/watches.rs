@@ -99,7 +99,8 @@ async fn a_node_alone_watches_a_record_that_does_not_exist_yet() {
 
 #[tokio::test]
 async fn a_change_arrives_without_a_read_and_while_two_of_three_holders_are_dead() {
-    let (network, mut nodes) = (Network::new(1, Conditions::default()), Vec::new());
+    let network = Network::new(1, Conditions::default());
+    let mut nodes = Vec::new();
     for number in 1..=3 {
         nodes.push(start(&network, number, server()).await);
     }
@@ -118,14 +119,10 @@ async fn a_change_arrives_without_a_read_and_while_two_of_three_holders_are_dead
 
 #[tokio::test]
 async fn providers_are_reported_when_they_appear_withdraw_and_expire() {
-    let (network, topic) = (
-        Network::new(1, Conditions::default()),
-        topic_key("printers"),
-    );
-    let (node, watcher) = (
-        start(&network, 1, server()).await,
-        start(&network, 2, client()).await,
-    );
+    let network = Network::new(1, Conditions::default());
+    let topic = topic_key("printers");
+    let node = start(&network, 1, server()).await;
+    let watcher = start(&network, 2, client()).await;
     let mut lists = watcher.watch_providers(topic, 10);
     let mut ids = async || -> Vec<NodeId> {
         next(&mut lists)
@@ -201,11 +198,10 @@ impl Transport for Liar {
 
 #[tokio::test]
 async fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_dropped() {
-    let (network, topic) = (
-        Network::new(1, Conditions::default()),
-        topic_key("printers"),
-    );
-    let (node, now) = (start(&network, 1, server()).await, UnixTime::system());
+    let network = Network::new(1, Conditions::default());
+    let topic = topic_key("printers");
+    let node = start(&network, 1, server()).await;
+    let now = UnixTime::system();
     let signed = |number, key| {
         let announcement = Announcement {
             key,
@@ -218,10 +214,8 @@ async fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_d
             .as_bytes()
             .to_vec()
     };
-    let (mut forged, same_prefix) = (
-        signed(6, topic),
-        Key::from_limbs([topic.to_limbs()[0], 0, 0, 0]),
-    );
+    let mut forged = signed(6, topic);
+    let same_prefix = Key::from_limbs([topic.to_limbs()[0], 0, 0, 0]);
     *forged.last_mut().unwrap() ^= 1;
     let lies = [signed(7, topic), signed(5, same_prefix), forged, Vec::new()].map(Bytes::from);
     node.stop_providing(&keypair(7), topic).await.unwrap();
@@ -251,13 +245,11 @@ async fn one_subnet_cannot_take_all_waiting_requests_and_a_refused_watch_still_g
     let network = Network::new(1, Conditions::default());
     let node = start(&network, 1, server().quic_limits(QuicLimits::default())).await;
     let wait_from = async |number: u8, subnet: u8| {
-        let (peer, to) = (
-            network.join(
-                keypair(number).node_id(),
-                ([11, subnet, 0, number], 4000).into(),
-            ),
-            *node.local(),
+        let peer = network.join(
+            keypair(number).node_id(),
+            ([11, subnet, 0, number], 4000).into(),
         );
+        let to = *node.local();
         let first = peer
             .request(&to, Watch::default().encode().unwrap())
             .await
@@ -320,7 +312,8 @@ async fn hundreds_of_watches_share_one_connection_with_ordinary_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: .ci/long slow"]
 async fn watches_move_to_the_new_holders_when_the_network_grows() {
-    let (network, mut nodes) = (Network::new(1, Conditions::default()), Vec::new());
+    let network = Network::new(1, Conditions::default());
+    let mut nodes = Vec::new();
     for number in 1..=4 {
         nodes.push(start(&network, number, server()).await);
     }

@@ -138,7 +138,8 @@ impl Links {
     /// One to twenty milliseconds: for experiments in which time does not matter.
     #[must_use]
     pub fn quick() -> Self {
-        let (shortest, longest) = (Duration::from_millis(1), Duration::from_millis(20));
+        let shortest = Duration::from_millis(1);
+        let longest = Duration::from_millis(20);
         Self {
             delay: Delay::Even { shortest, longest },
             ..Self::default()
@@ -195,10 +196,8 @@ impl Position {
             next_u64 -= cluster.0;
         }
         let mut normal = || -> f32 { rng.sample(&rand_distr::StandardNormal) };
-        let (x, y) = (
-            at.1 + CLUSTER_DEVIATION * normal(),
-            at.2 + CLUSTER_DEVIATION * normal(),
-        );
+        let x = at.1 + CLUSTER_DEVIATION * normal();
+        let y = at.2 + CLUSTER_DEVIATION * normal();
         let line: f32 = rng.sample(&Exp1);
         Self {
             x,
@@ -209,7 +208,8 @@ impl Position {
 
     /// The one-way delay between two positions, in milliseconds.
     fn distance(self, other: Self) -> f64 {
-        let (x, y) = (f64::from(self.x - other.x), f64::from(self.y - other.y));
+        let x = f64::from(self.x - other.x);
+        let y = f64::from(self.y - other.y);
         (x * x + y * y).sqrt() + f64::from(self.line) + f64::from(other.line)
     }
 }
@@ -305,7 +305,8 @@ mod tests {
                 .collect();
             let mut delays: Vec<_> = (0..200_000)
                 .map(|_| {
-                    let (from, to) = (positions[rng.below(nodes)], positions[rng.below(nodes)]);
+                    let from = positions[rng.below(nodes)];
+                    let to = positions[rng.below(nodes)];
                     1000.0 * links.one_way(from, to, &mut rng).as_secs_f64()
                 })
                 .collect();
@@ -342,7 +343,8 @@ mod tests {
 
     #[test]
     fn a_full_pool_closes_what_was_used_longest_ago() {
-        let (mut pool, at) = (Pool::default(), Instant::from_micros);
+        let mut pool = Pool::default();
+        let at = Instant::from_micros;
         let idle = Duration::from_micros(100);
         assert_eq!(pool.touch(1, at(1), 2), None);
         assert_eq!(pool.touch(2, at(2), 2), None);

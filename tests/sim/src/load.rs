@@ -30,7 +30,8 @@ impl<T> Done<T> {
 
 /// A node looks up a random point.
 pub(crate) fn random_lookup(world: &mut World) -> (usize, Command<SimAddress>, ()) {
-    let (node, target) = (world.random_server(), world.rng().key());
+    let node = world.random_server();
+    let target = world.rng().key();
     (node, Command::FindNode { target }, ())
 }
 
@@ -64,7 +65,8 @@ pub(crate) fn publish(
     mut done: impl FnMut(u64),
 ) -> Vec<Slot> {
     let expiry = world.now().unix + Duration::from_secs(6 * 86_400);
-    let (mut slots, mut put) = (Vec::with_capacity(count), 0);
+    let mut slots = Vec::with_capacity(count);
+    let mut put = 0;
     drive(
         world,
         count,
@@ -74,7 +76,8 @@ pub(crate) fn publish(
             let record = Record::immutable(&value, expiry, world.rules(), world.now().unix)
                 .expect("a small value");
             slots.push(record.slot());
-            let (expected, enough) = (None, usize::MAX);
+            let expected = None;
+            let enough = usize::MAX;
             let command = Command::Store {
                 record,
                 expected,

@@ -178,7 +178,8 @@ mod tests {
 
     #[test]
     fn the_mix_has_the_shares_that_it_says() {
-        let (mix, mut rng) = (Mix::default(), SimRng::new(3));
+        let mix = Mix::default();
+        let mut rng = SimRng::new(3);
         let fronts: Vec<_> = (0..100_000).map(|_| mix.sample(&mut rng)).collect();
         let share = |of: &dyn Fn(&Front) -> bool| {
             fronts.iter().filter(|front| of(front)).count() as f64 / fronts.len() as f64
@@ -199,19 +200,18 @@ mod tests {
 
     #[test]
     fn the_mix_lets_as_many_punches_succeed_as_were_measured() {
-        let (mix, mut rng) = (Mix::default(), SimRng::new(5));
+        let mix = Mix::default();
+        let mut rng = SimRng::new(5);
         let hidden = |front: &Front| !front.admits_unsolicited() && front.kind != Kind::Block;
         let fronts: Vec<_> = (0..40_000)
             .map(|_| mix.sample(&mut rng))
             .filter(hidden)
             .collect();
         let pairs = fronts.chunks_exact(2);
-        let (all, met) = (
-            pairs.len(),
-            pairs
-                .filter(|pair| meets_directly(pair[0], pair[1]))
-                .count(),
-        );
+        let all = pairs.len();
+        let met = pairs
+            .filter(|pair| meets_directly(pair[0], pair[1]))
+            .count();
         let share = met as f64 / all as f64;
         assert!((0.67..0.71).contains(&share), "{share}");
     }

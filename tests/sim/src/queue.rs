@@ -174,7 +174,8 @@ mod tests {
 
     #[test]
     fn events_come_in_the_order_of_time_and_then_of_arrival() {
-        let (mut queue, at) = (Queue::new(), Instant::from_micros);
+        let mut queue = Queue::new();
+        let at = Instant::from_micros;
         queue.push(at(5), 'c');
         queue.push(at(3), 'a');
         queue.push_timer(at(5), 7);
@@ -195,8 +196,10 @@ mod tests {
     #[test]
     fn behaves_like_a_heap() {
         for seed in 0..40 {
-            let (mut queue, mut heap) = (Queue::new(), BinaryHeap::new());
-            let (mut rng, mut now) = (SimRng::new(seed), 0);
+            let mut queue = Queue::new();
+            let mut heap = BinaryHeap::new();
+            let mut rng = SimRng::new(seed);
+            let mut now = 0;
             for number in 0..4000_u64 {
                 if rng.chance(0.55) {
                     // From the same moment to years ahead, and often at times that were used before.

@@ -201,7 +201,8 @@ impl FromStr for SessionTrace {
                     .ok_or_else(|| wrong(what))?;
                 Ok(Instant::from_micros((seconds * 1e6) as u64))
             };
-            let (up, down) = (time("no time to come up")?, time("no time to go down")?);
+            let up = time("no time to come up")?;
+            let down = time("no time to go down")?;
             if down <= up {
                 return Err(wrong("the session ends before it begins"));
             }
@@ -227,7 +228,8 @@ mod tests {
 
     #[test]
     fn half_of_the_sessions_of_ipfs_end_within_two_hours_and_four_fifths_within_eight() {
-        let (mut rng, up) = (SimRng::new(3), Sessions::ipfs().up);
+        let mut rng = SimRng::new(3);
+        let up = Sessions::ipfs().up;
         let durations: Vec<_> = (0..20_000).map(|_| up.sample(&mut rng).as_secs()).collect();
         let within = |hours: u64| {
             durations
@@ -242,7 +244,8 @@ mod tests {
 
     #[test]
     fn sessions_under_way_are_longer_than_sessions() {
-        let (mut rng, up) = (SimRng::new(4), Sessions::ipfs().up);
+        let mut rng = SimRng::new(4);
+        let up = Sessions::ipfs().up;
         let mean = |mut draw: Box<dyn FnMut() -> Duration>| {
             (0..4000).map(|_| draw().as_secs_f64()).sum::<f64>() / 4000.0
         };

@@ -27,7 +27,8 @@ impl TestStore {
 
     /// The keys of all records.
     pub(crate) fn keys(&self) -> Vec<Key> {
-        let (mut keys, mut scan) = (Vec::new(), Some(Scan::all(MAX_PAGE_RECORDS)));
+        let mut keys = Vec::new();
+        let mut scan = Some(Scan::all(MAX_PAGE_RECORDS));
         while let Some(page) = scan.and_then(|scan| self.0.reader().entries(&scan).ok()) {
             keys.extend(page.0.iter().map(|(slot, _)| slot.key));
             scan = page.1.map(|slot| Scan::all(MAX_PAGE_RECORDS).after(slot));
@@ -82,7 +83,8 @@ mod tests {
     #[test]
     #[ignore = "slow: .ci/long slow"]
     fn a_published_value_is_renewed_with_the_lifetime_that_it_was_put_with() {
-        let (week, pinned_for) = (7 * 24 * HOUR, 8 * 24 * HOUR);
+        let week = 7 * 24 * HOUR;
+        let pinned_for = 8 * 24 * HOUR;
         assert_eq!(copies_left(week, pinned_for, week / 4), 11);
         assert_eq!(copies_left(week, pinned_for, week + HOUR / 4), 0);
         assert_eq!(copies_left(600, HOUR, 200), 11);

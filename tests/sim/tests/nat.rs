@@ -96,10 +96,8 @@ fn each_pair_of_nats_connects_as_in_the_laboratory() {
         for other in sides[1] {
             let meeting = world.connect(one, other);
             world.run_for(A_WHILE);
-            let (fronts, met) = (
-                (world.front(one), world.front(other)),
-                &world.meetings()[meeting],
-            );
+            let fronts = (world.front(one), world.front(other));
+            let met = &world.meetings()[meeting];
             let is_blocked = [fronts.0, fronts.1].contains(&behind(Kind::Block));
             assert_eq!(met.first_byte.is_none(), is_blocked, "{fronts:?}: {met:?}");
             assert_eq!(

@@ -308,7 +308,8 @@ fn ids_next_to_the_chunks_of_a_file_do_not_hide_it() {
 
 #[test]
 fn ids_that_reject_requests_do_not_push_honest_nodes_out_of_a_lookup() {
-    let (site, writes) = (Site::Shared(0), Writes::Rejected);
+    let site = Site::Shared(0);
+    let writes = Writes::Rejected;
     check([1], |seed| {
         Attack {
             site,
@@ -333,7 +334,8 @@ fn made_up_hosts_give_an_address_group_no_further_replica() {
 
 #[test]
 fn honest_nodes_that_are_named_at_a_hostile_address_keep_their_turn() {
-    let (honest, contacts) = (100, Contacts::HonestAtOwnAddress);
+    let honest = 100;
+    let contacts = Contacts::HonestAtOwnAddress;
     check([1], |seed| {
         Attack {
             honest,

@@ -183,7 +183,10 @@ fn a_network_that_one_lookup_sees_is_counted_exactly() {
 #[test]
 fn the_last_distance_with_a_third_less_is_the_best_sample() {
     const NODES: usize = 10_000;
-    let (mut rng, mut last, mut mean, mut all) = (Rng::new(5), Vec::new(), Vec::new(), Vec::new());
+    let mut rng = Rng::new(5);
+    let mut last = Vec::new();
+    let mut mean = Vec::new();
+    let mut all = Vec::new();
     for _ in 0..20 {
         let network = Network::random(&mut rng, NODES);
         for _ in 0..200 {
@@ -248,7 +251,8 @@ fn made_up_nodes_around_one_point_move_next_to_nothing() {
     const NODES: usize = 10_000;
     let mut rng = Rng::new(10);
     for around_self in [false, true] {
-        let (mut before, mut after) = (Vec::new(), Vec::new());
+        let mut before = Vec::new();
+        let mut after = Vec::new();
         for _ in 0..50 {
             let mut network = Network::random(&mut rng, NODES);
             let requester = network.0[0];
@@ -279,10 +283,8 @@ fn made_up_nodes_around_one_point_move_next_to_nothing() {
             );
         }
         for percent in [10, 50, 90] {
-            let (before, after) = (
-                off_by(&before, NODES, percent),
-                off_by(&after, NODES, percent),
-            );
+            let before = off_by(&before, NODES, percent);
+            let after = off_by(&after, NODES, percent);
             assert!(
                 (before - after).abs() <= 60,
                 "{before} of 1000 without, {after} with made-up nodes"
@@ -403,7 +405,8 @@ proptest! {
 
     #[test]
     fn a_radius_is_the_least_distance_of_its_rank(nodes in 1..u64::MAX, share in any::<u64>()) {
-        let (network_size, k) = (network_size(nodes), ((u128::from(nodes) * u128::from(share)) >> 64) as u64);
+        let network_size = network_size(nodes);
+        let k = ((u128::from(nodes) * u128::from(share)) >> 64) as u64;
         let radius = network_size.radius(k);
         prop_assert_eq!(network_size.rank(radius), k);
         let mut less = radius.to_limbs();

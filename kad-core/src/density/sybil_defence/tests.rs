@@ -54,7 +54,8 @@ fn clusters(
     keys: usize,
     sybils: usize,
 ) -> (usize, usize) {
-    let (mut clusters, mut suspects) = (0, 0);
+    let mut clusters = 0;
+    let mut suspects = 0;
     for _ in 0..keys {
         let network_size = estimate(rng, nodes, lookups);
         let defence = SybilDefence::new(Key::default(), K, Some(network_size));
@@ -105,7 +106,8 @@ proptest! {
 #[test]
 fn order_statistics_have_the_means_that_theory_says() {
     let mut rng = Rng::new(9);
-    let (nodes, draws) = (500, 2_000);
+    let nodes = 500;
+    let draws = 2_000;
     let mut sums = [0.0; K];
     for _ in 0..draws {
         for (sum, share) in sums.iter_mut().zip(closest(&mut rng, nodes, K)) {

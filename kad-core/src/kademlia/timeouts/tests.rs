@@ -447,7 +447,8 @@ fn a_read_with_no_peer_left_to_ask_waits_for_late_answers() {
     let holder = closest(key)[K / 2];
     harness.dead.remove(&holder);
     harness.disks.insert(holder, Duration::from_millis(1_500));
-    let (kind, read) = (Kind::Immutable, Read::First);
+    let kind = Kind::Immutable;
+    let read = Read::First;
     let (outcome, stats) = harness.run(Command::FindValue { key, kind, read });
     assert!(
         matches!(&outcome, Ok(outcome::Found { records, .. }) if records.len() == 1),

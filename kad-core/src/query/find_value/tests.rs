@@ -10,7 +10,8 @@ use crate::{Announcement, Key, Keypair, NetworkId, Parameters, Rules, UnixTime};
 fn a_count_of_replicas_accepts_no_records() {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-    let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
+    let now = UnixTime::from_secs(100);
+    let end = UnixTime::from_secs(200);
     let record = Record::immutable(b"value", end, &rules, now).unwrap();
     let request = FindValue {
         key: record.key(),
@@ -46,7 +47,8 @@ fn a_count_of_replicas_accepts_no_records() {
 fn providers(count: u8) -> (Key, Vec<Record>) {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-    let (key, issued) = (Key::default(), UnixTime::from_secs(100));
+    let key = Key::default();
+    let issued = UnixTime::from_secs(100);
     let provider = |number: u8| {
         let announcement = Announcement {
             key,
@@ -87,7 +89,8 @@ fn read(
     );
     task.on_store_reply(StoreReply::Failed);
     let holder = Contact::new(NodeId::from_limbs([9; 4]), 0);
-    let (mut asked, mut pages) = (request, 0);
+    let mut asked = request;
+    let mut pages = 0;
     loop {
         pages += 1;
         let (found, next) = page(&asked);

@@ -29,7 +29,8 @@ impl AntiEntropy<u32> {
 fn records(count: u64) -> Vec<Record> {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-    let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
+    let now = UnixTime::from_secs(100);
+    let end = UnixTime::from_secs(200);
     let record =
         |n: u64| Record::immutable(&n.to_be_bytes(), end, &rules, now).expect("a small value");
     let mut records: Vec<_> = (0..count).map(record).collect();
@@ -59,7 +60,8 @@ fn sum(records: &[Record]) -> Fingerprint {
 fn pulled(all: &[Record], verdict_of: impl Fn(usize) -> Verdict) -> [usize; 2] {
     let sessions = [LEFT, NEXT].map(|peer| (peer, vec![Prefix::ALL.into()]));
     let mut task = AntiEntropy::new(NetworkKind::Open, vec![sessions.to_vec()], true);
-    let (mut fetched, mut put) = ([0, 0], 0);
+    let mut fetched = [0, 0];
+    let mut put = 0;
     loop {
         match task.next(None, true) {
             QueryAction::Store(StoreOp::Summarize { .. }) => {

@@ -102,8 +102,10 @@ impl Tally {
         let willing = order
             .iter()
             .filter(|node| node.is_none_or(|peer| holds(peer) || accepts(peer)));
-        let (mut wanted, mut lacking) = (PeerSet::default(), PeerSet::default());
-        let (mut nodes, mut missing) = (0, 0);
+        let mut wanted = PeerSet::default();
+        let mut lacking = PeerSet::default();
+        let mut nodes = 0;
+        let mut missing = 0;
         for node in willing.take(replicas) {
             nodes += 1;
             let Some(peer) = *node else { continue };
@@ -206,8 +208,9 @@ impl Listing {
         policy: &CensusPolicy,
     ) {
         let record = |position: &Position| {
-            let (mark, mut holders, mut expiring_at) =
-                (position.mark(), PeerSet::default(), PeerSet::default());
+            let mark = position.mark();
+            let mut holders = PeerSet::default();
+            let mut expiring_at = PeerSet::default();
             for (peer, difference) in self.differences.iter().enumerate() {
                 let held = match difference {
                     Difference::Same => Some(&mark),
@@ -286,7 +289,8 @@ impl Listing {
         if let Some((peer, records)) = self.ready.take() {
             self.sending
                 .push((peer, records.iter().map(|record| record.mark()).collect()));
-            (peers[peer].is_awaited, self.has_sent) = (true, true);
+            peers[peer].is_awaited = true;
+            self.has_sent = true;
             let entries = records.into_iter().map(StoreEntry::from).collect();
             return Some(QueryAction::Ask(
                 peers[peer].contact.clone(),

@@ -14,7 +14,8 @@ const K: usize = 4;
 fn record(number: u64, bytes: usize) -> Record {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-    let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
+    let now = UnixTime::from_secs(100);
+    let end = UnixTime::from_secs(200);
     let mut value = alloc::vec![0; bytes.max(8)];
     value[..8].copy_from_slice(&number.to_be_bytes());
     Record::immutable(&value, end, &rules, now).expect("a small value")
@@ -81,7 +82,8 @@ proptest! {
         let before = holders.clone();
         let address_of: BTreeMap<NodeId, u32> =
             placement.nodes.iter().map(|node| (node.contact.id, node.contact.address)).collect();
-        let (mut rng, mut in_flight) = (Rng::new(seed), Vec::new());
+        let mut rng = Rng::new(seed);
+        let mut in_flight = Vec::new();
         let mut stores: BTreeMap<Key, usize> = BTreeMap::new();
         loop {
             while let Some(sent) = placement.next() {

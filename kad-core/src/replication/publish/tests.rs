@@ -13,7 +13,8 @@ const K: usize = 4;
 fn record(first_bit: u64) -> Record {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-    let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
+    let now = UnixTime::from_secs(100);
+    let end = UnixTime::from_secs(200);
     let any = (0_u64..)
         .map(|n| Record::immutable(&n.to_be_bytes(), end, &rules, now).expect("a small value"));
     let mut fits = any.filter(|record| record.key().to_limbs()[0] >> 63 == first_bit);
@@ -71,7 +72,8 @@ fn sent(task: &mut Publish<u32>, mut lookup: Lookup<u32>) -> Vec<u32> {
 
 /// A node has stored one record.
 fn stored(task: &mut Publish<u32>, n: u32) {
-    let (verdicts, closer) = (vec![Verdict::Stored], Vec::new());
+    let verdicts = vec![Verdict::Stored];
+    let closer = Vec::new();
     let response = Response::Stored { verdicts, closer };
     task.on_response(&node(n), response).expect("it fits");
 }
@@ -118,7 +120,8 @@ fn a_late_response_to_one_lookup_is_not_mistaken_for_a_store_response_of_the_nex
 /// Without this, the record would stay due, and such records would keep all later ones from being republished.
 #[test]
 fn a_due_record_whose_key_has_a_sybil_cluster_gets_a_lookup_of_its_own() {
-    let (record, now) = (record(0), UnixTime::from_secs(100));
+    let record = record(0);
+    let now = UnixTime::from_secs(100);
     let key = record.key();
     let due = Due {
         within: Prefix::ALL,

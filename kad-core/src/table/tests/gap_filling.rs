@@ -14,7 +14,8 @@ fn from(subrange: u64, bucket: u32, n: u64) -> Contact<TestAddress> {
 }
 
 fn apart(out: &Contact<TestAddress>) -> InsertResult<TestAddress> {
-    let (out, reason) = (out.id, ReplaceReason::FillsGap);
+    let out = out.id;
+    let reason = ReplaceReason::FillsGap;
     InsertResult::Replaced { out, reason }
 }
 

@@ -165,7 +165,8 @@ impl Model {
 
     /// The slowest contact of a full bucket that may be replaced by a faster one.
     fn slowest(&self, config: &TableConfig, index: u32, new: &ModelEntry) -> Option<usize> {
-        let (rtt, bucket) = (new.rtt?, &self.live[&index]);
+        let rtt = new.rtt?;
+        let bucket = &self.live[&index];
         let subrange = |held: &ModelEntry| Self::subrange(config, index, held.contact.id);
         let alone = |held: &ModelEntry| {
             config.fill_gaps
@@ -398,8 +399,10 @@ pub(super) fn configs() -> impl Strategy<Value = TableConfig> {
     let sizes = (1..6usize, 0..4usize, 0..8usize, 0..=100u8, any::<bool>());
     sizes.prop_map(|(k, replacements, neighbourhood, share, fill_gaps)| {
         let mut config = TableConfig::new(k);
-        (config.replacements, config.neighbourhood) = (replacements, neighbourhood);
-        (config.proximity_share, config.fill_gaps) = (share, fill_gaps);
+        config.replacements = replacements;
+        config.neighbourhood = neighbourhood;
+        config.proximity_share = share;
+        config.fill_gaps = fill_gaps;
         config.groups = GroupLimits {
             narrow_per_bucket: 1,
             narrow_per_table: 3,
@@ -415,12 +418,14 @@ proptest! {
 
     #[test]
     fn whatever_happens_the_table_is_the_naive_one(actions in actions(), config in configs()) {
-        let (mut table, mut model) = (RoutingTable::new(LOCAL, config.clone()), Model::default());
+        let mut table = RoutingTable::new(LOCAL, config.clone());
+        let mut model = Model::default();
         for (step, action) in actions.into_iter().enumerate() {
             match action {
                 Action::Answered(contact, rtt) => {
                     let now = at(step as u64 / 2);
-                    let (known, wanted) = (table.get(contact.id).is_some(), table.would_accept(&contact));
+                    let known = table.get(contact.id).is_some();
+                    let wanted = table.would_accept(&contact);
                     let micros = rtt.map(|rtt| Duration::from_micros(rtt.into()));
                     let admission = table.on_response(now, &contact, micros);
                     if let InsertResult::Replaced { out, .. } = admission {

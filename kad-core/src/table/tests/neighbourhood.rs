@@ -178,7 +178,8 @@ proptest! {
     ) {
         let mut config = TableConfig::new(k);
         config.neighbourhood = neighbourhood;
-        let (mut table, mut rng) = (RoutingTable::new(LOCAL, config), crate::rng::Rng::new(seed));
+        let mut table = RoutingTable::new(LOCAL, config);
+        let mut rng = crate::rng::Rng::new(seed);
         let mut ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::from_limbs([rng.next_u64(), 0, 0, 0])).collect();
         for &id in &ids {
             let _ = table.on_response(at(1), &Contact::new(id, TestAddress(1)), None);

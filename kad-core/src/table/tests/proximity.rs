@@ -148,7 +148,8 @@ fn a_fast_contact_that_leaves_and_returns_is_not_protected() {
     let mut table = settled();
     // One attacker node joins and leaves repeatedly; the waiting replacements also belong to the attacker.
     for n in 0..100 {
-        let (comes, best_replacement) = (far(100 + 2 * n), far(101 + 2 * n));
+        let comes = far(100 + 2 * n);
+        let best_replacement = far(101 + 2 * n);
         let _ = table.on_response(at(100 + n), &comes, ms(1));
         let _ = table.on_response(at(100 + n), &best_replacement, None);
         let _ = table.remove(Instant::ZERO, comes.id);

@@ -71,10 +71,8 @@ extern "C" fn main() -> i32 {
         monotonic: Instant::ZERO,
         unix: UnixTime::from_secs(1_800_000_000),
     };
-    let (local, peer) = (
-        Keypair::from_secret(&[1; 32]).node_id(),
-        Keypair::from_secret(&[2; 32]).node_id(),
-    );
+    let local = Keypair::from_secret(&[1; 32]).node_id();
+    let peer = Keypair::from_secret(&[2; 32]).node_id();
     let mut machine = Kademlia::new(local, Arc::new(Config::default()), 7, now);
     let mut outbox = Outbox::new();
     let contacts = alloc::vec![Contact::new(peer, 2u32)];
@@ -83,7 +81,9 @@ extern "C" fn main() -> i32 {
     let asks = matches!(outbox.pop(), Some(Output::Request { to, .. }) if to.id == peer);
     let waits = matches!(outbox.pop(), Some(Output::Deadline(at)) if at > now.monotonic);
     let from = Contact::new(peer, 2);
-    let (client_mode, reply_to, request) = (true, ReplyId(1), Request::Ping);
+    let client_mode = true;
+    let reply_to = ReplyId(1);
+    let request = Request::Ping;
     machine.handle(
         now,
         Input::Request {

@@ -209,7 +209,8 @@ impl Agent {
             return;
         };
         asked.is_server = is_server;
-        let (ip, dialled) = (connection.address.ip(), connection.dialled);
+        let ip = connection.address.ip();
+        let dialled = connection.dialled;
         if dialled {
             self.vote(now, connection.address, observed, out);
         }

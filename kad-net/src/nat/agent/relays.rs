@@ -110,14 +110,16 @@ impl Agent {
         refresh.is_pending = false;
         match answer {
             Ok(NatResponse::Refreshed { observed }) => {
-                (refresh.missed, refresh.due) = (0, now + self.config.refresh_interval);
+                refresh.missed = 0;
+                refresh.due = now + self.config.refresh_interval;
                 if let Some((address, _)) = self.reservations.address(relay) {
                     self.vote(now, address, observed, out);
                 }
             }
             // The relay has received the refresh.
             Err(NoAnswer::Refused(NatRefusal::Busy)) => {
-                (refresh.missed, refresh.due) = (0, now + self.config.refresh_interval);
+                refresh.missed = 0;
+                refresh.due = now + self.config.refresh_interval;
             }
             // The relay does not know the reservation any more.
             Err(NoAnswer::Refused(_)) => self.drop_reservation(now, relay, out),

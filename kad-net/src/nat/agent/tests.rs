@@ -42,7 +42,8 @@ impl Node {
     }
 
     fn report_connections(&mut self) -> Vec<Action> {
-        let (open, routes) = (self.open.clone(), vec![Family::V4]);
+        let open = self.open.clone();
+        let routes = vec![Family::V4];
         self.feed(Event::Connections { open, routes })
     }
 
@@ -174,7 +175,8 @@ fn only_a_dial_into_the_internet_ends_the_private_scope() {
 #[test]
 fn after_a_dial_into_the_internet_relays_are_public_and_in_different_subnets() {
     let mut config = agent().config;
-    (config.scope, config.reachability.assume_reachable) = (Scope::Any, false);
+    config.scope = Scope::Any;
+    config.reachability.assume_reachable = false;
     let peer_at = |n: u8, [a, b, c]: [u8; 3]| Connection {
         address: ([a, b, c, n], 4001).into(),
         ..connection(n.into())

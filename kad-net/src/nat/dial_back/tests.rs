@@ -177,7 +177,8 @@ fn a_client_is_not_its_own_target() {
 #[test]
 fn requests_smaller_than_the_packets_they_cause_are_refused() {
     let mut helper = helper(&["7.7.7.7"]);
-    let (client, to) = (id(1), "8.8.8.8:4001".parse().unwrap());
+    let client = id(1);
+    let to = "8.8.8.8:4001".parse().unwrap();
     assert_eq!(
         helper.check(at(0), client, ip("8.8.8.8"), to, CHECK_BYTES - 1),
         Err(NatRefusal::TooSmall)
@@ -245,7 +246,9 @@ proptest! {
         asks in prop::collection::vec((0u64..3000, 0u64..6, 0u8..6, any::<bool>(), 150usize..300), 0..300),
     ) {
         let mut machine = helper(&["7.7.7.7", "6.6.6.6"]);
-        let (mut millis, mut received, mut sent) = (0, 0, 0);
+        let mut millis = 0;
+        let mut received = 0;
+        let mut sent = 0;
         for (wait, peer, last, as_helper, bytes) in asks {
             millis += wait;
             let mut out = Vec::new();

@@ -64,7 +64,8 @@ impl Flows {
             until: Instant::ZERO,
         });
         if flow.until <= now {
-            (flow.port, flow.answered) = (port, false);
+            flow.port = port;
+            flow.answered = false;
         }
         self.renew(now, remote);
     }

@@ -96,7 +96,8 @@ proptest! {
         let mut millis = 0;
         for (wait, host, port, goes_out, aim) in packets {
             millis += wait;
-            let (now, there) = (at(millis), remote(host, port));
+            let now = at(millis);
+            let there = remote(host, port);
             if goes_out {
                 let known = oracle.flow(there).filter(|(_, until)| now < *until);
                 let Some(observed) = nat.send(now, there) else {

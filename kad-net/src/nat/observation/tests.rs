@@ -102,7 +102,8 @@ fn another_port_for_every_peer_is_endpoint_dependent_mapping() {
 fn a_majority_of_latest_votes_for_another_host_reports_a_move() {
     let mut observations = Observations::new(Scope::Global);
     let observers = ["8.8.8.1", "8.8.8.2", "8.8.8.3", "8.8.8.4"];
-    let (old, new) = ("198.51.100.7:4001", "203.0.113.9:4001");
+    let old = "198.51.100.7:4001";
+    let new = "203.0.113.9:4001";
     cast(
         &mut observations,
         0,
@@ -174,7 +175,8 @@ fn a_network_change_removes_all_votes() {
 #[test]
 fn a_change_of_one_family_keeps_the_votes_of_the_other() {
     let mut observations = Observations::new(Scope::Global);
-    let (v4, v6) = ("198.51.100.7:4001", "[2001:db8::7]:4001");
+    let v4 = "198.51.100.7:4001";
+    let v6 = "[2001:db8::7]:4001";
     for n in 1..=4 {
         let observers = [format!("8.8.8.{n}"), format!("2001:db8:{n}::1")];
         cast(
@@ -237,7 +239,8 @@ proptest! {
     fn candidates_and_mapping_are_those_of_the_last_votes(
         reports in prop::collection::vec((0u64..300, 0u8..12, 0u8..4, any::<bool>()), 0..60),
     ) {
-        let (mut observations, mut secs) = (Observations::new(Scope::Global), 0);
+        let mut observations = Observations::new(Scope::Global);
+        let mut secs = 0;
         let mut history = Vec::new();
         for (wait, observer, port, own_port) in reports {
             secs += wait;

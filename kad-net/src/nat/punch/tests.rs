@@ -184,7 +184,8 @@ fn the_initiator_starts_three_rounds_and_then_pauses() {
 #[test]
 fn a_coordinator_cannot_cause_endless_punching() {
     let mut attempt = Attempt::new(true, false);
-    let (mut punches, mut ignored) = (Vec::new(), 0);
+    let mut punches = Vec::new();
+    let mut ignored = 0;
     for millis in (0..600_000).step_by(100) {
         let before = attempt.0.state;
         attempt.feed(millis, sync(3_600_000));
@@ -322,7 +323,9 @@ proptest! {
         events in prop::collection::vec((0u64..40_000, event()), 0..60), lower: bool, is_initiator: bool,
     ) {
         let mut attempt = Attempt::new(lower, is_initiator);
-        let (mut millis, mut open, mut punches) = (0, Vec::new(), Vec::new());
+        let mut millis = 0;
+        let mut open = Vec::new();
+        let mut punches = Vec::new();
         for (wait, event) in events {
             millis += wait;
             let mut actions = attempt.run(millis);

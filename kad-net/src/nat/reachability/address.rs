@@ -198,17 +198,20 @@ impl AddressCheck {
             helper_ip,
             delegated: false,
         });
-        (self.due, self.awaits_helper) = (now + ANSWER_TIMEOUT, false);
+        self.due = now + ANSWER_TIMEOUT;
+        self.awaits_helper = false;
     }
 
     /// No helper is available until then. A wait of a few seconds counts as an ordinary pause.
     pub(super) fn postpone(&mut self, now: Instant, until: Instant) {
-        (self.due, self.awaits_helper) = (until, until > now + RETRY_DELAY);
+        self.due = until;
+        self.awaits_helper = until > now + RETRY_DELAY;
     }
 
     pub(super) const fn on_new_helper(&mut self, now: Instant) {
         if self.awaits_helper {
-            (self.due, self.awaits_helper) = (now, false);
+            self.due = now;
+            self.awaits_helper = false;
         }
     }
 
@@ -237,7 +240,8 @@ impl AddressCheck {
         helper: NodeId,
         rng: &mut KeyedRng,
     ) {
-        (self.check, self.avoid) = (None, Some(helper));
+        self.check = None;
+        self.avoid = Some(helper);
         if self.is_reachable() && self.missed_probes.is_empty() {
             self.schedule(now, REACHABLE_RETRY_DELAY, rng);
         } else {
@@ -265,7 +269,9 @@ impl AddressCheck {
         grouping: Grouping,
         rng: &mut KeyedRng,
     ) {
-        let (helper, target, due) = (from, from, self.due);
+        let helper = from;
+        let target = from;
+        let due = self.due;
         self.add_proof(now, Proof { helper, target }, grouping, rng);
         if self.check.is_some() {
             self.due = due;
@@ -345,7 +351,8 @@ impl AddressCheck {
             .inconclusive
             .saturating_sub(INCONCLUSIVE_BEFORE_BACKOFF);
         let pause = (FAST_RETRY * (1 << doublings.min(8))).min(INCONCLUSIVE_BACKOFF_LIMIT);
-        (self.due, self.awaits_helper) = (now + rng.with_jitter(pause), pause >= RETRY_DELAY);
+        self.due = now + rng.with_jitter(pause);
+        self.awaits_helper = pause >= RETRY_DELAY;
     }
 
     /// Schedules the next check: after `retry` while the result is open, for a limited number of tries.

@@ -331,7 +331,8 @@ fn a_circuit_sends_no_faster_than_it_may_and_others_do_not_suffer() {
     for n in 0..2 {
         reserve(&mut relay, 0, n);
     }
-    let (hog, other) = (open(&mut relay, 0, 100, 0), open(&mut relay, 0, 101, 1));
+    let hog = open(&mut relay, 0, 100, 0);
+    let other = open(&mut relay, 0, 101, 1);
     let mut bytes = 0;
     for millis in 0..4000 {
         for from in [address(0), address(100)] {
@@ -430,7 +431,8 @@ fn one_host_with_many_ids_does_not_keep_others_from_a_peer() {
 
 #[test]
 fn a_circuit_between_members_lasts_while_it_is_used() {
-    let (mut relay, mut now) = (Relay::for_members(&[1; 32]), Instant::ZERO);
+    let mut relay = Relay::for_members(&[1; 32]);
+    let mut now = Instant::ZERO;
     let [home, office] = [1, 2].map(|n| {
         (
             NodeId::from_bytes([n; 32]),

@@ -161,10 +161,8 @@ fn a_node_reserves_in_both_ip_families() {
 fn a_node_with_ipv4_only_reserves_at_one_dual_stack_relay_however_slow() {
     let add_dual_stack = |node: &mut Node, n: u8, subnet: u8| {
         let v6 = ([0x2001, 0xdb8, n.into(), 0, 0, 0, 0, 1], 4001).into();
-        let (v4, rtt) = (
-            ([20, subnet, 0, n], 4001).into(),
-            Duration::from_millis(900),
-        );
+        let v4 = ([20, subnet, 0, n], 4001).into();
+        let rtt = Duration::from_millis(900);
         node.0.add_relay(id(n.into()), v4, Some(v6), rtt);
         node.0.poll_requests(node.1)
     };

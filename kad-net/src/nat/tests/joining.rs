@@ -144,7 +144,8 @@ impl Simulation {
             if self.useless[n] {
                 self.servers[helper].remove_target(target);
             } else {
-                let (asked_by, probe) = (server_id(helper), Probe { to: address, nonce });
+                let asked_by = server_id(helper);
+                let probe = Probe { to: address, nonce };
                 let accepted = self.servers[n].dial_back(now, asked_by, probe, DIAL_BACK_BYTES);
                 delegated = accepted.is_ok();
                 self.probe(n);
@@ -181,7 +182,8 @@ impl Simulation {
             return;
         };
         newcomer.contacts += 1;
-        let (address, now) = (socket(n, self.per_subnet), self.now);
+        let address = socket(n, self.per_subnet);
+        let now = self.now;
         newcomer.contacted.insert(now, address.ip());
         let Some(observed) = newcomer.nat.send(now, address) else {
             return;
@@ -197,7 +199,8 @@ impl Simulation {
 
     /// Continues or finishes the join of a node.
     fn join(&mut self, node: usize) {
-        let (now, all) = (self.now, self.servers.len());
+        let now = self.now;
+        let all = self.servers.len();
         let newcomer = &mut self.newcomers[node];
         let reachable = newcomer.reachability.reachable().count() > 0;
         newcomer.wrong |= reachable && !matches!(newcomer.kind, Kind::Open | Kind::Full);
@@ -216,7 +219,8 @@ impl Simulation {
                 JOIN_TIMEOUT
             };
         if reachable || over {
-            (newcomer.joined, newcomer.proven_before) = (true, reachable);
+            newcomer.joined = true;
+            newcomer.proven_before = reachable;
             while self.newcomers[node].contacts < all {
                 self.contact_next(node);
             }

@@ -94,7 +94,8 @@ pub(crate) async fn answer(
 /// The candidates of this node. They include the address that the relay observed: a new node knows no other, and behind
 /// a NAT with endpoint-dependent mapping it is still the right host.
 pub(crate) fn local(network: &PeerNetwork, circuit: &Circuit) -> Candidates {
-    let (report, address) = (network.reachability.network_report(), circuit.info.observed);
+    let report = network.reachability.network_report();
+    let address = circuit.info.observed;
     let report = report.borrow();
     let mut candidates = report.candidates();
     if candidates

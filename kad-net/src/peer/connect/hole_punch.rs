@@ -125,7 +125,8 @@ impl HolePunchTask {
 
     /// Prepares the attempt. `None` if it cannot succeed.
     async fn prepare(&self, (peer_mapping, remote): Candidates) -> Option<PunchState> {
-        let (network, info) = (&self.network, &self.circuit.info);
+        let network = &self.network;
+        let info = &self.circuit.info;
         let is_initiator = info.side == Side::Initiator;
         // An attempt over another circuit may have failed just before.
         let backoff = network
@@ -266,7 +267,8 @@ impl HolePunchTask {
                 state.has_sent = true;
             }
             Action::Dial { to } => {
-                let (network, peer) = (self.network.clone(), self.session.peer);
+                let network = self.network.clone();
+                let peer = self.session.peer;
                 let dial = async move {
                     open_path(&network, network.transport.endpoint_for(to.ip()), to, peer).await
                 };
@@ -322,7 +324,8 @@ pub(crate) fn within_rate_limits(
     network: &PeerNetwork,
     mut targets: Vec<SocketAddr>,
 ) -> Option<Vec<SocketAddr>> {
-    let (now, scope) = (network.now(), network.connector.scope());
+    let now = network.now();
+    let scope = network.connector.scope();
     if scope == Scope::Any || targets.is_empty() {
         return Some(targets);
     }

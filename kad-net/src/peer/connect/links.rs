@@ -220,10 +220,8 @@ pub(crate) async fn get_or_dial(
     if let Some(pooled) = network.transport.pool.get(&to.id) {
         return Ok((pooled, true));
     }
-    let (limit, mut healthy) = (
-        network.transport.limits.handshake_timeout,
-        link.session().healthy(),
-    );
+    let limit = network.transport.limits.handshake_timeout;
+    let mut healthy = link.session().healthy();
     let patience = async {
         let mut deadline = Instant::now() + limit;
         if link.opened.elapsed() < SETUP_TIME {
@@ -249,10 +247,8 @@ pub(crate) fn on_connection(network: &Arc<PeerNetwork>, pooled: &Arc<PooledConne
     let Some(links) = &network.links else { return };
     if is_virtual(pooled.address.ip()) {
         // The connection keeps its circuit, so that its requests end orderly after a direct path has replaced it.
-        let (circuit, connection) = (
-            network.circuits.get(pooled.address),
-            pooled.connection.clone(),
-        );
+        let circuit = network.circuits.get(pooled.address);
+        let connection = pooled.connection.clone();
         network.transport.tasks.spawn(async move {
             if let Some(circuit) = circuit {
                 tokio::select! {

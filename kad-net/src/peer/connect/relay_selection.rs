@@ -27,7 +27,8 @@ pub(crate) fn usable_relays(
         true => Family::V6,
         false => Family::V4,
     };
-    let (mut v6, mut v4) = (Vec::new(), Vec::new());
+    let mut v6 = Vec::new();
+    let mut v4 = Vec::new();
     for relay in &peer_record.relays {
         let contact_in = |family| {
             let mut sockets = relay.address.sockets().to_vec();

@@ -124,7 +124,8 @@ pub(crate) fn on_candidates_request(network: &Arc<PeerNetwork>, stream: NatStrea
         // Only peers that connect through a relay need candidates.
         return reset(&mut send, &mut recv, code::UNKNOWN_STREAM);
     };
-    let (network, relayed) = (network.clone(), path.connection.clone());
+    let network = network.clone();
+    let relayed = path.connection.clone();
     tokio::spawn(async move {
         let _alive = alive;
         let exchange = candidates::answer(&network, &circuit, &mut send, &mut recv);

@@ -134,7 +134,8 @@ async fn run(
     _alive: TaskToken,
 ) {
     let session = guard.session();
-    let (mut healthy, mut needs_path) = (session.healthy(), session.needs_path());
+    let mut healthy = session.healthy();
+    let mut needs_path = session.needs_path();
     let mut changes = network.connector.changes.subscribe();
     let mut has_network_changed = false;
     // A peer that accepts and closes connections is not dialled without pause.

@@ -380,7 +380,8 @@ async fn both_may_connect_to_each_other_at_once() {
         .connect(topology.one.local().id, &peer_record, protocol());
     // The listener has to accept, or the connection stays in its queue.
     let (there, here, accepted) = soon(async { tokio::join!(there, here, back.accept()) }).await;
-    let (there, here) = (there.unwrap(), here.unwrap());
+    let there = there.unwrap();
+    let here = here.unwrap();
     echo(&there, 200_000).await;
     let accepted = accepted.unwrap();
     let stream = soon(here.open()).await.unwrap();

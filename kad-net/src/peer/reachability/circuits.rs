@@ -106,7 +106,8 @@ impl Circuit {
         pooled: &ConnectionGuard,
         info: CircuitInfo,
     ) -> Option<Arc<Self>> {
-        let (circuits, relay) = (&network.circuits, pooled.peer);
+        let circuits = &network.circuits;
+        let relay = pooled.peer;
         // Outbound circuits have other limits, and one member may relay for all others.
         if info.side == Side::Responder
             && network.links.is_none()
@@ -154,7 +155,8 @@ impl Circuit {
     ) -> Result<Arc<Self>, RelayError> {
         let alive = network.transport.tasks.token();
         let alive = alive.ok_or(RelayError::Unreachable(QuicError::Closed))?;
-        let (network, relay) = (network.clone(), relay.clone());
+        let network = network.clone();
+        let relay = relay.clone();
         // On a task of its own, as a circuit of a cancelled request would otherwise stay open at the relay.
         let opening = tokio::spawn(async move {
             let _alive = alive;

@@ -47,7 +47,8 @@ pub(crate) async fn ask_or_reconnect(
     timeout: Duration,
 ) -> (Result<NatResponse, NoAnswer>, Option<ConnectionGuard>) {
     const MOVED: Result<NatResponse, NoAnswer> = Err(NoAnswer::Refused(NatRefusal::AddressChanged));
-    let (mut answer, mut new) = (ask(network, pooled, request, timeout).await, None);
+    let mut answer = ask(network, pooled, request, timeout).await;
+    let mut new = None;
     if answer == MOVED && pooled.dialled {
         network.transport.pool.discard(pooled);
         let peer = Contact::new(pooled.peer, pooled.address.into());

@@ -125,10 +125,8 @@ impl Service {
                 false => Relay::new(relay, &seed),
             });
         }
-        let (refresh_interval, idle_timeout) = (
-            config.refresh_interval,
-            network.transport.limits.idle_timeout,
-        );
+        let refresh_interval = config.refresh_interval;
+        let idle_timeout = network.transport.limits.idle_timeout;
         Self {
             closed_circuits,
             probes: network.sideband.probes().expect("there is one service"),
@@ -356,7 +354,8 @@ impl Service {
 
     /// Requests a reservation over a connection in the address family of `address`.
     fn reserve(&self, relay: NodeId, address: SocketAddr) {
-        let (now, network) = (self.now(), self.network.clone());
+        let now = self.now();
+        let network = self.network.clone();
         let reached = network
             .transport
             .address_book
@@ -406,7 +405,8 @@ impl Service {
 
     /// Passes all pooled connections to the agent.
     fn report_connections(&mut self) {
-        let (transport, now) = (&self.network.transport, self.now());
+        let transport = &self.network.transport;
+        let now = self.now();
         let report = |pooled: Arc<PooledConnection>| {
             let other = Family::of(pooled.address.ip()).other();
             let in_both_families = transport
@@ -487,7 +487,8 @@ impl Service {
     }
 
     fn publish(&self) {
-        let (reachability, agent) = (&self.network.reachability, &self.agent);
+        let reachability = &self.network.reachability;
+        let agent = &self.agent;
         self.network
             .transport
             .pool

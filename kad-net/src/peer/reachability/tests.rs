@@ -174,7 +174,8 @@ type Script =
 
 impl Scripted {
     fn new(n: u8, script: Script) -> Self {
-        let (counters, tasks) = (Arc::new(SocketCounters::default()), TaskTracker::new());
+        let counters = Arc::new(SocketCounters::default());
+        let tasks = TaskTracker::new();
         let extension = Arc::new(PeerExtension::new(counters.clone(), Clock::new()));
         let sideband = extension.sideband.clone();
         let setup = Setup::new(&key(n), network(), &QuicLimits::default()).unwrap();
@@ -182,10 +183,12 @@ impl Scripted {
         let socket = DemuxSocket::wrap(socket, counters, extension, tasks.token().unwrap());
         let endpoint = setup.endpoint(socket).unwrap();
         let address = QuicAddress::from(endpoint.local_addr().unwrap());
-        let (accepting, speaking) = (endpoint.clone(), sideband.clone());
+        let accepting = endpoint.clone();
+        let speaking = sideband.clone();
         tokio::spawn(async move {
             while let Some(incoming) = accepting.accept().await {
-                let (script, sideband) = (script.clone(), speaking.clone());
+                let script = script.clone();
+                let sideband = speaking.clone();
                 tokio::spawn(async move {
                     let connection = incoming.await.ok()?;
                     loop {

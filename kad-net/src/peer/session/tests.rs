@@ -69,7 +69,8 @@ impl Pair {
     }
 
     fn with_path_timeout(path_timeout: Duration) -> Self {
-        let (a, b) = (node(1, path_timeout), node(2, path_timeout));
+        let a = node(1, path_timeout);
+        let b = node(2, path_timeout);
         let listener = b.listen(protocol()).unwrap();
         let guard = a.peers.sessions.get_or_open(b.local().id).unwrap();
         Self {
@@ -372,7 +373,8 @@ async fn a_session_without_connections_ends() {
     drop(ours);
     assert_eq!(soon(theirs.closed()).await, ConnectionError::ClosedByPeer);
     drop(theirs);
-    let (ours, session) = (pair.a.peers.sessions.clone(), pair.guard);
+    let ours = pair.a.peers.sessions.clone();
+    let session = pair.guard;
     drop(session);
     soon(path.connection.closed()).await;
     eventually("nothing is left of it", || {
@@ -448,11 +450,9 @@ async fn two_hosts_that_hold_all_sessions_lose_one_to_a_newcomer() {
 
 #[tokio::test]
 async fn strangers_reserve_nothing_and_give_way_to_a_named_peer() {
-    let (a, friend, protocol) = (
-        node(1, TIMEOUT),
-        NodeId::from_bytes([255; 32]),
-        Protocol::new("test/1").unwrap(),
-    );
+    let a = node(1, TIMEOUT);
+    let friend = NodeId::from_bytes([255; 32]);
+    let protocol = Protocol::new("test/1").unwrap();
     let rule = move |peer| {
         if peer == friend {
             Admission::Named

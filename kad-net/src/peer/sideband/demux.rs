@@ -10,7 +10,8 @@ pub(crate) fn extract(
     mut take: impl FnMut(&[u8]) -> bool,
 ) -> usize {
     let stride = if stride == 0 { batch.len() } else { stride };
-    let (mut read, mut kept) = (0, 0);
+    let mut read = 0;
+    let mut kept = 0;
     while read < batch.len() {
         let end = batch.len().min(read + stride);
         if !take(&batch[read..end]) {

@@ -177,7 +177,8 @@ impl Inbox {
         if clients.len() >= MAX_CLIENTS && !clients.contains_key(&to) {
             clients.clear();
         }
-        let (client, now) = (clients.entry(to).or_default(), Instant::now());
+        let client = clients.entry(to).or_default();
+        let now = Instant::now();
         client.unanswered.get_or_insert((now, now)).1 = now;
     }
 

@@ -62,7 +62,8 @@ impl<'a> Packet<'a> {
             Self::Relay { circuit, datagram } => (RELAY, &circuit.0.to_be_bytes(), datagram),
             Self::Probe { nonce } => (PROBE, nonce, &[]),
         };
-        let (first_end, end) = (1 + first.len(), 1 + first.len() + rest.len());
+        let first_end = 1 + first.len();
+        let end = 1 + first.len() + rest.len();
         to[0] = kind;
         to[1..first_end].copy_from_slice(first);
         to.get_mut(first_end..end)?.copy_from_slice(rest);
@@ -164,7 +165,8 @@ mod tests {
     #[test]
     fn a_datagram_that_is_too_large_is_not_written() {
         let circuit = CircuitId(1);
-        let (largest, larger) = ([0; MAX_DATAGRAM], [0; MAX_DATAGRAM + 1]);
+        let largest = [0; MAX_DATAGRAM];
+        let larger = [0; MAX_DATAGRAM + 1];
         let mut to = [0; MAX_PACKET];
         assert_eq!(
             Packet::Relay {

@@ -171,7 +171,8 @@ async fn a_connection_through_a_relay_is_end_to_end_and_carries_a_mebibyte_each_
         connection
     };
     let _connection = soon(async { tokio::join!(asking, answering) }).await;
-    let (forwarded, received) = (stats(&pair.relay).forwarded, stats(one).relayed);
+    let forwarded = stats(&pair.relay).forwarded;
+    let received = stats(one).relayed;
     assert!(forwarded > 1500, "{forwarded}");
     // What the relay forwarded it had been sent, and each once.
     assert!(
@@ -254,7 +255,8 @@ async fn a_node_accepts_relayed_packets_only_from_the_relay_of_an_open_route() {
 #[tokio::test]
 async fn a_hole_punching_packet_counts_only_with_the_mac_of_the_peer_and_while_it_is_expected() {
     let [one, other] = [node(2, [127, 0, 0, 2]), node(3, [127, 0, 0, 3])];
-    let (circuit, key) = (CircuitId(0xabcd), PunchKey([5; 32]));
+    let circuit = CircuitId(0xabcd);
+    let key = PunchKey([5; 32]);
     let mut punches = one
         .peers
         .sideband

@@ -113,7 +113,8 @@ fn read(kind: u8, body: &mut BodyReader<'_>, scope: Scope) -> Result<NatRequest,
     Ok(match kind {
         kind::HELLO => NatRequest::Hello,
         kind::CHECK | kind::DIAL_BACK => {
-            let (address, nonce) = (read_socket(body)?, body.value()?);
+            let address = read_socket(body)?;
+            let nonce = body.value()?;
             let _padding = body.bytes()?;
             match kind {
                 kind::CHECK => NatRequest::Check { address, nonce },

@@ -18,7 +18,8 @@ fn a_pong_without_an_observed_address_is_refused() {
 #[test]
 fn a_peer_record_that_is_not_that_of_the_node_is_refused() {
     let nodes = |peer_record: &Record| {
-        let (closer, peer_record) = (Vec::new(), Some(peer_record.clone()));
+        let closer = Vec::new();
+        let peer_record = Some(peer_record.clone());
         codec().encode_response::<Sockets>(
             NOW,
             &Response::Nodes {
@@ -127,13 +128,15 @@ fn an_expired_peer_record_is_left_out_of_an_answer() {
         target: peer_record.key(),
         peer_record: true,
     };
-    let (closer, peer_record) = (Vec::new(), Some(peer_record));
+    let closer = Vec::new();
+    let peer_record = Some(peer_record);
     let response = Response::<Sockets>::Nodes {
         closer,
         peer_record,
     };
     let frame = codec().encode_response(NOW + LONGEST, &response).unwrap();
-    let (closer, peer_record) = (Vec::new(), None);
+    let closer = Vec::new();
+    let peer_record = None;
     let without = Ok(Response::Nodes {
         closer,
         peer_record,

@@ -50,7 +50,8 @@ fn a_prefix_has_one_form_and_every_part_its_difference() {
 #[test]
 fn records_that_were_not_fetched_are_passed_over() {
     let record = |value: &[u8]| Record::immutable(value, NOW + LONGEST, &rules(), NOW).unwrap();
-    let (wanted, other) = (record(b"wanted"), record(b"other"));
+    let wanted = record(b"wanted");
+    let other = record(b"other");
     let asked = Request::Fetch {
         segment: Prefix::ALL.into(),
         marks: vec![wanted.as_raw().mark(), 0],

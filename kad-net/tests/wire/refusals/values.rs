@@ -163,10 +163,8 @@ fn found_in(records: &[Record], then: UnixTime) -> Vec<Found> {
 
 #[test]
 fn a_record_that_has_expired_or_is_from_the_future_counts_as_absent() {
-    let (before, ahead) = (
-        NOW - Duration::from_secs(3600),
-        NOW + Duration::from_secs(601),
-    );
+    let before = NOW - Duration::from_secs(3600);
+    let ahead = NOW + Duration::from_secs(601);
     assert_eq!(found_in(&[mutable_at(before, NOW, &rules())], before), []);
     assert_eq!(
         found_in(&[mutable_at(ahead, ahead + LONGEST, &rules())], ahead),
@@ -176,14 +174,13 @@ fn a_record_that_has_expired_or_is_from_the_future_counts_as_absent() {
 
 #[test]
 fn one_bad_provider_does_not_void_its_page() {
-    let (before, ahead) = (
-        NOW - Duration::from_secs(120),
-        NOW + Duration::from_secs(601),
-    );
+    let before = NOW - Duration::from_secs(120);
+    let ahead = NOW + Duration::from_secs(601);
     let parameters = Parameters::default();
     let elsewhere = Rules::new(NetworkId::new("elsewhere", &parameters), &parameters);
     let announced = |number, issued, expiry, rules: &Rules| {
-        let (key, payload) = (Key::default(), Some(b"here".as_slice()));
+        let key = Key::default();
+        let payload = Some(b"here".as_slice());
         let announcement = Announcement {
             key,
             issued,

@@ -34,7 +34,8 @@ pub(super) async fn open_page(
         )
         .with_hint("run 'kad-node ui' on the node's machine"));
     }
-    let (page, port) = (&api.shared.page, query.port.unwrap_or(0));
+    let page = &api.shared.page;
+    let port = query.port.unwrap_or(0);
     let mut listener = page.listener.lock().await;
     let address = match *listener {
         Some((address, _)) if port == 0 || port == address.port() => address,
@@ -61,7 +62,8 @@ pub(super) async fn open_page(
 
 /// Serves the page and the API until the node stops.
 fn spawn_listener(api: &Api, socket: TcpListener) -> io::Result<(SocketAddr, AbortHandle)> {
-    let (address, node) = (socket.local_addr()?, api.node.clone());
+    let address = socket.local_addr()?;
+    let node = api.node.clone();
     let router = api.authenticated_router(Access::sessions_only(Hosts::new(address.ip(), [])));
     let task = tokio::spawn(async move {
         tokio::select! {

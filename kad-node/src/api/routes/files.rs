@@ -62,7 +62,8 @@ pub(super) async fn put(
     };
     let put = api.write_options(&write, DEFAULT_LIFETIME).await?;
 
-    let (mut body, queues) = (body.into_data_stream(), &api.shared.queues);
+    let mut body = body.into_data_stream();
+    let queues = &api.shared.queues;
     let head = read_head(&mut body, &connection).await?;
     let rest = (head.len() > SMALL_UPLOAD).then_some(body);
     let queue = if rest.is_some() {
@@ -86,7 +87,8 @@ pub(super) async fn put(
             .and_then(|length| length.parse().ok()),
     )
     .parallel(DEFAULT_PARALLEL / queue.running());
-    let (node, label) = (&api.node, query.label.as_deref().unwrap_or_default());
+    let node = &api.node;
+    let label = query.label.as_deref().unwrap_or_default();
     let (stored, version) = match name {
         Some(name) => {
             let (stored, version) = node

@@ -88,7 +88,8 @@ fn describe_request(
 
 /// `None` for a node that has shut down, and has published an empty peer record.
 fn describe_node(found: &NodeAddresses<QuicAddress>) -> Option<FoundNode> {
-    let (contact, record) = (found.contact.as_ref(), found.peer_record.as_ref());
+    let contact = found.contact.as_ref();
+    let record = found.peer_record.as_ref();
     if contact.is_none() && record?.is_unreachable() {
         return None;
     }

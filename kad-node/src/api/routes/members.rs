@@ -31,10 +31,8 @@ pub(super) async fn create_network(
     headers: HeaderMap,
 ) -> Reply<Membership> {
     let path = member_file(&api, &query.confirm)?;
-    let (network, name) = (
-        parse("network", &query.network)?,
-        parse("member", &query.member)?,
-    );
+    let network = parse("network", &query.network)?;
+    let name = parse("member", &query.member)?;
     let mut file = api
         .node
         .members()
@@ -219,7 +217,8 @@ pub(super) async fn describe_all(node: &Node) -> Result<Vec<Member>, MemberError
 }
 
 fn describe(node: &Node, status: MemberStatus) -> Member {
-    let (certificate, path) = (&status.certificate, status.path.as_ref());
+    let certificate = &status.certificate;
+    let path = status.path.as_ref();
     Member {
         name: certificate.name().to_string(),
         id: certificate.id().to_string(),

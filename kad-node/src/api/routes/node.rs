@@ -131,15 +131,13 @@ pub(super) async fn events(
         let latest = *progress.borrow_and_update();
         Some((event("leaving", &latest), progress))
     });
-    let (all, node) = (
-        stream::select_all([
-            statuses.boxed(),
-            peers.boxed(),
-            pins.boxed(),
-            leaving.boxed(),
-        ]),
-        api.node.clone(),
-    );
+    let all = stream::select_all([
+        statuses.boxed(),
+        peers.boxed(),
+        pins.boxed(),
+        leaving.boxed(),
+    ]);
+    let node = api.node.clone();
     events::respond(
         &api,
         connection,

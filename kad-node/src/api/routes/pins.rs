@@ -62,7 +62,8 @@ pub(super) async fn add(
     Query(query): Query<AddPinQuery>,
 ) -> Result<(StatusCode, Json<Pin>), Problem> {
     api.check_lasting()?;
-    let (pins, label) = (api.node.pins().local(query.local), query.label.as_deref());
+    let pins = api.node.pins().local(query.local);
+    let label = query.label.as_deref();
     let (status, pin) = match query.background {
         true => (
             StatusCode::ACCEPTED,

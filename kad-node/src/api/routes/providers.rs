@@ -37,7 +37,8 @@ pub(super) async fn list(
     Path(topic): Path<String>,
     Query(query): Query<ProvidersQuery>,
 ) -> Reply<Providers> {
-    let ((key, _), limit) = (parse(&topic), extract::limit(query.limit)?);
+    let (key, _) = parse(&topic);
+    let limit = extract::limit(query.limit)?;
     Ok(Json(describe(
         &api.node,
         key,
@@ -52,7 +53,8 @@ pub(super) async fn watch(
     Query(query): Query<ProvidersQuery>,
     connection: Connection,
 ) -> Result<Response, Problem> {
-    let ((key, _), limit) = (parse(&topic), extract::limit(query.limit)?);
+    let (key, _) = parse(&topic);
+    let limit = extract::limit(query.limit)?;
     let lists = api.node.watch_providers(key, limit);
     let node = api.node.clone();
     events::respond(
@@ -70,7 +72,8 @@ pub(super) async fn add(
     Query(query): Query<WriteQuery>,
     body: Body,
 ) -> Reply<Written> {
-    let ((key, lifetime), signer) = (parse(&topic), api.signer());
+    let (key, lifetime) = parse(&topic);
+    let signer = api.signer();
     let payload = small_body(body, MAX_PROVIDER_PAYLOAD).await?;
     let options = api.write_options(&query, lifetime).await?;
     let stored = api.node.provide(signer, key, &payload, options).await?;

@@ -153,8 +153,10 @@ async fn write(
     query: &WriteQuery,
     headers: &HeaderMap,
 ) -> Result<Response, Problem> {
-    let (node, signer) = (&api.node, api.signer());
-    let (name, expected) = (name.qualified(signer.node_id()), expected_version(headers)?);
+    let node = &api.node;
+    let signer = api.signer();
+    let name = name.qualified(signer.node_id());
+    let expected = expected_version(headers)?;
     if !name.belongs_to(signer.node_id()) {
         return Err(PinError::NotOwner(name).into());
     }
@@ -168,14 +170,12 @@ async fn write(
         );
     }
     let put = api.write_options(query, node.rules().max_lifetime).await?;
-    let (salt, options) = (
-        name.salt().as_bytes(),
-        MutableOptions {
-            put,
-            seq: None,
-            expected,
-        },
-    );
+    let salt = name.salt().as_bytes();
+    let options = MutableOptions {
+        put,
+        seq: None,
+        expected,
+    };
     let stored = match value {
         Some(value) => node.put_mutable(signer, salt, value, options).await,
         None => node.delete_mutable(signer, salt, options).await,
@@ -201,7 +201,8 @@ async fn write(
 }
 
 pub(super) async fn put_signed(State(api): State<Api>, body: Body) -> Reply<Written> {
-    let (bytes, now) = (small_body(body, MAX_RECORD).await?, UnixTime::system());
+    let bytes = small_body(body, MAX_RECORD).await?;
+    let now = UnixTime::system();
     let record = RawRecord::parse(bytes, now)
         .and_then(|raw| kad_core::Record::verify(raw, api.node.rules(), now));
     let record = record.map_err(NodeError::Record)?;

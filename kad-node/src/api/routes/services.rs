@@ -165,7 +165,8 @@ pub(super) async fn forward(
             warning,
         },
     );
-    let (ended, explainer) = (api.node.services().forward(listener, address), api.clone());
+    let ended = api.node.services().forward(listener, address);
+    let explainer = api.clone();
     let ended = ended.map(move |ended| event("connection", &explainer.forwarded(ended)));
     events::respond(
         &api,

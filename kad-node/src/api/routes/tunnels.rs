@@ -105,7 +105,8 @@ impl Upgrade {
     where
         F: Future<Output = io::Result<(Client, Tunnel)>> + Send,
     {
-        let (Self(upgrade, permit), (number, state)) = (self, api.shared.tunnels.insert());
+        let Self(upgrade, permit) = self;
+        let (number, state) = api.shared.tunnels.insert();
         tokio::spawn(async move {
             let carrying = async {
                 let client = TokioIo::new(upgrade.await.map_err(io::Error::other)?);

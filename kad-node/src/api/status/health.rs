@@ -154,7 +154,8 @@ impl Api {
                  on the others, or make space on their disks"
             }
             Problem::Unreachable(node) => {
-                let (since, id) = (Timestamp(node.last_seen), node.contact.id);
+                let since = Timestamp(node.last_seen);
+                let id = node.contact.id;
                 return format!(
                     "it last did at {since}, and is down or is in client mode; start it as a server, or run \
                      'kad-node forget {id}' if it is gone for good"

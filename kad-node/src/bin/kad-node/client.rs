@@ -90,10 +90,8 @@ impl Client {
         match self {
             // An upgrade needs a connection.
             Self::Temporary(router) if request.headers().contains_key(UPGRADE) => {
-                let ((near, far), server) = (
-                    duplex(TUNNEL_BUFFER),
-                    hyper::server::conn::http1::Builder::new(),
-                );
+                let (near, far) = duplex(TUNNEL_BUFFER);
+                let server = hyper::server::conn::http1::Builder::new();
                 tokio::spawn(
                     server
                         .serve_connection(

@@ -225,7 +225,8 @@ struct LimitsTable {
 
 impl Default for LimitsTable {
     fn default() -> Self {
-        let (store, core) = (Limits::default(), Config::default());
+        let store = Limits::default();
+        let core = Config::default();
         Self {
             providers_per_key: store.max_providers_per_key,
             connections: None,
@@ -287,7 +288,8 @@ impl Settings {
     }
 
     fn check(&self) -> Result<(), &'static str> {
-        let (parameters, limits) = (&self.parameters, &self.limits);
+        let parameters = &self.parameters;
+        let limits = &self.limits;
         if !(1..=MAX_CLOSER).contains(&usize::from(parameters.k)) {
             return Err("parameters.k must be 1 to 32");
         }
@@ -339,7 +341,8 @@ impl Settings {
                 file.network
             );
         }
-        (self.network, self.parameters) = (Some(file.network.to_string()), file.parameters);
+        self.network = Some(file.network.to_string());
+        self.parameters = file.parameters;
         self.copies
             .get_or_insert_with(|| file.copies.min(file.parameters.k.into()));
         self.parity.get_or_insert(file.parity);
@@ -404,7 +407,8 @@ impl Settings {
     }
 
     fn quic(&self) -> QuicLimits {
-        let (chosen, default) = (self.limits.connections, Builder::default_quic_limits());
+        let chosen = self.limits.connections;
+        let default = Builder::default_quic_limits();
         QuicLimits {
             connections: chosen.unwrap_or(default.connections),
             client_connections: chosen.unwrap_or(default.client_connections),
@@ -415,7 +419,8 @@ impl Settings {
     }
 
     pub(crate) fn core(&self) -> Config {
-        let (limits, intervals) = (&self.limits, &self.intervals);
+        let limits = &self.limits;
+        let intervals = &self.intervals;
         let mut core = Config::for_network(&self.parameters);
         core.refresh_interval = intervals.refresh;
         core.repair_interval = intervals.repair;

@@ -170,7 +170,8 @@ impl DataDirectory {
     }
 
     fn bind(&self) -> io::Result<UnixListener> {
-        let (socket, (path, _directory)) = (UnixSocket::new_stream()?, self.short_socket_path()?);
+        let socket = UnixSocket::new_stream()?;
+        let (path, _directory) = self.short_socket_path()?;
         // A killed node leaves its socket. If the removal fails, so does the next step.
         let _ = fs::remove_file(&path);
         socket.bind(&path)?;

@@ -55,7 +55,8 @@ fn parse_local(text: &str) -> Result<SocketAddr, &'static str> {
 
 pub(crate) async fn forward(args: ForwardArgs) -> CommandResult {
     with_peer_node(&args.own, Role::Caller, async |client, signals| {
-        let (service, listen) = (args.service.to_string(), args.local.to_string());
+        let service = args.service.to_string();
+        let listen = args.local.to_string();
         let (events, forwarding) = signals
             .interruptible(start(client, &service, listen))
             .await?;

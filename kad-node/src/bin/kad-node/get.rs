@@ -148,7 +148,8 @@ async fn extract(file: &RemoteFile, target: &Path) -> CommandResult {
 }
 
 fn report(file: &RemoteFile, path: &Path, bytes: u64, details: Details, summary: &str) -> Output {
-    let (key, output) = (file.reference.key.to_string(), path.display().to_string());
+    let key = file.reference.key.to_string();
+    let output = path.display().to_string();
     let text = format!("{summary} to {}", Untrusted(output.as_bytes()));
     Output::new(
         Fetched {

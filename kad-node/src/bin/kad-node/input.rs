@@ -65,7 +65,8 @@ impl Input {
 
     /// Scans a directory, and warns of the entries that an archive cannot hold.
     pub(crate) async fn pack(path: &Path, options: PackOptions) -> Result<Self, Failure> {
-        let (name, root) = (path.display().to_string(), path.to_owned());
+        let name = path.display().to_string();
+        let root = path.to_owned();
         let scanned = tokio::task::spawn_blocking(move || Archive::scan(&root, options)).await;
         let archive = scanned.map_err(|error| Failure::new(Code::Internal, error))??;
         for path in archive.skipped() {

@@ -46,7 +46,8 @@ fn write_failure(error: identity::KeyFileError) -> Failure {
 }
 
 fn describe(file: &Path, keypair: &Keypair) -> Output {
-    let (id, public) = (keypair.node_id(), keypair.public());
+    let id = keypair.node_id();
+    let public = keypair.public();
     let file = file.display().to_string();
     Output::new(
         json!({

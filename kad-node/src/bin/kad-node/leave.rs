@@ -88,7 +88,8 @@ async fn node_id(client: &Client) -> Result<String, Failure> {
 }
 
 async fn show_progress(mut events: Events) {
-    let (progress, mut next_notice) = (Progress::items("handing over", 0), Instant::now());
+    let progress = Progress::items("handing over", 0);
+    let mut next_notice = Instant::now();
     while let Ok(Some(Leaving { sent, total })) = events.next("leaving").await {
         progress.set_count(sent as usize, total.max(sent) as usize);
         if progress.is_hidden() && total > 0 && Instant::now() >= next_notice {

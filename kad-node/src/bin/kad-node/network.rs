@@ -130,7 +130,8 @@ async fn join(path: &Path, data: &DataDirectory) -> CommandResult {
         "The node is running as a member. 'kad-node member ls' shows which members it reaches."
             .to_owned()
     };
-    let (mut text, member) = (Columns::new(), file.certificate().name());
+    let mut text = Columns::new();
+    let member = file.certificate().name();
     text.field("network", &file.network);
     text.field("member", member);
     Ok(Output::new(
@@ -157,10 +158,8 @@ async fn check_admitted(client: &Client) -> Result<(), Failure> {
 
 /// Waits until the node has restarted as the member with this id.
 async fn wait_for_member(data: &DataDirectory, id: &str) -> Result<(), Failure> {
-    let (client, deadline) = (
-        Client::Daemon(data.clone()),
-        Instant::now() + RESTART_TIMEOUT,
-    );
+    let client = Client::Daemon(data.clone());
+    let deadline = Instant::now() + RESTART_TIMEOUT;
     let is_member = |alive: Alive| alive.node.id == id && alive.node.name.is_some();
     while !client.get("/v1/alive").json().await.is_ok_and(is_member) {
         if Instant::now() > deadline {
@@ -197,10 +196,8 @@ async fn create(args: Args) -> CommandResult {
         Failure::usage("the host name cannot be the name of a member")
             .with_hint("give a name with --member")
     })?;
-    let (authority, path) = (
-        client_key(None)?,
-        member_files::authority_path(args.authority.as_deref(), &data),
-    );
+    let authority = client_key(None)?;
+    let path = member_files::authority_path(args.authority.as_deref(), &data);
     if let (None, Some(directory)) = (&args.authority, path.parent()) {
         let created = fs::DirBuilder::new()
             .recursive(true)
@@ -220,7 +217,8 @@ async fn create(args: Args) -> CommandResult {
     }
     created?;
 
-    let (mut text, path) = (Columns::new(), path.display().to_string());
+    let mut text = Columns::new();
+    let path = path.display().to_string();
     text.field("network", &args.name);
     text.field("member", &member);
     text.field("authority", &path);
@@ -259,7 +257,8 @@ impl Args {
             keypair,
             settings.store,
         );
-        (file.parameters, file.address) = (settings.parameters, self.address.clone());
+        file.parameters = settings.parameters;
+        file.address = self.address.clone();
         member_files::save(&file, data)
     }
 

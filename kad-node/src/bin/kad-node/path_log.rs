@@ -82,7 +82,8 @@ impl PathLog {
 
     /// The final report.
     pub(crate) fn json(&self) -> Value {
-        let (mut report, state) = (json!(*self.report.borrow()), self.state.borrow());
+        let mut report = json!(*self.report.borrow());
+        let state = self.state.borrow();
         report["peer"] = json!(state.peer);
         report["found_ms"] = json!(state.found_ms);
         report["elapsed_ms"] = json!(self.now());
@@ -153,13 +154,11 @@ mod tests {
 
     #[test]
     fn each_change_of_path_is_reported_once_and_the_list_is_bounded() {
-        let (mut report, mut before) = (
-            Report {
-                connected_ms: 92.0,
-                ..Report::default()
-            },
-            None,
-        );
+        let mut report = Report {
+            connected_ms: 92.0,
+            ..Report::default()
+        };
+        let mut before = None;
         let relayed = |reason| path("relayed", Some("server"), reason);
         for (path, line) in [
             (

@@ -65,10 +65,12 @@ impl Pipe {
 
     /// Exchanges the bytes as they are, with a service. The node reports whether they were complete.
     pub(crate) async fn run_plain(mut self, shows_paths: bool) -> CommandResult {
-        let ((mut from_peer, mut to_peer), peer_ended, log) =
-            (split(self.stream), SetOnce::new(), &self.log);
+        let (mut from_peer, mut to_peer) = split(self.stream);
+        let peer_ended = SetOnce::new();
+        let log = &self.log;
         let inbound = async {
-            let (mut stdout, mut buffer) = (output::stdout()?, vec![0; BUFFER_SIZE]);
+            let mut stdout = output::stdout()?;
+            let mut buffer = vec![0; BUFFER_SIZE];
             while let Ok(length @ 1..) = from_peer.read(&mut buffer).await {
                 log.received(length);
                 stdout.write_all(&buffer[..length]).await?;
@@ -79,7 +81,8 @@ impl Pipe {
             nix::unistd::dup2_stdout(File::create("/dev/null")?).map_err(io::Error::from)
         };
         let outbound = async {
-            let (mut stdin, mut buffer) = (tokio::io::stdin(), vec![0; BUFFER_SIZE]);
+            let mut stdin = tokio::io::stdin();
+            let mut buffer = vec![0; BUFFER_SIZE];
             let is_terminal = io::stdin().is_terminal();
             loop {
                 let length = tokio::select! {
@@ -108,8 +111,10 @@ impl Pipe {
 
     /// Exchanges the bytes with `listen` or `connect`, which confirms that it has written them.
     pub(crate) async fn run_confirmed(mut self, stdin: &mut Stdin) -> CommandResult {
-        let (log, mut exchanged) = (&self.log, None);
-        let (has_exchanged, is_terminal) = (SetOnce::new(), io::stdin().is_terminal());
+        let log = &self.log;
+        let mut exchanged = None;
+        let has_exchanged = SetOnce::new();
+        let is_terminal = io::stdin().is_terminal();
         let exchange = async {
             exchanged = Some(
                 confirmed::exchange(

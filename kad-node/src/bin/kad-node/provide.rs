@@ -69,7 +69,8 @@ fn url(topic: &str) -> String {
 }
 
 pub(crate) async fn provide(args: ProvideArgs) -> CommandResult {
-    let (session, url) = (args.signer.open().await?, url(&args.topic));
+    let session = args.signer.open().await?;
+    let url = url(&args.topic);
     if args.withdraw {
         let text = format!(
             "withdrew the announcement of {}",

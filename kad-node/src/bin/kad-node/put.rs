@@ -100,7 +100,8 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         }
         false => Input::open(&args.path).await?,
     };
-    let (totals, session) = (input.origin.totals, Session::open(&args.join).await?);
+    let totals = input.origin.totals;
+    let session = Session::open(&args.join).await?;
     session
         .run(async |client| {
             let mut stored = upload(client, input, &args.query(client), secret.as_ref())
@@ -122,7 +123,8 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             }
             if secret.is_some() {
                 // The output of a nightly job often ends up in a log.
-                (stored.secret, stored.reference) = (None, stored.key.clone());
+                stored.secret = None;
+                stored.reference = stored.key.clone();
             }
             if let Some(warning) = &stored.copies.warning {
                 warn(warning);
@@ -211,7 +213,8 @@ async fn upload(
     secret: Option<&Secret>,
 ) -> Result<StoredFile, Failure> {
     let progress = Progress::bytes("storing", origin.size);
-    let (count, (sender, mut read_errors)) = (progress.counter(), mpsc::channel(1));
+    let count = progress.counter();
+    let (sender, mut read_errors) = mpsc::channel(1);
     let pieces = ReaderStream::with_capacity(reader, MAX_CHUNK as usize)
         .inspect_ok(move |piece| count(piece.len()))
         .map_err(move |error| {
@@ -246,10 +249,8 @@ fn is_data_directory(path: &Path) -> bool {
 
 /// Rust also opens `/dev/null` in place of a standard output that is closed.
 async fn is_output_discarded() -> io::Result<bool> {
-    let (output, null) = (
-        stdout()?.metadata().await?,
-        Path::new("/dev/null").metadata()?,
-    );
+    let output = stdout()?.metadata().await?;
+    let null = Path::new("/dev/null").metadata()?;
     Ok(output.file_type() == null.file_type() && output.rdev() == null.rdev())
 }
 

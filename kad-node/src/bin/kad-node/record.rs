@@ -254,7 +254,8 @@ async fn watch(
     mut after: u64,
     count: Option<usize>,
 ) -> CommandResult {
-    let (mut watch, mut changes) = (Watch::open(client, url + "/watch").await?, 0);
+    let mut watch = Watch::open(client, url + "/watch").await?;
+    let mut changes = 0;
     let mut last = None;
     while count.is_none_or(|count| changes < count) {
         let record: Record = watch.next("record").await?;
@@ -263,7 +264,8 @@ async fn watch(
             record.expires.is_none() && !record.deleted && last.is_some_and(|last| last != record);
         last = Some(record.clone());
         if record.version > after || is_other_file {
-            (after, changes) = (record.version, changes + 1);
+            after = record.version;
+            changes = changes + 1;
             Output::new(&record, summary(&record)).print().await?;
         }
     }
@@ -271,7 +273,8 @@ async fn watch(
 }
 
 fn summary(record: &Record) -> String {
-    let (version, value) = (record.version, record.value.to_bytes().unwrap_or_default());
+    let version = record.version;
+    let value = record.value.to_bytes().unwrap_or_default();
     if record.deleted {
         return format!("version {version} deleted");
     }

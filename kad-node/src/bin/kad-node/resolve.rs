@@ -63,7 +63,8 @@ impl LocationArgs {
         let session = Session::open(&self.join).await?;
         session
             .run(async |client| {
-                let (key, has_secret) = (key_of(client, &target).await?, secret.is_some());
+                let key = key_of(client, &target).await?;
+                let has_secret = secret.is_some();
                 let mut reference = Reference::from(key);
                 reference.secret = secret;
                 match work(RemoteFile {

@@ -76,10 +76,8 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         .interruptible(systemd::while_starting(start))
         .await?;
 
-    let (api, mut tasks) = (
-        Api::new(node.clone(), api_options(&settings, data)),
-        JoinSet::new(),
-    );
+    let api = Api::new(node.clone(), api_options(&settings, data));
+    let mut tasks = JoinSet::new();
     if let Some(socket) = socket {
         tasks.spawn(serve(socket, api.router()));
     }

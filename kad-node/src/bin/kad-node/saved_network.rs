@@ -187,7 +187,8 @@ impl SavedNetwork {
         }
         // No flag turns these settings off, so a start with addresses replaces all of them.
         if settings.listen.is_empty() && !settings.has_bootstrap() {
-            (settings.bootstrap, settings.mainline) = (self.bootstrap, self.mainline);
+            settings.bootstrap = self.bootstrap;
+            settings.mainline = self.mainline;
             settings.mainline_entry = given_or(&settings.mainline_entry, &self.mainline_entry);
             settings.external_address = settings.external_address.or(self.external_address);
             settings.allow_private_addresses |= self.allow_private_addresses;

@@ -70,7 +70,8 @@ pub(crate) async fn with_peer_node(
     role: Role<'_>,
     work: impl AsyncFnOnce(&Client, &mut Signals) -> CommandResult,
 ) -> CommandResult {
-    let (mut signals, keypair) = (Signals::new()?, client_key(args.identity.as_deref())?);
+    let mut signals = Signals::new()?;
+    let keypair = client_key(args.identity.as_deref())?;
     let session = signals.interruptible(Session::open(&args.join)).await?;
     if let (Some(daemon), None, Role::Caller | Role::Listener { addresses: [], .. }) =
         (&session.daemon, &args.identity, &role)
@@ -108,7 +109,8 @@ pub(crate) async fn with_peer_node(
 
 impl Session {
     pub(crate) async fn open(args: &JoinArgs) -> Result<Self, Failure> {
-        let (mut settings, node) = (args.settings()?, &args.network.node);
+        let mut settings = args.settings()?;
+        let node = &args.network.node;
         let data = match node.directory(&settings) {
             _ if args.has_bootstrap_flag() && node.data.is_some() => {
                 return Err(

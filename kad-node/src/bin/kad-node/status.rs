@@ -66,7 +66,9 @@ async fn check(args: &Args) -> CommandResult {
         let alive: Alive = ask(&client, "/v1/alive", ALIVE_TIMEOUT).await?;
         return Ok(Output::new(alive, "alive".to_owned()));
     }
-    let (mut delay, mut shown, mut next_notice) = (MIN_POLL_DELAY, String::new(), Instant::now());
+    let mut delay = MIN_POLL_DELAY;
+    let mut shown = String::new();
+    let mut next_notice = Instant::now();
     loop {
         let reason = match ask(&client, "/v1/status", STATUS_TIMEOUT).await {
             Ok(Status { health, .. }) if args.wait && health.health != HealthState::Healthy => {
@@ -81,7 +83,8 @@ async fn check(args: &Args) -> CommandResult {
         };
         if reason != shown && Instant::now() >= next_notice {
             notice(&format!("waiting: {reason}"));
-            (shown, next_notice) = (reason, Instant::now() + NOTICE_INTERVAL);
+            shown = reason;
+            next_notice = Instant::now() + NOTICE_INTERVAL;
         }
         sleep(delay).await;
         delay = MAX_POLL_DELAY.min(delay * 2);
@@ -101,7 +104,8 @@ async fn ask<T: DeserializeOwned>(
 }
 
 fn describe(status: &Status) -> String {
-    let (mut text, health) = (Columns::new(), &status.health);
+    let mut text = Columns::new();
+    let health = &status.health;
     text.field(
         "health",
         match health.health {

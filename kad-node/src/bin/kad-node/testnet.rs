@@ -77,7 +77,9 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         let program = std::env::args_os()
             .next()
             .unwrap_or_else(|| "kad-node".into());
-        let (program, network, peer) = (program.display(), network_name(), first_address(&nodes));
+        let program = program.display();
+        let network = network_name();
+        let peer = first_address(&nodes);
         let join = format!("--network {network} --bootstrap {peer}");
         output::eprint_line("The network is running. In another terminal:");
         output::eprint_line(&format!("  {program} put FILE {join}"));
@@ -111,7 +113,8 @@ async fn run(args: &Args, directory: &Path) -> Result<(Output, Vec<Node>, Key), 
     ))
     .await?;
 
-    let (started_at, total) = (Instant::now(), Some(content.len() as u64));
+    let started_at = Instant::now();
+    let total = Some(content.len() as u64);
     let bar = Progress::bytes("storing the file", total);
     let writer = nodes[nodes.len() - 1].files();
     let report = |done: files::Progress| bar.set_bytes(done.bytes, None);
@@ -151,7 +154,8 @@ async fn run(args: &Args, directory: &Path) -> Result<(Output, Vec<Node>, Key), 
 
     let started_at = Instant::now();
     let bar = Progress::bytes("reading the file", total);
-    let (mut copy, reader) = (Vec::new(), nodes[0].files());
+    let mut copy = Vec::new();
+    let reader = nodes[0].files();
     let report = |done: files::Progress| bar.set_bytes(done.bytes, None);
     let get = reader
         .get(put.key, &mut copy, GetFileOptions::default(), report)

@@ -65,10 +65,8 @@ impl Token {
         if let Some(token) = self.read(data)? {
             return Ok(token);
         }
-        let (path, token) = (
-            self.path(data),
-            Key::from_bytes(random_secret()?).to_string(),
-        );
+        let path = self.path(data);
+        let token = Key::from_bytes(random_secret()?).to_string();
         data.write_for_commands(&path, &format!("{token}\n"))
             .map_err(|error| Failure::unwritable(path.display(), error))?;
         Ok(token)

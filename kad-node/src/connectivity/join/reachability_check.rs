@@ -126,7 +126,8 @@ impl<A: WireAddress> ReachabilityCheck<A> {
             first.map(|contact| dial(transport, contact)).collect();
         dialled += dials.len();
         let mut started = Instant::now();
-        let (mut last_activity, mut last_progress) = (started, ProbeProgress::NoHelpers);
+        let mut last_activity = started;
+        let mut last_progress = ProbeProgress::NoHelpers;
         let mut is_first_round = true;
         loop {
             let progress = match &*self.reachability.borrow_and_update() {
@@ -142,7 +143,8 @@ impl<A: WireAddress> ReachabilityCheck<A> {
                 return false;
             }
             if progress != last_progress {
-                (last_progress, last_activity) = (progress, now);
+                last_progress = progress;
+                last_activity = now;
             }
             let needs_helpers = matches!(
                 progress,
@@ -162,7 +164,8 @@ impl<A: WireAddress> ReachabilityCheck<A> {
                         dials.push(dial(transport, next));
                     } else if is_first_round && dials.is_empty() {
                         // The timeout starts once there are enough helpers.
-                        (started, is_first_round) = (last_activity, false);
+                        started = last_activity;
+                        is_first_round = false;
                     }
                 }
                 () = sleep_until(last_activity + EXTRA_DIAL_DELAY), if may_dial => {

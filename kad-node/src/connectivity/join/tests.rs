@@ -93,7 +93,9 @@ async fn an_unresponsive_bootstrap_node_does_not_delay_joining_through_another()
         let id = Keypair::from_secret(&[n; 32]).node_id();
         network.join(id, ([10, 0, 0, n], 4000).into())
     };
-    let (own, silent, other) = (join(1), join(2), join(3));
+    let own = join(1);
+    let silent = join(2);
+    let other = join(3);
     network.partition([silent.local().address]);
     let peers = [&silent, &other].map(|peer| Peer::from(peer.local().address));
     let fixture = fixture(false, false);

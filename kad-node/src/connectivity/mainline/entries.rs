@@ -94,7 +94,8 @@ impl Entries {
             // New addresses first, then hosts and holders with few failures, near holders, and addresses that many
             // name.
             let rank = |position: usize, holder: SocketAddr, to: SocketAddr| {
-                let (history, votes) = (counts.rank(now, holder, to)?, Reverse(*votes.get(&to)?));
+                let history = counts.rank(now, holder, to)?;
+                let votes = Reverse(*votes.get(&to)?);
                 Some((
                     (history, position, votes, self.order.hash_one(to)),
                     holder,
@@ -166,13 +167,15 @@ struct DialCounts {
 
 impl DialCounts {
     fn of(dials: &[Dial], lookup: u64) -> Self {
-        let (mut failures, mut tries) = (BTreeMap::new(), BTreeMap::new());
+        let mut failures = BTreeMap::new();
+        let mut tries = BTreeMap::new();
         for dial in dials {
             for (account, _) in accounts(dial.lookup, dial.holder, dial.to) {
                 *failures.entry(account).or_default() += usize::from(dial.is_charged);
             }
             let (count, latest) = tries.entry(dial.to).or_insert((0, dial.at));
-            (*count, *latest) = (*count + 1, dial.at);
+            *count = *count + 1;
+            *latest = dial.at;
         }
         Self {
             lookup,
@@ -245,7 +248,8 @@ mod tests {
     #[test]
     fn one_honest_holder_among_the_eight_closest_is_enough() {
         for position in 0..8 {
-            let (mut entries, mut holders) = (Entries::default(), liars(31, 0));
+            let mut entries = Entries::default();
+            let mut holders = liars(31, 0);
             holders.insert(position, (at(49, 0, 6881), vec![MEMBER]));
             entries.replace(holders);
             let dialled = all_batches(&mut entries, after(0));
@@ -320,7 +324,8 @@ mod tests {
 
     #[test]
     fn members_that_come_and_go_at_one_host_are_all_dialled_at_once() {
-        let (mut entries, holder) = (Entries::default(), at(0, 0, 6881));
+        let mut entries = Entries::default();
+        let holder = at(0, 0, 6881);
         entries.replace(vec![(holder, Vec::new())]);
         let mut announced = Vec::new();
         for number in 0..300 {

@@ -84,10 +84,8 @@ mod tests {
 
     #[test]
     fn the_default_network_has_the_documented_info_hash_and_salt() {
-        let (rendezvous, guide) = (
-            Rendezvous::new(network("nautilus"), None),
-            include_str!("../../../../docs/mainline.md"),
-        );
+        let rendezvous = Rendezvous::new(network("nautilus"), None);
+        let guide = include_str!("../../../../docs/mainline.md");
         let salt: String = rendezvous
             .salt()
             .iter()

@@ -300,7 +300,8 @@ impl<A: WireAddress> Search<A> {
     async fn announce(&self, state: &mut RoundState) {
         let report = self.report().borrow().clone();
         let announce = async |lookup: Lookup| {
-            let (family, hash) = (lookup.family, lookup.hash);
+            let family = lookup.family;
+            let hash = lookup.hash;
             // A router may map another port than the one that its NAT uses for outgoing packets.
             let mut addresses = report.reachable.iter().chain(&report.mapped);
             let address = addresses.find(|address| Family::of(address.ip()) == family);

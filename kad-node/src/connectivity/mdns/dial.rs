@@ -54,7 +54,8 @@ mod tests {
         let keypair = |n: u8| Keypair::from_secret(&[n; 32]);
         let join = |n| network.join(keypair(n).node_id(), address(n));
         let start = |n| Node::builder().spawn_with(keypair(n), join(n));
-        let (own, peer) = (start(1).await.unwrap(), start(2).await.unwrap());
+        let own = start(1).await.unwrap();
+        let peer = start(2).await.unwrap();
         // The transport answers the handshake, but no node takes requests.
         let unresponsive = join(3);
         let (_sender, table_state) = watch::channel(TableState::HasContacts);

@@ -350,7 +350,8 @@ mod tests {
         fn no_announcements_cause_dials_closer_than_the_interval(
             steps in proptest::collection::vec((0_u8..40, 0_u64..500, any::<bool>()), 1..400),
         ) {
-            let (mut peers, mut now) = (none(), at(0));
+            let mut peers = none();
+            let mut now = at(0);
             let mut dials: Vec<(NodeId, Instant)> = Vec::new();
             let mut last = std::collections::BTreeMap::new();
             for (n, pause, answers) in steps {

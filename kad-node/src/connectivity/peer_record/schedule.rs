@@ -82,9 +82,13 @@ mod tests {
             steps in prop::collection::vec((0u64..4_000, any::<bool>(), prop::bool::weighted(0.8)), 1..200),
         ) {
             let start = Instant::now();
-            let (mut now, mut schedule) = (start, Schedule::new(MIN_WRITE_INTERVAL));
-            let (mut version, mut written, mut changed) = (0u64, None, start);
-            let (mut last_try, mut last_success) = (None::<Instant>, None::<Instant>);
+            let mut now = start;
+            let mut schedule = Schedule::new(MIN_WRITE_INTERVAL);
+            let mut version = 0u64;
+            let mut written = None;
+            let mut changed = start;
+            let mut last_try = None::<Instant>;
+            let mut last_success = None::<Instant>;
             for (seconds, changes, succeeds) in steps {
                 let until = now + Duration::from_secs(seconds);
                 // Run all writes that are due before the step.
@@ -96,7 +100,8 @@ mod tests {
                     last_try = Some(now);
                     if succeeds {
                         schedule.written(now);
-                        (written, last_success) = (Some(version), Some(now));
+                        written = Some(version);
+                        last_success = Some(now);
                     } else {
                         schedule.failed(now);
                     }
@@ -110,7 +115,8 @@ mod tests {
                 }
                 now = until;
                 if changes {
-                    (version, changed) = (version + 1, now);
+                    version = version + 1;
+                    changed = now;
                 }
             }
         }

@@ -298,7 +298,8 @@ async fn a_server_without_a_verified_address_publishes_no_record() {
             is_server,
             ..PeerRecord::default()
         };
-        let (mode, probe_progress) = (Mode::Server, ProbeProgress::Confirmed);
+        let mode = Mode::Server;
+        let probe_progress = ProbeProgress::Confirmed;
         let reachability = Reachability {
             mode,
             probe_progress,

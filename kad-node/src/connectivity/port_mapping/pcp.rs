@@ -47,7 +47,8 @@ impl PcpMapping {
 
     /// Renews the mapping with the same nonce. This also restores it after a restart of the router.
     pub(super) async fn renew(&mut self) -> Result<Granted, String> {
-        let (gateway, port) = (self.0.gateway(), self.0.internal_port());
+        let gateway = self.0.gateway();
+        let port = self.0.internal_port();
         let options = options(self.0.external_port());
         self.0 = match self.0.mapping_type() {
             PortMappingType::NatPmp => {

@@ -67,10 +67,8 @@ impl DefaultRouter {
         let route = self.find_route().await?;
         // The UPnP search is slow, so it runs in parallel. The gateway is asked for a mapping only if PCP and NAT-PMP
         // fail, as there would be two otherwise.
-        let (pcp, search) = (
-            pin!(PcpMapping::new(&route, port)),
-            pin!(find_gateway(&route)),
-        );
+        let pcp = pin!(PcpMapping::new(&route, port));
+        let search = pin!(find_gateway(&route));
         let (pcp, search) = match select(pcp, search).await {
             Either::Left((pcp, search)) => (pcp, Either::Left(search)),
             Either::Right((gateway, pcp)) => (pcp.await, Either::Right(ready(gateway))),

@@ -84,7 +84,9 @@ impl UpnpMapping {
     }
 
     async fn add(&self) -> Result<(), AddPortError> {
-        let (gateway, external, local) = (&self.gateway, self.external, self.local);
+        let gateway = &self.gateway;
+        let external = self.external;
+        let local = self.local;
         let add = |lifetime| gateway.add_port(UDP, external, local, lifetime, DESCRIPTION);
         match add(LIFETIME_SECS).await {
             // A permanent mapping is removed at shutdown, and stays if the node crashes.

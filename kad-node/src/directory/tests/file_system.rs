@@ -96,7 +96,8 @@ fn scan(path: &Path) -> Archive {
 }
 
 fn pack(archive: Archive) -> io::Result<Bytes> {
-    let (size, mut bytes) = (archive.size(), Vec::new());
+    let size = archive.size();
+    let mut bytes = Vec::new();
     block_on(archive.into_reader().read_to_end(&mut bytes))?;
     assert_eq!(bytes.len() as u64, size);
     Ok(bytes.into())
@@ -110,7 +111,8 @@ proptest! {
     #[cfg_attr(target_os = "macos", ignore = "APFS refuses names that are not UTF-8")]
     fn a_tree_is_restored_and_packs_to_the_same_bytes(tree in trees(), root in attributes()) {
         let scratch = tempdir().unwrap();
-        let (original, copy) = (scratch.path().join("original"), scratch.path().join("copy"));
+        let original = scratch.path().join("original");
+        let copy = scratch.path().join("copy");
         create(&original, &tree, root);
         let archive = pack(scan(&original)).unwrap();
         assert_eq!(extract(&archive, b"", &copy).unwrap(), scan(&original).totals());
@@ -122,7 +124,8 @@ proptest! {
 
 #[test]
 fn a_padded_archive_is_restored() {
-    let (original, copy) = (tempdir().unwrap(), tempdir().unwrap());
+    let original = tempdir().unwrap();
+    let copy = tempdir().unwrap();
     fs::write(original.path().join("a"), "small").unwrap();
     fs::write(original.path().join("b"), vec![1; 3 << 20]).unwrap();
     let archive = pack(scan(original.path())).unwrap();
@@ -145,7 +148,8 @@ fn a_padded_archive_is_restored() {
 #[test]
 fn sockets_are_skipped_and_changed_files_fail_by_name() {
     let root = tempdir().unwrap();
-    let (socket, file) = (root.path().join("socket"), root.path().join("file"));
+    let socket = root.path().join("socket");
+    let file = root.path().join("file");
     UnixListener::bind(&socket).unwrap();
     assert_eq!(scan(root.path()).skipped(), [socket]);
     for changed in ["", "longer"] {
@@ -177,7 +181,8 @@ fn a_subtree_is_extracted_in_one_read_without_set_id_bits() {
 
 #[test]
 fn links_in_or_as_the_target_are_refused() {
-    let (target, outside) = (tempdir().unwrap(), tempdir().unwrap());
+    let target = tempdir().unwrap();
+    let outside = tempdir().unwrap();
     symlink(outside.path(), target.path().join("a")).unwrap();
     for name in ["", "a", "a/"] {
         let result = extract(

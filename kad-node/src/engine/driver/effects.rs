@@ -42,7 +42,8 @@ impl<T: Transport> Driver<T> {
     }
 
     fn request(&mut self, id: RequestId, to: Contact<T::Address>, request: Request) {
-        let (rpc, completions) = (self.parts.rpc.clone(), self.completions.clone());
+        let rpc = self.parts.rpc.clone();
+        let completions = self.completions.clone();
         let client_mode = self.parts.machine.is_client();
         let task = tokio::spawn(async move {
             let (reporter, mut progress) = watch::channel(false);
@@ -82,13 +83,15 @@ impl<T: Transport> Driver<T> {
     }
 
     fn store(&mut self, now: Now, id: StoreId, op: StoreOp, started: Option<QueryId>) {
-        let (reader, storage) = (&self.parts.reader, &self.parts.storage);
+        let reader = &self.parts.reader;
+        let storage = &self.parts.storage;
         // Set for a key without records, and if the store's queue is full.
         let immediate_reply = match op {
             StoreOp::Get { query }
                 if !reader.may_hold(query.key) || self.parts.rpc.policy.denies_key(query.key) =>
             {
-                let (found, next) = (Vec::new(), None);
+                let found = Vec::new();
+                let next = None;
                 Some(StoreReply::Found { found, next })
             }
             StoreOp::Put { entries, origin } => {
@@ -132,7 +135,8 @@ impl<T: Transport> Driver<T> {
             // The caller may have dropped the future.
             let _ = answer.send(verdict.unwrap_or(Verdict::Failed));
         };
-        let (entries, origin) = (vec![record.into()], Origin::Pin { due });
+        let entries = vec![record.into()];
+        let origin = Origin::Pin { due };
         // If the store's queue is full, `answer` is dropped, which the caller treats as a failure.
         let _ = self.parts.storage.put(entries, origin, on_written);
     }
@@ -172,10 +176,8 @@ impl<T: Transport> Driver<T> {
                 }
             }
             Event::ClockSkewed { offset } => {
-                let (seconds, side) = (
-                    offset.unsigned_abs(),
-                    if offset > 0 { "ahead" } else { "behind" },
-                );
+                let seconds = offset.unsigned_abs();
+                let side = if offset > 0 { "ahead" } else { "behind" };
                 tracing::warn!(
                     "this machine's clock is wrong: its contacts' clocks are {seconds} seconds {side}; set it, or records \
                      are refused, and expire too early or too late"
@@ -196,7 +198,8 @@ impl<T: Transport> Driver<T> {
     /// Pings the node that answers at the address of a former storing node, so that the two nodes learn of each other.
     fn greet_successor(&self, old: Contact<T::Address>) {
         tracing::info!(id = %old.id, address = %old.address, "another node answers in place of a storing node");
-        let (rpc, client_mode) = (self.parts.rpc.clone(), self.parts.machine.is_client());
+        let rpc = self.parts.rpc.clone();
+        let client_mode = self.parts.machine.is_client();
         tokio::spawn(async move {
             if let Ok(successor) = identify_at(&*rpc.transport, &old.address).await {
                 // A successor that does not answer has to join by itself.

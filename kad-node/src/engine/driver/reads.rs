@@ -102,7 +102,8 @@ impl<T: Transport> Driver<T> {
         now: UnixTime,
         started: Option<QueryId>,
     ) {
-        let (mut earlier, mut repeatable) = (None, None);
+        let mut earlier = None;
+        let mut repeatable = None;
         if let (StoreOp::Get { .. }, Some(query)) =
             (&op, started.and_then(|id| self.queries.get_mut(&id)))
         {
@@ -132,9 +133,12 @@ impl<T: Transport> Driver<T> {
 
     /// Reads on a blocking thread. The read fails if it panics, or if it is slow while the store is unresponsive.
     fn start_reading(&self, op: StoreOp, now: UnixTime) -> Reading {
-        let (reader, storage) = (self.parts.reader.clone(), self.parts.storage.clone());
-        let (rules, policy) = (*self.parts.rpc.codec.rules(), self.parts.rpc.policy.clone());
-        let (owner, on_damage) = (self.parts.keypair.clone(), on_damage(storage.clone()));
+        let reader = self.parts.reader.clone();
+        let storage = self.parts.storage.clone();
+        let rules = *self.parts.rpc.codec.rules();
+        let policy = self.parts.rpc.policy.clone();
+        let owner = self.parts.keypair.clone();
+        let on_damage = on_damage(storage.clone());
         let is_page = matches!(&op, StoreOp::Get { query } if query.kind == Kind::Provider);
         let limit = if is_page {
             &self.page_reads

@@ -83,7 +83,8 @@ impl ResumableFile {
 
     /// Moves to the checkpoint, or empties a file that does not match its checkpoint.
     async fn resume(&mut self) -> io::Result<()> {
-        let (file, mut checkpoint) = (&mut self.partial.file, [0; OUT_LEN]);
+        let file = &mut self.partial.file;
+        let mut checkpoint = [0; OUT_LEN];
         let blocks = file.metadata().await?.len() / BLOCK;
         if blocks > 1 {
             let mut block = vec![0; BLOCK as usize];

@@ -44,7 +44,8 @@ fn held(map: &Map) -> (usize, usize, usize) {
 #[tokio::test]
 async fn a_file_of_one_chunk_has_all_replicas_and_no_parity() {
     for length in [0, 1, CHUNK - 1, CHUNK] {
-        let (map, bytes) = (Map::default(), contents(length));
+        let map = Map::default();
+        let bytes = contents(length);
         let stored = store(&map, &bytes).await;
         assert_eq!((stored.chunks, stored.parity, stored.indexes), (1, 0, 0));
         assert_eq!(held(&map), (0, 1, 0), "{length} bytes");
@@ -71,7 +72,8 @@ async fn a_file_of_one_chunk_has_all_replicas_and_no_parity() {
 #[tokio::test]
 async fn a_short_file_has_no_more_parity_chunks_than_data_chunks() {
     for chunks in 2..DEFAULT_CODE.parity().into() {
-        let (map, bytes) = (Map::default(), contents(chunks * CHUNK - 1));
+        let map = Map::default();
+        let bytes = contents(chunks * CHUNK - 1);
         let stored = store(&map, &bytes).await;
         assert_eq!(
             (stored.chunks, stored.parity, stored.indexes),
@@ -89,12 +91,14 @@ async fn a_short_file_has_no_more_parity_chunks_than_data_chunks() {
 
 #[tokio::test]
 async fn larger_files_survive_the_loss_of_a_fifth_of_their_chunks() {
-    let (map, bytes) = (Map::default(), contents(4 * CHUNK + 1));
+    let map = Map::default();
+    let bytes = contents(4 * CHUNK + 1);
     let stored = store(&map, &bytes).await;
     assert_eq!((stored.chunks, stored.parity, stored.indexes), (5, 5, 1));
     assert_eq!(held(&map), (10, 0, 1));
 
-    let (map, bytes) = (Map::default(), contents(100 * CHUNK));
+    let map = Map::default();
+    let bytes = contents(100 * CHUNK);
     let stored = store(&map, &bytes).await;
     assert_eq!((stored.chunks, stored.parity, stored.indexes), (100, 25, 3));
     assert_eq!(held(&map), (125, 0, 3));
@@ -107,7 +111,8 @@ async fn larger_files_survive_the_loss_of_a_fifth_of_their_chunks() {
         .sum();
     assert_eq!(stored.record_bytes, bytes_of_records as u64);
 
-    let (data, parity) = (DEFAULT_CODE.data() as usize, DEFAULT_CODE.parity() as usize);
+    let data = DEFAULT_CODE.data() as usize;
+    let parity = DEFAULT_CODE.parity() as usize;
     assert_eq!((data, parity), (20, 5));
     let stripes = bytes.chunks(data * CHUNK as usize);
     let lost: Vec<Key> = stripes

@@ -73,7 +73,8 @@ async fn encrypted_files_of_every_length_are_fetched_and_all_their_chunks_are_fu
         (3 * PAYLOAD, 4, 3),
         (27 * PAYLOAD, 28, 17),
     ] {
-        let (map, bytes) = (Map::default(), contents(length));
+        let map = Map::default();
+        let bytes = contents(length);
         let stored = store(&map, &bytes, &secret(1)).await;
         assert_eq!(
             (stored.bytes, stored.chunks, stored.parity, stored.indexes),
@@ -112,7 +113,8 @@ proptest! {
                     prop_assert!(!value.windows(8).any(|held| held == part));
                 }
             }
-            let (mut sink, mut seen) = (Vec::new(), Vec::new());
+            let mut sink = Vec::new();
+            let mut seen = Vec::new();
             let options = GetFileOptions::default();
             let file = stored.reference();
             fetch_with(&map, plan(parallel), options, &file, &mut sink, |at| seen.push(at)).await.unwrap();

@@ -189,10 +189,8 @@ impl ChunkStore for Map {
         expiry: UnixTime,
         _: PutOptions,
     ) -> Result<Renewed, NodeError> {
-        let (now, ttl) = (
-            Instant::now(),
-            Duration::from_secs(expiry.secs_since(UnixTime::system())),
-        );
+        let now = Instant::now();
+        let ttl = Duration::from_secs(expiry.secs_since(UnixTime::system()));
         let renew = |key: Key| {
             assert_eq!(self.values.lock().unwrap()[&key].0.replicas(), replicas);
             let mut expiries = self.expiries.lock().unwrap();

@@ -35,7 +35,8 @@ fn lifetimes(map: &Map) -> (Duration, Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_put_leaves_records_of_an_hour_and_a_complete_one_has_its_lifetime() {
-    let (map, bytes) = (Map::default(), contents(40 * CHUNK));
+    let map = Map::default();
+    let bytes = contents(40 * CHUNK);
     map.put_failures
         .lock()
         .unwrap()
@@ -54,11 +55,9 @@ async fn a_failed_put_leaves_records_of_an_hour_and_a_complete_one_has_its_lifet
 #[tokio::test(start_paused = true)]
 async fn a_chunk_near_a_sybil_cluster_gets_its_lifetime_without_a_renewal() {
     let bytes = contents(40 * CHUNK);
-    let (near, other, last) = (
-        chunk_key(&bytes, 3),
-        chunk_key(&bytes, 4),
-        chunk_key(&bytes, 39),
-    );
+    let near = chunk_key(&bytes, 3);
+    let other = chunk_key(&bytes, 4);
+    let last = chunk_key(&bytes, 39);
     let map = Map {
         clustered: [near].into(),
         ..Map::default()
@@ -77,7 +76,8 @@ async fn a_chunk_near_a_sybil_cluster_gets_its_lifetime_without_a_renewal() {
 async fn a_chunk_that_has_lost_its_copies_fails_the_put_before_the_root_gets_its_lifetime() {
     let bytes = contents(20 * CHUNK);
     let root = store(&Map::default(), &bytes).await.unwrap().key;
-    let (map, lost) = (Map::default(), chunk_key(&bytes, 3));
+    let map = Map::default();
+    let lost = chunk_key(&bytes, 3);
     map.renewal_failures
         .lock()
         .unwrap()
@@ -112,7 +112,8 @@ async fn a_put_whose_root_is_refused_leaves_records_of_an_hour() {
 
 #[tokio::test(start_paused = true)]
 async fn nothing_expires_during_an_upload_of_two_days_that_stalls_for_one() {
-    let (map, bytes) = (Map::default(), contents(48 * CHUNK));
+    let map = Map::default();
+    let bytes = contents(48 * CHUNK);
     let (mut writer, reader) = tokio::io::duplex(CHUNK as usize);
     let writing = async {
         for (number, chunk) in bytes.chunks(CHUNK as usize).enumerate() {
@@ -132,7 +133,8 @@ async fn nothing_expires_during_an_upload_of_two_days_that_stalls_for_one() {
 
 #[tokio::test]
 async fn a_file_that_cannot_fit_with_its_parity_stores_nothing_unless_it_is_stored_already() {
-    let (bytes, (plan, options)) = (contents(20 * CHUNK), with_parity());
+    let bytes = contents(20 * CHUNK);
+    let (plan, options) = with_parity();
     let put = async |map: &Map| {
         put::store(
             map,
@@ -165,7 +167,8 @@ async fn a_file_that_cannot_fit_with_its_parity_stores_nothing_unless_it_is_stor
 
 #[tokio::test]
 async fn a_file_that_has_grown_takes_space_only_if_its_new_part_fits() {
-    let (bytes, (plan, options)) = (contents(40 * CHUNK), with_parity());
+    let bytes = contents(40 * CHUNK);
+    let (plan, options) = with_parity();
     let put = async |map: &Map, size: u64| {
         let reader = Pipe(&bytes[..size as usize]);
         put::store(map, plan, options.clone().size(size), None, reader, |_| ()).await
@@ -186,7 +189,8 @@ async fn a_file_that_has_grown_takes_space_only_if_its_new_part_fits() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pinned_put_that_fails_leaves_no_copy_with_the_full_lifetime() {
-    let (map, bytes) = (Map::default(), contents(9 * CHUNK));
+    let map = Map::default();
+    let bytes = contents(9 * CHUNK);
     map.put_failures
         .lock()
         .unwrap()

@@ -62,7 +62,8 @@ async fn erasure_coded_files_of_every_length_are_stored_and_fetched() {
         (20 * CHUNK + 1, 21, 18, 3),
         (57 * CHUNK, 57, 36, 4),
     ] {
-        let (map, bytes) = (Map::default(), contents(length));
+        let map = Map::default();
+        let bytes = contents(length);
         let stored = store(&map, &bytes).await;
         assert_eq!(
             (stored.bytes, stored.chunks, stored.parity, stored.indexes),
@@ -94,7 +95,8 @@ async fn a_stripe_of_any_code_and_length_survives_the_loss_of_as_many_chunks_as_
     for (data, parity) in [(1, 1), (1, 3), (2, 1), (3, 7), (9, 2)] {
         // A last chunk of a few bytes may equal one of its parity chunks by chance.
         for length in (1..3 * CHUNK * u64::from(data)).filter(|length| length % CHUNK > 3) {
-            let (map, bytes) = (Map::default(), contents(length));
+            let map = Map::default();
+            let bytes = contents(length);
             let options = plain().parity(ErasureCode::new(data, parity).unwrap());
             let stored = put::store(&map, plan(3), options, None, &bytes[..], |_| ())
                 .await
@@ -209,7 +211,8 @@ proptest! {
 
 #[tokio::test]
 async fn chunks_are_looked_up_again_only_if_parity_cannot_restore_them() {
-    let (map, bytes) = (Map::default(), contents(10 * CHUNK));
+    let map = Map::default();
+    let bytes = contents(10 * CHUNK);
     let stored = store(&map, &bytes).await;
     let keys = keys(&map, stored.key);
     map.hidden.lock().unwrap().insert(keys[3], 1);
@@ -234,7 +237,8 @@ async fn chunks_are_looked_up_again_only_if_parity_cannot_restore_them() {
 
 #[tokio::test]
 async fn parity_also_replaces_chunks_whose_lookups_fail() {
-    let (map, bytes) = (Map::default(), contents(10 * CHUNK));
+    let map = Map::default();
+    let bytes = contents(10 * CHUNK);
     let stored = store(&map, &bytes).await;
     let keys = keys(&map, stored.key);
     let silent = |count: usize| {
@@ -304,9 +308,11 @@ async fn wrong_parity_is_reported_only_if_it_is_needed() {
 
 #[tokio::test]
 async fn files_without_parity_are_repaired_and_failed_repairs_are_counted() {
-    let (map, bytes) = (Map::default(), contents(12 * CHUNK));
+    let map = Map::default();
+    let bytes = contents(12 * CHUNK);
     let stored = super::store(&map, &bytes).await.unwrap();
-    let (two, three) = (chunk_key(&bytes, 2), chunk_key(&bytes, 3));
+    let two = chunk_key(&bytes, 2);
+    let three = chunk_key(&bytes, 3);
     map.lacking.lock().unwrap().extend([two, three, stored.key]);
     map.put_failures
         .lock()

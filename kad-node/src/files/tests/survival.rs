@@ -11,7 +11,8 @@ async fn a_file_is_fetched_if_and_only_if_all_index_nodes_and_enough_chunks_of_e
         ..plan(8)
     };
     let options = plain().parity(ErasureCode::new(10, 6).unwrap());
-    let (mut whole, mut runs) = (0, 0);
+    let mut whole = 0;
+    let mut runs = 0;
     for seed in 0_u64..60 {
         let map = Map::default();
         let mut bytes = vec![0; 45 * CHUNK as usize];

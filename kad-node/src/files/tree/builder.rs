@@ -253,7 +253,8 @@ mod tests {
             fan_out in 2_u64..6,
         ) {
             let chunk = 2 * half_chunk;
-            let (lengths, shape) = (lengths(total, chunk), shape(chunk, fan_out));
+            let lengths = lengths(total, chunk);
+            let shape = shape(chunk, fan_out);
             match build(&lengths, shape) {
                 Err(taken) => prop_assert_eq!(taken, fan_out.pow(u32::from(MAX_LEVEL))),
                 Ok((mut given, root)) => {

@@ -68,7 +68,8 @@ impl Index {
         if !keys.len().is_multiple_of(ID_BYTES) {
             return Err(short());
         }
-        let (found, expected) = ((keys.len() / ID_BYTES) as u64, shape.children(level, total));
+        let found = (keys.len() / ID_BYTES) as u64;
+        let expected = shape.children(level, total);
         if found != expected {
             return Err(IndexError::Children { found, expected });
         }
@@ -84,7 +85,9 @@ impl Index {
     /// node.
     pub(super) fn parse_root(bytes: &Bytes, limits: SizeLimits) -> Result<Self, IndexError> {
         let root = Self::parse(bytes, limits)?;
-        let (total, level, shape) = (root.total, root.level, root.shape);
+        let total = root.total;
+        let level = root.level;
+        let shape = root.shape;
         let fits_lower_level = total <= shape.capacity(level - 1);
         // The single chunk of an encrypted file has a root, which holds the commitment.
         if fits_lower_level && !(level == 1 && shape.format.commitment.is_some()) {
@@ -278,12 +281,14 @@ mod tests {
             assert!(!refusal.to_string().is_empty());
         }
         let shape = shape(10, 3);
-        let (found, expected) = (2, 1);
+        let found = 2;
+        let expected = 1;
         assert_eq!(
             Index::parse_at(&good, 1, 61, limits, shape),
             Err(IndexError::OtherLevel { found, expected })
         );
-        let (found, expected) = (61, 62);
+        let found = 61;
+        let expected = 62;
         assert_eq!(
             Index::parse_at(&good, 2, 62, limits, shape),
             Err(IndexError::OtherTotal { found, expected })
@@ -311,11 +316,13 @@ mod tests {
         assert!(Index::parse_root(&good, limits).is_ok());
         let codes = [(10, 0), (11, 0), (10, 129), (11, 129)].map(|(at, to)| {
             let bytes = changed(&good, at, to);
-            let (data, parity) = (bytes[10], bytes[11]);
+            let data = bytes[10];
+            let parity = bytes[11];
             (bytes, IndexError::Code { data, parity })
         });
         let neither = changed(&changed(&good, 10, 0), 11, 0);
-        let (found, expected) = (5, 4);
+        let found = 5;
+        let expected = 4;
         let others = [
             (neither, IndexError::Children { found, expected: 3 }),
             (changed(&good, 12, 2), IndexError::Encryption(2)),

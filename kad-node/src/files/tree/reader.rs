@@ -237,7 +237,8 @@ mod tests {
             };
             let mut reader = TreeReader::new(&root, limits(chunk, fan_out)).unwrap();
             prop_assert_eq!(reader.total, total);
-            let (mut next, mut opened) = (0, 0);
+            let mut next = 0;
+            let mut opened = 0;
             loop {
                 match reader.step() {
                     Step::Stripe(stripe) => {
@@ -276,7 +277,9 @@ mod tests {
                 return Ok(());
             };
             let mut reader = TreeReader::new(&root, limits).unwrap();
-            let (mut next, mut opened, mut stripes) = (0, 0, 0);
+            let mut next = 0;
+            let mut opened = 0;
+            let mut stripes = 0;
             loop {
                 match reader.step() {
                     Step::Stripe(stripe) => {
@@ -351,7 +354,8 @@ mod tests {
         let (nodes, root) = build(100, limits.shape(format).unwrap()).unwrap();
         let read_tree = |skipped: &[u64]| {
             let mut reader = TreeReader::new(&root, limits).unwrap();
-            let (mut stripes, mut leaves) = (Vec::new(), 0);
+            let mut stripes = Vec::new();
+            let mut leaves = 0;
             loop {
                 match reader.step() {
                     Step::Stripe(stripe) => stripes.push(stripe),
@@ -384,7 +388,8 @@ mod tests {
         let root = Index::write(Format::default(), 2, 60, &[2; 64]);
         let mut reader = TreeReader::new(&root, limits(10, 3)).unwrap();
         assert!(matches!(reader.step(), Step::Index(position) if position.length == 30));
-        let (found, expected) = (20, 30);
+        let found = 20;
+        let expected = 30;
         assert_eq!(
             reader.open(&small),
             Err(IndexError::OtherTotal { found, expected })

@@ -107,7 +107,8 @@ impl Shape {
     /// The least and the greatest size of an encrypted file whose chunks have this total.
     pub(crate) fn decrypted_size(self, total: u64) -> (u64, u64) {
         let full = total.saturating_sub(1) / self.chunk;
-        let (before, last) = (full * self.payload(), total - full * self.chunk);
+        let before = full * self.payload();
+        let last = total - full * self.chunk;
         let size = |chunk: u64| before + chunk.saturating_sub(encryption::OVERHEAD_OF_LAST_CHUNK);
         (size(last.saturating_sub(PADDING) + 1), size(last))
     }

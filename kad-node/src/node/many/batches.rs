@@ -14,7 +14,8 @@ pub(super) fn batches(mut records: Vec<Numbered>, bits: u8) -> Vec<Vec<Numbered>
     records.sort_by_key(|(_, record)| record.key());
     let region = |record: &Record| Prefix::new(record.key().to_limbs()[0], bits);
     let mut batches: Vec<Vec<Numbered>> = Vec::new();
-    let (mut current, mut bytes) = (None, 0);
+    let mut current = None;
+    let mut bytes = 0;
     for (position, record) in records {
         bytes += record.as_bytes().len();
         match batches.last_mut() {
@@ -26,7 +27,8 @@ pub(super) fn batches(mut records: Vec<Numbered>, bits: u8) -> Vec<Vec<Numbered>
                 batch.push((position, record));
             }
             _ => {
-                (current, bytes) = (Some(region(&record)), record.as_bytes().len());
+                current = Some(region(&record));
+                bytes = record.as_bytes().len();
                 batches.push(vec![(position, record)]);
             }
         }

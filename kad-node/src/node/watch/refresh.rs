@@ -63,12 +63,14 @@ impl<A: WireAddress> Refresher<A> {
     }
 
     pub(super) async fn run(mut self, errors: mpsc::Sender<NodeError>) -> Infallible {
-        let (mut backoff, mut most_holders) = (Backoff::new(MIN_INTERVAL, MAX_INTERVAL), 0);
+        let mut backoff = Backoff::new(MIN_INTERVAL, MAX_INTERVAL);
+        let mut most_holders = 0;
         let mut complete_at = Instant::now();
         loop {
             let events = self.node.events();
             let result = self.refresh().await;
-            let (refreshed, mut pause) = (Instant::now(), backoff.next_delay());
+            let refreshed = Instant::now();
+            let mut pause = backoff.next_delay();
             let mut interval = IDLE_INTERVAL_PER_NODE * self.nodes.max(1) as u32;
             most_holders = most_holders
                 .min(self.wanted_remote())
@@ -116,8 +118,10 @@ impl<A: WireAddress> Refresher<A> {
         // If the lookup has failed, so does the read, unless this node has the records.
         let closest = closest.map(|closest| closest.contacts).unwrap_or_default();
         self.nodes = closest.len();
-        let (candidates, mut remote) = (self.by_preference(closest), Vec::new());
-        let (mut candidates, wanted) = (candidates.iter(), self.wanted_remote());
+        let candidates = self.by_preference(closest);
+        let mut remote = Vec::new();
+        let mut candidates = candidates.iter();
+        let wanted = self.wanted_remote();
         while remote.len() < wanted && candidates.len() > 0 {
             let next = candidates.by_ref().take(wanted - remote.len());
             let started =
@@ -131,7 +135,8 @@ impl<A: WireAddress> Refresher<A> {
     /// The first half of the holders stay holders when some nodes join. The choice among them is random, which spreads
     /// the watchers of a key, and gives the closest ids no power over all of them.
     fn by_preference(&self, mut holders: Vec<Contact<A>>) -> Vec<Contact<A>> {
-        let (node, random) = (&self.node.inner, RandomState::new());
+        let node = &self.node.inner;
+        let random = RandomState::new();
         sort_holders(&mut holders, self.key, node.network_kind);
         let first = node.config.k.div_ceil(2).min(holders.len());
         holders[..first].sort_by_cached_key(|holder| {

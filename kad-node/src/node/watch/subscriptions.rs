@@ -97,7 +97,8 @@ impl Subscriptions {
         {
             return None;
         }
-        let ((subscribers, arrivals), mut task) = (mpsc::channel(MAX_REFRESHES), JoinSet::new());
+        let (subscribers, arrivals) = mpsc::channel(MAX_REFRESHES);
+        let mut task = JoinSet::new();
         let mut requester = Requester {
             node: node.clone(),
             holder: holder.clone(),
@@ -178,12 +179,14 @@ impl<A: WireAddress> Requester<A> {
         } = self.ask(Watch::default()).await?;
         // A new subscriber replaces the waiting request, but not before an immediate answer could have arrived.
         // Otherwise a steady arrival of subscribers would keep all answers out.
-        let (patience, mut useless_answers) = (began.elapsed() + MIN_INTERVAL, 0);
+        let patience = began.elapsed() + MIN_INTERVAL;
+        let mut useless_answers = 0;
         let mut arrived = Vec::from_iter(arrivals.recv().await);
         while useless_answers < MAX_USELESS_ANSWERS {
             arrived.extend(std::iter::from_fn(|| arrivals.try_recv().ok()));
             self.update_subscribers(std::mem::take(&mut arrived), depth);
-            let (sent, filters) = (Instant::now(), self.subscribers.keys().copied().collect());
+            let sent = Instant::now();
+            let filters = self.subscribers.keys().copied().collect();
             let request = Watch {
                 cursor: Some(cursor),
                 filters,
@@ -196,7 +199,8 @@ impl<A: WireAddress> Requester<A> {
                 biased;
                 changes = self.ask(request) => {
                     let changes = changes?;
-                    (cursor, depth) = (changes.cursor, changes.depth);
+                    cursor = changes.cursor;
+                    depth = changes.depth;
                     let is_useful = self.deliver(changes.records) || sent.elapsed() > MAX_WAIT / 2;
                     useless_answers = if is_useful { 0 } else { useless_answers + 1 };
                     sleep_until(sent + MIN_INTERVAL).await;
@@ -248,7 +252,9 @@ impl<A: WireAddress> Requester<A> {
     /// Merges the valid records into their views. Returns whether one of these views has changed since this holder's
     /// previous record, as another holder may have been faster with the same news.
     fn deliver(&mut self, records: Vec<Bytes>) -> bool {
-        let (node, now, mut has_news) = (&self.node.inner, UnixTime::system(), false);
+        let node = &self.node.inner;
+        let now = UnixTime::system();
+        let mut has_news = false;
         let verify =
             |bytes| Record::verify(RawRecord::parse(bytes, now).ok()?, &node.rules, now).ok();
         for record in records

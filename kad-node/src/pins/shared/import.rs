@@ -25,7 +25,8 @@ impl<A: WireAddress> Pins<'_, A> {
 
     /// Takes one read if there is nothing to import. Names wait until the node knows the names of its network.
     pub(super) async fn import(self) -> Result<(), NodeError> {
-        let (node, mut after) = (self.node, None);
+        let node = self.node;
+        let mut after = None;
         if self.is_imported().await? {
             return Ok(());
         }
@@ -63,7 +64,8 @@ impl<A: WireAddress> Pins<'_, A> {
     }
 
     async fn import_name(self, key: Key, row: NameRow) -> Result<(), NodeError> {
-        let (name, keep) = (self.free_name(&row).await?, Some(row.keep));
+        let name = self.free_name(&row).await?;
+        let keep = Some(row.keep);
         let known = self.versions(&name).await?;
         let only_proposed = row.proposed.filter(|_| row.versions.is_empty());
         for version in row.versions.into_iter().chain(only_proposed) {
@@ -84,7 +86,8 @@ impl<A: WireAddress> Pins<'_, A> {
     /// The name itself, unless the network has it without this node's current version.
     /// Then it gets the first free suffix of `.2`, `.3` and so on.
     async fn free_name(self, row: &NameRow) -> Result<Name, NodeError> {
-        let (mut name, mut number) = (row.name.without_owner(), 1_u32);
+        let mut name = row.name.without_owner();
+        let mut number = 1_u32;
         loop {
             let taken = self.versions(&name).await?;
             // The other versions are older, so they cannot replace the network's current version.

@@ -23,7 +23,8 @@ impl<A: WireAddress> Pins<'_, A> {
         options: PutFileOptions,
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<(StoredFile<A>, Version), PinError> {
-        let (min_copies, secret) = (options.put.min_copies, options.secret.clone());
+        let min_copies = options.put.min_copies;
+        let secret = options.secret.clone();
         let (stored, lease) = self.upload(reader, options, progress).await?;
         // This fetches the versions that other members have stored during the upload.
         check_secret(self.node, name, secret.as_ref()).await?;
@@ -190,9 +191,11 @@ impl<A: WireAddress> Pins<'_, A> {
         bytes: Option<u64>,
         keep: Option<u16>,
     ) -> Result<Vec<Record>, NodeError> {
-        let (file, pin) = (version.key, pin_of(version));
+        let file = version.key;
+        let pin = pin_of(version);
         let edited = self.edit_locally(move |meta| {
-            let (mut others, mut keep) = (additions::versions(meta, &pin.reason)?, keep);
+            let mut others = additions::versions(meta, &pin.reason)?;
+            let mut keep = keep;
             // The first version may be the full copy of this upload, which has no addition yet.
             for (other, _) in others.iter().take(2) {
                 keep = keep.or(additions::of_pin(meta, *other, &pin.reason)?

@@ -61,7 +61,8 @@ async fn report_changes<A: WireAddress>(node: &Node<A>) -> Infallible {
 /// Checks failed files again when a member appears, and all files when a storing member no longer counts: no census finds a
 /// chunk that has lost its last holder.
 async fn follow_holders<A: WireAddress>(node: &Node<A>) -> Infallible {
-    let (mut events, mut known) = (node.events(), Vec::new());
+    let mut events = node.events();
+    let mut known = Vec::new();
     loop {
         let storing = node.storing_nodes().await.unwrap_or_default();
         let storing: Vec<_> = storing.into_iter().map(|node| node.contact.id).collect();

@@ -66,7 +66,8 @@ pub(crate) fn apply(
     id: Key,
     Edit { add, remove }: Edit,
 ) -> Result<Vec<Key>, StoreError> {
-    let (mut files, successor) = (Vec::new(), add.as_ref().map(|addition| addition.file));
+    let mut files = Vec::new();
+    let successor = add.as_ref().map(|addition| addition.file);
     if let Some(addition) = add
         && addition.pin.reason.signed_slot(addition.file).is_none()
         && REMOVED.get(meta, [id])?.is_none()
@@ -140,10 +141,8 @@ pub(crate) fn versions(meta: &Meta<'_>, name: &Reason) -> Result<Vec<(Key, PinRo
 
 /// Up to [`PAGE_SIZE`] pins with this label or name that were removed within [`RETAINED_LIFETIME`].
 pub(crate) fn restorable(meta: &Meta<'_>, reason: &Reason) -> Result<Vec<Addition>, StoreError> {
-    let (rows, now) = (
-        RESTORABLE.list(meta, &[reason.tag()], None, PAGE_SIZE)?,
-        UnixTime::system().as_secs(),
-    );
+    let rows = RESTORABLE.list(meta, &[reason.tag()], None, PAGE_SIZE)?;
+    let now = UnixTime::system().as_secs();
     Ok(rows
         .into_iter()
         .filter_map(|(_, (addition, until))| (until > now).then_some(addition))
@@ -166,7 +165,8 @@ pub(crate) fn set_partial(
 
 /// Creates or updates the row of the file of a new addition.
 fn track_file(meta: &mut Meta<'_>, addition: &Addition) -> Result<(), StoreError> {
-    let (key, tag) = (addition.file, addition.pin.reason.tag());
+    let key = addition.file;
+    let tag = addition.pin.reason.tag();
     let known = FILES.get(meta, [key])?;
     match known {
         Some(file) => FILES.insert(
@@ -204,10 +204,8 @@ fn update_pin(meta: &mut Meta<'_>, file: Key, reason: &Reason) -> Result<(), Sto
 }
 
 fn remember(meta: &mut Meta<'_>, addition: Addition) -> Result<(), StoreError> {
-    let (row, now) = (
-        [addition.pin.reason.tag(), addition.file],
-        UnixTime::system(),
-    );
+    let row = [addition.pin.reason.tag(), addition.file];
+    let now = UnixTime::system();
     for (old, (_, until)) in RESTORABLE.list(meta, &row[..1], Some(row), PRUNED_PER_ROW)? {
         if until <= now.as_secs() {
             RESTORABLE.remove(meta, old);

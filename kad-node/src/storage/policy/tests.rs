@@ -70,11 +70,9 @@ fn refused_records_are_removed_from_responses() {
         "publisher {}",
         Keypair::from_secret(&[3; 32]).public()
     ));
-    let (fine, long, denied) = (
-        version(1, 1, b"fine"),
-        version(2, 1, b"much too long"),
-        version(3, 1, b"x"),
-    );
+    let fine = version(1, 1, b"fine");
+    let long = version(2, 1, b"much too long");
+    let denied = version(3, 1, b"x");
     let all = [&fine, &long, &denied];
     let values = Response::<u32>::Values {
         found: all.into_iter().cloned().map(Found::Record).collect(),
@@ -111,7 +109,8 @@ fn refused_records_are_removed_from_responses() {
 
 #[test]
 fn denied_records_still_in_the_store_are_neither_returned_nor_published() {
-    let (fine, denied) = (version(1, 1, b"fine"), version(3, 1, b"x"));
+    let fine = version(1, 1, b"fine");
+    let denied = version(3, 1, b"x");
     let policy = policy(&format!("key {}", denied.key()));
     let records = vec![fine.clone(), denied.clone()];
     let found = StoreReply::Found {
@@ -193,11 +192,9 @@ fn a_panic_of_the_validator_is_a_refusal() {
         OptionalValidator(Some(Arc::new(Panicking))),
         DenyList::default(),
     );
-    let (fine, held, newer) = (
-        version(1, 3, b"fine"),
-        version(1, 1, b"x"),
-        version(1, 2, b"y"),
-    );
+    let fine = version(1, 3, b"fine");
+    let held = version(1, 1, b"x");
+    let newer = version(1, 2, b"y");
     for _ in 0..2 {
         let refusal = policy.admit(&newer).unwrap_err();
         assert!(refusal.to_string().contains("panicked"), "{refusal}");

@@ -66,7 +66,8 @@ pub(crate) fn find_node(number: u64) -> Bytes {
 
 /// The answer of an honest node without contacts and records.
 pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
-    let (closer, unix) = (Vec::new(), now());
+    let closer = Vec::new();
+    let unix = now();
     let answer: Response<QuicAddress> = match codec().decode_request(unix, asked.clone()) {
         Ok(incoming) => match incoming.request {
             Request::Ping => Response::Pong {

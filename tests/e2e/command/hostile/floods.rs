@@ -44,7 +44,8 @@ const HANDSHAKE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10
 #[ignore = "timing: .ci/long slow"]
 async fn ten_thousand_requests_at_once_from_one_peer() {
     let mut measurement = Measurement::begin().await;
-    let (attacker, to) = (member(1), target(&measurement.daemon));
+    let attacker = member(1);
+    let to = target(&measurement.daemon);
     flood(&attacker, &to, 1_000).await;
     measurement.measure().await;
 
@@ -64,10 +65,8 @@ async fn ten_thousand_requests_at_once_from_one_peer() {
 #[ignore = "timing: .ci/long slow"]
 async fn a_hundred_peers_with_all_the_requests_they_may_have() {
     let mut measurement = Measurement::begin().await;
-    let (clients, to) = (
-        Clients::new(quinn::TransportConfig::default()),
-        target(&measurement.daemon),
-    );
+    let clients = Clients::new(quinn::TransportConfig::default());
+    let to = target(&measurement.daemon);
     measurement.measure().await;
 
     let ask = |connection: quinn::Connection, number| async move {
@@ -80,7 +79,8 @@ async fn a_hundred_peers_with_all_the_requests_they_may_have() {
         Ok::<_, quinn::ConnectionError>(recv.read_to_end(kad_net::MAX_FRAME).await.is_ok())
     };
     let peer = |number: u64| {
-        let (clients, to) = (&clients, &to);
+        let clients = &clients;
+        let to = &to;
         async move {
             let connection = clients.connect(1_000 + number, to).await.unwrap();
             let all = (0..400).map(|n| ask(connection.clone(), 400 * number + n));
@@ -115,10 +115,8 @@ async fn two_thousand_connections_of_as_many_identities() {
     const OPEN_LIMIT: usize = 2 * 128;
     const POLLS_PER_PACKET: usize = 50;
     let mut measurement = Measurement::begin().await;
-    let (clients, to) = (
-        Clients::new(quinn::TransportConfig::default()),
-        target(&measurement.daemon),
-    );
+    let clients = Clients::new(quinn::TransportConfig::default());
+    let to = target(&measurement.daemon);
     let warm: Vec<_> = (0..200).map(|n| clients.connect(10_000 + n, &to)).collect();
     soon(
         futures::stream::iter(warm)
@@ -201,7 +199,9 @@ async fn knows(stranger: &QuicTransport, daemon: &Contact<QuicAddress>, id: Node
 #[ignore = "timing: .ci/long slow"]
 async fn a_thousand_identities_do_not_displace_live_contacts() {
     let mut measurement = Measurement::begin().await;
-    let (to, friend, stranger) = (target(&measurement.daemon), Arc::new(member(3)), member(4));
+    let to = target(&measurement.daemon);
+    let friend = Arc::new(member(3));
+    let stranger = member(4);
     let id = friend.local().id;
     answer_honestly(&friend);
     soon(friend.request(&to, ping())).await.unwrap();
@@ -210,7 +210,8 @@ async fn a_thousand_identities_do_not_displace_live_contacts() {
 
     let clients = Clients::new(quinn::TransportConfig::default());
     let ask = |number: u64| {
-        let (clients, to) = (&clients, &to);
+        let clients = &clients;
+        let to = &to;
         async move {
             let connection = clients.connect(30_000 + number, to).await.ok()?;
             let (mut send, mut recv) = connection.open_bi().await.ok()?;

@@ -15,7 +15,8 @@ use crate::command::process::Daemon;
 #[tokio::test]
 async fn malformed_frames_are_refused_with_a_reason() {
     let daemon = Daemon::start::<&str>(&[]);
-    let (attacker, to) = (member(1), target(&daemon));
+    let attacker = member(1);
+    let to = target(&daemon);
     let refused = async |bytes: &[u8]| {
         let frame = Bytes::copy_from_slice(bytes);
         match answer_to(&attacker, &to, frame, &Request::Ping).await {

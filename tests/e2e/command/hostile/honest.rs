@@ -133,7 +133,9 @@ impl Drop for Honest {
 
 impl Requests {
     fn of(all: Vec<Result<Duration, QuicError>>) -> Self {
-        let (count, mut busy, mut why) = (all.len(), 0, None);
+        let count = all.len();
+        let mut busy = 0;
+        let mut why = None;
         let mut took = Vec::with_capacity(count);
         for one in all {
             match one {
@@ -169,18 +171,18 @@ async fn ask_steadily(
     while !stop.load(Ordering::Relaxed) {
         pace.tick().await;
         number += 1;
-        let (node, to, took) = (node.clone(), to.clone(), took.clone());
+        let node = node.clone();
+        let to = to.clone();
+        let took = took.clone();
         let in_flight = in_flight.clone();
         tokio::spawn(async move {
             let before = in_flight.fetch_add(1, Ordering::Relaxed);
-            let (started, frame) = (
-                Instant::now(),
-                if number % 2 == 0 {
-                    ping()
-                } else {
-                    find_node(number)
-                },
-            );
+            let started = Instant::now();
+            let frame = if number % 2 == 0 {
+                ping()
+            } else {
+                find_node(number)
+            };
             let answer = node.request(&to, frame).await;
             in_flight.fetch_sub(1, Ordering::Relaxed);
             if before < SHARE || !matches!(answer, Err(QuicError::Busy)) {

@@ -169,7 +169,8 @@ async fn node(entry_points: &[SocketAddr]) -> Node {
 
 /// A node that stores both valid records.
 async fn holder() -> Node {
-    let (holder, from) = (node(&[]).await, member(40));
+    let holder = node(&[]).await;
+    let from = member(40);
     let records = [value(TRUTH), version(OWNER, TRUTH, now(), &rules())];
     let entries = records
         .map(|record| StoreEntry {

@@ -18,10 +18,8 @@ const TOO_SLOW: u64 = 4;
 #[ignore = "timing: .ci/long slow"]
 async fn silent_and_slow_streams_are_closed() {
     let mut measurement = Measurement::begin().await;
-    let (clients, to) = (
-        Clients::new(quinn::TransportConfig::default()),
-        target(&measurement.daemon),
-    );
+    let clients = Clients::new(quinn::TransportConfig::default());
+    let to = target(&measurement.daemon);
     measurement.measure().await;
 
     let started = Instant::now();
@@ -76,7 +74,8 @@ async fn peers_that_do_not_read_their_answers_delay_no_other() {
     // The daemon cannot send them a single byte.
     let mut zero_window = quinn::TransportConfig::default();
     zero_window.stream_receive_window(0_u32.into());
-    let (clients, to) = (Clients::new(zero_window), target(&measurement.daemon));
+    let clients = Clients::new(zero_window);
+    let to = target(&measurement.daemon);
     measurement.measure().await;
 
     let questions = [&[1], &ping()[..]].concat();

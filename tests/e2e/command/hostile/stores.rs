@@ -48,7 +48,8 @@ fn store(entries: Vec<StoreEntry>) -> Request {
 
 /// The frame with one changed byte of its record, counted from the end of the record.
 fn damaged(frame: &Bytes, record: &Record, from_the_end: usize) -> Bytes {
-    let (mut bytes, inside) = (frame.to_vec(), record.as_bytes());
+    let mut bytes = frame.to_vec();
+    let inside = record.as_bytes();
     let at = bytes
         .windows(inside.len())
         .position(|window| window == &inside[..])
@@ -73,7 +74,8 @@ async fn verdicts(
 #[tokio::test]
 async fn invalid_records_are_refused_with_a_reason_and_never_served() {
     let daemon = Daemon::start::<&str>(&[]);
-    let (attacker, to) = (member(1), target(&daemon));
+    let attacker = member(1);
+    let to = target(&daemon);
     let refused = Verdict::Refused;
     let other_network = Rules::new(
         NetworkId::new("elsewhere", &Parameters::default()),
@@ -84,7 +86,8 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
         ..Parameters::default()
     };
     let lenient = Rules::new(super::attackers::network(), &longer);
-    let (now, rules) = (now(), rules());
+    let now = now();
+    let rules = rules();
     let ago = UnixTime::from_secs(now.as_secs() - 2 * DAY.as_secs());
     let cases = [
         (
@@ -137,10 +140,8 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
     }
 
     // An invalid entry does not affect others.
-    let (good, bad) = (
-        version(&key(16), 1, now, DAY, &rules),
-        version(&key(17), 1, now, DAY, &rules),
-    );
+    let good = version(&key(16), 1, now, DAY, &rules);
+    let bad = version(&key(17), 1, now, DAY, &rules);
     let asked = store(vec![
         entry(good.clone()),
         entry(bad.clone()),
@@ -189,10 +190,13 @@ fn store_of(record: &[u8]) -> Bytes {
 #[tokio::test]
 async fn oversized_and_malformed_records_are_refused_with_a_reason_and_counted() {
     let daemon = Daemon::start::<&str>(&[]);
-    let (attacker, to) = (member(1), target(&daemon));
+    let attacker = member(1);
+    let to = target(&daemon);
     let announced = |payload: usize| {
-        let (now, provider) = (now().as_secs(), key(31));
-        let (issued, expiry) = (now.to_be_bytes(), (now + 60).to_be_bytes());
+        let now = now().as_secs();
+        let provider = key(31);
+        let issued = now.to_be_bytes();
+        let expiry = (now + 60).to_be_bytes();
         let public = provider.public();
         let parts = [
             &[1, 2, 0][..],
@@ -241,7 +245,9 @@ async fn oversized_and_malformed_records_are_refused_with_a_reason_and_counted()
 #[tokio::test]
 async fn too_frequent_versions_are_refused_with_a_reason_and_counted() {
     let daemon = Daemon::start::<&str>(&[]);
-    let (attacker, to, owner) = (member(1), target(&daemon), key(41));
+    let attacker = member(1);
+    let to = target(&daemon);
+    let owner = key(41);
     let entries = (1..=40).map(|seq| entry(version(&owner, seq, now(), DAY, &rules())));
     let asked = store(entries.collect());
     let results = verdicts(&attacker, &to, frame(&asked), &asked).await;
@@ -269,8 +275,11 @@ async fn too_frequent_versions_are_refused_with_a_reason_and_counted() {
 #[tokio::test]
 async fn older_versions_are_refused() {
     let daemon = Daemon::start::<&str>(&[]);
-    let (attacker, to, owner) = (member(1), target(&daemon), key(21));
-    let (now, rules) = (now(), rules());
+    let attacker = member(1);
+    let to = target(&daemon);
+    let owner = key(21);
+    let now = now();
+    let rules = rules();
     for (seq, expected, verdict) in [
         (5, None, Verdict::Stored),
         (5, None, Verdict::Unchanged),

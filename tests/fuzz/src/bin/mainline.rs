@@ -56,7 +56,8 @@ fn seeds() -> Vec<Vec<u8>> {
             &string(socket),
             b"ee1:t4:....1:y1:re",
         ];
-        let (response, error) = (response.concat(), b"d1:eli201e5:errore1:t4:....1:y1:ee");
+        let response = response.concat();
+        let error = b"d1:eli201e5:errore1:t4:....1:y1:ee";
         [
             &[selector],
             &kad_fuzz::join(&[&response, error, &response])[..],
@@ -88,7 +89,8 @@ fn check(input: &[u8]) -> bool {
     driver.client.bootstrap(now, &[first]);
     driver.finish();
 
-    let (info_hash, item) = (Id([3; 20]), ITEMS.get(usize::from(selector / 2 % 3)));
+    let info_hash = Id([3; 20]);
+    let item = ITEMS.get(usize::from(selector / 2 % 3));
     match item {
         Some(item) => driver.client.get(driver.now, item.target(), b"s"),
         None => driver.client.get_peers(driver.now, info_hash),
@@ -131,7 +133,8 @@ struct Driver<'a> {
 impl Driver<'_> {
     /// Runs the client until its operation finishes.
     fn finish(&mut self) -> Vec<Answer> {
-        let (mut queries, deadline) = (VecDeque::new(), self.now.monotonic + MAX_DURATION);
+        let mut queries = VecDeque::new();
+        let deadline = self.now.monotonic + MAX_DURATION;
         loop {
             while let Some(output) = self.client.poll_output() {
                 match output {

@@ -35,7 +35,8 @@ fn check(input: &[u8]) -> bool {
     let _ = Record::verify(raw.clone(), &rules(), NOW);
 
     let author = Keypair::from_secret(&[9; 32]);
-    let (issued, expiry) = (raw.issued().unwrap_or(NOW), raw.expiry());
+    let issued = raw.issued().unwrap_or(NOW);
+    let expiry = raw.expiry();
     let value = (!raw.is_tombstone()).then(|| raw.value());
     let (signed, encoded) = match raw.kind() {
         Kind::Immutable => (
@@ -43,7 +44,8 @@ fn check(input: &[u8]) -> bool {
             Record::with_content(raw.content(), raw.value(), expiry, &rules(), NOW),
         ),
         Kind::Mutable => {
-            let (salt, seq) = (raw.salt(), raw.seq());
+            let salt = raw.salt();
+            let seq = raw.seq();
             let version = MutableVersion {
                 salt,
                 seq,

@@ -79,10 +79,8 @@ fn check(mut input: &[u8]) -> bool {
         or_due_from: end,
         limit: 8,
     };
-    let (segment, marks) = (
-        Prefix::ALL.into(),
-        RECORDS.iter().map(|record| record.mark()).collect(),
-    );
+    let segment = Prefix::ALL.into();
+    let marks = RECORDS.iter().map(|record| record.mark()).collect();
     for op in [
         StoreOp::Due(due),
         StoreOp::List {
@@ -128,7 +126,8 @@ fn check(mut input: &[u8]) -> bool {
 }
 
 fn is_served(store: &mut Store, record: &Record) -> bool {
-    let (key, kind) = (record.key(), record.kind());
+    let key = record.key();
+    let kind = record.kind();
     let query = FindValue {
         key,
         kind,

@@ -103,10 +103,8 @@ impl<'a> Plan<'a> {
             number.to_be_bytes().to_vec(),
             format!("{number:VALUE_BYTES$}").into_bytes(),
         );
-        let (writer, target) = (
-            &nodes[number % nodes.len()],
-            KBucketKey::new(record.key.clone()),
-        );
+        let writer = &nodes[number % nodes.len()];
+        let target = KBucketKey::new(record.key.clone());
         let mut others: Vec<_> = nodes.iter().filter(|node| node.id != writer.id).collect();
         others.sort_by_cached_key(|node| KBucketKey::from(node.id).distance(&target));
         let (holders, rest) = others.split_at(K_VALUE.get());
@@ -218,7 +216,8 @@ impl Node {
         let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await else {
             bail!("the node does not listen");
         };
-        let (id, (queries, inbox)) = (*swarm.local_peer_id(), mpsc::channel(CONCURRENCY));
+        let id = *swarm.local_peer_id();
+        let (queries, inbox) = mpsc::channel(CONCURRENCY);
         tokio::spawn(drive(swarm, inbox));
         Ok(Self {
             id,
@@ -228,7 +227,8 @@ impl Node {
     }
 
     async fn join(&self, first: &Node) -> Result<()> {
-        let (id, address) = (first.id, first.address.clone());
+        let id = first.id;
+        let address = first.address.clone();
         let bootstrap = move |kad: &mut Kademlia| {
             kad.add_address(&id, address);
             Ok(kad.bootstrap()?)
@@ -244,7 +244,8 @@ impl Node {
         &self,
         start: impl FnOnce(&mut Kademlia) -> Result<QueryId> + Send + 'static,
     ) -> Result<QueryResult> {
-        let (start, (reply, result)) = (Box::new(start), oneshot::channel());
+        let start = Box::new(start);
+        let (reply, result) = oneshot::channel();
         self.queries
             .send(Query { start, reply })
             .await

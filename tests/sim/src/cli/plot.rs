@@ -245,7 +245,8 @@ impl Ranged for Axis {
                 value
             }
         };
-        let (start, end) = (position(self.range.start), position(self.range.end));
+        let start = position(self.range.start);
+        let end = position(self.range.end);
         let share = (position(*value) - start) / (end - start);
         limit.0 + (share * f64::from(limit.1 - limit.0)).round() as i32
     }

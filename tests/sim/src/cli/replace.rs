@@ -96,7 +96,8 @@ mod tests {
     #[test]
     fn links_are_followed() {
         let folder = tempfile::tempdir().expect("a folder for files");
-        let (file, link) = (folder.path().join("file"), folder.path().join("link"));
+        let file = folder.path().join("file");
+        let link = folder.path().join("link");
         fs::write(&file, b"old").expect("it can be written");
         std::os::unix::fs::symlink(&file, &link).expect("links can be made");
         write(&link, b"new").expect("it can be replaced");

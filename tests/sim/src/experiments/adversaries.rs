@@ -384,7 +384,8 @@ fn success_rate(
     let mut order: Vec<_> = (0..keys.len()).collect();
     let mut lost = vec![false; keys.len()];
     let adversaries = (keys.len() as f64 * share) as usize;
-    let (model_lookups, adversary_sets) = (MODEL_LOOKUPS.min(10 * keys.len()), 20);
+    let model_lookups = MODEL_LOOKUPS.min(10 * keys.len());
+    let adversary_sets = 20;
     let mut arrived = 0;
     for model_lookup in 0..model_lookups {
         if model_lookup % (model_lookups / adversary_sets) == 0 {

@@ -161,7 +161,8 @@ impl Load {
         let mut next = next_lookup_time(world);
         while next < until {
             self.watch(world, next);
-            let (node, target) = (world.random_server(), world.rng().key());
+            let node = world.random_server();
+            let target = world.rng().key();
             let query = world.command(node, Command::FindNode { target });
             self.pending.insert(query, (node, target));
             next = next_lookup_time(world);
@@ -221,7 +222,8 @@ impl Load {
         // All others are FIND_NODE; the shares of their bytes are those of the requests.
         let others = (spent.requests - spent.pings) as f64;
         let each = (spent.li_bytes as f64 - pings) / others;
-        let (joins, looking) = (spent.joining as f64, self.requests as f64);
+        let joins = spent.joining as f64;
+        let looking = self.requests as f64;
         let parts = [
             pings,
             joins * each,

@@ -249,7 +249,8 @@ fn false_alarms(world: &mut World, reads: usize) -> f64 {
     let before = alarms(world);
     let begin = |world: &mut World| {
         let key = world.rng().key();
-        let (kind, read) = (Kind::Immutable, Read::First);
+        let kind = Kind::Immutable;
+        let read = Read::First;
         (
             distant_node(world, key, Defence::Default),
             Command::FindValue { key, kind, read },
@@ -317,7 +318,8 @@ fn attack(
 fn value(world: &mut World, replicas: ReplicaClass) -> Record {
     let now = world.now().unix;
     let bytes = world.rng().key().to_bytes();
-    let (content, expiry) = (Content::Plain(replicas), now + Duration::from_secs(86_400));
+    let content = Content::Plain(replicas);
+    let expiry = now + Duration::from_secs(86_400);
     Record::with_content(content, &bytes, expiry, world.rules(), now).expect("a small value")
 }
 
@@ -371,7 +373,8 @@ fn put(world: &mut World, records: &[Record], defence: Defence, round: &mut Roun
         };
         (writer, command, ())
     };
-    let (held_before, before) = (held(world), world.traffic().stores);
+    let held_before = held(world);
+    let before = world.traffic().stores;
     drive(world, records.len(), 5.0, put, |_, _| {});
     world.run_for(Duration::from_secs(10));
     let each = |all: u64| all as f64 / records.len() as f64;
@@ -384,7 +387,8 @@ fn read(world: &mut World, records: &[Record], defence: Defence, round: &mut Rou
     let read = |world: &mut World| {
         let key = records[next / READERS].key();
         next += 1;
-        let (kind, read) = (Kind::Immutable, Read::First);
+        let kind = Kind::Immutable;
+        let read = Read::First;
         (
             distant_node(world, key, defence),
             Command::FindValue { key, kind, read },

@@ -207,7 +207,8 @@ fn simulate(setup: &Setup<'_>, report: &mut Report, churn: Churn, repair: bool) 
 /// Stores files, and returns the key of each chunk with its number. The chunks of a file have consecutive numbers.
 fn put_files(world: &mut World, files: usize) -> BTreeMap<Key, usize> {
     let now = world.now().unix;
-    let (content, expiry) = (Content::CHUNK, now + 6 * 24 * HOUR);
+    let content = Content::CHUNK;
+    let expiry = now + 6 * 24 * HOUR;
     let chunk = |_| {
         let mut bytes = vec![0; 1024];
         bytes[..32].copy_from_slice(&world.rng().key().to_bytes());
@@ -225,7 +226,8 @@ fn put_files(world: &mut World, files: usize) -> BTreeMap<Key, usize> {
 impl Survival {
     /// Counts the holders of each chunk, and the repairs of an oracle.
     fn sample(&mut self, world: &World, keys: &BTreeMap<Key, usize>, hour: u64) {
-        let (mut all, mut up) = (vec![0; keys.len()], vec![0; keys.len()]);
+        let mut all = vec![0; keys.len()];
+        let mut up = vec![0; keys.len()];
         for node in 0..world.len() {
             for chunk in world.keys_at(node).iter().filter_map(|key| keys.get(key)) {
                 all[*chunk] += 1;

@@ -130,7 +130,8 @@ struct Sample {
 impl Sample {
     fn look_up(&mut self, world: &mut World, count: usize, k: usize) {
         let begin = |world: &mut World| {
-            let (node, target) = (world.random_server(), world.rng().key());
+            let node = world.random_server();
+            let target = world.rng().key();
             (node, Command::FindNode { target }, target)
         };
         drive(world, count, 100.0, begin, |world, done| {
@@ -249,7 +250,8 @@ struct TrafficMeter {
 
 impl TrafficMeter {
     fn watch(&mut self, world: &mut World, duration: Duration) {
-        let (before, up) = (world.traffic(), world.serving().len());
+        let before = world.traffic();
+        let up = world.serving().len();
         world.run_for(duration);
         self.traffic += world.traffic() - before;
         let mean = (up + world.serving().len()) as f64 / 2.0;

@@ -175,7 +175,9 @@ impl Survival {
             (world.serving().iter()).for_each(|contact| is_up[contact.address.number()] = true);
             is_up
         };
-        let (mut holders, mut unreachable, mut expected) = (0, 0, 0.0);
+        let mut holders = 0;
+        let mut unreachable = 0;
+        let mut expected = 0.0;
         for slot in slots {
             let of_value: Vec<usize> = (0..world.len())
                 .filter(|&node| world.holds(node, slot))

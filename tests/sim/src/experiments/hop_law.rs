@@ -180,9 +180,11 @@ fn join(setup: &Setup<'_>, nodes: usize, config: Config) -> World {
 }
 
 fn greedy(world: &mut World, routes: usize) -> Samples {
-    let (mut hops, mut scratch) = (Samples::default(), ClosestScratch::default());
+    let mut hops = Samples::default();
+    let mut scratch = ClosestScratch::default();
     for _ in 0..routes {
-        let (from, target) = (world.random_server(), world.rng().key());
+        let from = world.random_server();
+        let target = world.rng().key();
         hops.push(route(world, from, target, &mut scratch) as f64);
     }
     hops
@@ -190,7 +192,8 @@ fn greedy(world: &mut World, routes: usize) -> Samples {
 
 /// Hops of a greedy route, which ends at a node that has no closer contact.
 fn route(world: &World, from: usize, target: Key, scratch: &mut ClosestScratch) -> usize {
-    let (mut at, mut hops) = (from, 0);
+    let mut at = from;
+    let mut hops = 0;
     while let Some(machine) = world.kademlia(at) {
         let closest = machine.table().closest(target, 1, scratch).next();
         let next = closest.map(|entry| *entry.contact).filter(|next| {

@@ -218,9 +218,11 @@ fn lookups(nodes: usize) -> usize {
 }
 
 fn look_up(setup: &Setup<'_>, world: &mut World, report: &mut Report, k: usize) {
-    let (mut exact, mut requests) = (Samples::default(), Samples::default());
+    let mut exact = Samples::default();
+    let mut requests = Samples::default();
     let begin = |world: &mut World| {
-        let (node, target) = (random_client(world), world.rng().key());
+        let node = random_client(world);
+        let target = world.rng().key();
         (node, Command::FindNode { target }, target)
     };
     drive(
@@ -254,11 +256,14 @@ fn read(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
     drive(world, count, PER_SECOND, put, |_, done| {
         slots.push(done.note)
     });
-    let (mut found, mut next) = (Samples::default(), 0);
+    let mut found = Samples::default();
+    let mut next = 0;
     let get = |world: &mut World| {
         let slot = slots[next % slots.len()];
         next += 1;
-        let (key, kind, read) = (slot.key, RecordKind::Immutable, Read::First);
+        let key = slot.key;
+        let kind = RecordKind::Immutable;
+        let read = Read::First;
         (
             random_client(world),
             Command::FindValue { key, kind, read },

@@ -158,7 +158,8 @@ struct Round {
 }
 
 fn publish(world: &mut World, count: usize, enough: usize) -> Round {
-    let (mut round, before) = (Round::default(), world.traffic());
+    let mut round = Round::default();
+    let before = world.traffic();
     let expiry = world.now().unix + Duration::from_secs(86_400);
     let mut slots = Vec::new();
     drive(
@@ -210,14 +211,16 @@ fn classic_cost(world: &mut World, count: usize) -> f64 {
 }
 
 fn retrieve(world: &mut World, slots: &[Slot]) -> Round {
-    let (mut round, mut next) = (Round::default(), slots.iter());
+    let mut round = Round::default();
+    let mut next = slots.iter();
     drive(
         world,
         slots.len(),
         PER_SECOND,
         |world| {
             let key: Key = next.next().expect("one for each").key;
-            let (kind, read) = (Kind::Immutable, Read::First);
+            let kind = Kind::Immutable;
+            let read = Read::First;
             (
                 world.random_server(),
                 Command::FindValue { key, kind, read },

@@ -40,7 +40,8 @@ const fn k_of(nodes: usize) -> usize {
 
 fn run(setup: &Setup<'_>) -> Report {
     let mut report = Report::default();
-    let (nodes, k) = (setup.nodes, k_of(setup.nodes));
+    let nodes = setup.nodes;
+    let k = k_of(setup.nodes);
     let first = build(setup, nodes.min(REPLAY_NODES));
     let again = build(setup, nodes.min(REPLAY_NODES));
     let same = first.trace().hash() == again.trace().hash();
@@ -54,19 +55,22 @@ fn run(setup: &Setup<'_>) -> Report {
         .zip(before)
         .map(|(now, before)| now.saturating_sub(before));
     let simulated = Duration::from_micros(world.now().monotonic.as_micros());
-    let (events, traffic) = (world.events(), world.traffic());
+    let events = world.events();
+    let traffic = world.traffic();
     let contacts = (0..nodes)
         .filter_map(|node| world.kademlia(node))
         .map(|machine| machine.table().len());
     let contacts = contacts.sum::<usize>() as f64 / nodes as f64;
 
-    let (mut exact, mut requests) = (Samples::default(), Samples::default());
+    let mut exact = Samples::default();
+    let mut requests = Samples::default();
     drive(
         &mut world,
         (nodes / 2).clamp(50, 1_000),
         50.0,
         |world| {
-            let (node, target) = (world.random_server(), world.rng().key());
+            let node = world.random_server();
+            let target = world.rng().key();
             let truth = world.closest_to_others(node, target, k);
             (node, Command::FindNode { target }, truth)
         },

@@ -147,7 +147,8 @@ fn put(world: &mut World, count: usize) -> Vec<Key> {
 
 /// Reads each value from a node that is far from it.
 fn read(world: &mut World, keys: &[Key]) -> Round {
-    let (mut round, mut next) = (Round::default(), keys.iter());
+    let mut round = Round::default();
+    let mut next = keys.iter();
     drive(
         world,
         keys.len(),
@@ -161,7 +162,8 @@ fn read(world: &mut World, keys: &[Key]) -> Round {
                     break node;
                 }
             };
-            let (kind, read) = (Kind::Immutable, Read::First);
+            let kind = Kind::Immutable;
+            let read = Read::First;
             (reader, Command::FindValue { key, kind, read }, ())
         },
         |_, done| {
@@ -180,7 +182,8 @@ fn look_up(world: &mut World, count: usize) -> Round {
         count,
         PER_SECOND,
         |world| {
-            let (node, target) = (world.random_server(), world.rng().key());
+            let node = world.random_server();
+            let target = world.rng().key();
             let truth = world.closest_to_others(node, target, 20);
             (node, Command::FindNode { target }, truth)
         },

@@ -50,10 +50,8 @@ fn run(setup: &Setup<'_>) -> Report {
     let keys = KEYS_PER_NODE * setup.nodes;
     let few = cycle(setup, &mut report, keys / FEWER);
     let many = cycle(setup, &mut report, keys);
-    let (lookups, fewer) = (
-        many.stats.regions_republished as f64,
-        few.stats.regions_republished as f64,
-    );
+    let lookups = many.stats.regions_republished as f64;
+    let fewer = few.stats.regions_republished as f64;
     report.push(
         Row::new(
             format!("lookups of a cycle, {} keys", many.keys),
@@ -146,9 +144,11 @@ fn cycle(setup: &Setup<'_>, report: &mut Report, keys: usize) -> Cycle {
         .filter(|&node| node != owner)
         .for_each(|node| world.clear_store(node));
     let quiet = idle_requests(&mut world, owner);
-    let (before, traffic) = (stats(&world, owner), world.traffic());
+    let before = stats(&world, owner);
+    let traffic = world.traffic();
     world.run_for(CYCLE);
-    let (mut after, sent) = (stats(&world, owner), world.traffic() - traffic);
+    let mut after = stats(&world, owner);
+    let sent = world.traffic() - traffic;
     after.regions_republished -= before.regions_republished;
     after.records_republished -= before.records_republished;
     let holders = |slot: &Slot| {

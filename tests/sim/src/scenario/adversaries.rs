@@ -81,7 +81,8 @@ fn sybils(
 
 /// A random id that shares at least `shared` leading bits with a key.
 fn id_with_prefix(world: &mut World, key: Key, shared: u32) -> NodeId {
-    let (mut limbs, random) = (key.to_limbs(), world.rng().key().to_limbs());
+    let mut limbs = key.to_limbs();
+    let random = world.rng().key().to_limbs();
     for (index, (limb, random)) in limbs.iter_mut().zip(random).enumerate() {
         let kept = shared.saturating_sub(64 * index as u32).min(64);
         let free = u64::MAX.checked_shr(kept).unwrap_or(0);

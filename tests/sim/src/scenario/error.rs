@@ -73,7 +73,8 @@ fn field(text: &str, offset: usize) -> Option<String> {
     let end = text[offset..]
         .find('\n')
         .map_or(text.len(), |end| offset + end);
-    let (mut table, mut name) = (String::new(), None);
+    let mut table = String::new();
+    let mut name = None;
     for line in text[..end].lines() {
         let bare = line.split('#').next().unwrap_or(line).trim();
         if bare.starts_with('[') && bare.ends_with(']') && !bare.contains(['=', ',']) {

@@ -87,7 +87,8 @@ fn store_values(world: &mut World, driver: &mut Driver, progress: &dyn Progress)
     let records = driver.values(world);
     progress.stage("storing", records.len() as u64);
     for (done, record) in records.into_iter().enumerate() {
-        let (node, key) = (world.random_server(), record.key());
+        let node = world.random_server();
+        let key = record.key();
         let store = Command::Store {
             record,
             expected: None,

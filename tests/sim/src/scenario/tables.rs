@@ -22,8 +22,12 @@ struct Bucket {
 
 /// Adds the figures of up to [`SAMPLED_TABLES`] tables, taken evenly.
 pub(super) fn report(world: &World, k: usize, report: &mut Report) {
-    let (mut tables, mut whole, mut nearly, mut known) = (0usize, 0usize, 0usize, 0usize);
-    let (mut slots, mut filled) = (0usize, 0usize);
+    let mut tables = 0usize;
+    let mut whole = 0usize;
+    let mut nearly = 0usize;
+    let mut known = 0usize;
+    let mut slots = 0usize;
+    let mut filled = 0usize;
     let mut buckets: Vec<Bucket> = Vec::new();
     let honest: Vec<usize> = (0..world.len())
         .filter(|&node| world.kademlia(node).is_some())
@@ -33,7 +37,8 @@ pub(super) fn report(world: &World, k: usize, report: &mut Report) {
         let Some(kademlia) = world.kademlia(node) else {
             continue;
         };
-        let (table, me) = (kademlia.table(), world.contact(node).id);
+        let table = kademlia.table();
+        let me = world.contact(node).id;
         tables += 1;
         let mut truth = world.serving().closest(me.to_key(), k + 1);
         truth.retain(|contact| contact.id != me);

@@ -101,7 +101,8 @@ fn flooding_adversaries_send_requests() {
 #[test]
 fn a_session_trace_lies_beside_the_scenario() {
     let folder = tempfile::tempdir().expect("a folder for files");
-    let (file, trace) = (folder.path().join("s.toml"), folder.path().join("up.txt"));
+    let file = folder.path().join("s.toml");
+    let trace = folder.path().join("up.txt");
     let text = "[sessions]\ntrace = \"up.txt\"\n[load]\nlookups = 0.1\nduration = \"1m\"\n";
     let missing = Scenario::parse(&file, text).expect_err("there is no trace");
     assert_eq!(

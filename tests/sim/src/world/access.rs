@@ -72,12 +72,14 @@ impl World {
 
     /// Puts a message into the queue of its sender's uplink or, once it has crossed that, of its receiver's downlink.
     pub(super) fn advance_in_transit(&mut self, mut message: InTransit) {
-        let (from, to) = (message.from as usize, message.to as usize);
+        let from = message.from as usize;
+        let to = message.to as usize;
         let up = *self.access[from].queues.line();
         let Some((queued, left)) = message.sent else {
             let left = self.access[from].queues.send(self.now, message.bytes);
             self.access[from].uploaded += message.bytes as u64;
-            let (down, link_rng) = (self.access[to].queues.line(), &mut self.link_rng);
+            let down = self.access[to].queues.line();
+            let link_rng = &mut self.link_rng;
             let transit = up.transit(down, message.transit, message.bytes, || link_rng.share());
             message.sent = Some((self.now, left));
             self.queue
@@ -100,7 +102,9 @@ impl World {
             && let Some(call) = self.calls.get(call)
         {
             let back = message.transit + self.lines_between(message.from, message.to);
-            let (node, epoch, id) = (call.by, call.epoch, call.id);
+            let node = call.by;
+            let epoch = call.epoch;
+            let id = call.id;
             self.queue
                 .push(received + back, SimEvent::Acknowledged { node, epoch, id });
         }
@@ -183,7 +187,8 @@ mod tests {
             Growth::default(),
         );
         world.run_for(Duration::from_secs(60));
-        let (node, now) = (world.random_server(), world.now().unix);
+        let node = world.random_server();
+        let now = world.now().unix;
         let expiry = now + Duration::from_secs(3600);
         let record =
             Record::immutable(&[7; 60_000], expiry, world.rules(), now).expect("it is short");

@@ -66,7 +66,8 @@ impl World {
     /// Starts a node's join through its saved contacts and the bootstrap nodes.
     pub fn join(&mut self, number: usize) {
         let node = &self.nodes[number];
-        let (me, mut contacts) = (node.id, node.saved_contacts.clone());
+        let me = node.id;
+        let mut contacts = node.saved_contacts.clone();
         contacts.truncate(SAVED_CONTACTS - BOOTSTRAP_NODES);
         let others = self
             .bootstrap_nodes
@@ -148,7 +149,8 @@ impl World {
         }
         for &(node, up, down) in &trace.sessions {
             let after = |at: Instant| self.now + at.since(Instant::ZERO);
-            let (up, down) = (after(up), after(down));
+            let up = after(up);
+            let down = after(down);
             self.queue.push(up, SimEvent::Up { node });
             // Stops the node in whichever epoch it is by then.
             self.queue.push(
@@ -198,10 +200,8 @@ impl World {
         self.replace_bootstrap_nodes();
         self.join(node as usize);
         if let Some(sessions) = &self.sessions {
-            let (duration, epoch) = (
-                sessions.up.sample(&mut self.rng),
-                self.nodes[node as usize].epoch,
-            );
+            let duration = sessions.up.sample(&mut self.rng);
+            let epoch = self.nodes[node as usize].epoch;
             self.queue
                 .push(self.now + duration, SimEvent::Down { node, epoch });
         }

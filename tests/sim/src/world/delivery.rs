@@ -30,7 +30,8 @@ impl World {
         to: Contact<SimAddress>,
         request: Request,
     ) {
-        let (number, now) = (to.address.number(), self.now());
+        let number = to.address.number();
+        let now = self.now();
         if !self.admits(call) {
             self.calls.close(call);
             return;
@@ -85,7 +86,8 @@ impl World {
         }
         self.record_connection(call.by, call.to);
         if call.has_decoy {
-            let (id, address) = (call.id, self.nodes[call.to as usize].address);
+            let id = call.id;
+            let address = self.nodes[call.to as usize].address;
             self.feed(call.by, Input::AddressVerified { id, address });
         }
         let rtt = call.timed.then(|| self.now.since(call.sent));
@@ -108,7 +110,9 @@ impl World {
         request: Request,
     ) {
         let node = &self.nodes[number as usize];
-        let (from, client_mode, epoch) = (node.contact(), node.client_mode, node.epoch);
+        let from = node.contact();
+        let client_mode = node.client_mode;
+        let epoch = node.epoch;
         let peer = to.address.number() as u32;
         self.traffic.request(&request);
         let bytes = self.bytes(|| request_bytes(&request));
@@ -211,7 +215,8 @@ impl World {
                 .copied()
                 .unwrap_or_default()
         };
-        let (from, to) = (position(from), position(to));
+        let from = position(from);
+        let to = position(to);
         self.links.one_way(from, to, &mut self.link_rng)
     }
 

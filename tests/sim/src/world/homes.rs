@@ -178,7 +178,9 @@ impl World {
         let Some(old) = self.homes.get(number as usize) else {
             return;
         };
-        let (front, policy, served) = (old.front, old.policy, old.served);
+        let front = old.front;
+        let policy = old.policy;
+        let served = old.served;
         let mut home = self.make_home(number, front, policy);
         home.served = Served {
             changes: served.changes,
@@ -197,7 +199,8 @@ impl World {
     /// The mode with which the agent begins becomes that of the node.
     fn start_agent(&mut self, number: u32) {
         let home = &self.homes[number as usize];
-        let (mode, network) = (home.agent.mode(), home.network.clone());
+        let mode = home.agent.mode();
+        let network = home.network.clone();
         self.set_node_mode(number, mode);
         self.feed_agent(number, Event::LocalNetwork(network));
         self.schedule_tick(number, agent::TICK);

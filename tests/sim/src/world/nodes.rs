@@ -181,7 +181,8 @@ impl World {
 
     /// Starts the core of a node that is down.
     pub(super) fn start(&mut self, number: u32) {
-        let (seed, now) = (self.rng.next_u64(), self.now());
+        let seed = self.rng.next_u64();
+        let now = self.now();
         let node = &mut self.nodes[number as usize];
         node.epoch += 1;
         node.timer = Instant::MAX;

@@ -64,8 +64,9 @@ fn ports_occupied_by_a_late_start_are_free_after_a_silence() {
 fn without_delay_two_leaky_routers_never_connect_and_attempts_become_rare() {
     let mut pair = Pair::new([Leaky, Leaky], false, 1).unwrap();
     // One side always starts first, and its packet arrives before the other side sends.
-    (pair.delay, pair.late, pair.late_rounds) =
-        (Duration::ZERO, Duration::from_millis(1), usize::MAX);
+    pair.delay = Duration::ZERO;
+    pair.late = Duration::from_millis(1);
+    pair.late_rounds = usize::MAX;
     assert_eq!(pair.run(3600 * SECOND), None);
     // Three rounds, ten minutes of pause, repeated.
     assert!(
@@ -134,11 +135,13 @@ proptest! {
     fn packet_loss_and_skew_do_not_change_the_outcome(
         one in 0usize..8, other in 0usize..8, swap: bool, seed: u8, late in 0u64..35, loss in 0usize..6,
     ) {
-        let (one, other) = (KINDS[one], KINDS[other]);
+        let one = KINDS[one];
+        let other = KINDS[other];
         let Ok(mut pair) = Pair::new([one, other], swap, seed) else {
             return Ok(());
         };
-        (pair.loss, pair.late) = (loss, Duration::from_millis(late));
+        pair.loss = loss;
+        pair.late = Duration::from_millis(late);
         let elapsed = pair.run(120 * SECOND);
         prop_assert_eq!(elapsed.is_some(), works(one, other), "{:?} {:?}", one, other);
         // If a leaky pair loses its first punches, the next round succeeds.

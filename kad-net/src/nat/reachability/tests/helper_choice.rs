@@ -134,7 +134,8 @@ fn if_all_servers_are_in_one_subnet_three_hosts_are_a_proof() {
 #[test]
 fn a_probe_from_a_contacted_host_is_no_try_and_another_helper_follows() {
     let mut node = Node::new(4);
-    let (mut asked, mut last) = (Vec::new(), None);
+    let mut asked = Vec::new();
+    let mut last = None;
     let is_contacted = [30, 0, 0, 1];
     node.send(is_contacted.into());
     // More checks than the tries before a long pause, in less time than that pause.

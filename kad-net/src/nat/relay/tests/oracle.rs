@@ -71,7 +71,9 @@ proptest! {
             ..RelayConfig::default()
         };
         let mut relay = relay(config.clone());
-        let (mut millis, mut known, mut all): (u64, Vec<Known>, Vec<(u64, u64)>) = (0, Vec::new(), Vec::new());
+        let mut millis: u64 = 0;
+        let mut known: Vec<Known> = Vec::new();
+        let mut all: Vec<(u64, u64)> = Vec::new();
         let mut reservations = BTreeMap::new();
         for (wait, step) in steps {
             millis += wait;
@@ -88,7 +90,8 @@ proptest! {
                         prop_assert!(from != to && reservations.contains_key(&to));
                         prop_assert!(known.iter().all(|other| other.id != circuit));
                         let addresses = [address(from), reservations[&to]];
-                        let (peers, sent) = ([from, to], vec![]);
+                        let peers = [from, to];
+                        let sent = vec![];
                         known.push(Known { id: circuit, peers, addresses, began: millis, sent, open: true });
                     }
                 }

@@ -62,7 +62,8 @@ async fn keep_connection(network: &PeerNetwork, link: &Link, path: &Path) {
 }
 
 async fn connect(network: &PeerNetwork, link: &Link, to: SocketAddr) -> Result<(), QuicError> {
-    let (transport, peer) = (&network.transport, link.session().peer);
+    let transport = &network.transport;
+    let peer = link.session().peer;
     if !is_virtual(to.ip()) {
         return dial::dial(transport, &to.into(), Some(peer))
             .await
@@ -83,7 +84,8 @@ async fn connect(network: &PeerNetwork, link: &Link, to: SocketAddr) -> Result<(
 /// Pings the path when the connection gets no answer or is replaced. The session then detects a dead path, or the peer
 /// a new address, without waiting for the next keep-alive.
 async fn ping_after_silence(network: &PeerNetwork, link: &Link, path: &Path) {
-    let (mut before, mut connected) = (Traffic::default(), link.connected.subscribe());
+    let mut before = Traffic::default();
+    let mut connected = link.connected.subscribe();
     loop {
         let is_replaced = timeout(CHECK_INTERVAL, connected.changed()).await.is_ok();
         if let Some(pooled) = network.transport.pool.get(&link.session().peer) {

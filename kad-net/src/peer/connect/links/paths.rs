@@ -54,12 +54,12 @@ enum Attempt {
 
 /// Dials the known addresses and opens circuits while there is no healthy path. Returns when the link is unused.
 pub(super) async fn search(network: &Arc<PeerNetwork>, link: &Arc<Link>) {
-    let (mut healthy, mut changes) = (
-        link.session().healthy(),
-        network.connector.changes.subscribe(),
-    );
-    let (mut attempts, mut running) = (FuturesUnordered::new(), HashSet::new());
-    let (mut lost, mut due) = (Instant::now(), Instant::now());
+    let mut healthy = link.session().healthy();
+    let mut changes = network.connector.changes.subscribe();
+    let mut attempts = FuturesUnordered::new();
+    let mut running = HashSet::new();
+    let mut lost = Instant::now();
+    let mut due = Instant::now();
     loop {
         let is_healthy = *healthy.borrow_and_update();
         tokio::select! {
@@ -109,7 +109,9 @@ pub(super) fn dial_if_better(network: &Arc<PeerNetwork>, link: &Arc<Link>, addre
         best.target() != address && PathKind::of_address(address) < best.kind()
     });
     if is_better && !is_virtual(address.ip()) {
-        let (tasks, network, link) = (&network.transport.tasks, network.clone(), link.clone());
+        let tasks = &network.transport.tasks;
+        let network = network.clone();
+        let link = link.clone();
         tasks.spawn(async move { dial(&network, &link, address).await });
     }
 }
@@ -147,10 +149,8 @@ async fn open_circuit(
     rank: u32,
 ) {
     sleep(FIRST_RELAY_DELAY + NEXT_RELAY_DELAY * rank).await;
-    let (session, relay) = (
-        link.session(),
-        Contact::new(relay.peer, relay.address.into()),
-    );
+    let session = link.session();
+    let relay = Contact::new(relay.peer, relay.address.into());
     if !session.is_healthy()
         && let Err(error) = relayed::open(network, session, &relay).await
     {

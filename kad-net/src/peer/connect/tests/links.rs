@@ -18,7 +18,9 @@ fn member(n: u8, authority: u8) -> QuicTransport {
 
 #[tokio::test]
 async fn at_the_address_of_a_lost_member_another_member_gets_a_link_and_a_stranger_does_not() {
-    let (home, successor, stranger) = (member(241, 1), member(242, 1), member(243, 2));
+    let home = member(241, 1);
+    let successor = member(242, 1);
+    let stranger = member(243, 2);
     let has_link = |peer: &QuicTransport| {
         home.peers
             .links

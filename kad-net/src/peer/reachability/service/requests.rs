@@ -73,10 +73,12 @@ impl Service {
 
     /// Makes a reservation on behalf of a member; `None` without a working direct connection to that member.
     fn reserve_for(&mut self, member: NodeId) -> Option<()> {
-        let (network, mut out) = (self.network.clone(), Vec::new());
+        let network = self.network.clone();
+        let mut out = Vec::new();
         network.path_to(&member)?;
         let pooled = network.transport.pool.get(&member)?;
-        let (mut relay, from) = (network.sideband.relay()?.lock(), connection(&pooled));
+        let mut relay = network.sideband.relay()?.lock();
+        let from = connection(&pooled);
         let response = self.agent.answer(
             network.now(),
             Some(&mut relay),
@@ -106,7 +108,8 @@ impl Service {
     }
 
     fn ask_agent(&mut self, inbound: Request, request: &NatRequest) {
-        let (mut out, network) = (Vec::new(), self.network.clone());
+        let mut out = Vec::new();
+        let network = self.network.clone();
         let pooled = inbound.reply.pooled.clone();
         let from = connection(&pooled);
         let mut relay = network.sideband.relay().map(Mutex::lock);
@@ -149,10 +152,8 @@ impl Service {
         if self.is_full() {
             return self.refuse(inbound, &request, NatRefusal::Busy);
         }
-        let (network, pooled) = (
-            self.network.clone(),
-            self.network.transport.pool.get(&target),
-        );
+        let network = self.network.clone();
+        let pooled = self.network.transport.pool.get(&target);
         self.pending.push(Box::pin(async move {
             let answer = match pooled {
                 Some(pooled) => ask(&network, &pooled, &dial_back, REQUEST_TIMEOUT).await,

@@ -23,7 +23,8 @@ fn check(address: SocketAddr) -> NatRequest {
 
 #[tokio::test]
 async fn a_peer_can_have_only_its_own_address_probed() {
-    let (helper, client) = (server(111), node(112, config(ModePolicy::Client)));
+    let helper = server(111);
+    let client = node(112, config(ModePolicy::Client));
     let victim: SocketAddr = "127.0.250.1:4000".parse().unwrap();
     for address in [victim, "224.0.0.1:4000".parse().unwrap()] {
         let answer = request_once(&client, &helper.local(), &check(address)).await;
@@ -37,7 +38,8 @@ async fn a_peer_can_have_only_its_own_address_probed() {
 #[tokio::test]
 async fn a_node_that_moves_from_a_private_network_to_the_internet_limits_its_dials() {
     let node = node(134, config(ModePolicy::Client));
-    let (now, connector) = (node.peers.now(), &node.peers.connector);
+    let now = node.peers.now();
+    let connector = &node.peers.connector;
     let dialled = || {
         (0..100)
             .filter(|_| connector.may_dial(now, [8, 8, 8, 8].into()))
@@ -50,7 +52,8 @@ async fn a_node_that_moves_from_a_private_network_to_the_internet_limits_its_dia
 
 #[tokio::test]
 async fn a_check_that_is_smaller_than_what_it_causes_is_refused() {
-    let (helper, client) = (server(113), node(114, config(ModePolicy::Client)));
+    let helper = server(113);
+    let client = node(114, config(ModePolicy::Client));
     let pooled = connect(&client, &helper.local()).await;
     let request = check(socket_of(&client));
     let whole = request.encode().unwrap();
@@ -79,7 +82,8 @@ async fn a_check_that_is_smaller_than_what_it_causes_is_refused() {
 
 #[tokio::test]
 async fn one_peer_has_few_probes_in_a_minute() {
-    let (target, client) = (server(115), node(116, config(ModePolicy::Client)));
+    let target = server(115);
+    let client = node(116, config(ModePolicy::Client));
     let victim = host(117);
     let victim = SocketAddr::new(victim.ip(), 4000);
     let mut granted = 0;
@@ -105,10 +109,8 @@ async fn a_peer_has_eight_requests_under_way_and_others_have_theirs() {
     );
     let helper = server(119);
     connect(&helper, &mute.contact).await;
-    let (hog, other) = (
-        node(120, config(ModePolicy::Client)),
-        node(121, config(ModePolicy::Client)),
-    );
+    let hog = node(120, config(ModePolicy::Client));
+    let other = node(121, config(ModePolicy::Client));
     let to = helper.local();
     // Until the helper knows the target, it has none.
     let request = check(socket_of(&other));
@@ -183,10 +185,8 @@ async fn nonces_that_are_seen_again_prove_nothing() {
 
 #[tokio::test]
 async fn only_the_relays_of_a_node_can_announce_circuits_to_it() {
-    let (subject, outsider) = (
-        node(127, config(ModePolicy::Client)),
-        node(128, config(ModePolicy::Client)),
-    );
+    let subject = node(127, config(ModePolicy::Client));
+    let outsider = node(128, config(ModePolicy::Client));
     let host = host(129).ip();
     let incoming = NatRequest::Incoming {
         circuit: crate::nat::relay::CircuitId(5),

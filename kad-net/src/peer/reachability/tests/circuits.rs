@@ -47,7 +47,8 @@ async fn two_clients_share_a_circuit_at_a_relay() {
         (opened.relay, arrived.relay),
         (relay.local().id, relay.local().id)
     );
-    let (one_at, other_at) = (socket_of(&one), socket_of(&other));
+    let one_at = socket_of(&one);
+    let other_at = socket_of(&other);
     assert_eq!(
         (opened.info.observed, opened.info.peer_host),
         (one_at, other_at.ip())
@@ -236,7 +237,8 @@ async fn no_circuit_opens_to_a_peer_that_has_no_reservation_or_accepts_no_circui
 async fn an_abandoned_circuit_is_closed_as_soon_as_it_opens() {
     let [relay, one, other] = relay_and_clients(108, RelayConfig::default()).await;
     let mut arrivals = other.peers.circuits.intercept();
-    let (relayed, to) = (relay.local(), other.local().id);
+    let relayed = relay.local();
+    let to = other.local().id;
     let mut opening = Box::pin(Circuit::open(&one.peers, &relayed, to));
     assert!(futures::poll!(&mut opening).is_pending());
     drop(opening);

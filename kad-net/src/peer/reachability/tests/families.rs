@@ -28,7 +28,8 @@ fn contact_in(node: &QuicTransport, family: Family) -> Contact<QuicAddress> {
 
 #[tokio::test]
 async fn a_server_dials_the_claimed_address_of_a_peer_in_the_other_family() {
-    let (subject, other) = (of_both(201), of_both(202));
+    let subject = of_both(201);
+    let other = of_both(202);
     let known = contact_in(&other, Family::V4);
     connect(&subject, &known).await;
     // It learns the other address and dials it before passing it on.
@@ -46,7 +47,9 @@ async fn a_server_dials_the_claimed_address_of_a_peer_in_the_other_family() {
 
 #[tokio::test]
 async fn a_false_claim_about_a_peer_is_not_passed_on() {
-    let (subject, other, third) = (of_both(203), server(204), of_both(205));
+    let subject = of_both(203);
+    let other = server(204);
+    let third = of_both(205);
     let known = contact_in(&other, Family::V4);
     connect(&subject, &known).await;
     let now = subject.peers.now();
@@ -62,7 +65,8 @@ async fn a_false_claim_about_a_peer_is_not_passed_on() {
 
 #[tokio::test]
 async fn a_connection_in_the_wanted_family_replaces_another() {
-    let (subject, relay) = (of_both(206), of_both(207));
+    let subject = of_both(206);
+    let relay = of_both(207);
     for family in [Family::V4, Family::V6] {
         let met = soon(dial::get_or_dial_in_family(
             &subject.state,

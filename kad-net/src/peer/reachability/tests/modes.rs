@@ -56,7 +56,8 @@ async fn a_passive_node_asks_no_peer_even_if_it_cannot_be_reached() {
     let unasked = server(155);
     dial(&passive, &unasked).await;
     // One that came later and asks has had its answers.
-    let (asked, asking) = (server(156), node(157, config(ModePolicy::Client)));
+    let asked = server(156);
+    let asking = node(157, config(ModePolicy::Client));
     dial(&asking, &asked).await;
     wait_for_report(&asking, "has a reservation", |network_report| {
         network_report.relays.len() == 1
@@ -276,7 +277,9 @@ async fn a_server_behind_a_nat_keeps_its_mapping_alive() {
             .collect(),
     );
     let script = || -> Script {
-        let (inside, hellos, probers) = (inside.clone(), hellos.clone(), probers.clone());
+        let inside = inside.clone();
+        let hellos = hellos.clone();
+        let probers = probers.clone();
         Arc::new(move |request, _, _| match request {
             NatRequest::Hello => {
                 hellos.fetch_add(1, Relaxed);

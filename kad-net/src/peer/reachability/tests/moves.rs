@@ -81,7 +81,8 @@ impl Router {
     }
 
     async fn forward_outbound(self: Arc<Self>) {
-        let (mut buffer, mut seen) = (vec![0; 70_000], 0_u64);
+        let mut buffer = vec![0; 70_000];
+        let mut seen = 0_u64;
         while let Ok((size, from)) = self.inside.recv_from(&mut buffer).await {
             *self.client.lock().unwrap() = Some(from);
             let packet = &buffer[..size];
@@ -202,7 +203,8 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
     let mut arrivals = client.peers.circuits.intercept();
     let opened = topology.open().await;
     let arrived = arrival(&mut arrivals).await;
-    let (genuine, victim) = (router.address(), router.victim.local_addr().unwrap());
+    let genuine = router.address();
+    let victim = router.victim.local_addr().unwrap();
     let pooled_at_relay = topology.pooled_at_relay();
     assert_eq!(pooled_at_relay.address, genuine);
     // The client is reported to be in both IP families, and the relay is about to pass that on.
@@ -216,7 +218,9 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
     // A client that wants a circuit, one that only sends requests, and another one that wants both to meet, all the
     // time.
     let asking = {
-        let (client, pooled, other) = (client.clone(), topology.pooled.clone(), other.local().id);
+        let client = client.clone();
+        let pooled = topology.pooled.clone();
+        let other = other.local().id;
         let to_contact = router.contact(relay);
         tokio::spawn(async move {
             let request = NatRequest::Open { to: other };

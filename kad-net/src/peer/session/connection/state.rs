@@ -203,7 +203,8 @@ impl ConnectionState {
         migrating: &mut Option<MigratingEndpoint>,
         listener: Option<Sender<Connection>>,
     ) -> Result<(), ConnectionError> {
-        let (mut best, mut healthy) = (self.session.best(), self.session.healthy());
+        let mut best = self.session.best();
+        let mut healthy = self.session.healthy();
         let path = tokio::select! {
             error = self.closed() => return Err(error),
             path = wait_for_path(&mut best) => path,
@@ -224,7 +225,8 @@ impl ConnectionState {
         // until the server has confirmed the handshake, or the path is closed.
         let mut first = self.dialled.then(|| path.mark_in_use(&self.session));
         drop(path);
-        let (mut known_request, mut is_unconfirmed) = (None, false);
+        let mut known_request = None;
+        let mut is_unconfirmed = false;
         loop {
             tokio::select! {
                 result = &mut serving => return result,
@@ -240,7 +242,8 @@ impl ConnectionState {
                 Ok(()) = best.changed() => {
                     let Some(path) = best.borrow_and_update().clone() else {
                         // A relay closes circuits whose path is lost, so no handshake can begin over it.
-                        (current, first) = (None, None);
+                        current = None;
+                        first = None;
                         continue;
                     };
                     if current.as_ref().is_some_and(|current| current.path.number == path.number) {
@@ -399,7 +402,8 @@ impl ConnectionState {
     where
         F: Future<Output = Result<Option<VarInt>, StoppedError>> + Send,
     {
-        let (state, stream) = (self.clone(), VarInt::from(stream).into_inner());
+        let state = self.clone();
+        let stream = VarInt::from(stream).into_inner();
         let mut undelivered = self.undelivered.subscribe();
         self.undelivered.send_modify(|undelivered| {
             undelivered.insert(stream, has_bytes);

@@ -110,7 +110,8 @@ impl Stream {
     /// # Errors
     /// [`StreamError::Stopped`] if the peer stops reading before, or the end of the connection.
     pub fn acknowledged(&self) -> impl Future<Output = Result<(), StreamError>> + Send + use<> {
-        let (stopped, state) = (self.send.stopped(), self.handle.0.clone());
+        let stopped = self.send.stopped();
+        let state = self.handle.0.clone();
         async move {
             match stopped.await {
                 Ok(None) => Ok(()),
@@ -148,7 +149,8 @@ impl AsyncRead for Stream {
             first.map_err(|error| self.read_error(error))?;
             self.has_prefix = false;
         }
-        let (before, has_capacity) = (into.filled().len(), into.remaining() > 0);
+        let before = into.filled().len();
+        let has_capacity = into.remaining() > 0;
         let read = ready!(self.recv.poll_read_buf(cx, into));
         let at_end = read.is_ok() && has_capacity && into.filled().len() == before;
         if (at_end || read.is_err()) && !self.is_read {

@@ -22,7 +22,8 @@ impl Proxy {
         let mute = Arc::new(AtomicBool::new(false));
         let muted = mute.clone();
         tokio::spawn(async move {
-            let (mut buffer, mut client) = (vec![0; 70_000], None);
+            let mut buffer = vec![0; 70_000];
+            let mut client = None;
             while let Ok((size, from)) = socket.recv_from(&mut buffer).await {
                 let next = match from == to {
                     true => client.filter(|_| !is_lost(&buffer[..size])),

@@ -48,7 +48,8 @@ impl Events {
         &mut self,
         wanted: &str,
     ) -> Result<Option<T>, Failure> {
-        let (mut name, mut has_warned) = (String::new(), false);
+        let mut name = String::new();
+        let mut has_warned = false;
         while let Some(line) = self.line().await {
             match line.split_once(": ") {
                 Some(("event", value)) => value.clone_into(&mut name),

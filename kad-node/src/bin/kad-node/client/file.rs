@@ -110,7 +110,8 @@ impl Download {
         if self.remaining.is_empty() {
             return Ok(None);
         }
-        let (first, last) = (self.remaining.start, self.remaining.end - 1);
+        let first = self.remaining.start;
+        let last = self.remaining.end - 1;
         for _ in 0..=MAX_EMPTY_RESPONSES {
             let mut body = match self.body.take() {
                 Some(body) => body,

@@ -229,12 +229,10 @@ mod tests {
         assert_eq!(lost.status, EXIT_USAGE);
         assert!(lost.to_string().contains("--bootstrap"));
         let mut copies = CopyCount::default();
-        (
-            copies.copies,
-            copies.wanted,
-            copies.full,
-            copies.unreachable,
-        ) = (1, 3, 1, 1);
+        copies.copies = 1;
+        copies.wanted = 3;
+        copies.full = 1;
+        copies.unreachable = 1;
         let few = Failure::from(NodeError::TooFewCopies { copies, needed: 2 });
         assert_eq!(few.status, EXIT_FAILURE);
         for remedy in ["--max-storage", "kad-node forget ID", "--min-copies 1"] {

@@ -70,13 +70,11 @@ pub(super) async fn execute(args: Args) -> CommandResult {
 
 /// The pins of all pages, by their label and with the newest first.
 pub(crate) async fn pins(client: &Client, filter: &Filter) -> Result<Vec<Pin>, Failure> {
-    let (mut pins, mut query) = (
-        Vec::new(),
-        PinsQuery {
-            limit: Some(PAGE_SIZE),
-            ..PinsQuery::default()
-        },
-    );
+    let mut pins = Vec::new();
+    let mut query = PinsQuery {
+        limit: Some(PAGE_SIZE),
+        ..PinsQuery::default()
+    };
     match filter {
         Filter::All => {}
         Filter::Key(key) => query.key = Some(key.to_string()),
@@ -96,7 +94,8 @@ pub(crate) async fn pins(client: &Client, filter: &Filter) -> Result<Vec<Pin>, F
 
 /// The pins of a key; otherwise the files with this label and the versions of this name. Fails if there are none.
 pub(super) async fn select(client: &Client, selector: &str) -> Result<Vec<Pin>, Failure> {
-    let (selector, mut found) = (without_secret(selector), Vec::new());
+    let selector = without_secret(selector);
+    let mut found = Vec::new();
     if let Ok(key) = parse_key(selector) {
         found = pins(client, &Filter::Key(key)).await?;
     }
@@ -137,7 +136,8 @@ async fn count_copies(client: &Client, pin: &Pin) -> String {
 
 /// `copies` has a cell for each pin, or is empty. The errors of failed pins follow the table.
 pub(crate) fn table(pins: &[Pin], copies: &[String]) -> String {
-    let (mut table, mut errors) = (Columns::new(), Columns::new());
+    let mut table = Columns::new();
+    let mut errors = Columns::new();
     table.row(
         ["key", "kind", "size", "state"]
             .into_iter()

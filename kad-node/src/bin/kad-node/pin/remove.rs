@@ -42,7 +42,8 @@ enum Removal {
 }
 
 pub(super) async fn execute(args: Args) -> CommandResult {
-    let (client, mut removals) = (running_node(&args.node)?, BTreeSet::new());
+    let client = running_node(&args.node)?;
+    let mut removals = BTreeSet::new();
     for selector in &args.selectors {
         removals.insert(plan(&client, selector).await?);
     }

@@ -160,9 +160,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_terminal_ends_with_the_input_of_the_peer_and_other_inputs_do_not() {
         for (is_terminal, expected) in [(true, &b""[..]), (false, b"late")] {
-            let ((one, other), (mut writer, silent), log) =
-                (duplex(1000), duplex(100), PathLog::new());
-            let (photos, mut near, mut far) = (vec![7; 90_000], Vec::new(), Vec::new());
+            let (one, other) = duplex(1000);
+            let (mut writer, silent) = duplex(100);
+            let log = PathLog::new();
+            let photos = vec![7; 90_000];
+            let mut near = Vec::new();
+            let mut far = Vec::new();
             tokio::spawn(async move {
                 sleep(Duration::from_secs(3600)).await;
                 writer.write_all(b"late").await
@@ -178,7 +181,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_full_output_fails_both_ends_with_the_reason() {
         for space in [0, 50_000, 89_999] {
-            let ((one, other), log) = (duplex(1000), PathLog::new());
+            let (one, other) = duplex(1000);
+            let log = PathLog::new();
             let disk = Cursor::new(vec![0; space].into_boxed_slice());
             let both = tokio::join!(
                 exchange(one, &[7; 90_000][..], sink(), false, &log),
@@ -202,7 +206,8 @@ mod tests {
                 Err(Error::Peer("\\x1b[2J".to_owned())),
             ),
         ] {
-            let (mut output, log) = (Vec::new(), PathLog::new());
+            let mut output = Vec::new();
+            let log = PathLog::new();
             assert_eq!(
                 exchange(join(frames, sink()), empty(), &mut output, false, &log).await,
                 expected

@@ -34,7 +34,8 @@ pub(super) async fn shut_down(
         .map(|(reason, count)| (reason.to_owned(), count.into()))
         .collect();
     let report = node.shutdown().await?;
-    let (contacts, records) = (report.contacts, report.records);
+    let contacts = report.contacts;
+    let records = report.records;
     let mut text = match (store, data) {
         (Some(store), _) => format!("stopped; saved {} in {store}", counted(records, "chunk")),
         (None, Some(data)) => format!(

@@ -60,7 +60,8 @@ impl Selection {
             None if small => few,
             None => full,
         };
-        let (name, count) = (self.subject().name(), grouped(nodes as u64));
+        let name = self.subject().name();
+        let count = grouped(nodes as u64);
         if nodes < fewest {
             return Err(Failure::usage(format!(
                 "{count} nodes are too few: {name} needs at least {fewest}; give more with --nodes"

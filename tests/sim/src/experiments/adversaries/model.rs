@@ -116,9 +116,11 @@ mod tests {
             (8, 0.5, 88.3),
         ] {
             let lost: Vec<bool> = (0..keys.len()).map(|_| rng.chance(share)).collect();
-            let (mut tries, mut arrived) = (0, 0);
+            let mut tries = 0;
+            let mut arrived = 0;
             while tries < 2000 {
-                let (start, goal) = (rng.below(keys.len()), rng.below(keys.len()));
+                let start = rng.below(keys.len());
+                let goal = rng.below(keys.len());
                 if start != goal && !lost[start] && !lost[goal] {
                     tries += 1;
                     arrived += u32::from(reaches(

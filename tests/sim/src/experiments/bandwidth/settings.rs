@@ -46,7 +46,8 @@ impl Setting {
 
     pub(super) fn config(&self) -> Config {
         let mut config = Config::default();
-        (config.k, config.alpha) = (self.k, self.alpha);
+        config.k = self.k;
+        config.alpha = self.alpha;
         config.table.bucket_size = self.bucket;
         config.table.neighbourhood = self.bucket;
         config.refresh_interval = Duration::from_secs(60 * self.refresh);

@@ -130,7 +130,8 @@ fn sybil_id(victim: NodeId, n: usize, rng: &mut SimRng) -> NodeId {
 
 /// The most contacts of the attacker that the limits let into a table.
 fn quota() -> usize {
-    let (limits, sites) = (GroupLimits::default(), usize::from(SITES));
+    let limits = GroupLimits::default();
+    let sites = usize::from(SITES);
     (limits.narrow_per_table * sites).min(limits.wide_per_table * sites.div_ceil(4))
 }
 
@@ -140,7 +141,8 @@ mod tests {
 
     #[test]
     fn the_sybils_are_spread_over_sixteen_buckets() {
-        let (mut rng, victim) = (SimRng::new(4), NodeId::from_bytes([7; 32]));
+        let mut rng = SimRng::new(4);
+        let victim = NodeId::from_bytes([7; 32]);
         let mut buckets = [0; 17];
         for n in 0..SYBIL_NODES {
             let id = sybil_id(victim, n, &mut rng);

@@ -93,7 +93,8 @@ mod tests {
     fn sybil_ids_are_closer_than_the_closest_node() {
         let mut rng = SimRng::new(2);
         for _ in 0..100 {
-            let (key, closest) = (rng.key(), rng.key().to_node_id().distance(rng.key()));
+            let key = rng.key();
+            let closest = rng.key().to_node_id().distance(rng.key());
             assert!(sybil_id(key, closest, &mut rng).distance(key) < closest);
         }
     }

@@ -28,9 +28,11 @@ pub(super) const fn name(kind: Kind) -> &'static str {
 
 pub(super) fn add_rows(report: &mut Report, world: &World) {
     let mut lie = 0;
-    let (mut times, mut classed) = (Samples::default(), Samples::default());
+    let mut times = Samples::default();
+    let mut classed = Samples::default();
     for node in 0..world.len() {
-        let (front, served) = (world.front(node), world.served(node));
+        let front = world.front(node);
+        let served = world.served(node);
         let server = world.mode(node) == Mode::Server;
         if front.admits_unsolicited() {
             if let Some(since) = served.server {
@@ -115,7 +117,8 @@ pub(super) fn lose(world: &mut World) -> Lost {
 pub(super) fn add_lost_rows(report: &mut Report, world: &World, lost: &Lost) {
     for (name, is_notified) in [("noticed", true), ("unnoticed", false)] {
         let nodes = lost.nodes.iter().filter(|(_, of)| *of == is_notified);
-        let (mut asks, mut times) = (Samples::default(), Samples::default());
+        let mut asks = Samples::default();
+        let mut times = Samples::default();
         for &(node, _) in nodes {
             asks.push(if world.mode(node) == Mode::Client {
                 100.0

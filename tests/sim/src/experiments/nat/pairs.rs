@@ -40,11 +40,15 @@ fn add_rows(world: &World, report: &mut Report) {
     let percent = |whether: bool| if whether { 100.0 } else { 0.0 };
     let mut all = Totals::default();
     let mut cells: BTreeMap<(Kind, Kind), Totals> = BTreeMap::new();
-    let (mut first, mut trips, mut direct) =
-        (Samples::default(), Samples::default(), Samples::default());
-    let (mut punched, mut at_once, mut odd) = (Samples::default(), Samples::default(), 0);
+    let mut first = Samples::default();
+    let mut trips = Samples::default();
+    let mut direct = Samples::default();
+    let mut punched = Samples::default();
+    let mut at_once = Samples::default();
+    let mut odd = 0;
     for meeting in world.meetings() {
-        let (one, other) = (front(meeting.from), front(meeting.to));
+        let one = front(meeting.from);
+        let other = front(meeting.to);
         all.count(meeting);
         let key = (as_seen(one), as_seen(other));
         cells

@@ -92,7 +92,8 @@ fn top_percent_share(loads: &[f64]) -> f64 {
 fn gini(loads: &[f64]) -> f64 {
     let mut sorted = loads.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
-    let (count, sum) = (sorted.len() as f64, sorted.iter().sum::<f64>());
+    let count = sorted.len() as f64;
+    let sum = sorted.iter().sum::<f64>();
     let weighted: f64 = sorted
         .iter()
         .enumerate()

@@ -51,7 +51,9 @@ impl World {
         if self.nodes[number as usize].epoch != epoch {
             return;
         }
-        let (pool, now, idle) = (&self.pools[number as usize], self.now, self.links.idle);
+        let pool = &self.pools[number as usize];
+        let now = self.now;
+        let idle = self.links.idle;
         let home = &mut self.homes[number as usize];
         home.dialled.retain(|peer| pool.has(*peer, now, idle));
         let mut dialled: Vec<u32> = home.dialled.iter().copied().collect();
@@ -278,7 +280,8 @@ impl World {
                 NatResponse::Done
             }
             _ => {
-                let (mut out, from_peer) = (Vec::new(), self.connection(to, from, observed));
+                let mut out = Vec::new();
+                let from_peer = self.connection(to, from, observed);
                 let home = &mut self.homes[to as usize];
                 let relay = Some(&mut home.relay);
                 let response =

@@ -262,10 +262,12 @@ impl World {
             }) if is_opening => {
                 let state = &mut self.connect_states[meeting as usize];
                 state.observed[0] = Some((peer_host, observed));
-                (state.stage, state.circuit) = (Stage::Handshaking, Some((relay, circuit)));
+                state.stage = Stage::Handshaking;
+                state.circuit = Some((relay, circuit));
                 self.record_round_trip(meeting, relay);
                 self.send_flight(node, meeting, Flight::Initial);
-                let (is_request, after) = (false, RESEND_DELAY);
+                let is_request = false;
+                let after = RESEND_DELAY;
                 self.schedule(meeting, after, ConnectStep::Resend { is_request, after });
                 self.schedule(meeting, CLOSE_DELAY, ConnectStep::Close);
             }
@@ -341,7 +343,9 @@ impl World {
     fn record_round_trip(&mut self, meeting: u32, relay: u32) {
         let [from, to] = self.ends(meeting);
         let address = |number: u32| self.nodes[number as usize].address;
-        let (from, relay, to) = (address(from), address(relay), address(to));
+        let from = address(from);
+        let relay = address(relay);
+        let to = address(to);
         let one_way = self.one_way(from, relay) + self.one_way(relay, to);
         self.meetings[meeting as usize].round_trip = 2 * one_way;
     }
@@ -354,7 +358,8 @@ impl World {
             Flight::Answer if stage == Stage::Handshaking => {
                 self.connect_states[meeting as usize].stage = Stage::Requesting;
                 self.send_flight(node, meeting, Flight::Request);
-                let (is_request, after) = (true, RESEND_DELAY);
+                let is_request = true;
+                let after = RESEND_DELAY;
                 self.schedule(meeting, after, ConnectStep::Resend { is_request, after });
             }
             Flight::Request => {
@@ -365,7 +370,8 @@ impl World {
                 self.connect_states[meeting as usize].stage = Stage::Established;
                 let it = &mut self.meetings[meeting as usize];
                 if it.first_byte.is_none() {
-                    (it.first_byte, it.relayed) = (Some(self.now), true);
+                    it.first_byte = Some(self.now);
+                    it.relayed = true;
                 }
                 self.schedule(
                     meeting,

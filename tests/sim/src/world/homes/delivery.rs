@@ -84,10 +84,8 @@ impl World {
         let Some(source) = self.leaves(from, to, port) else {
             return;
         };
-        let (one, other) = (
-            self.nodes[from as usize].address,
-            self.nodes[to as usize].address,
-        );
+        let one = self.nodes[from as usize].address;
+        let other = self.nodes[to as usize].address;
         let one_way = self.one_way(one, other);
         let mut leaves = self.now;
         if matches!(packet, Packet::Request { .. })

@@ -145,7 +145,8 @@ impl World {
                 Action::Dial { to } => {
                     self.set_dialling(number, meeting, true);
                     self.send_packet_to(number, to, Packet::Initial { meeting });
-                    let (node, after) = (number, DIAL_RTT * 3);
+                    let node = number;
+                    let after = DIAL_RTT * 3;
                     self.schedule(meeting, after, ConnectStep::Redial { node, to, after });
                 }
                 Action::StopDial => self.set_dialling(number, meeting, false),
