@@ -32,7 +32,9 @@
 //! let start = UnixTime::from_secs(1_800_000_000);
 //! let mut now = Now { monotonic: Instant::ZERO, unix: start };
 //! let mut nodes = [1, 2].map(|secret| {
-//!     let (keypair, seed) = (Keypair::from_secret(&[secret; 32]), 7); // Both are random in a real node.
+//!     // Both are random in a real node.
+//!     let keypair = Keypair::from_secret(&[secret; 32]);
+//!     let seed = 7;
 //!     Endpoint::new(keypair, config.clone(), Store::in_memory(Limits::default()), seed, now)
 //! });
 //! let record = Record::immutable(b"hello", start + Duration::from_secs(3600), config.rules(), start)?;

@@ -221,12 +221,13 @@ impl<A: Address> Lookup<A> {
             .shortlist
             .get(id)
             .is_some_and(|listed| listed.state == State::Answered);
-        self.shortlist
-            .live()
-            .take_while(move |candidate| match is_listed {
-                true => candidate.distance != distance,
-                false => candidate.distance < distance,
-            })
+        self.shortlist.live().take_while(move |candidate| {
+            if is_listed {
+                candidate.distance != distance
+            } else {
+                candidate.distance < distance
+            }
+        })
     }
 
     /// Whether the lookup has `count` candidates that are neither late nor out, if it does without this peer.
@@ -334,12 +335,13 @@ impl<A: Address> Lookup<A> {
         if let Some(best) = ready.min_by_key(|candidate| self.estimated_cost(candidate)) {
             return self.shortlist.contact(best).map_or(Step::Wait, Step::Ask);
         }
-        match closest()
+        if closest()
             .take(must_answer)
             .all(|candidate| candidate.state == State::Answered)
         {
-            true => Step::Done,
-            false => Step::Wait,
+            Step::Done
+        } else {
+            Step::Wait
         }
     }
 
@@ -532,9 +534,10 @@ impl<A: Address> Lookup<A> {
                 && self.shortlist.count(&[State::Late, State::Abandoned])
                     < self.config.parallelism;
         }
-        let limit = match path.idle >= self.config.parallelism {
-            true => self.config.results,
-            false => self.config.parallelism_far,
+        let limit = if path.idle >= self.config.parallelism {
+            self.config.results
+        } else {
+            self.config.parallelism_far
         };
         let is_near = candidate.distance <= self.config.result_radius;
         path.pending < limit || (is_near && path.pending < self.config.parallelism_near)

@@ -80,9 +80,10 @@ impl Maintenance {
     /// When the next work is due.
     pub(crate) fn next(&self) -> Instant {
         let next = self.next_refresh.min(self.next_pings);
-        match !self.is_refreshing && (self.is_filling() || !self.stale_buckets.is_empty()) {
-            true => next.min(self.paused_until),
-            false => next,
+        if !self.is_refreshing && (self.is_filling() || !self.stale_buckets.is_empty()) {
+            next.min(self.paused_until)
+        } else {
+            next
         }
     }
 
@@ -123,9 +124,10 @@ impl Maintenance {
     /// Pauses after a lookup that ran from `started` until `now`.
     pub(crate) fn pause(&mut self, config: &Config, rng: &mut Rng, now: Instant, started: Instant) {
         let longest = config.refresh_interval / MAX_PAUSE_DIVISOR;
-        self.paused_until = now.after(match self.is_urgent {
-            true => Duration::ZERO,
-            false => rng.with_jitter(now.since(started).saturating_mul(PAUSE_FACTOR).min(longest)),
+        self.paused_until = now.after(if self.is_urgent {
+            Duration::ZERO
+        } else {
+            rng.with_jitter(now.since(started).saturating_mul(PAUSE_FACTOR).min(longest))
         });
     }
 
@@ -231,9 +233,10 @@ impl Maintenance {
         sparse: u32,
         closest_bucket: u32,
     ) {
-        let buckets = match bucket >= sparse {
-            true => [sparse, closest_bucket],
-            false => [bucket, bucket],
+        let buckets = if bucket >= sparse {
+            [sparse, closest_bucket]
+        } else {
+            [bucket, bucket]
         };
         let [first, last] = buckets.map(|bucket| bucket.min(ID_BITS - 1) as usize);
         if self.looked_up.len() <= last {

@@ -52,16 +52,19 @@
 //! let mut nodes = ids.map(|id| Kademlia::<u32>::new(id, Arc::clone(&config), 7, now));
 //! let contact = |node: u32| Contact::new(ids[node as usize], node);
 //!
-//! let (mut outbox, mut link) = (Outbox::new(), VecDeque::new());
+//! let mut outbox = Outbox::new();
+//! let mut link = VecDeque::new();
 //! let mut requests = Vec::new(); // The sender and the id of each request; its index is the reply id.
-//! let (mut node, mut deadlines) = (0, [now.monotonic; 2]);
+//! let mut node = 0;
+//! let mut deadlines = [now.monotonic; 2];
 //! nodes[0].query(now, Command::Bootstrap { contacts: vec![contact(1)] }, &mut outbox);
 //! let result = 'run: loop {
 //!     while let Some(output) = outbox.pop() {
 //!         match output {
 //!             Output::Request { id, to, request } => {
 //!                 requests.push((node, id));
-//!                 let (from, reply_to) = (contact(node), ReplyId(requests.len() as u64 - 1));
+//!                 let from = contact(node);
+//!                 let reply_to = ReplyId(requests.len() as u64 - 1);
 //!                 let input = Input::Request { from, client_mode: false, reply_to, request };
 //!                 link.push_back((to.address, input));
 //!             }

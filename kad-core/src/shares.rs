@@ -71,11 +71,12 @@ impl Shares {
         let mut most = capacity;
         while admitted < most {
             let amount = admitted + (most - admitted).div_ceil(2);
-            match self.fits(source, amount, capacity)
+            if self.fits(source, amount, capacity)
                 && self.is_within_threshold(source, amount, capacity)
             {
-                true => admitted = amount,
-                false => most = amount - 1,
+                admitted = amount;
+            } else {
+                most = amount - 1;
             }
         }
         admitted

@@ -294,9 +294,10 @@ impl Position {
         while limb < self.0.len() && self.0[limb] == other.0[limb] {
             limb += 1;
         }
-        match limb < self.0.len() {
-            true => limb as u8 * 64 + (self.0[limb] ^ other.0[limb]).leading_zeros() as u8,
-            false => Self::BITS,
+        if limb < self.0.len() {
+            limb as u8 * 64 + (self.0[limb] ^ other.0[limb]).leading_zeros() as u8
+        } else {
+            Self::BITS
         }
     }
 }

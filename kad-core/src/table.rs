@@ -260,9 +260,10 @@ impl<A: Address> RoutingTable<A> {
             return RemoveResult::Unknown;
         };
         entry.fail();
-        match entry.failures() >= self.config.failures.min(FAILURES_MASK) {
-            true => self.remove(min_last_seen, id),
-            false => RemoveResult::Kept,
+        if entry.failures() >= self.config.failures.min(FAILURES_MASK) {
+            self.remove(min_last_seen, id)
+        } else {
+            RemoveResult::Kept
         }
     }
 

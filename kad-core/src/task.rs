@@ -118,9 +118,10 @@ impl<A: Address> QueryAction<A> {
 
     /// Continues the Sybil defence with the next part of the result radius, or ends the query after the last one.
     pub(crate) fn probe_next_part(defence: &mut SybilDefence) -> Self {
-        match defence.next_part() {
-            true => Self::ProbePart(*defence),
-            false => Self::Finish,
+        if defence.next_part() {
+            Self::ProbePart(*defence)
+        } else {
+            Self::Finish
         }
     }
 

@@ -428,9 +428,10 @@ impl Transport for QuicTransport {
     /// address that answered first.
     async fn identify(&self, address: &QuicAddress) -> Result<Contact<QuicAddress>, QuicError> {
         let pooled = dial::dial(&self.state, address, None).await?;
-        let address = match pooled.dialled {
-            true => pooled.address.into(),
-            false => address.clone(),
+        let address = if pooled.dialled {
+            pooled.address.into()
+        } else {
+            address.clone()
         };
         Ok(Contact::new(pooled.peer, address))
     }

@@ -520,11 +520,12 @@ impl Builder {
         if self.external_address.is_some() && self.mode == ModePolicy::Auto {
             self.mode = ModePolicy::Server;
         }
-        let scope = match self.scope == Some(Scope::Global)
+        let scope = if self.scope == Some(Scope::Global)
             || bootstrap.is_public && !is_loopback(&self.listen)
         {
-            true => Scope::Global,
-            false => Scope::Any,
+            Scope::Global
+        } else {
+            Scope::Any
         };
         let mut config = QuicConfig {
             socket: self.socket.clone(),
@@ -540,9 +541,10 @@ impl Builder {
             .membership
             .clone()
             .or_else(|| self.local_membership(&keypair));
-        let bound = match has_default_listen {
-            true => bind_default(&mut config, self.default_port),
-            false => QuicTransport::bind(config.clone()).map_err(SpawnError::from),
+        let bound = if has_default_listen {
+            bind_default(&mut config, self.default_port)
+        } else {
+            QuicTransport::bind(config.clone()).map_err(SpawnError::from)
         };
         let transport = match bound {
             Ok(transport) => Arc::new(transport),

@@ -48,9 +48,10 @@ impl Peer {
         let mut addresses: Vec<_> = found.take(MAX_ADDRESSES).collect();
         addresses.sort_unstable();
         addresses.dedup();
-        match addresses.is_empty() {
-            true => Err(format!("the name {} has no address", self.host)),
-            false => Ok(addresses),
+        if addresses.is_empty() {
+            Err(format!("the name {} has no address", self.host))
+        } else {
+            Ok(addresses)
         }
     }
 }
@@ -112,9 +113,10 @@ impl fmt::Display for Peer {
         if let Some(id) = self.id {
             write!(f, "{id}@")?;
         }
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
         }
     }
 }

@@ -298,12 +298,13 @@ impl<A: WireAddress> Pins<'_, A> {
             return Ok(None);
         };
         let attempt = async {
-            match self.node.is_member() {
-                true => self.maintain(key, file, &lease, progress).await,
-                false => Ok(lease
+            if self.node.is_member() {
+                self.maintain(key, file, &lease, progress).await
+            } else {
+                Ok(lease
                     .download(key, file.bytes.is_none(), progress.unwrap_or(&mut |_| ()))
                     .await
-                    .map(Some)),
+                    .map(Some))
             }
         };
         let downloaded = tokio::select! {

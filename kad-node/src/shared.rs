@@ -180,9 +180,10 @@ impl<A: WireAddress> SharedSet<'_, A> {
                     .as_ref()
                     .is_some_and(|membership| membership.certificates().len() == 1)
         };
-        match !self.is_current() && is_new() && self.node.joined().await.is_err() {
-            true => Err(QueryError::NoContacts.into()),
-            false => Ok(()),
+        if !self.is_current() && is_new() && self.node.joined().await.is_err() {
+            Err(QueryError::NoContacts.into())
+        } else {
+            Ok(())
         }
     }
 

@@ -392,9 +392,10 @@ impl Verifier<'_> {
 
     /// A pin has expired if this node was off, or has had no peer to which it could republish the pin.
     fn renew_if_expired(&self, record: Record) -> Option<Record> {
-        match record.expiry() <= self.now {
-            true => self.renew(&record),
-            false => Some(record),
+        if record.expiry() <= self.now {
+            self.renew(&record)
+        } else {
+            Some(record)
         }
     }
 

@@ -179,9 +179,10 @@ impl Index {
     }
 
     pub(crate) fn list(&self, segment: Segment, pinned_only: bool, limit: usize) -> Vec<Position> {
-        let trees = match pinned_only {
-            true => &self.trees.pinned,
-            false => &self.trees.listed,
+        let trees = if pinned_only {
+            &self.trees.pinned
+        } else {
+            &self.trees.listed
         };
         trees[segment.replicas as usize].list(segment.prefix, limit)
     }

@@ -178,9 +178,10 @@ impl AsyncBackend for PostgresBackend {
             );
         }
         statement.push_str(" SELECT FROM matched");
-        match self.writer.query(&statement, &parameters).await?.is_empty() {
-            true => Err(StoreError::Conflict),
-            false => Ok(()),
+        if self.writer.query(&statement, &parameters).await?.is_empty() {
+            Err(StoreError::Conflict)
+        } else {
+            Ok(())
         }
     }
 }

@@ -75,9 +75,10 @@ impl Reader {
     /// Errors of the backend.
     pub fn entry(&self, slot: &Slot) -> Result<Option<Entry>, StoreError> {
         let tables = self.0.tables()?;
-        match self.may_hold(slot.key) {
-            true => tables.entry(slot),
-            false => Ok(None),
+        if self.may_hold(slot.key) {
+            tables.entry(slot)
+        } else {
+            Ok(None)
         }
     }
 

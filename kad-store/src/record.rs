@@ -64,9 +64,10 @@ impl StoredRecord {
     /// The time for which to verify a pinned record: `now`, or its last valid second if it is signed and has expired.
     #[must_use]
     pub fn valid_at(&self, now: UnixTime) -> UnixTime {
-        match self.own.is_some() && self.slot.kind != Kind::Immutable && !self.raw.is_tombstone() {
-            true => now.min(self.raw.expiry() - Duration::from_secs(1)),
-            false => now,
+        if self.own.is_some() && self.slot.kind != Kind::Immutable && !self.raw.is_tombstone() {
+            now.min(self.raw.expiry() - Duration::from_secs(1))
+        } else {
+            now
         }
     }
 
@@ -88,9 +89,10 @@ impl StoredRecord {
         }
         let has_ended = own.is_some() && raw.expiry() <= now;
         let is_ahead = slot.kind == Kind::Immutable && raw.expiry() > now + max_lifetime;
-        match has_ended || is_ahead {
-            true => raw.with_expiry(now + FALLBACK_LIFETIME.min(max_lifetime)),
-            false => raw,
+        if has_ended || is_ahead {
+            raw.with_expiry(now + FALLBACK_LIFETIME.min(max_lifetime))
+        } else {
+            raw
         }
     }
 }

@@ -303,13 +303,14 @@ impl Store {
             return Ok(Verdict::Unchanged);
         };
         let version = Version::Stored(old, old.expiry.max(expiry));
-        Ok(
-            match self.write(slot, Some(old), version, origin, expiry)? {
-                true if expiry > old.expiry => Verdict::Stored,
-                true => Verdict::Unchanged,
-                false => Verdict::Full,
-            },
-        )
+        let fits = self.write(slot, Some(old), version, origin, expiry)?;
+        if !fits {
+            Ok(Verdict::Full)
+        } else if expiry > old.expiry {
+            Ok(Verdict::Stored)
+        } else {
+            Ok(Verdict::Unchanged)
+        }
     }
 
     /// Extends the lifetime of an immutable value, like a [`put`](Self::put) of the value with this expiry. The verdict is
@@ -349,9 +350,10 @@ impl Store {
         }
         let version = Version::Stored(old, expiry);
         Ok(
-            match self.write(slot, Some(old), version, Origin::Peer(source), expiry)? {
-                true => Verdict::Stored,
-                false => Verdict::Full,
+            if self.write(slot, Some(old), version, Origin::Peer(source), expiry)? {
+                Verdict::Stored
+            } else {
+                Verdict::Full
             },
         )
     }
@@ -532,9 +534,10 @@ impl Store {
     /// dropped. If the backend has applied them nevertheless, a later operation detects that.
     pub fn flush(&mut self) -> Result<(), StoreError> {
         self.recover().inspect_err(|_| self.roll_back())?;
-        let committed = match self.has_changes() {
-            true => self.commit(&self.to_commit()),
-            false => Ok(()),
+        let committed = if self.has_changes() {
+            self.commit(&self.to_commit())
+        } else {
+            Ok(())
         };
         let changes = self.take_batch();
         if committed.is_ok() {
@@ -737,11 +740,12 @@ impl Store {
         let new = slots
             .into_iter()
             .filter(|slot| !self.changes.contains_key(slot));
-        match self.changes.len() + new.count() > MAX_BATCH_SLOTS
+        if self.changes.len() + new.count() > MAX_BATCH_SLOTS
             || self.bytes + bytes > MAX_BATCH_BYTES
         {
-            true => Err(StoreError::BatchFull),
-            false => Ok(()),
+            Err(StoreError::BatchFull)
+        } else {
+            Ok(())
         }
     }
 

@@ -60,9 +60,10 @@ impl Tables {
         }?;
         let read = entries.iter().zip(bodies).map(|((slot, entry), body)| {
             let raw = body.and_then(|body| entry.parse(body));
-            match raw.is_some() {
-                true => Ok(Some(SlotContent { raw, entry: *entry })),
-                false => self.read_again(slot, *entry),
+            if raw.is_some() {
+                Ok(Some(SlotContent { raw, entry: *entry }))
+            } else {
+                self.read_again(slot, *entry)
             }
         });
         read.collect()
@@ -102,9 +103,10 @@ impl Tables {
         let keys: Vec<_> = slots.iter().map(slot_to_bytes).collect();
         let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
         let values = self.0.get(table, &keys)?;
-        match values.len() == keys.len() {
-            true => Ok(values),
-            false => Err(StoreError::backend("it returned a wrong number of values")),
+        if values.len() == keys.len() {
+            Ok(values)
+        } else {
+            Err(StoreError::backend("it returned a wrong number of values"))
         }
     }
 

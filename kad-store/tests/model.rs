@@ -252,10 +252,10 @@ impl Model {
         let others = self.unexpired().filter(|other| other.slot != new.slot);
         let others: Vec<_> = others.map(|other| (other.source, counted(other))).collect();
         let is_renewal = held.is_some_and(|held| counted(new) <= counted(held));
-        let capacity = match is_renewal || new.slot.kind != Kind::Immutable && counted(new) == 2048
-        {
-            true => self.limits.max_bytes,
-            false => self.limits.max_bytes - self.limits.max_bytes / 100,
+        let capacity = if is_renewal || new.slot.kind != Kind::Immutable && counted(new) == 2048 {
+            self.limits.max_bytes
+        } else {
+            self.limits.max_bytes - self.limits.max_bytes / 100
         };
         self.is_within_share(
             &others,

@@ -148,9 +148,10 @@ impl<A: Address> Kademlia<A> {
                 .grant(slot.key, self.config.replicas(record.replicas()));
         }
         let versions = admitted.iter().filter(|(_, other)| *other == slot).count();
-        match versions < self.write_limits.available(&slot, self.now.monotonic) {
-            true => Ok(slot),
-            false => Err(Verdict::RateLimited),
+        if versions < self.write_limits.available(&slot, self.now.monotonic) {
+            Ok(slot)
+        } else {
+            Err(Verdict::RateLimited)
         }
     }
 

@@ -49,9 +49,10 @@ impl<A: Address> Kademlia<A> {
     /// Pings a peer that may enter the table or may be gone, unless a PING to it is in flight. Only PINGs to unknown
     /// peers are limited, or unknown peers that delay their responses could keep dead contacts in the table.
     pub(super) fn probe(&mut self, contact: Contact<A>) {
-        let may_probe = match self.is_in_table(&contact) {
-            true => !self.requests.is_probed(&contact),
-            false => self.requests.may_probe_unknown(&contact),
+        let may_probe = if self.is_in_table(&contact) {
+            !self.requests.is_probed(&contact)
+        } else {
+            self.requests.may_probe_unknown(&contact)
         };
         if may_probe {
             self.send(contact, Request::Ping, None);

@@ -383,9 +383,10 @@ mod tests {
                 match output {
                     Output::Request { id, to, request } => {
                         dialled += usize::from(there.contains(&to));
-                        let takes = match (1..=4).contains(&dialled) && there.contains(&to) {
-                            true => late,
-                            false => Duration::from_millis(20),
+                        let takes = if (1..=4).contains(&dialled) && there.contains(&to) {
+                            late
+                        } else {
+                            Duration::from_millis(20)
                         };
                         let response = match request {
                             Request::Ping => Response::Pong {

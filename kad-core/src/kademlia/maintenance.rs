@@ -100,10 +100,10 @@ impl<A: Address> Kademlia<A> {
             .poll_lookup(self.now.monotonic, &self.table, k)
         {
             self.stats.refreshes += 1;
-            let mut lookup = match bucket > 0 && first_sparse_bucket(&self.table, k) == Some(bucket)
-            {
-                true => self.own_lookup(MAINTENANCE_PARALLELISM, Vec::new()),
-                false => self.bucket_lookup(bucket),
+            let mut lookup = if bucket > 0 && first_sparse_bucket(&self.table, k) == Some(bucket) {
+                self.own_lookup(MAINTENANCE_PARALLELISM, Vec::new())
+            } else {
+                self.bucket_lookup(bucket)
             };
             lookup.set_sequential(!self.maintenance.is_urgent());
             self.start_refresh(lookup);

@@ -195,9 +195,10 @@ impl<A: Address> Kademlia<A> {
                         .iter()
                         .filter_map(|entry| entry.record.as_ref().ok());
                     let due = self.schedule_republish(when, records.map(|record| record.expiry()));
-                    let origin = match is_first {
-                        true => Origin::Pin { due },
-                        false => Origin::Republished { due },
+                    let origin = if is_first {
+                        Origin::Pin { due }
+                    } else {
+                        Origin::Republished { due }
                     };
                     self.ask_store(Purpose::Query(handle), StoreOp::Put { entries, origin });
                 }

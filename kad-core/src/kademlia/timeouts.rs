@@ -95,9 +95,10 @@ impl<A: Address> Kademlia<A> {
         };
         if request.state == RequestState::Sending {
             request.last_progress = request.last_progress.max(self.uplink_progress);
-            match request.next_deadline() > now {
-                true => self.set_request_timer(handle),
-                false => self.end_request(handle, RequestEnd::UplinkStalled),
+            if request.next_deadline() > now {
+                self.set_request_timer(handle)
+            } else {
+                self.end_request(handle, RequestEnd::UplinkStalled)
             }
         } else if request.next_deadline() > now {
             // Other responses of the peer have made progress.
@@ -122,9 +123,10 @@ impl<A: Address> Kademlia<A> {
 
     /// The silence of a peer that this node's own downloads explain.
     fn download_stall(&self) -> Duration {
-        match self.now.monotonic < self.uplink_busy_until {
-            true => self.timeouts.download_stall(&self.config.tuning.timeouts),
-            false => Duration::ZERO,
+        if self.now.monotonic < self.uplink_busy_until {
+            self.timeouts.download_stall(&self.config.tuning.timeouts)
+        } else {
+            Duration::ZERO
         }
     }
 

@@ -51,12 +51,13 @@ impl Item {
     /// [`ItemError::ValueTooLarge`].
     pub fn immutable(value: &[u8]) -> Result<Self, ItemError> {
         let encoded = string(value);
-        match encoded.len() <= MAX_ITEM_BYTES {
-            true => Ok(Self {
+        if encoded.len() <= MAX_ITEM_BYTES {
+            Ok(Self {
                 encoded,
                 signed: None,
-            }),
-            false => Err(ItemError::ValueTooLarge),
+            })
+        } else {
+            Err(ItemError::ValueTooLarge)
         }
     }
 
@@ -132,9 +133,10 @@ pub(super) fn string(bytes: &[u8]) -> Vec<u8> {
 
 /// What the signature covers. It has text at its start, so it cannot be mistaken for the hash that a record signs.
 fn message(salt: &[u8], seq: i64, encoded: &[u8]) -> Vec<u8> {
-    let salt = match salt.is_empty() {
-        true => Vec::new(),
-        false => [b"4:salt", &string(salt)[..]].concat(),
+    let salt = if salt.is_empty() {
+        Vec::new()
+    } else {
+        [b"4:salt", &string(salt)[..]].concat()
     };
     [&salt[..], format!("3:seqi{seq}e1:v").as_bytes(), encoded].concat()
 }

@@ -89,9 +89,10 @@ impl Dht {
     /// A bootstrapped client among nodes in networks of their own, whose ids are valid if `is_valid` says so.
     fn new(count: u8, is_v6: bool, is_valid: fn(u8) -> bool) -> Self {
         let node = |number: u8| {
-            let ip = match is_v6 {
-                true => IpAddr::from([0x2a00 + u16::from(number), 1, 0, 0, 0, 0, 0, 1]),
-                false => IpAddr::from([11, number, number, 1]),
+            let ip = if is_v6 {
+                IpAddr::from([0x2a00 + u16::from(number), 1, 0, 0, 0, 0, 0, 1])
+            } else {
+                IpAddr::from([11, number, number, 1])
             };
             let id = Id::sha1(&[&[number]]);
             let Id(id) = if is_valid(number) {

@@ -183,9 +183,10 @@ impl<A: Address> StoreTask<A> {
                 is_first: false,
             };
         }
-        match self.defence.has_clustered_results(lookup) {
-            true => QueryAction::probe_next_part(&mut self.defence),
-            false => QueryAction::Finish,
+        if self.defence.has_clustered_results(lookup) {
+            QueryAction::probe_next_part(&mut self.defence)
+        } else {
+            QueryAction::Finish
         }
     }
 
@@ -217,16 +218,17 @@ impl<A: Address> StoreTask<A> {
         // If this node is no holder, its copy proves nothing about other versions.
         let entries = vec![self.entry(self.expected.filter(|_| self.replicas.is_local_holder))];
         let when = NextRepublish::Retry;
-        match self.pins() {
-            true => QueryAction::PutOwn {
+        if self.pins() {
+            QueryAction::PutOwn {
                 entries,
                 when,
                 is_first: true,
-            },
-            false => QueryAction::PutOthers {
+            }
+        } else {
+            QueryAction::PutOthers {
                 entries,
                 from: None,
-            },
+            }
         }
     }
 

@@ -187,9 +187,10 @@ impl World {
                 peer_record: None,
             },
             Request::FindValue(_) => Response::Values {
-                found: match self.holders.contains(&id) {
-                    true => vec![Found::Record(self.record.clone())],
-                    false => Vec::new(),
+                found: if self.holders.contains(&id) {
+                    vec![Found::Record(self.record.clone())]
+                } else {
+                    Vec::new()
                 },
                 next: None,
                 closer: self.answered_by(id, key),

@@ -84,9 +84,10 @@ impl RawRecord {
             raw.check_signed_layout(kind)?;
             raw.expiry = UnixTime::from_secs(raw.u64_at(raw.issued_offset() + 8));
         }
-        match raw.value().len() > limit {
-            true => Err(RecordError::TooLarge),
-            false => Ok(raw),
+        if raw.value().len() > limit {
+            Err(RecordError::TooLarge)
+        } else {
+            Ok(raw)
         }
     }
 

@@ -394,9 +394,10 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                     })
                     .collect();
                 parts.sort_unstable_by_key(|&(segment, _)| segment);
-                match parts.is_empty() {
-                    true => State::Idle,
-                    false => State::Summarized(parts),
+                if parts.is_empty() {
+                    State::Idle
+                } else {
+                    State::Summarized(parts)
                 }
             }
             (State::Searching(segment), StoreReply::Missing(marks)) if !marks.is_empty() => {

@@ -391,11 +391,12 @@ impl<A: Address> QueryTask<A> for Census<A> {
     fn on_store_reply(&mut self, reply: StoreReply) {
         self.state = match (mem::replace(&mut self.state, State::Failed), reply) {
             (State::Checking(prefix), StoreReply::Summaries(own)) => {
-                match own.iter().all(|own| own.count == 0)
+                if own.iter().all(|own| own.count == 0)
                     || self.halve(prefix, self.policy.region_bits)
                 {
-                    true => State::Idle,
-                    false => State::Checked(prefix),
+                    State::Idle
+                } else {
+                    State::Checked(prefix)
                 }
             }
             (State::Summarizing(segments), StoreReply::Summaries(own)) => {

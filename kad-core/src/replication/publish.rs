@@ -308,9 +308,10 @@ impl<A: Address> Publish<A> {
                     .extend(outdated.map(|placed| placed.payload.key()));
                 due.outdated.truncate(MAX_OUTDATED);
                 self.placement.clear();
-                self.state = match due.pages < MAX_PAGES {
-                    true => State::Loading,
-                    false => State::Done,
+                self.state = if due.pages < MAX_PAGES {
+                    State::Loading
+                } else {
+                    State::Done
                 };
                 None
             }
@@ -322,9 +323,10 @@ impl<A: Address> Publish<A> {
         let Origin::Due(republish) = &mut self.origin else {
             return;
         };
-        self.state = match page.is_empty() {
-            true => State::Done,
-            false => State::Sending,
+        self.state = if page.is_empty() {
+            State::Done
+        } else {
+            State::Sending
         };
         let mut bytes = 0;
         for DueRecord { record, due, .. } in page {
@@ -453,9 +455,10 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                     }
                     // All needed values are read before any is sent, so that they share STOREs.
                     if let Some(value) = self.placement.next_to_read() {
-                        return match self.storing.is_empty() {
-                            true => self.read(value),
-                            false => QueryAction::Wait,
+                        return if self.storing.is_empty() {
+                            self.read(value)
+                        } else {
+                            QueryAction::Wait
                         };
                     }
                     if let Some((contact, request)) = self.placement.next() {

@@ -425,9 +425,10 @@ impl<A: Address> Replicas<A> {
         if sent == Sent::Nothing {
             return Next::Offer(Vec::new());
         }
-        let awaits_source = match self.has_bytes {
-            true => self.stores_in_flight() > 0,
-            false => self.in_flight(Sent::Key).next().is_some(),
+        let awaits_source = if self.has_bytes {
+            self.stores_in_flight() > 0
+        } else {
+            self.in_flight(Sent::Key).next().is_some()
         };
         if awaits_source {
             Next::Wait

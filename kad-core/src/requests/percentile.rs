@@ -43,9 +43,10 @@ impl<const PERCENT: u32> Percentile<PERCENT> {
         let step =
             u64::from((self.estimate / 16).max(20)) * u64::from(others) * u64::from(factor) / 100;
         let step = u32::try_from(step).unwrap_or(u32::MAX);
-        self.estimate = match above {
-            true => self.estimate.saturating_add(step).min(sample),
-            false => self.estimate.saturating_sub(step).max(sample),
+        self.estimate = if above {
+            self.estimate.saturating_add(step).min(sample)
+        } else {
+            self.estimate.saturating_sub(step).max(sample)
         };
     }
 

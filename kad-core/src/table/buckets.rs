@@ -78,9 +78,10 @@ impl<A> Buckets<A> {
         let start = rank
             .checked_sub(1)
             .map_or(0, |before| usize::from(self.ends[before]));
-        match self.exists(index) {
-            true => start..usize::from(self.ends[rank]),
-            false => start..start,
+        if self.exists(index) {
+            start..usize::from(self.ends[rank])
+        } else {
+            start..start
         }
     }
 

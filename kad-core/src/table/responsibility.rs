@@ -28,9 +28,12 @@ impl<A: Address> RoutingTable<A> {
         let (large_groups, turns) = self.large_groups(k, kind);
         // The contacts that are closer to all keys of a prefix, or to any of them, but have a later turn.
         let later = |prefix: Prefix, to_any: bool| -> usize {
-            let is_closer = |bucket: &&u32| match **bucket < u32::from(prefix.len()) {
-                true => (prefix.bits() ^ own) << **bucket >> 63 == 1,
-                false => to_any,
+            let is_closer = |bucket: &&u32| {
+                if **bucket < u32::from(prefix.len()) {
+                    (prefix.bits() ^ own) << **bucket >> 63 == 1
+                } else {
+                    to_any
+                }
             };
             let closer = large_groups
                 .iter()

@@ -91,9 +91,10 @@ impl<'a> BodyReader<'a> {
         let count = self.value::<u64>()?;
         let count = usize::try_from(count).ok().filter(|&count| count <= max);
         let count = count.ok_or(DecodeError::TooManyElements(name))?;
-        match count * min_size > self.remaining() {
-            true => Err(DecodeError::Truncated),
-            false => Ok(count),
+        if count * min_size > self.remaining() {
+            Err(DecodeError::Truncated)
+        } else {
+            Ok(count)
         }
     }
 

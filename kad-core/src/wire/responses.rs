@@ -189,9 +189,10 @@ pub(super) fn read_peer_record(
         Err(error) if counts_as_absent(error) => return Ok(None),
         verified => verified.map_err(DecodeError::Record)?,
     };
-    match peer_record.key() == target {
-        true => Ok(Some(peer_record)),
-        false => Err(DecodeError::Record(RecordError::WrongKey)),
+    if peer_record.key() == target {
+        Ok(Some(peer_record))
+    } else {
+        Err(DecodeError::Record(RecordError::WrongKey))
     }
 }
 

@@ -84,9 +84,10 @@ fn a_node_whose_clock_is_a_quarter_of_an_hour_off_stores_and_reads_values() {
         // its date if by one that is behind.
         let signed = version(3, 1, b"signed", its_now);
         let verified = Record::verify(signed.as_raw().clone(), &rules(), world.unix());
-        match ahead > 0 {
-            true => assert_eq!(verified, Err(RecordError::FromTheFuture)),
-            false => assert_eq!(verified, Ok(signed)),
+        if ahead > 0 {
+            assert_eq!(verified, Err(RecordError::FromTheFuture))
+        } else {
+            assert_eq!(verified, Ok(signed))
         }
     }
 }
@@ -184,12 +185,13 @@ fn a_clock_that_jumps_back_is_noticed_within_a_minute_or_so_and_one_that_jumps_a
         world.run_for(Duration::from_secs(if ahead < before { 90 } else { 300 }));
         before = ahead;
         let clock_events = clock_events(&mut world, 3);
-        match off {
-            true => assert!(
+        if off {
+            assert!(
                 matches!(clock_events[..], [Event::ClockSkewed { .. }]),
                 "{ahead}: {clock_events:?}"
-            ),
-            false => assert_eq!(clock_events, [Event::ClockRecovered], "{ahead}"),
+            )
+        } else {
+            assert_eq!(clock_events, [Event::ClockRecovered], "{ahead}")
         }
     }
 }

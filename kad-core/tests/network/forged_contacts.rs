@@ -95,9 +95,12 @@ impl World {
             return Input::Failure { id, failure };
         }
         let holds = self.closest(record.key(), K).iter().any(is_there);
-        let mut closer = |target| match is_liar {
-            true => self.lies(target),
-            false => self.closest(target, K + 1),
+        let mut closer = |target| {
+            if is_liar {
+                self.lies(target)
+            } else {
+                self.closest(target, K + 1)
+            }
         };
         let response = match request {
             Request::FindNode { target, .. } => Response::Nodes {

@@ -52,10 +52,11 @@ impl Held {
 
     /// The record as it is sent to peers; `None` if it has expired.
     fn served(&self, now: UnixTime) -> Option<Record> {
-        match self.record.expiry() > now {
-            true => Some(self.record.clone()),
-            false => (self.own && self.record.kind() == Kind::Immutable)
-                .then(|| self.record.with_expiry(now + Duration::from_secs(3600))),
+        if self.record.expiry() > now {
+            Some(self.record.clone())
+        } else {
+            (self.own && self.record.kind() == Kind::Immutable)
+                .then(|| self.record.with_expiry(now + Duration::from_secs(3600)))
         }
     }
 }
@@ -338,8 +339,9 @@ fn unread_if_allowed(record: Record, now: UnixTime) -> Pinned {
         expiry: record.expiry(),
         length: record.as_bytes().len(),
     };
-    match record.kind() == Kind::Immutable && value.is_allowed(now) {
-        true => Pinned::Unread(value),
-        false => Pinned::Record(record),
+    if record.kind() == Kind::Immutable && value.is_allowed(now) {
+        Pinned::Unread(value)
+    } else {
+        Pinned::Record(record)
     }
 }

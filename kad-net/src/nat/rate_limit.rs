@@ -88,9 +88,10 @@ impl TargetLimiter {
     /// Whether one more packet or dial may go to this host; if so, it counts. In [`Scope::Global`] all private
     /// addresses are one subnet: the network of this node.
     pub(crate) fn take(&mut self, now: Instant, to: IpAddr, scope: Scope) -> bool {
-        let subnet = match scope == Scope::Global && is_local(to) {
-            true => Ipv4Addr::UNSPECIFIED.into(),
-            false => subnet(to, scope),
+        let subnet = if scope == Scope::Global && is_local(to) {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            subnet(to, scope)
         };
         let host = host(to);
         let is_allowed = self

@@ -206,9 +206,10 @@ impl Reachability {
         let Some((candidate, check)) = find_check(&mut self.addresses, nonce) else {
             return;
         };
-        match delegated {
-            true => candidate.on_delegated(now),
-            false => candidate.on_refused(now, &mut self.rng),
+        if delegated {
+            candidate.on_delegated(now)
+        } else {
+            candidate.on_refused(now, &mut self.rng)
         }
         if let Some(helper) = self.helper_mut(check.helper) {
             if !delegated {

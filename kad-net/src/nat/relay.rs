@@ -334,9 +334,12 @@ impl Relay {
     pub(super) fn expire(&mut self, now: Instant) {
         self.reservations
             .retain(|_, reservation| now < reservation.until);
-        self.close_if(|_, circuit| match circuit.is_exhausted {
-            true => Some(CloseReason::Bytes),
-            false => (circuit.until <= now).then_some(CloseReason::Time),
+        self.close_if(|_, circuit| {
+            if circuit.is_exhausted {
+                Some(CloseReason::Bytes)
+            } else {
+                (circuit.until <= now).then_some(CloseReason::Time)
+            }
         });
     }
 

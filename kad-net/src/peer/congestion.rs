@@ -106,9 +106,10 @@ impl Controller for PerPathCubic {
     }
 
     fn window(&self) -> u64 {
-        match self.path_counter.load(Ordering::Relaxed) == self.path {
-            true => self.cubic.window() + self.in_flight_on_old_paths,
-            false => self.cubic.initial_window() + self.in_flight,
+        if self.path_counter.load(Ordering::Relaxed) == self.path {
+            self.cubic.window() + self.in_flight_on_old_paths
+        } else {
+            self.cubic.initial_window() + self.in_flight
         }
     }
 

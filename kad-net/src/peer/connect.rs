@@ -102,9 +102,10 @@ impl Connector {
 
     /// Which addresses are accepted.
     pub(crate) fn scope(&self) -> Scope {
-        match self.public.load(Ordering::Relaxed) && !self.trusts_peers {
-            true => Scope::Global,
-            false => Scope::Any,
+        if self.public.load(Ordering::Relaxed) && !self.trusts_peers {
+            Scope::Global
+        } else {
+            Scope::Any
         }
     }
 

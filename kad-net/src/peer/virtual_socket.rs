@@ -148,9 +148,10 @@ impl UdpPoller for Poller {
         }
         self.pollers
             .retain_mut(|socket| socket.as_mut().poll_writable(cx).is_pending());
-        match self.pollers.is_empty() {
-            true => Poll::Ready(Ok(())),
-            false => Poll::Pending,
+        if self.pollers.is_empty() {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
         }
     }
 }

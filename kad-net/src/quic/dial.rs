@@ -90,9 +90,10 @@ pub(crate) async fn dial(
     address: &QuicAddress,
     expected: Option<NodeId>,
 ) -> Result<ConnectionGuard, QuicError> {
-    let config = match state.probes_mtu() {
-        true => &state.setup.probing_client,
-        false => &state.setup.client,
+    let config = if state.probes_mtu() {
+        &state.setup.probing_client
+    } else {
+        &state.setup.client
     };
     let (connection, peer) = connect(state, config, address, expected).await?;
     // A QUIC server does not migrate, so the peer has this address.
@@ -223,9 +224,12 @@ pub(crate) async fn handshake(
     socket: SocketAddr,
     expected: Option<NodeId>,
 ) -> Result<(quinn::Connection, NodeId), QuicError> {
-    let endpoint = endpoint.ok_or_else(|| match state.tasks.is_closed() {
-        true => QuicError::Closed,
-        false => QuicError::NoSocket,
+    let endpoint = endpoint.ok_or_else(|| {
+        if state.tasks.is_closed() {
+            QuicError::Closed
+        } else {
+            QuicError::NoSocket
+        }
     })?;
     // Before the first packet, so that the answer does not count as unsolicited.
     state.extension.contacting(socket.ip());

@@ -95,9 +95,10 @@ impl PooledConnection {
             connection,
             address: canonical(address),
             dialled,
-            source: match source.is_unknown() {
-                true => Source::of_id(peer),
-                false => source,
+            source: if source.is_unknown() {
+                Source::of_id(peer)
+            } else {
+                source
             },
             opened: Instant::now(),
             users: AtomicUsize::new(0),
@@ -116,9 +117,10 @@ impl PooledConnection {
 
     /// The address of the peer for routing tables.
     pub(crate) fn contact_address(&self) -> QuicAddress {
-        match is_virtual(self.address.ip()) {
-            true => QuicAddress::relayed(),
-            false => self.address.into(),
+        if is_virtual(self.address.ip()) {
+            QuicAddress::relayed()
+        } else {
+            self.address.into()
         }
     }
 
@@ -262,9 +264,10 @@ impl Pool {
     }
 
     fn capacity(&self) -> usize {
-        match self.is_client.load(Ordering::Relaxed) {
-            true => self.client_capacity,
-            false => self.server_capacity,
+        if self.is_client.load(Ordering::Relaxed) {
+            self.client_capacity
+        } else {
+            self.server_capacity
         }
     }
 

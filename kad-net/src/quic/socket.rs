@@ -113,12 +113,11 @@ impl DemuxSocket {
     pub(crate) fn demux(&self, buf: &mut [u8], meta: &mut RecvMeta) {
         meta.len = meta.len.min(buf.len());
         // No packet of the network comes from a virtual address.
-        meta.len = match is_virtual(meta.addr.ip()) {
-            true => {
-                self.counters.count(Count::Stray);
-                0
-            }
-            false => self.extension.received(&mut buf[..meta.len], meta),
+        meta.len = if is_virtual(meta.addr.ip()) {
+            self.counters.count(Count::Stray);
+            0
+        } else {
+            self.extension.received(&mut buf[..meta.len], meta)
         };
     }
 }

@@ -132,9 +132,10 @@ impl TransportState {
             .div_ceil(2)
             .saturating_sub(self.pending_requests.get());
         Some(RequestPermit {
-            _nat: match is_nat {
-                true => Some(pooled.nat_requests.try_increment(MAX_NAT_REQUESTS)?),
-                false => None,
+            _nat: if is_nat {
+                Some(pooled.nat_requests.try_increment(MAX_NAT_REQUESTS)?)
+            } else {
+                None
             },
             _connection: pooled
                 .pending_requests
@@ -199,9 +200,10 @@ impl TransportState {
     /// The host of a peer, for rate limits. Unknown for virtual addresses, and for loopback unless `limit_loopback` is
     /// set.
     pub(crate) fn source(&self, ip: IpAddr) -> Source {
-        match is_virtual(ip) || ip.to_canonical().is_loopback() && !self.limits.limit_loopback {
-            true => Source::UNKNOWN,
-            false => Source::of_host(ip),
+        if is_virtual(ip) || ip.to_canonical().is_loopback() && !self.limits.limit_loopback {
+            Source::UNKNOWN
+        } else {
+            Source::of_host(ip)
         }
     }
 }

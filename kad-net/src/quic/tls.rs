@@ -160,12 +160,13 @@ struct Ed25519Only {
 impl Ed25519Only {
     fn check(certificate: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
         public_key(certificate)?;
-        match chain.is_empty() {
-            true => Ok(()),
+        if chain.is_empty() {
+            Ok(())
+        } else {
             // The peer receives the alert `access_denied`.
-            false => Err(Error::InvalidCertificate(
+            Err(Error::InvalidCertificate(
                 CertificateError::ApplicationVerificationFailure,
-            )),
+            ))
         }
     }
 

@@ -33,9 +33,10 @@ pub fn with_address<A: EncodeAddress>(address: &A, payload: &[u8]) -> Result<Vec
 /// front.
 #[must_use]
 pub fn without_address(payload: &[u8]) -> Vec<u8> {
-    match payload.starts_with(MARKER) {
-        true => [MARKER, &[NO_SOCKETS][..], payload].concat(),
-        false => payload.to_vec(),
+    if payload.starts_with(MARKER) {
+        [MARKER, &[NO_SOCKETS][..], payload].concat()
+    } else {
+        payload.to_vec()
     }
 }
 

@@ -71,10 +71,11 @@ proptest! {
         let fits = std::mem::discriminant(&asked) == std::mem::discriminant(&other);
         let is_refusal = matches!(answer, NatResponse::Refused(_));
         let read = NatResponse::decode(&frame, &other, Scope::Any);
-        match fits || is_refusal {
-            true => prop_assert_eq!(read, Ok(answer)),
-            false => prop_assert_eq!(read, Err(DecodeError::UnexpectedResponse(frame[1]))),
-        }
+        if fits || is_refusal {
+prop_assert_eq!(read, Ok(answer))
+} else {
+prop_assert_eq!(read, Err(DecodeError::UnexpectedResponse(frame[1])))
+}
     }
 }
 

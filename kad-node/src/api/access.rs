@@ -96,13 +96,16 @@ impl Access {
             request.method().is_safe() || request.uri().path().starts_with("/v1/links/");
         match bearer(request.headers()).map(|token| (token, Some(blake3::hash(token.as_bytes())))) {
             Some((token, hash)) if hash == self.token || sessions.contains(token) => Ok(()),
-            Some((_, hash)) if hash == self.read_token => match is_reading {
-                true => Ok(()),
-                false => Err(Problem::new(
-                    Code::Forbidden,
-                    "this token allows only reading",
-                )),
-            },
+            Some((_, hash)) if hash == self.read_token => {
+                if is_reading {
+                    Ok(())
+                } else {
+                    Err(Problem::new(
+                        Code::Forbidden,
+                        "this token allows only reading",
+                    ))
+                }
+            }
             _ => Err(
                 Problem::new(Code::Unauthorized, "the token is missing or wrong").with_hint(
                     "send 'Authorization: Bearer TOKEN'; 'kad-node token' prints the token",

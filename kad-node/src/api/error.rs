@@ -346,8 +346,9 @@ fn remedy(count: &CopyCount) -> String {
         .zip(remedies)
         .filter(|(nodes, _)| *nodes > 0);
     let fitting: Vec<&str> = fitting.map(|(_, remedy)| remedy).collect();
-    match fitting.is_empty() {
-        true => "add nodes".to_owned(),
-        false => fitting.join("; "),
+    if fitting.is_empty() {
+        "add nodes".to_owned()
+    } else {
+        fitting.join("; ")
     }
 }

@@ -82,13 +82,14 @@ impl FromStr for Target {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.len() >= 2 * ID_BYTES && !text.contains('@') {
-            true => Key::from_str(text)
+        if text.len() >= 2 * ID_BYTES && !text.contains('@') {
+            Key::from_str(text)
                 .map(Self::Key)
-                .map_err(|error| error.to_string()),
-            false => Name::from_str(text)
+                .map_err(|error| error.to_string())
+        } else {
+            Name::from_str(text)
                 .map(Self::Name)
-                .map_err(|error| error.to_string()),
+                .map_err(|error| error.to_string())
         }
     }
 }

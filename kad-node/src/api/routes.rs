@@ -105,13 +105,14 @@ impl Api {
 
     /// Fails if the node would not keep a pin.
     fn check_lasting(&self) -> Result<(), Problem> {
-        match self.shared.options.is_temporary {
-            true => Err(Problem::new(
+        if self.shared.options.is_temporary {
+            Err(Problem::new(
                 Code::Conflict,
                 "pins, names and renewals need a running node",
             )
-            .with_hint("start a node with 'kad-node run'")),
-            false => Ok(()),
+            .with_hint("start a node with 'kad-node run'"))
+        } else {
+            Ok(())
         }
     }
 

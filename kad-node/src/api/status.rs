@@ -118,15 +118,12 @@ impl Api {
 
     /// How a node without peers gets one.
     fn second_node_hint(&self) -> &'static str {
-        match self.node.is_standalone() {
-            true => STANDALONE_HINT,
-            false if self.node.is_member() => {
-                "start another member that holds copies, or add a member with 'kad-node member add NAME'"
-            }
-            false => {
-                "start a second node with --bootstrap and an address of this one; it must be a server, which this \
-                      node can reach"
-            }
+        if self.node.is_standalone() {
+            STANDALONE_HINT
+        } else if self.node.is_member() {
+            "start another member that holds copies, or add a member with 'kad-node member add NAME'"
+        } else {
+            "start a second node with --bootstrap and an address of this one; it must be a server, which this node can reach"
         }
     }
 }

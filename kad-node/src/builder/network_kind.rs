@@ -54,9 +54,10 @@ impl Builder {
             && !bootstrap.is_public
             && !contacts.iter().chain(&self.external_address).any(is_public)
             && !listen.iter().any(is_exposed);
-        match is_private && self.has_named_network() {
-            true => NetworkKind::Own,
-            false => NetworkKind::Open,
+        if is_private && self.has_named_network() {
+            NetworkKind::Own
+        } else {
+            NetworkKind::Open
         }
     }
 }

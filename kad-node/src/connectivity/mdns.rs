@@ -125,36 +125,37 @@ impl Task {
             }
             let next_dial = lock(&self.peers).due().map(|due| due.since(self.now()));
             tokio::select! {
-                biased;
-                _ = &mut self.stopped => return true,
-                Some((id, has_answered)) = dials.next() => {
-                    lock(&self.peers).dial_finished(self.now(), id, has_answered);
-                    match has_answered {
-                        true => tracing::info!(%id, "found a node in the local network"),
-                        false => tracing::debug!(%id, "a node of the local network does not answer"),
-                    }
-                }
-                Ok(()) = self.mode.changed() => {
-                    let mode = *self.mode.borrow_and_update();
-                    if let Err(error) = daemon.announce(&self.announcement, mode) {
-                        tracing::debug!(%error, "the announcement could not be changed");
-                    }
-                }
-                Ok(()) = self.table_state.changed() => {
-                    if *self.table_state.borrow_and_update() == TableState::Empty {
-                        lock(&self.peers).redial_answered(self.now());
-                    }
-                }
-                event = daemon.next() => match event {
-                    Some(MdnsEvent::Discovered(peer)) => {
-                        tracing::debug!(id = %peer.id, addresses = ?peer.addresses, "a node of the local network was announced");
-                        lock(&self.peers).discovered(self.now(), peer);
-                    }
-                    Some(MdnsEvent::Expired(id)) => lock(&self.peers).expired(id),
-                    None => return false,
-                },
-                () = sleep(next_dial.unwrap_or(RESTART_DELAY)) => {}
+                            biased;
+                            _ = &mut self.stopped => return true,
+                            Some((id, has_answered)) = dials.next() => {
+                                lock(&self.peers).dial_finished(self.now(), id, has_answered);
+                                if has_answered {
+            tracing::info!(%id, "found a node in the local network")
+            } else {
+            tracing::debug!(%id, "a node of the local network does not answer")
             }
+                            }
+                            Ok(()) = self.mode.changed() => {
+                                let mode = *self.mode.borrow_and_update();
+                                if let Err(error) = daemon.announce(&self.announcement, mode) {
+                                    tracing::debug!(%error, "the announcement could not be changed");
+                                }
+                            }
+                            Ok(()) = self.table_state.changed() => {
+                                if *self.table_state.borrow_and_update() == TableState::Empty {
+                                    lock(&self.peers).redial_answered(self.now());
+                                }
+                            }
+                            event = daemon.next() => match event {
+                                Some(MdnsEvent::Discovered(peer)) => {
+                                    tracing::debug!(id = %peer.id, addresses = ?peer.addresses, "a node of the local network was announced");
+                                    lock(&self.peers).discovered(self.now(), peer);
+                                }
+                                Some(MdnsEvent::Expired(id)) => lock(&self.peers).expired(id),
+                                None => return false,
+                            },
+                            () = sleep(next_dial.unwrap_or(RESTART_DELAY)) => {}
+                        }
         }
     }
 

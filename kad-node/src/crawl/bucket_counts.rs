@@ -45,9 +45,10 @@ impl BucketCounts {
     /// Counts a contact whose state is known, `times` times.
     pub(super) fn count(&mut self, bucket: u8, alive: bool, times: u32) {
         let counts = &mut self.0[usize::from(bucket)];
-        match alive {
-            true => counts.alive += u64::from(times),
-            false => counts.dead += u64::from(times),
+        if alive {
+            counts.alive += u64::from(times);
+        } else {
+            counts.dead += u64::from(times);
         }
     }
 

@@ -98,12 +98,11 @@ impl World {
                 return;
             }
             let dump: TableDump<u32> = in_flight.swap_remove(self.rng.below(in_flight.len()));
-            match self.dead.contains(&dump.contact.address) {
-                true => crawler.on_failed(dump, QueryError::Unanswered),
-                false => {
-                    let closer = self.closer(&dump);
-                    crawler.on_contacts(dump, closer, Duration::from_millis(3));
-                }
+            if self.dead.contains(&dump.contact.address) {
+                crawler.on_failed(dump, QueryError::Unanswered)
+            } else {
+                let closer = self.closer(&dump);
+                crawler.on_contacts(dump, closer, Duration::from_millis(3));
             }
         }
     }
@@ -156,10 +155,11 @@ proptest! {
             for entry in table.contacts().filter(|entry| entry.contact.address != 0) {
                 let bucket = entry.contact.id.distance(table.local().to_key()).leading_zeros();
                 let counts = tables.entry(bucket).or_default();
-                match world.dead.contains(&entry.contact.address) {
-                    true => counts.1 += 1,
-                    false => counts.0 += 1,
-                }
+                if world.dead.contains(&entry.contact.address) {
+counts.1 += 1;
+} else {
+counts.0 += 1;
+}
             }
         }
         let counts: BTreeMap<u32, (u64, u64)> =

@@ -63,11 +63,13 @@ impl AddressFilter {
     /// The scope of the addresses in records. The author of a record may be any member, so one public peer makes the
     /// scope global.
     pub(crate) fn record_scope(&self) -> Scope {
-        self.fixed
-            .unwrap_or_else(|| match self.has_public_peer.load(Ordering::Relaxed) {
-                true => Scope::Global,
-                false => Scope::Any,
-            })
+        self.fixed.unwrap_or_else(|| {
+            if self.has_public_peer.load(Ordering::Relaxed) {
+                Scope::Global
+            } else {
+                Scope::Any
+            }
+        })
     }
 
     /// Removes the addresses that `peer` must not return, and the contacts that have no other address.

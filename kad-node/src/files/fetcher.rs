@@ -228,18 +228,17 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
     }
 
     async fn get(&self, key: Key, retry: bool) -> Result<Option<Value>, NodeError> {
-        match retry {
-            true => {
-                self.window
-                    .run(get_with_retries(
-                        self.chunks,
-                        key,
-                        true,
-                        self.plan.retry_delay,
-                    ))
-                    .await
-            }
-            false => self.window.run(self.chunks.get(key)).await,
+        if retry {
+            self.window
+                .run(get_with_retries(
+                    self.chunks,
+                    key,
+                    true,
+                    self.plan.retry_delay,
+                ))
+                .await
+        } else {
+            self.window.run(self.chunks.get(key)).await
         }
     }
 }

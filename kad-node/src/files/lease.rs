@@ -40,11 +40,14 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         &self,
     ) -> impl Fn(&Meta<'_>) -> Result<(), StoreError> + Copy + use<A> {
         let rebuilds = self.rebuilds;
-        move |meta| match meta.rebuilds() == rebuilds {
-            true => Ok(()),
-            false => Err(StoreError::Corrupt {
-                what: "its database has lost commits during the transfer; try again".to_owned(),
-            }),
+        move |meta| {
+            if meta.rebuilds() == rebuilds {
+                Ok(())
+            } else {
+                Err(StoreError::Corrupt {
+                    what: "its database has lost commits during the transfer; try again".to_owned(),
+                })
+            }
         }
     }
 

@@ -294,9 +294,10 @@ impl<A: WireAddress> Reading<A> {
             });
             self.left.start += 1;
         }
-        self.read_ahead = match self.returned_at.elapsed() < SLOW_CONSUMER {
-            true => DEFAULT_PARALLEL.min(self.read_ahead + 1),
-            false => MIN_READ_AHEAD.max(self.read_ahead / 2),
+        self.read_ahead = if self.returned_at.elapsed() < SLOW_CONSUMER {
+            DEFAULT_PARALLEL.min(self.read_ahead + 1)
+        } else {
+            MIN_READ_AHEAD.max(self.read_ahead / 2)
         };
         let Some(first) = self.requested.pop_front() else {
             return Ok(None);
@@ -320,7 +321,8 @@ impl<A: WireAddress> Reading<A> {
             }
             match self.tree.step() {
                 Step::Stripe(stripe) => {
-                    (self.stripe, self.restored) = (Some(Arc::new(stripe)), Weak::new())
+                    self.stripe = Some(Arc::new(stripe));
+                    self.restored = Weak::new();
                 }
                 Step::Index(at) if at.offset + at.length <= index * shape.chunk => self.tree.skip(),
                 Step::Index(at) => self.chunks.fetcher().open_index(&mut self.tree, at).await?,

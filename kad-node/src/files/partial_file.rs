@@ -106,9 +106,10 @@ impl PartialFile {
         blocking(move || {
             let target = &self.target;
             let is_new = !target.exists();
-            let existing = match self.is_decrypted {
-                true => Existing::Replace,
-                false => Existing::ReplaceContent,
+            let existing = if self.is_decrypted {
+                Existing::Replace
+            } else {
+                Existing::ReplaceContent
             };
             atomic_file::commit(&self.path, target, existing)
                 .map_err(|source| failed(target, source))?;
@@ -203,9 +204,10 @@ fn lock(path: &Path, is_private: bool) -> io::Result<fs::File> {
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::custom_flags(&mut options, libc::O_NOFOLLOW);
     loop {
-        let created = match is_private {
-            true => private::open(options.create_new(true), path),
-            false => options.create_new(true).open(path),
+        let created = if is_private {
+            private::open(options.create_new(true), path)
+        } else {
+            options.create_new(true).open(path)
         };
         let file = match created {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -245,11 +247,12 @@ fn check_owner(file: &fs::File, path: &Path) -> io::Result<()> {
     let own = fs::File::create_new(&probe)?.metadata();
     fs::remove_file(probe)?;
     let found = file.metadata()?;
-    match found.is_file() && found.nlink() == 1 && found.uid() == own?.uid() {
-        true => Ok(()),
-        false => Err(io::Error::other(
+    if found.is_file() && found.nlink() == 1 && found.uid() == own?.uid() {
+        Ok(())
+    } else {
+        Err(io::Error::other(
             "it exists, and is not a partial file of this user",
-        )),
+        ))
     }
 }
 

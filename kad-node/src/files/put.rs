@@ -56,15 +56,12 @@ impl<'a, A: WireAddress> Files<'a, A> {
         options: PutFileOptions,
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<StoredFile<A>, PutFileError> {
-        match options.put.pin {
-            true => {
-                self.put_pinned(Reason::Label(String::new()), reader, options, progress)
-                    .await
-            }
-            false => {
-                self.put_into(self.node, &mut reader, options, &mut progress)
-                    .await
-            }
+        if options.put.pin {
+            self.put_pinned(Reason::Label(String::new()), reader, options, progress)
+                .await
+        } else {
+            self.put_into(self.node, &mut reader, options, &mut progress)
+                .await
         }
     }
 

@@ -82,9 +82,10 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
     /// The options for a record of the incomplete file.
     pub(super) fn provisional_options(&self) -> PutOptions {
         let put = self.options;
-        match self.is_provisional() {
-            true => put.ttl(put.ttl.min(UPLOAD_LIFETIME + self.started.elapsed())),
-            false => put,
+        if self.is_provisional() {
+            put.ttl(put.ttl.min(UPLOAD_LIFETIME + self.started.elapsed()))
+        } else {
+            put
         }
     }
 

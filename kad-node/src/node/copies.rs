@@ -139,9 +139,10 @@ impl CopyCount {
             .filter(|(count, ..)| *count > 0)
             .map(|(count, one, many)| format!("{count} {}", plural(count.into(), one, many)))
             .collect();
-        match reasons.is_empty() {
-            true => String::new(),
-            false => format!(" ({})", reasons.join(", ")),
+        if reasons.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", reasons.join(", "))
         }
     }
 }

@@ -75,15 +75,15 @@ impl<A: kad_net::WireAddress> Node<A> {
                 };
             renewed.requests += u64::from(stats.requests);
             for (position, (key, placement)) in asked.into_iter().zip(placements).enumerate() {
-                let outcome = match placement.needs_lookup {
-                    true if position > 0 => {
-                        keys.push(key);
-                        continue;
-                    }
-                    true => Err(QueryError::Unanswered.into()),
-                    false => self
-                        .count_copies(&placement.stored, replicas, options)
-                        .check(options.min_copies),
+                if placement.needs_lookup && position > 0 {
+                    keys.push(key);
+                    continue;
+                }
+                let outcome = if placement.needs_lookup {
+                    Err(QueryError::Unanswered.into())
+                } else {
+                    self.count_copies(&placement.stored, replicas, options)
+                        .check(options.min_copies)
                 };
                 renewed.outcomes.push((key, outcome));
             }

@@ -122,11 +122,12 @@ impl<A: kad_net::WireAddress> Node<A> {
             expected,
             pin: options.pin,
             // Any of the holders may have a concurrent version, so a conditional write needs all answers.
-            quorum: match options.wait_for_all || expected.is_some() {
-                true => usize::MAX,
-                false => config
+            quorum: if options.wait_for_all || expected.is_some() {
+                usize::MAX
+            } else {
+                config
                     .scale_to(record.replicas(), config.write_quorum())
-                    .max(options.min_copies.unwrap_or(1)),
+                    .max(options.min_copies.unwrap_or(1))
             },
         };
         let (query, stored, stats) = match self.inner.engine.query(command).await {

@@ -301,7 +301,8 @@ fn describe(
         match (attempts, progress) {
             (None, _) => {}
             (Some(_), Some((done, total))) => {
-                (state, bytes) = (PinState::Pinning(done), Some(total))
+                state = PinState::Pinning(done);
+                bytes = Some(total);
             }
             (Some(attempts), None) => {
                 state = attempts.error.map_or(PinState::Queued, PinState::Failed)

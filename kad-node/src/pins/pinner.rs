@@ -55,9 +55,10 @@ pub(crate) async fn run<A: WireAddress>(node: Node<A>) {
         // If joining fails, the downloads report that.
         let _ = node.joined().await;
         let names = async {
-            match node.is_member() {
-                true => upkeep::run(&node).await,
-                false => tokio::join!(follow_names(&node), settle_names(&node)).0,
+            if node.is_member() {
+                upkeep::run(&node).await
+            } else {
+                tokio::join!(follow_names(&node), settle_names(&node)).0
             }
         };
         tokio::join!(complete_pins(&node), names, count_copies(&node))

@@ -139,9 +139,10 @@ impl<'a, A: WireAddress> Pins<'a, A> {
 
     /// Lets the node fetch a full copy of a pinned file if the handle is [local](Self::local).
     pub(super) async fn request_copy(self, file: Key) -> Result<(), NodeError> {
-        match self.is_local {
-            true => self.set_partial(file, false).await,
-            false => Ok(()),
+        if self.is_local {
+            self.set_partial(file, false).await
+        } else {
+            Ok(())
         }
     }
 

@@ -73,14 +73,13 @@ pub(super) fn admission(node: &Node, allowed: &[Allowed], peer: NodeId) -> Admis
         Allowed::Peer(named) if node.members().resolve(named) == Ok(peer) => Admission::Named,
         Allowed::Peer(_) => Admission::Refused,
     };
-    allowed
-        .iter()
-        .map(by_entry)
-        .max()
-        .unwrap_or_else(|| match node.is_member() {
-            true => Admission::Named,
-            false => Admission::Refused,
-        })
+    allowed.iter().map(by_entry).max().unwrap_or_else(|| {
+        if node.is_member() {
+            Admission::Named
+        } else {
+            Admission::Refused
+        }
+    })
 }
 
 impl FromStr for ServiceName {

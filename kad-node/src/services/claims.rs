@@ -93,12 +93,13 @@ pub(super) fn owners(claims: &[Claim]) -> Vec<NodeId> {
         .iter()
         .filter(|claim| claim.naming != Some(Naming::Qualified))
         .collect();
-    match claiming
+    if claiming
         .windows(2)
         .any(|pair| conflict(pair[0].naming, pair[1].naming))
     {
-        true => Vec::new(),
-        false => claiming.iter().map(|claim| claim.owner).collect(),
+        Vec::new()
+    } else {
+        claiming.iter().map(|claim| claim.owner).collect()
     }
 }
 

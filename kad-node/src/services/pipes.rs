@@ -56,9 +56,10 @@ impl Services<'_> {
     pub async fn connect_pipe(self, invitation: &Invitation) -> Result<Tunnel, ServiceError> {
         let peer = self.node.members().resolve(&invitation.node)?;
         let protocol = protocol(invitation.secret);
-        let opened = match peer == self.node.id() {
-            true => open_local(self.node, &protocol).await,
-            false => self.dial_pipe(peer, protocol).await,
+        let opened = if peer == self.node.id() {
+            open_local(self.node, &protocol).await
+        } else {
+            self.dial_pipe(peer, protocol).await
         };
         opened.map_err(|source| ServiceError::Tunnel {
             service: None,

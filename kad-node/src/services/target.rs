@@ -114,11 +114,12 @@ impl FromStr for Target {
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
         if text.starts_with('/') {
-            return match text.len() <= MAX_PATH && !text.contains(char::is_control) {
-                true => Ok(Self::Unix(text.into())),
-                false => Err(ParseError(
+            return if text.len() <= MAX_PATH && !text.contains(char::is_control) {
+                Ok(Self::Unix(text.into()))
+            } else {
+                Err(ParseError(
                     "the path of a Unix socket has at most 103 bytes, without control characters",
-                )),
+                ))
             };
         }
         // Docker's notation.

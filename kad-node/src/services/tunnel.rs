@@ -117,9 +117,10 @@ impl AsyncRead for Tunnel {
                 let space = into.remaining();
                 ready!(Pin::new(buffer).poll_read(cx, into))?;
                 Poll::Ready(
-                    match space > 0 && into.remaining() == space && !*other.borrow() {
-                        true => Err(StreamError::Reset.into()),
-                        false => Ok(()),
+                    if space > 0 && into.remaining() == space && !*other.borrow() {
+                        Err(StreamError::Reset.into())
+                    } else {
+                        Ok(())
                     },
                 )
             }

@@ -352,9 +352,10 @@ pub(super) fn on_pinned(meta: &mut Meta<'_>, record: &Record) -> Result<(), Stor
         ),
         Kind::Provider => (Reason::Announcement(record.slot().provider), None),
     };
-    match record.is_tombstone() {
-        true => remove(meta, key, &reason).map(drop),
-        false => add(meta, key, reason, seq).map(drop),
+    if record.is_tombstone() {
+        remove(meta, key, &reason).map(drop)
+    } else {
+        add(meta, key, reason, seq).map(drop)
     }
 }
 

@@ -444,9 +444,10 @@ impl Writer {
         let max_bytes = self.store.limits().max_bytes;
         let free_bytes = self.store.space(Source::UNKNOWN);
         if refusals.full_store > before.full_store || refusals.full_disk > before.full_disk {
-            let remedy = match refusals.full_disk > before.full_disk {
-                true => "its disk is nearly full; free some space",
-                false => "it has reached its limit; raise its maximum storage",
+            let remedy = if refusals.full_disk > before.full_disk {
+                "its disk is nearly full; free some space"
+            } else {
+                "it has reached its limit; raise its maximum storage"
             };
             if !std::mem::replace(&mut self.has_warned, true) {
                 tracing::warn!(

@@ -139,9 +139,10 @@ impl Node {
             count: rest.len() + 1,
             bit,
             position,
-            halves: match position.bit(bit) {
-                true => [rest, single],
-                false => [single, rest],
+            halves: if position.bit(bit) {
+                [rest, single]
+            } else {
+                [single, rest]
             },
         }));
     }
@@ -253,36 +254,37 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(200))]
+            #![proptest_config(ProptestConfig::with_cases(200))]
 
-        #[test]
-        fn each_prefix_has_the_fingerprint_and_the_marks_of_its_records(
-            steps in prop::collection::vec((bits(), 0u128..50, prop::bool::weighted(0.7)), 0..600),
-            parts in prop::collection::vec((bits(), 0u8..=64), 1..40),
-        ) {
-            let mut tree = Node::default();
-            let mut oracle = BTreeSet::new();
-            for (bits, mark, insert) in steps {
-                // Compute hashes while the tree grows.
-                if mark == 0 {
-                    let _ = tree.fingerprint_of(Prefix::new(bits, 8));
+            #[test]
+            fn each_prefix_has_the_fingerprint_and_the_marks_of_its_records(
+                steps in prop::collection::vec((bits(), 0u128..50, prop::bool::weighted(0.7)), 0..600),
+                parts in prop::collection::vec((bits(), 0u8..=64), 1..40),
+            ) {
+                let mut tree = Node::default();
+                let mut oracle = BTreeSet::new();
+                for (bits, mark, insert) in steps {
+                    // Compute hashes while the tree grows.
+                    if mark == 0 {
+                        let _ = tree.fingerprint_of(Prefix::new(bits, 8));
+                    }
+                    let position = Position::new(bits, mark << 32);
+                    if insert {
+    prop_assert_eq!(tree.insert(position), oracle.insert(position))
+    } else {
+    prop_assert_eq!(tree.remove(position), oracle.remove(&position))
+    }
                 }
-                let position = Position::new(bits, mark << 32);
-                match insert {
-                    true => prop_assert_eq!(tree.insert(position), oracle.insert(position)),
-                    false => prop_assert_eq!(tree.remove(position), oracle.remove(&position)),
+                for (bits, length) in parts {
+                    let prefix = Prefix::new(bits, length);
+                    let held: Vec<_> = oracle.iter().copied().filter(|held| Prefix::new(held.key(), length) == prefix).collect();
+                    let expected = Fingerprint::of(held.iter().map(|held| (held.key(), held.mark())));
+                    prop_assert_eq!(tree.fingerprint_of(prefix), expected);
+                    prop_assert_eq!(tree.list(prefix, usize::MAX), held.clone());
+                    prop_assert_eq!(tree.list(prefix, 5), held.into_iter().take(5).collect::<Vec<_>>());
                 }
-            }
-            for (bits, length) in parts {
-                let prefix = Prefix::new(bits, length);
-                let held: Vec<_> = oracle.iter().copied().filter(|held| Prefix::new(held.key(), length) == prefix).collect();
-                let expected = Fingerprint::of(held.iter().map(|held| (held.key(), held.mark())));
-                prop_assert_eq!(tree.fingerprint_of(prefix), expected);
-                prop_assert_eq!(tree.list(prefix, usize::MAX), held.clone());
-                prop_assert_eq!(tree.list(prefix, 5), held.into_iter().take(5).collect::<Vec<_>>());
             }
         }
-    }
 
     #[test]
     fn ten_thousand_records_of_one_key_can_be_added_and_removed() {

@@ -233,15 +233,15 @@ fn check_settings(client: &AmazonS3Builder) -> Result<(), String> {
 fn describe(error: Error) -> StoreError {
     let text = error.to_string();
     let (summary, xml) = text.split_at(text.find('<').unwrap_or(text.len()));
-    let detail = match xml.is_empty() {
-        true => iter::successors(error.source(), |&cause| cause.source())
+    let detail = if xml.is_empty() {
+        iter::successors(error.source(), |&cause| cause.source())
             .last()
-            .map(ToString::to_string),
-        false => xml
-            .split(['<', '>'])
+            .map(ToString::to_string)
+    } else {
+        xml.split(['<', '>'])
             .skip_while(|part| *part != "Code")
             .nth(1)
-            .map(str::to_owned),
+            .map(str::to_owned)
     };
     let summary = summary.trim_end_matches([':', ' ']);
     StoreError::backend(

@@ -84,12 +84,13 @@ impl PostgresConfig {
             Some("disable") => false,
             Some(_) => return Err(invalid("sslmode must be verify-full or disable")),
         };
-        let (mode, roots) = match uses_tls {
-            true => (
+        let (mode, roots) = if uses_tls {
+            (
                 SslMode::Require,
                 roots(options.sslrootcert).map_err(unreadable("sslrootcert"))?,
-            ),
-            false => (SslMode::Disable, RootCertStore::empty()),
+            )
+        } else {
+            (SslMode::Disable, RootCertStore::empty())
         };
         if let Some(path) = options.password_file {
             let text = fs::read_to_string(path).map_err(unreadable("password_file"))?;

@@ -96,11 +96,12 @@ impl Extent {
                 error.kind(),
                 io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof
             );
-            match is_lost || cfg!(unix) && error.raw_os_error() == Some(EIO) {
-                true => StoreError::Corrupt {
+            if is_lost || cfg!(unix) && error.raw_os_error() == Some(EIO) {
+                StoreError::Corrupt {
                     what: format!("{} cannot be read: {error}", path.display()),
-                },
-                false => error.into(),
+                }
+            } else {
+                error.into()
             }
         })
     }
@@ -246,9 +247,10 @@ impl Packs {
 
     /// Marks blocks of a pack as garbage, or deletes the pack if it has no bodies.
     fn free(&mut self, number: u64, blocks: impl IntoIterator<Item = Range<u64>>) {
-        match self.usage.get(&number).is_some_and(|usage| usage.live > 0) {
-            true => self.garbage.entry(number).or_default().extend(blocks),
-            false => self.delete(number),
+        if self.usage.get(&number).is_some_and(|usage| usage.live > 0) {
+            self.garbage.entry(number).or_default().extend(blocks)
+        } else {
+            self.delete(number)
         }
     }
 

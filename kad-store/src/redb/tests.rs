@@ -24,9 +24,10 @@ struct Disk {
 
 impl Disk {
     fn check(&self) -> io::Result<()> {
-        match self.is_broken.load(Ordering::SeqCst) {
-            true => Err(io::Error::other("the disk is broken")),
-            false => Ok(()),
+        if self.is_broken.load(Ordering::SeqCst) {
+            Err(io::Error::other("the disk is broken"))
+        } else {
+            Ok(())
         }
     }
 

@@ -26,9 +26,10 @@ impl Store {
         let capacity = self.limits.max_bytes - self.limits.reserve();
         let source = self.share_of(source);
         let first_record = (MAX_RECORD as u64).min(capacity.saturating_sub(shares.total()));
-        let available = match shares.admits(source, first_record, capacity) {
-            true => shares.available(source, capacity).max(first_record),
-            false => shares.available(source, capacity),
+        let available = if shares.admits(source, first_record, capacity) {
+            shares.available(source, capacity).max(first_record)
+        } else {
+            shares.available(source, capacity)
         };
         let space = available.min(self.disk.data);
         if space < MIN_COUNTED_BYTES { 0 } else { space }
@@ -93,12 +94,13 @@ impl Store {
     ) -> Result<(), Full> {
         let shares = self.totals.shares();
         let source = self.share_of(source);
-        let (capacity, disk) = match kind != Kind::Immutable && bytes == MIN_COUNTED_BYTES {
-            true => (self.limits.max_bytes, self.disk.small_signed),
-            false => (
+        let (capacity, disk) = if kind != Kind::Immutable && bytes == MIN_COUNTED_BYTES {
+            (self.limits.max_bytes, self.disk.small_signed)
+        } else {
+            (
                 self.limits.max_bytes - self.limits.reserve(),
                 self.disk.data,
-            ),
+            )
         };
         if !shares.admits(Source::UNKNOWN, bytes, capacity) {
             Err(Full::Store)
@@ -132,9 +134,10 @@ impl Store {
         for item in self.entries(Scan::slots_of(slot.key, slot.kind, None, max as usize)) {
             match item? {
                 (other, Some(entry)) if other != *slot && entry.own.is_none() => {
-                    match entry.has_expired(self.totals.now()) {
-                        true => expired.push((other, entry)),
-                        false => others.push((other, entry)),
+                    if entry.has_expired(self.totals.now()) {
+                        expired.push((other, entry))
+                    } else {
+                        others.push((other, entry))
                     }
                 }
                 _ => {}

@@ -40,13 +40,16 @@ impl Store {
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn end_retention(&mut self, key: Key, earliest: UnixTime) -> Result<(), StoreError> {
-        let end = |old: Entry| match old.is_retained && old.replicas != ReplicaClass::Shared {
-            true => Entry {
-                is_retained: false,
-                expiry: old.expiry.max(earliest),
-                ..old
-            },
-            false => old,
+        let end = |old: Entry| {
+            if old.is_retained && old.replicas != ReplicaClass::Shared {
+                Entry {
+                    is_retained: false,
+                    expiry: old.expiry.max(earliest),
+                    ..old
+                }
+            } else {
+                old
+            }
         };
         self.update_value(key, end).map(drop)
     }

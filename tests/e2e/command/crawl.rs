@@ -164,9 +164,10 @@ async fn answer_with_dead_nodes(
             .decode_request(now(), inbound.frame.clone())
             .unwrap()
             .request;
-        let answer = match asked == asks(0) {
-            true => codec().encode_response(now(), &lies).unwrap(),
-            false => honest_answer(&inbound.frame),
+        let answer = if asked == asks(0) {
+            codec().encode_response(now(), &lies).unwrap()
+        } else {
+            honest_answer(&inbound.frame)
         };
         inbound.reply.send(answer).await;
         // The second request of a crawl shows that it has the answer to the first.

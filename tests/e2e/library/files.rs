@@ -19,9 +19,10 @@ struct Refuser(Arc<AtomicBool>);
 
 impl Validator for Refuser {
     fn admit(&self, _: &Record) -> Result<(), Refusal> {
-        match self.0.load(Ordering::Relaxed) {
-            true => Err(Refusal::new("not now")),
-            false => Ok(()),
+        if self.0.load(Ordering::Relaxed) {
+            Err(Refusal::new("not now"))
+        } else {
+            Ok(())
         }
     }
 }

@@ -28,7 +28,8 @@
 //!     world.run_for(Duration::from_secs(60));
 //!     let mut keys = Vec::new();
 //!     for value in 0..20u8 {
-//!         let (node, now) = (world.random_server(), world.now().unix);
+//!         let node = world.random_server();
+//!         let now = world.now().unix;
 //!         let expiry = now + Duration::from_secs(3600);
 //!         let record = Record::immutable(&[value], expiry, world.rules(), now).expect("it is short");
 //!         keys.push(record.key());
@@ -40,7 +41,8 @@
 //!         }
 //!     }
 //!     let is_found = |key| {
-//!         let (node, read) = (world.random_server(), Read::First);
+//!         let node = world.random_server();
+//!         let read = Read::First;
 //!         let (outcome, _) = world.ask(node, Command::FindValue { key, kind: Kind::Immutable, read });
 //!         matches!(outcome, Ok(outcome::Found { records, .. }) if !records.is_empty())
 //!     };

@@ -119,9 +119,10 @@ pub fn store_in_bulk(
                 pin,
                 quorum: usize::MAX,
             };
-            outcomes.push(match placement.needs_lookup {
-                true => world.ask(node, singly).0,
-                false => Ok(placement.stored),
+            outcomes.push(if placement.needs_lookup {
+                world.ask(node, singly).0
+            } else {
+                Ok(placement.stored)
             });
         }
     }

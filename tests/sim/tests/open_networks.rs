@@ -198,9 +198,12 @@ impl Attack {
     /// Starts the attack on a file, and returns its chunks.
     fn begin(self, world: &mut World) -> Vec<Record> {
         let file = records(world, STRIPE, ReplicaClass::Chunk);
-        let member = |nth: usize| match self.is_aimed {
-            true => (next_to(world, file[nth % ATTACKED].key()), self.site),
-            false => (world.rng().key().to_node_id(), self.site),
+        let member = |nth: usize| {
+            if self.is_aimed {
+                (next_to(world, file[nth % ATTACKED].key()), self.site)
+            } else {
+                (world.rng().key().to_node_id(), self.site)
+            }
         };
         let members: Vec<_> = (0..HOSTILE_IDS).map(member).collect();
         add_swarm(world, &members, self.writes, self.contacts);

@@ -362,9 +362,10 @@ impl Listing {
         for (&mark, verdict) in marks.iter().zip(verdicts) {
             let same = |record: &&mut ListedRecord| is_same_record(record.mark, mark);
             for record in self.records.iter_mut().filter(same) {
-                match verdict.needs_other_holder() {
-                    true => record.refused_by.insert(index),
-                    false => record.holders.insert(index),
+                if verdict.needs_other_holder() {
+                    record.refused_by.insert(index)
+                } else {
+                    record.holders.insert(index)
                 }
             }
         }

@@ -91,12 +91,12 @@ impl Agent {
             _ => return Err(NatRefusal::NoCircuit),
         };
         let rtt = *self.client_rtts.get(&peer).ok_or(NatRefusal::NoCircuit)?;
-        let [own_wait, wait] = match self.config.links_members {
+        let [own_wait, wait] = if self.config.links_members {
             // A member that has restarted or moved needs a new round at once.
-            true => waits(from.rtt, rtt),
-            false => self
-                .coordinator
-                .introduce(now, (from.peer, from.rtt), (peer, rtt))?,
+            waits(from.rtt, rtt)
+        } else {
+            self.coordinator
+                .introduce(now, (from.peer, from.rtt), (peer, rtt))?
         };
         let request = NatRequest::Sync { circuit, wait };
         out.push(Action::Request { peer, request });

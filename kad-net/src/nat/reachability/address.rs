@@ -225,9 +225,10 @@ impl AddressCheck {
     /// While the address is unproven, another helper is asked at once: a joining node waits for the result.
     pub(super) fn on_refused(&mut self, now: Instant, rng: &mut KeyedRng) {
         self.check = None;
-        let retry = match self.is_reachable() {
-            true => REACHABLE_RETRY_DELAY,
-            false => FAST_RETRY,
+        let retry = if self.is_reachable() {
+            REACHABLE_RETRY_DELAY
+        } else {
+            FAST_RETRY
         };
         self.schedule(now, retry, rng);
     }

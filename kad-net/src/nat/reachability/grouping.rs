@@ -29,9 +29,10 @@ impl Grouping {
     ) -> Self {
         let servers = servers.filter(|server| Family::of(*server) == family);
         let subnets = Self::Subnets(scope);
-        match Self::Hosts.count(servers.clone()) >= QUORUM && subnets.count(servers) < QUORUM {
-            true => Self::Hosts,
-            false => subnets,
+        if Self::Hosts.count(servers.clone()) >= QUORUM && subnets.count(servers) < QUORUM {
+            Self::Hosts
+        } else {
+            subnets
         }
     }
 

@@ -23,9 +23,10 @@ pub(crate) fn usable_relays(
     let candidates = &peer_record.candidates;
     let is_v6 = |candidate: &Candidate| Family::of(candidate.address.ip()) == Family::V6;
     // An IPv6 address may be without a route, but IPv4 addresses usually have one.
-    let peer_family = match !candidates.is_empty() && candidates.iter().all(is_v6) {
-        true => Family::V6,
-        false => Family::V4,
+    let peer_family = if !candidates.is_empty() && candidates.iter().all(is_v6) {
+        Family::V6
+    } else {
+        Family::V4
     };
     let mut v6 = Vec::new();
     let mut v4 = Vec::new();

@@ -120,9 +120,10 @@ impl Service {
             relay.reservations = relay
                 .reservations
                 .min(network.transport.limits.connections / 2);
-            network.sideband.serve_relay(match config.links_members {
-                true => Relay::for_members(&seed),
-                false => Relay::new(relay, &seed),
+            network.sideband.serve_relay(if config.links_members {
+                Relay::for_members(&seed)
+            } else {
+                Relay::new(relay, &seed)
             });
         }
         let refresh_interval = config.refresh_interval;

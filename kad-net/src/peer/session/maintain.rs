@@ -93,9 +93,10 @@ impl PeerSession {
             } else {
                 CHECK_INTERVAL
             };
-        let linger = match self.all.local < self.peer {
-            true => LINGER,
-            false => LONG_LINGER,
+        let linger = if self.all.local < self.peer {
+            LINGER
+        } else {
+            LONG_LINGER
         };
         let best = self.best.borrow().clone();
         for path in &inner.paths {

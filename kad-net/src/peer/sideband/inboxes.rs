@@ -195,9 +195,10 @@ impl Inbox {
             return false;
         }
         // A handshake stays at one address.
-        let from = match batch.first().is_some_and(|first| first & LONG_HEADER == 0) {
-            true => queue.on_received(from),
-            false => from,
+        let from = if batch.first().is_some_and(|first| first & LONG_HEADER == 0) {
+            queue.on_received(from)
+        } else {
+            from
         };
         queue.bytes += batch.len();
         queue.batches.push_back(Batch {

@@ -22,13 +22,14 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<NameOrId>)
     let key = node.members().resolve(&target)?.to_key();
     let (traced, stats) = node.trace(key).await?;
     // If no peer has answered, the trace is the result.
-    let (found, files, records): (Option<_>, Vec<_>, Vec<_>) = match traced.closest.is_empty() {
-        true => Default::default(),
-        false => tokio::try_join!(
+    let (found, files, records): (Option<_>, Vec<_>, Vec<_>) = if traced.closest.is_empty() {
+        Default::default()
+    } else {
+        tokio::try_join!(
             node.find_node(NodeId::from_bytes(key.to_bytes())),
             node.holders(key, Kind::Immutable),
             node.holders(key, Kind::Mutable),
-        )?,
+        )?
     };
     // A lookup does not return its own node, and a member has no peer record.
     let own = || NodeAddresses {

@@ -140,9 +140,10 @@ pub(super) async fn add(
 async fn record_other_members(path: PathBuf) -> io::Result<()> {
     let update = move || {
         let mut own = JoinFile::read(&path)?;
-        match std::mem::replace(&mut own.has_other_members, true) {
-            true => Ok(()),
-            false => own.write(&path, Existing::Replace),
+        if std::mem::replace(&mut own.has_other_members, true) {
+            Ok(())
+        } else {
+            own.write(&path, Existing::Replace)
         }
     };
     tokio::task::spawn_blocking(update).await?

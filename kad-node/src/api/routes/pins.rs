@@ -64,12 +64,13 @@ pub(super) async fn add(
     api.check_lasting()?;
     let pins = api.node.pins().local(query.local);
     let label = query.label.as_deref();
-    let (status, pin) = match query.background {
-        true => (
+    let (status, pin) = if query.background {
+        (
             StatusCode::ACCEPTED,
             pins.add_in_background(key, label).await?,
-        ),
-        false => (StatusCode::OK, pins.add(key, label, |_| ()).await?),
+        )
+    } else {
+        (StatusCode::OK, pins.add(key, label, |_| ()).await?)
     };
     Ok((status, Json(pin.into())))
 }
@@ -123,15 +124,16 @@ pub(super) async fn follow(
 ) -> Result<(StatusCode, Json<NameVersion>), Problem> {
     api.check_lasting()?;
     let names = api.node.names().local(query.local);
-    let (status, version) = match query.background {
-        true => (
+    let (status, version) = if query.background {
+        (
             StatusCode::ACCEPTED,
             names.follow_in_background(&name, query.keep).await?,
-        ),
-        false => (
+        )
+    } else {
+        (
             StatusCode::OK,
             names.follow(&name, query.keep, |_| ()).await?,
-        ),
+        )
     };
     Ok((status, Json(version.into())))
 }

@@ -220,13 +220,14 @@ fn allowed(list: Option<&str>) -> Result<Vec<Allowed>, Problem> {
 
 /// A token must not open the node's local network to peers, or the services of peers to that network.
 fn check_local(connection: &Connection, is_local: bool) -> Result<(), Problem> {
-    match is_local || !connection.is_tcp {
-        true => Ok(()),
-        false => Err(Problem::new(
+    if is_local || !connection.is_tcp {
+        Ok(())
+    } else {
+        Err(Problem::new(
             Code::Forbidden,
             "over TCP, the API accepts only loopback addresses and Unix sockets",
         )
-        .with_hint("use the command, or the socket in the data directory")),
+        .with_hint("use the command, or the socket in the data directory"))
     }
 }
 

@@ -79,17 +79,18 @@ fn is_public(ip: IpAddr) -> bool {
 /// How to make a server of a client that listens at `local`, on a machine with these addresses.
 fn client_advice(local: SocketAddr, interfaces: &[IpAddr]) -> String {
     let port = local.port();
-    match interfaces
+    if interfaces
         .iter()
         .any(|ip| ip.is_ipv4() == local.is_ipv4() && is_public(*ip))
     {
-        true => format!(
+        format!(
             "no peer has reached it yet; to make it a server, allow incoming UDP packets to port {port} in the firewall"
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "it is behind a NAT; to make it a server, forward a UDP port to port {port} of this machine, and restart it \
              with --listen 0.0.0.0:{port} --external-address PUBLIC_IP:FORWARDED_PORT"
-        ),
+        )
     }
 }
 

@@ -167,10 +167,10 @@ impl Request<'_> {
             static WARNING: Once = Once::new();
             WARNING.call_once(|| warn(ISOLATED));
         }
-        match response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS
-        {
-            true => Ok(response),
-            false => Err(decode::<Problem>(&read_body(response).await?)?.into()),
+        if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            Ok(response)
+        } else {
+            Err(decode::<Problem>(&read_body(response).await?)?.into())
         }
     }
 

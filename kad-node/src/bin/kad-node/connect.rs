@@ -70,9 +70,10 @@ enum Destination {
 
 pub(crate) async fn connect(args: ConnectArgs) -> CommandResult {
     let text = &args.destination;
-    let destination = match text.contains('#') || text.parse::<NodeId>().is_ok() {
-        true => text.parse().map(Destination::Listener),
-        false => text.parse().map(Destination::Service),
+    let destination = if text.contains('#') || text.parse::<NodeId>().is_ok() {
+        text.parse().map(Destination::Listener)
+    } else {
+        text.parse().map(Destination::Service)
     };
     let destination = destination.map_err(|error| {
         Failure::usage(error).with_hint(
@@ -169,12 +170,13 @@ async fn serve(client: &Client, args: &ListenArgs) -> CommandResult {
     let own = node.name.as_ref().unwrap_or(&node.id);
     let invitation = secret.map(|secret| format!("{}#{secret}", node.id));
     notice(&format!("listening as {own}"));
-    match output::is_json() {
-        true => Output::json_only(json!({ "id": node.id, "invitation": invitation })).eprint(),
-        false => eprint_line(&format!(
+    if output::is_json() {
+        Output::json_only(json!({ "id": node.id, "invitation": invitation })).eprint()
+    } else {
+        eprint_line(&format!(
             "at the peer: kad-node connect {}",
             invitation.as_ref().unwrap_or(own)
-        )),
+        ))
     }
     let mut stdin = tokio::io::stdin();
     loop {

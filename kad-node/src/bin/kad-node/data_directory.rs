@@ -105,9 +105,10 @@ impl DataDirectory {
     pub(crate) fn unreadable(&self, path: &Path, error: io::Error) -> Failure {
         let is_outsider = self.is_reserved() && error.kind() == ErrorKind::PermissionDenied;
         let failure = Failure::unreadable(path.display(), error);
-        match is_outsider {
-            true => failure.with_hint(system_service::ACCESS_HINT),
-            false => failure,
+        if is_outsider {
+            failure.with_hint(system_service::ACCESS_HINT)
+        } else {
+            failure
         }
     }
 
@@ -117,10 +118,12 @@ impl DataDirectory {
 
     /// The command that starts a node in this directory.
     pub(crate) fn run_command(&self) -> String {
-        match self.is_default {
-            _ if self.is_system() => system_service::START_COMMAND.to_owned(),
-            true => "kad-node run".to_owned(),
-            false => format!("kad-node run --data {self}"),
+        if self.is_system() {
+            system_service::START_COMMAND.to_owned()
+        } else if self.is_default {
+            "kad-node run".to_owned()
+        } else {
+            format!("kad-node run --data {self}")
         }
     }
 
@@ -241,16 +244,16 @@ impl DataDirectory {
         if is_stopped(error) {
             let failure = Failure::new(Code::NotRunning, format!("no node is running in {self}"));
             let failure = failure.with_hint(format!("start it with '{}'", self.run_command()));
-            return match self.is_default && !self.is_system() && system_service::exists() {
-                true => failure.with_hint(format!(
+            if self.is_system() {
+                return failure.with_hint("'sudo journalctl -u kad-node' shows why it has stopped");
+            }
+            if self.is_default && system_service::exists() {
+                return failure.with_hint(format!(
                     "or use the system service with 'export KAD_DATA={}'",
                     system_service::DIRECTORY
-                )),
-                false if self.is_system() => {
-                    failure.with_hint("'sudo journalctl -u kad-node' shows why it has stopped")
-                }
-                false => failure,
-            };
+                ));
+            }
+            return failure;
         }
         let (code, hint) = match error.kind() {
             ErrorKind::PermissionDenied if self.is_system() => {

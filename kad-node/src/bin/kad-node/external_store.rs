@@ -108,16 +108,17 @@ impl fmt::Display for ExternalStore<'_> {
 /// Keeps a node from starting with an empty embedded store because `--store` was forgotten.
 pub(crate) fn check_not_used_by(data: &Path) -> Result<(), Failure> {
     let marker = data.join(MARKER_FILE);
-    match marker.exists() {
-        true => Err(
+    if marker.exists() {
+        Err(
             Failure::usage("the records and pins of this node are in an external store").with_hint(
                 format!(
                     "give --store, or delete {} to use the embedded store",
                     marker.display()
                 ),
             ),
-        ),
-        false => Ok(()),
+        )
+    } else {
+        Ok(())
     }
 }
 

@@ -137,12 +137,13 @@ impl Totals {
         };
         self.failed += 1;
         let client = ended.client.as_deref().unwrap_or("a client");
-        match ended.connected {
+        if ended.connected {
             // Many programs end their connections with a reset.
-            true => notice(&format!(
+            notice(&format!(
                 "the connection of {client} ended early: {failure}"
-            )),
-            false => warn(&format!("{client} was refused: {failure}")),
+            ))
+        } else {
+            warn(&format!("{client} was refused: {failure}"))
         }
     }
 }

@@ -240,9 +240,10 @@ impl Cli {
         // These commands write the peer's data to standard output.
         let is_pipe = matches!(self.command, Command::Listen(_) | Command::Connect(_));
         let print = async |output: Output| {
-            match is_pipe {
-                true => output.eprint(),
-                false => interruptible(output.print()).await?,
+            if is_pipe {
+                output.eprint()
+            } else {
+                interruptible(output.print()).await?
             }
             Ok::<_, Failure>(output.status)
         };

@@ -225,11 +225,12 @@ pub(crate) fn table(members: &[Member]) -> String {
             Some(relay) => Some(format!("relayed by {relay}")),
             None => member.path.clone(),
         };
-        let free = match member.stores {
-            true => member
+        let free = if member.stores {
+            member
                 .storage_free_bytes
-                .map(|bytes| DecimalBytes(bytes).to_string()),
-            false => Some("holds no copies".to_owned()),
+                .map(|bytes| DecimalBytes(bytes).to_string())
+        } else {
+            Some("holds no copies".to_owned())
         };
         let round_trip = member.round_trip_ms.map(|time| format!("{time:.1} ms"));
         let details =

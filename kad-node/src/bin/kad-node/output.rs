@@ -25,9 +25,10 @@ pub(crate) struct Output {
 impl Output {
     /// An empty text prints nothing.
     pub(crate) fn new(json: impl Serialize, text: String) -> Self {
-        let content = match is_json() {
-            true => serde_json::to_string(&json).expect("results have only text as keys"),
-            false => text,
+        let content = if is_json() {
+            serde_json::to_string(&json).expect("results have only text as keys")
+        } else {
+            text
         };
         Self { status: 0, content }
     }

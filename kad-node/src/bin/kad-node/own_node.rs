@@ -69,9 +69,10 @@ pub(crate) fn client(builder: Builder, keypair: Keypair) -> Builder {
 /// A node that only sends DHT requests.
 pub(crate) fn dht_client(settings: &Settings) -> Result<Builder, Failure> {
     // With a bootstrap node, the command does not wait for mDNS.
-    let mdns = match settings.bootstrap.is_empty() {
-        true => Mdns::ListenOnly,
-        false => Mdns::Off,
+    let mdns = if settings.bootstrap.is_empty() {
+        Mdns::ListenOnly
+    } else {
+        Mdns::Off
     };
     Ok(client(settings.builder(mdns)?, client_key(None)?))
 }

@@ -86,12 +86,13 @@ pub(crate) fn parse_count(text: &str) -> Result<usize, String> {
 
 /// A text of at most `max_bytes` bytes.
 pub(crate) fn parse_short(text: &str, max_bytes: usize) -> Result<String, String> {
-    match text.len() > max_bytes {
-        true => Err(format!(
+    if text.len() > max_bytes {
+        Err(format!(
             "it has {} bytes, and the limit is {max_bytes}",
             text.len()
-        )),
-        false => Ok(text.to_owned()),
+        ))
+    } else {
+        Ok(text.to_owned())
     }
 }
 

@@ -115,9 +115,10 @@ impl Report {
         let at = if is_first { self.connected_ms } else { now };
         let mut listed = json!(path);
         listed["at_ms"] = at.into();
-        match self.paths.len() < MAX_LISTED {
-            true => self.paths.push(listed),
-            false => self.paths_unlisted += 1,
+        if self.paths.len() < MAX_LISTED {
+            self.paths.push(listed)
+        } else {
+            self.paths_unlisted += 1;
         }
         let Some((kind, remote)) = path.description.as_ref().zip(path.remote.as_ref()) else {
             return Some("the path is lost; looking for another one".to_owned());

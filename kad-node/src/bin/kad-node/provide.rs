@@ -94,9 +94,12 @@ pub(crate) async fn provide(args: ProvideArgs) -> CommandResult {
 pub(crate) async fn providers(args: ProvidersArgs) -> CommandResult {
     let session = Session::open(&args.join).await?;
     session
-        .run(async |client| match args.watch {
-            true => watch(client, &args).await,
-            false => list(client, &args).await,
+        .run(async |client| {
+            if args.watch {
+                watch(client, &args).await
+            } else {
+                list(client, &args).await
+            }
         })
         .await
 }

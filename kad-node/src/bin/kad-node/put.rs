@@ -87,18 +87,17 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         .as_deref()
         .map(secret_file::read)
         .transpose()?;
-    let input = match !args.is_stdin() && args.path.is_dir() {
-        true => {
-            Input::pack(
-                &args.path,
-                PackOptions {
-                    align: !args.is_encrypted(),
-                    skip: is_data_directory,
-                },
-            )
-            .await?
-        }
-        false => Input::open(&args.path).await?,
+    let input = if !args.is_stdin() && args.path.is_dir() {
+        Input::pack(
+            &args.path,
+            PackOptions {
+                align: !args.is_encrypted(),
+                skip: is_data_directory,
+            },
+        )
+        .await?
+    } else {
+        Input::open(&args.path).await?
     };
     let totals = input.origin.totals;
     let session = Session::open(&args.join).await?;

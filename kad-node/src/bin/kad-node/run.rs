@@ -112,10 +112,11 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     systemd::report_stopping();
     let has_left = stop == Stop::Left;
     tracing::info!("stopping; a second signal ends the process at once");
-    match has_left {
+    if has_left {
         // The socket stays open, because `leave` takes its end for the release of the directory.
-        true => sleep(RESPONSE_DELAY).await,
-        false => tasks.shutdown().await,
+        sleep(RESPONSE_DELAY).await
+    } else {
+        tasks.shutdown().await
     }
     let last_lines = signals
         .interruptible(shut_down(
@@ -139,11 +140,10 @@ fn duplicate_key(node: &Node) -> Failure {
     let failure = Failure::usage("another running process uses the key of this node");
     failure
         .with_hint("to move the node here, stop that process first")
-        .with_hint(match node.is_member() {
-            true => {
-                "a second machine needs a join file of its own, from 'kad-node member add NAME'"
-            }
-            false => "a second node needs a new data directory, and no --identity of another node",
+        .with_hint(if node.is_member() {
+            "a second machine needs a join file of its own, from 'kad-node member add NAME'"
+        } else {
+            "a second node needs a new data directory, and no --identity of another node"
         })
 }
 

@@ -159,9 +159,10 @@ fn row(
         if local.refused > 0 {
             connections += &format!(", {} refused", local.refused);
         }
-        let allowed = match local.allow.is_empty() {
-            true => "all members".to_owned(),
-            false => local.allow.join(", "),
+        let allowed = if local.allow.is_empty() {
+            "all members".to_owned()
+        } else {
+            local.allow.join(", ")
         };
         cells.extend([local.target.clone(), connections, allowed]);
     }

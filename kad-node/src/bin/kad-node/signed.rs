@@ -79,18 +79,19 @@ pub(crate) fn describe(written: &Written, removal: &str) -> String {
     }
     text.field("key", &written.key);
     text.field("copies", format::copies(&written.copies));
-    match written.renewed {
-        true => text.field(
+    if written.renewed {
+        text.field(
             "renewed",
             format!(
                 "until '{removal}'; it outlasts the node by at most {}",
                 time_left(written.expires)
             ),
-        ),
-        false => text.field(
+        )
+    } else {
+        text.field(
             "expires",
             format!("{}; it is not renewed", until(written.expires)),
-        ),
+        )
     }
     text.to_string()
 }

@@ -53,9 +53,10 @@ pub(crate) struct Args {
 pub(crate) async fn execute(args: Args) -> CommandResult {
     // A node that is not running, or does not answer, is unhealthy.
     check(&args).await.map_err(|failure| {
-        match failure.status == EXIT_FAILURE || failure.code() == Some(Code::NotRunning) {
-            true => failure.with_status(HealthState::Unhealthy.exit_status()),
-            false => failure,
+        if failure.status == EXIT_FAILURE || failure.code() == Some(Code::NotRunning) {
+            failure.with_status(HealthState::Unhealthy.exit_status())
+        } else {
+            failure
         }
     })
 }

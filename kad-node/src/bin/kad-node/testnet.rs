@@ -190,9 +190,10 @@ async fn run(args: &Args, directory: &Path) -> Result<(Output, Vec<Node>, Key), 
 
 /// Prints a step of the demo.
 async fn print_step(text: String) -> Result<(), Failure> {
-    match output::is_quiet() {
-        true => Ok(()),
-        false => Output::new((), text).print().await,
+    if output::is_quiet() {
+        Ok(())
+    } else {
+        Output::new((), text).print().await
     }
 }
 

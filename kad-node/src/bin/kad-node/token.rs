@@ -44,15 +44,14 @@ pub(crate) fn execute(args: &Args) -> CommandResult {
     };
     let token = kind.read(&data)?.ok_or_else(|| {
         Failure::new(Code::NotFound, format!("{data} has no token")).with_hint(
-            match data.is_system() {
-                true => {
-                    "set 'api' in /etc/kad-node.toml, and run 'sudo systemctl restart kad-node'"
-                        .to_owned()
-                }
-                false => format!(
+            if data.is_system() {
+                "set 'api' in /etc/kad-node.toml, and run 'sudo systemctl restart kad-node'"
+                    .to_owned()
+            } else {
+                format!(
                     "start the node with '{} --api 127.0.0.1:4080'",
                     data.run_command()
-                ),
+                )
             },
         )
     })?;

@@ -63,9 +63,10 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
 /// Whether the desktop's program for URLs was started. It may run as long as the browser, so it is not awaited.
 fn start_browser(url: &str) -> bool {
     let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
-    let (program, has_display) = match cfg!(target_os = "macos") {
-        true => ("open", !is_set("SSH_CONNECTION")),
-        false => ("xdg-open", is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")),
+    let (program, has_display) = if cfg!(target_os = "macos") {
+        ("open", !is_set("SSH_CONNECTION"))
+    } else {
+        ("xdg-open", is_set("DISPLAY") || is_set("WAYLAND_DISPLAY"))
     };
     let mut command = Command::new(program);
     command.arg(url).process_group(0);

@@ -127,13 +127,13 @@ impl Dht {
 
     /// The error if no node answers. It names the entry points, or the reason if none of their names was resolved.
     pub(super) fn unreachable(&self, unresolved: &[String]) -> JoinError {
-        let reasons = match unresolved.len() == self.entry_points.len() {
-            true => unresolved.iter().take(1).cloned().collect(),
-            false => self
-                .entry_points
+        let reasons = if unresolved.len() == self.entry_points.len() {
+            unresolved.iter().take(1).cloned().collect()
+        } else {
+            self.entry_points
                 .iter()
                 .map(Peer::to_string)
-                .collect::<Vec<_>>(),
+                .collect::<Vec<_>>()
         };
         JoinError::MainlineUnreachable(reasons.join(", "))
     }

@@ -177,9 +177,10 @@ impl<A: WireAddress> Search<A> {
             let initial_mode = *mode.borrow();
             let is_server = initial_mode == Mode::Server;
             state.holders.clear();
-            let outcome = match needs_member || is_server && self.announces {
-                true => self.round(&mut state, needs_member).await,
-                false => Ok(()),
+            let outcome = if needs_member || is_server && self.announces {
+                self.round(&mut state, needs_member).await
+            } else {
+                Ok(())
             };
             let delay = match outcome {
                 Err(error) => {
@@ -399,9 +400,10 @@ impl<A: WireAddress> Search<A> {
         tracing::debug!(%address, %id, "reached a member through the Mainline DHT");
         if let Some(contact) = A::from_sockets(&[address]).map(|address| Contact::new(id, address))
         {
-            match self.is_isolated() {
-                true => drop(self.engine.ping(contact).await),
-                false => merge_partitions(&self.engine, self.transport.local().id, contact).await,
+            if self.is_isolated() {
+                drop(self.engine.ping(contact).await)
+            } else {
+                merge_partitions(&self.engine, self.transport.local().id, contact).await
             }
         }
         true

@@ -32,9 +32,10 @@ impl<T: Transport> Dial for Dialer<T> {
             _ => return false,
         };
         let is_isolated = *self.table_state.borrow() == TableState::Empty;
-        match is_isolated {
-            true => self.engine.bootstrap(vec![contact]).await.is_ok(),
-            false => self.engine.ping(contact).await,
+        if is_isolated {
+            self.engine.bootstrap(vec![contact]).await.is_ok()
+        } else {
+            self.engine.ping(contact).await
         }
     }
 }

@@ -125,9 +125,10 @@ impl LocalPeers {
     pub(super) fn dial_finished(&mut self, now: Instant, id: NodeId, has_answered: bool) {
         self.dials = self.dials.saturating_sub(1);
         if let Some((_, state)) = self.known.get_mut(&id) {
-            *state = match has_answered {
-                true => DialState::Answered,
-                false => DialState::Due(now + REDIAL_DELAY),
+            *state = if has_answered {
+                DialState::Answered
+            } else {
+                DialState::Due(now + REDIAL_DELAY)
             };
         }
     }

@@ -88,9 +88,10 @@ impl Subscriptions {
             return Some(session);
         }
         sessions.retain(|_, session| running(session).is_some());
-        let connections = match node.is_client() {
-            true => self.limits.connections.min(self.limits.client_connections),
-            false => self.limits.connections,
+        let connections = if node.is_client() {
+            self.limits.connections.min(self.limits.client_connections)
+        } else {
+            self.limits.connections
         };
         if holder.id != node.id()
             && sessions.keys().filter(|id| **id != node.id()).count() >= connections / 2

@@ -87,9 +87,10 @@ impl<A: WireAddress> Pins<'_, A> {
     async fn set_mirrored(self, name: &Name, is_mirrored: bool) -> Result<(), NodeError> {
         let tag = reason_of(name).tag();
         let updated = self.node.inner.storage.update_meta(move |meta| {
-            match is_mirrored {
-                true => MIRRORED.insert(meta, [tag], &()),
-                false => MIRRORED.remove(meta, [tag]),
+            if is_mirrored {
+                MIRRORED.insert(meta, [tag], &())
+            } else {
+                MIRRORED.remove(meta, [tag])
             }
             Ok(())
         });

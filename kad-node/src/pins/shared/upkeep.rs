@@ -122,14 +122,16 @@ impl<A: WireAddress> Pins<'_, A> {
                 return Ok(Err(error));
             }
         }
-        Ok(match file.is_partial {
-            true if !has_part => Ok(None),
-            true => lease.check_file(key).await.map(Some),
-            false => lease
+        if !file.is_partial {
+            let downloaded = lease
                 .download(key, true, progress.unwrap_or(&mut |_| ()))
-                .await
-                .map(Some),
-        })
+                .await;
+            return Ok(downloaded.map(Some));
+        }
+        if !has_part {
+            return Ok(Ok(None));
+        }
+        Ok(lease.check_file(key).await.map(Some))
     }
 
     /// Lets the node check the records of all pinned files.

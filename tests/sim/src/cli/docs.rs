@@ -46,9 +46,10 @@ pub(crate) fn execute(args: &Args) -> Result<Answer, Failure> {
         .clone()
         .unwrap_or_else(|| checkout::file("docs/simulation-results.md"));
     // Without saved results, the tables are empty.
-    let results = match args.results.is_some() || folder.is_dir() {
-        true => read_all(&folder)?,
-        false => Vec::new(),
+    let results = if args.results.is_some() || folder.is_dir() {
+        read_all(&folder)?
+    } else {
+        Vec::new()
     };
     let unusable = |why: &str| {
         Failure::usage(format!(

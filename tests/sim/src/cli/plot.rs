@@ -133,9 +133,10 @@ fn draw_legend<'a>(legend: &Area<'a>, chart: &Chart) -> Drawn<'a> {
     let text = (FONT, 14).into_text_style(legend);
     let mut y = LEGEND_TOP;
     for (nth, curve) in chart.curves.iter().enumerate() {
-        let dashes: &[(i32, i32)] = match is_dashed(nth) {
-            true => &[(4, 11), (15, 22), (26, 30)],
-            false => &[(4, 30)],
+        let dashes: &[(i32, i32)] = if is_dashed(nth) {
+            &[(4, 11), (15, 22), (26, 30)]
+        } else {
+            &[(4, 30)]
         };
         for &(from, to) in dashes {
             legend.draw(&PathElement::new(
@@ -196,10 +197,11 @@ fn span(values: impl Iterator<Item = f64>) -> Option<Range<f64>> {
         Some((low.min(value), high.max(value)))
     });
     let (low, high) = ends?;
-    Some(match low < high {
-        true => low..high,
+    Some(if low < high {
+        low..high
+    } else {
         // Pads a single value on both sides.
-        false => low - low.abs().max(1.0) / 2.0..high + high.abs().max(1.0) / 2.0,
+        low - low.abs().max(1.0) / 2.0..high + high.abs().max(1.0) / 2.0
     })
 }
 

@@ -142,9 +142,10 @@ fn by_subnets(setup: &Setup<'_>, world: &mut World, plan: Plan, report: &mut Rep
                 );
                 let row = Row::new(name, "%", round.found.mean());
                 report.push(
-                    match usize::from(subnets) < Config::default().replicas(replicas) {
-                        true => row.target(Target::AtLeast(99.0)),
-                        false => row,
+                    if usize::from(subnets) < Config::default().replicas(replicas) {
+                        row.target(Target::AtLeast(99.0))
+                    } else {
+                        row
                     },
                 );
             }

@@ -125,9 +125,10 @@ fn run(setup: &Setup<'_>) -> Report {
             let row =
                 Row::new(format!("k = {}: bits of a hop", law.k), "bits", bits).reference(law.bits);
             // Over less than two decades the sampling noise is more than a hundredth.
-            let row = match many / few >= 99.0 {
-                true => row.target(Target::near(law.bits, 0.01 * law.bits)),
-                false => row,
+            let row = if many / few >= 99.0 {
+                row.target(Target::near(law.bits, 0.01 * law.bits))
+            } else {
+                row
             };
             report.push(row);
             let theory = points

@@ -167,9 +167,10 @@ fn join(
     setup.progress.stage("joining", nodes as u64);
     for added in 0..nodes {
         let is_bootstrap_node = added < configured_servers;
-        let (front, choice) = match is_bootstrap_node {
-            true => (Front::OPEN, ModePolicy::Server),
-            false => (mix.sample(world.rng()), ModePolicy::Auto),
+        let (front, choice) = if is_bootstrap_node {
+            (Front::OPEN, ModePolicy::Server)
+        } else {
+            (mix.sample(world.rng()), ModePolicy::Auto)
         };
         let id = world.rng().key().to_node_id();
         let number = world.add(id, Site::Scattered, config);

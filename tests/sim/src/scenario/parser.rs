@@ -270,9 +270,10 @@ fn read_trace(path: &Path) -> Result<SessionTrace, String> {
     let trace: SessionTrace = text
         .parse()
         .map_err(|error: crate::TraceError| error.to_string())?;
-    match trace.is_empty() {
-        true => Err("it has no session".to_owned()),
-        false => Ok(trace),
+    if trace.is_empty() {
+        Err("it has no session".to_owned())
+    } else {
+        Ok(trace)
     }
 }
 

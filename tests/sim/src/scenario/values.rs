@@ -16,9 +16,10 @@ impl TryFrom<f64> for Share {
     type Error = &'static str;
 
     fn try_from(share: f64) -> Result<Self, Self::Error> {
-        match (0.0..=0.9).contains(&share) {
-            true => Ok(Self(share)),
-            false => Err("a share is a number from 0 to 0.9"),
+        if (0.0..=0.9).contains(&share) {
+            Ok(Self(share))
+        } else {
+            Err("a share is a number from 0 to 0.9")
         }
     }
 }
@@ -32,9 +33,10 @@ impl TryFrom<f64> for Rate {
     type Error = &'static str;
 
     fn try_from(rate: f64) -> Result<Self, Self::Error> {
-        match (0.0..=1000.0).contains(&rate) {
-            true => Ok(Self(rate)),
-            false => Err("a rate is a number from 0 to 1000, for each node and second"),
+        if (0.0..=1000.0).contains(&rate) {
+            Ok(Self(rate))
+        } else {
+            Err("a rate is a number from 0 to 1000, for each node and second")
         }
     }
 }
@@ -48,9 +50,10 @@ impl TryFrom<f64> for Positive {
     type Error = &'static str;
 
     fn try_from(number: f64) -> Result<Self, Self::Error> {
-        match (0.01..=100.0).contains(&number) {
-            true => Ok(Self(number)),
-            false => Err("this is a number from 0.01 to 100"),
+        if (0.01..=100.0).contains(&number) {
+            Ok(Self(number))
+        } else {
+            Err("this is a number from 0.01 to 100")
         }
     }
 }
@@ -64,9 +67,10 @@ impl<const MIN: i64, const MAX: i64> TryFrom<i64> for Between<MIN, MAX> {
     type Error = String;
 
     fn try_from(number: i64) -> Result<Self, Self::Error> {
-        match (MIN..=MAX).contains(&number) {
-            true => Ok(Self(number)),
-            false => Err(format!("this is a whole number from {MIN} to {MAX}")),
+        if (MIN..=MAX).contains(&number) {
+            Ok(Self(number))
+        } else {
+            Err(format!("this is a whole number from {MIN} to {MAX}"))
         }
     }
 }
@@ -98,9 +102,10 @@ impl TryFrom<String> for HumanDuration {
         let duration = humantime::parse_duration(&text).map_err(|error| {
             format!("{error}; a time is written like \"20ms\", \"90s\", \"10m\" or \"1h 30m\"")
         })?;
-        match duration <= MAX_DURATION {
-            true => Ok(Self(duration)),
-            false => Err("a time is 100 days at most".to_owned()),
+        if duration <= MAX_DURATION {
+            Ok(Self(duration))
+        } else {
+            Err("a time is 100 days at most".to_owned())
         }
     }
 }

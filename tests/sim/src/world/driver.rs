@@ -18,9 +18,10 @@ impl World {
             return; // A later timer has replaced it.
         }
         node.timer = Instant::MAX;
-        match node.deadline <= now {
-            true => self.feed(number, Input::Timeout),
-            false => self.arm(number),
+        if node.deadline <= now {
+            self.feed(number, Input::Timeout)
+        } else {
+            self.arm(number)
         }
     }
 

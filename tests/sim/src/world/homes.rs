@@ -123,9 +123,10 @@ impl World {
     /// The current mode of a node: server or client.
     #[must_use]
     pub fn mode(&self, number: usize) -> Mode {
-        match self.nodes[number].client_mode {
-            true => Mode::Client,
-            false => Mode::Server,
+        if self.nodes[number].client_mode {
+            Mode::Client
+        } else {
+            Mode::Server
         }
     }
 

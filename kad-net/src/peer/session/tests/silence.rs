@@ -25,12 +25,11 @@ impl Proxy {
             let mut buffer = vec![0; 70_000];
             let mut client = None;
             while let Ok((size, from)) = socket.recv_from(&mut buffer).await {
-                let next = match from == to {
-                    true => client.filter(|_| !is_lost(&buffer[..size])),
-                    false => {
-                        client = Some(from);
-                        Some(to)
-                    }
+                let next = if from == to {
+                    client.filter(|_| !is_lost(&buffer[..size]))
+                } else {
+                    client = Some(from);
+                    Some(to)
                 };
                 if let (Some(next), false) = (next, muted.load(Ordering::Relaxed)) {
                     let _ = socket.send_to(&buffer[..size], next).await;

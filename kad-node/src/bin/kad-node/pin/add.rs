@@ -181,9 +181,10 @@ async fn follow(
     });
     let current: NameVersion = with_progress(client, &Filter::Name(name), request.json()).await?;
     let NameVersion { name, version, key } = &current;
-    let text = match background {
-        true => format!("following {name}\nfetching version {version} {IN_BACKGROUND}"),
-        false => format!("following {name}\npinned version {version}: {key}"),
+    let text = if background {
+        format!("following {name}\nfetching version {version} {IN_BACKGROUND}")
+    } else {
+        format!("following {name}\npinned version {version}: {key}")
     };
     Ok(Output::new(current, text))
 }

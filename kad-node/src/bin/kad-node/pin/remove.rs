@@ -137,12 +137,15 @@ fn ambiguous(selector: &str, pins: &[Pin]) -> Failure {
         .map(|pin| format!("  {}  {}  {}", pin.key, date(pin.since), kind(pin)));
     let version = pins.iter().find(|pin| pin.kind == PinKind::Version);
     listed
-        .chain(version.map(|pin| match pin.label.contains('@') {
-            true => format!("or give {} for all versions", pin.label),
-            false => format!(
-                "or give {}@ID, with the id of any member, for all versions",
-                pin.label
-            ),
+        .chain(version.map(|pin| {
+            if pin.label.contains('@') {
+                format!("or give {} for all versions", pin.label)
+            } else {
+                format!(
+                    "or give {}@ID, with the id of any member, for all versions",
+                    pin.label
+                )
+            }
         }))
         .fold(failure, Failure::with_hint)
 }

@@ -19,15 +19,14 @@ pub(super) async fn shut_down(
     data: Option<&DataDirectory>,
     store: Option<ExternalStore<'_>>,
 ) -> CommandResult {
-    let only_here = match has_left {
-        true => Some(0),
-        false => {
-            let counted = tokio::time::timeout(COUNT_TIMEOUT, node.copies()).await;
-            counted
-                .ok()
-                .and_then(Result::ok)
-                .map(|copies| copies.only_here)
-        }
+    let only_here = if has_left {
+        Some(0)
+    } else {
+        let counted = tokio::time::timeout(COUNT_TIMEOUT, node.copies()).await;
+        counted
+            .ok()
+            .and_then(Result::ok)
+            .map(|copies| copies.only_here)
     };
     let stats = node.stats().await?.core;
     let refused: Map<_, _> = (stats.refused.by_name().into_iter())

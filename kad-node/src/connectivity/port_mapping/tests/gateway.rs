@@ -121,9 +121,10 @@ impl Gateway {
 
 fn note(mapped: &Mapped, port: u16, is_kept: bool) {
     let mut mapped = mapped.lock().unwrap();
-    match is_kept {
-        true => mapped.insert(port),
-        false => mapped.remove(&port),
+    if is_kept {
+        mapped.insert(port)
+    } else {
+        mapped.remove(&port)
     };
 }
 

@@ -29,9 +29,10 @@ pub(super) fn flood(setup: &Setup<'_>, report: &mut Report) {
         .enumerate()
     {
         let captured = capture(setup, nodes, limits, fresh, report);
-        let name = match fresh {
-            true => "a node that starts",
-            false => "a node that is up",
+        let name = if fresh {
+            "a node that starts"
+        } else {
+            "a node that is up"
         };
         let limits_are = if limits { "on" } else { "off" };
         let mut share = Row::new(
